@@ -35,7 +35,7 @@ def run(options, report):
                     succeeded.update(cli.succeeded)
                 return cli.lines
 
-            yield Side(server.addresses[0], transcript)
+            yield Side(server.name, transcript)
 
     Comparison("cli", serve, lambda chosen: [(chosen, min(options.jobs, JOBS_MAX))], options, report).run(SCENARIOS)
     if not options.only:

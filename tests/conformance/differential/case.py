@@ -37,16 +37,17 @@ class Script:
     seconds: float  # The approximate duration; used only to start slow scripts first.
     settings: str  # A key of `runner.SETTINGS`.
     heavy: bool  # Uses megabytes or thousands of items: it runs last, so that it does not stall other scripts.
+    tight: bool = False  # Must observe a backoff of one second: it runs first, while the server is nearly idle.
 
 
-def script(function=None, *, seconds=1.0, by_default=False, lowered=False, opted_in=False, heavy=False):
+def script(function=None, *, seconds=1.0, by_default=False, lowered=False, opted_in=False, heavy=False, tight=False):
     """Registers a script. Its docstring says what it shows."""
 
     def register(function):
         area = function.__module__.rpartition(".")[2]
         name = f"differential/{area}.{function.__name__}"
         settings = "default" if by_default else "lowered" if lowered else "opted in" if opted_in else "usual"
-        SCRIPTS.append(Script(name, function.__doc__, function, seconds, settings, heavy))
+        SCRIPTS.append(Script(name, function.__doc__, function, seconds, settings, heavy, tight))
         return function
 
     return register(function) if function else register

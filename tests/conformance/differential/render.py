@@ -55,6 +55,7 @@ NEWER = {"propagated_nexus_serialization_context"}
 NEWER_ATTRIBUTES = {"TemporalPriorityKey", "TemporalFairnessKey"}
 # Internal ids of Temporal's storage.
 STORAGE = {"task_id_block"}
+OMITTED = HINTS | OFFERS | NEWER | STORAGE
 # The API's RATE_LIMIT_SOURCE_SYSTEM.
 SOURCE_SYSTEM = 3
 # Headers that contain measured durations or opaque tokens.
@@ -93,7 +94,7 @@ class Renderer:
             return self.history(message, depth)
         lines = []
         for field, value in message.ListFields():
-            if field.name in HINTS | OFFERS | NEWER | STORAGE:
+            if field.name in OMITTED:
                 continue
             if field.name == "requests_per_second" and is_the_systems(message):
                 # The system default rate limit is server-specific.

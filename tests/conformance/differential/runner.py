@@ -17,6 +17,8 @@ from .matrix import coverage
 
 # More heavy scripts at a time are no faster, and make each other's tasks time out.
 HEAVY_JOBS_MAX = 4
+# Few enough that calls do not queue, even on an unoptimized server.
+TIGHT_JOBS_MAX = 4
 # The directories of the lines that an aborted transcript names.
 SOURCES = (*scripts.__path__, *matrix.__path__)
 SETTINGS = {
@@ -41,15 +43,20 @@ def run(options, report):
             return "it needs the peer port of the server"
 
     servers_of, waves_of = functools.partial(serve, options), functools.partial(waves, options)
-    Comparison("differential", servers_of, waves_of, options, report).run(all_scripts(), skip_reason)
+    comparison = Comparison("differential", servers_of, waves_of, options, report)
+    comparison.run(all_scripts(), skip_reason)
+
+    if options.server and selected(name := "differential/matrix.outcomes_of_everlog", options):
+        report.skip(name, "they are asserted only on a server that is known to be Everlog: use --everlog")
     if selected(name := "differential/matrix.has_no_empty_cell", options):
-        report.add(Result(name, 0.0, "\n".join(coverage.gaps())))
+        report.add(Result(name, 0.0, "\n".join(coverage.gaps(comparison.recordings.answers))))
 
 
 def waves(options, chosen):
     # The slowest first, so that their waiting overlaps with the others.
     ordered = sorted(chosen, key=lambda script: -script.seconds)
-    yield [script for script in ordered if not script.heavy], options.jobs
+    yield [script for script in ordered if script.tight], min(options.jobs, TIGHT_JOBS_MAX)
+    yield [script for script in ordered if not (script.tight or script.heavy)], options.jobs
     yield [script for script in ordered if script.heavy], min(options.jobs, HEAVY_JOBS_MAX)
 
 
@@ -63,9 +70,8 @@ def serve(options, chosen, is_temporal):
             server = stack.enter_context(start(options, SETTINGS[name]))
             connection = wire.Connection(server.addresses, server.http, server.import_command())
             connections[name] = stack.enter_context(contextlib.closing(connection))
-        address = next(iter(connections.values())).addresses[0]
         run_one = transcript if is_temporal else checked_transcript
-        yield Side(address, lambda script, nonce: run_one(script, connections[script.settings], nonce, options))
+        yield Side(server.name, lambda script, nonce: run_one(script, connections[script.settings], nonce, options))
 
 
 def checked_transcript(script, connection, nonce, options) -> list[str]:

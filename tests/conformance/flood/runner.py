@@ -1,7 +1,8 @@
 """Runs each attack while one caller starts workflows, and new callers connect.
 
-A case fails if a start does, or a new caller is rejected. Times and memory are only printed. A second node, the
-control, gets the same starts and no attack: it shows what the machine and the starts themselves account for.
+A case fails if a start fails, if a call needs a retry while the machine runs normally, or if a new caller is
+rejected. Times and memory are only printed. A second node, the control, gets the same starts and no attack: it shows
+what the machine and the starts themselves account for.
 """
 
 import concurrent.futures
@@ -11,7 +12,7 @@ import sys
 import time
 import uuid
 
-from harness import wire
+from harness import stalls, wire
 from harness.cluster import WAIT_SECONDS_MAX
 from harness.report import Result, selected
 from security.site import Site
@@ -39,11 +40,13 @@ class Watched:
         site.open(1)
         self.site, self.node, self.key = site, site.nodes[0], site.key("flood", "default:write")
         self.caller = site.caller(self.key)
+        self.latest = None  # The id of the workflow that was started last.
 
     def start(self):
         """Starts a workflow and returns the latency in milliseconds. A delayed workflow takes no memory of the node."""
         begun = time.monotonic()
-        self.caller.start(str(uuid.uuid4()), workflow_start_delay={"seconds": 86_400})
+        self.latest = str(uuid.uuid4())
+        self.caller.start(self.latest, workflow_start_delay={"seconds": 86_400})
         return 1000 * (time.monotonic() - begun)
 
     def connect(self):
@@ -83,11 +86,18 @@ def one(name, attack, address, target, control):
     usual = calm(target, control)[0]
     before = f"before {target.megabytes()} MB, control {control.megabytes()} MB"
     attacker = site.spawn("attacker", sys.executable, "-m", "flood.attacks", attack, address, site.ca, target.key)
+    site.repeated = 0
     try:
-        attacked, spared, connect, peak = watch(target, control, lambda: attacker.poll() is None)
+        with stalls.Monitor("flood") as monitor:
+            attacked, spared, connect, peak = watch(target, control, lambda: attacker.poll() is None)
+            stall = monitor.stall(begun, time.monotonic())
+        target.caller.call("DescribeWorkflowExecution", execution={"workflow_id": target.latest})
     except wire.Failure as failure:
         attacker.kill()
         return Result(name, time.monotonic() - begun, f"{failure!r}\n{site.tails()}", "")
+    if site.repeated and not stall:
+        return Result(name, time.monotonic() - begun, f"calls needed {site.repeated} retries\n{site.tails()}")
+
     done = (site.directory / "attacker.log").read_text().splitlines()[-1]
     shown = (
         f"{done}; p99 {attacked:.1f} ms, calm {usual:.1f}, control {spared:.1f}; "

@@ -3,6 +3,9 @@
 By default Temporal's transcripts are the recorded ones (`transcripts.py`). With `--live` Temporal runs each case at the
 same time, and the server under test must match both it and the recording. `--record` replaces the recording.
 
+A case in `known_differences.txt` must instead match its pin, which is Everlog's own recorded transcript, and must still
+differ from Temporal.
+
 Some cases run beside a timer of the server. If one differs and the machine stalled while it ran (`stalls.py`), the
 attempt is void, and the case is repeated on fresh servers once the others have finished. A difference without a stall
 is a failure at once.
@@ -17,9 +20,9 @@ import re
 import secrets
 import time
 
-from harness import stalls
+from harness import stalls, transcripts
 from harness.report import Result, selected
-from harness.transcripts import Recordings, abridged, depth
+from harness.transcripts import abridged, depth
 
 # The suffix of all ids. It is constant on fresh servers, so that recordings can contain it.
 NONCE = "c0ffee"
@@ -39,15 +42,16 @@ NAMES = re.compile(r'<uuid \d+>|"[^"]*-[0-9a-f]{6}[^"]*"')
 
 @dataclasses.dataclass
 class Side:
-    """A running server, and the function `(case, nonce) -> lines` that runs a case on it."""
+    """The name of a running server, and the function `(case, nonce) -> lines` that runs a case on it."""
 
-    address: str
+    name: str
     transcript: object
 
 
 @dataclasses.dataclass
 class Attempt:
     case: object
+    server: str  # The name of the server under test.
     actual: list[str]
     answers: list[list[str]]  # The transcripts of the running Temporal server; empty without `--live`.
     start: float
@@ -63,7 +67,8 @@ class Comparison:
 
     def __init__(self, part, serve, waves, options, report):
         self.part, self.serve, self.waves, self.options, self.report = part, serve, waves, options, report
-        self.recordings = Recordings(part)
+        self.recordings = transcripts.of_temporal(part)
+        self.pins = transcripts.of_everlog(part)
         self.complaints = []
         # A server that was already running may have seen the constant nonce before, which the recordings depend on.
         self.uses_recordings = not (options.server or options.temporal)
@@ -78,16 +83,39 @@ class Comparison:
                 cases.append(case)
         for number in range(1, stalls.ATTEMPTS_MAX + 1):
             cases = cases and self.round(cases, number)
-        orphans = sorted(self.recordings.answers.keys() - {case.name for case in every_case})
+
+        names = {case.name for case in every_case}
         if self.options.record:
-            for name in orphans:
-                del self.recordings.answers[name]
-            self.recordings.save()
+            self.save(names)
         elif not self.options.only:
-            complaints = [f"{name} is recorded but does not exist; {self.how_to_record(name)}" for name in orphans]
-            self.report.add(Result(f"{self.part}/every_transcript_has_a_case", 0.0, "\n".join(complaints)))
+            self.report.add(Result(f"{self.part}/every_transcript_has_a_case", 0.0, "\n".join(self.orphans(names))))
         if self.options.common:
             show_common(self.complaints)
+
+    def save(self, names):
+        for name in self.recordings.answers.keys() - names:
+            del self.recordings.answers[name]
+        self.recordings.save()
+
+        for name in self.stale_pins():
+            del self.pins.answers[name]
+        self.pins.save()
+
+    def orphans(self, names):
+        """Yields a complaint for each recording, pin and known difference that no case uses."""
+        for name in sorted(self.recordings.answers.keys() - names):
+            yield f"{name} is recorded but does not exist; {self.how_to_record(name)}"
+        for name in self.stale_pins():
+            yield f"{name} is pinned but is not a known difference; {self.how_to_record(name)}"
+        for name in sorted(self.report.known.keys() - names):
+            if name.startswith(f"{self.part}/"):
+                yield f"{name} does not exist; remove its line from known_differences.txt"
+
+    def stale_pins(self) -> list[str]:
+        # Two Temporal servers have no known differences, so every pin would look stale.
+        if self.options.against_itself:
+            return []
+        return sorted(self.pins.answers.keys() - self.report.known.keys())
 
     def round(self, cases, number):
         """Runs the cases on fresh servers, and returns those whose attempt was void."""
@@ -95,7 +123,7 @@ class Comparison:
         with contextlib.ExitStack() as stack:
             tested = stack.enter_context(self.serve(cases, is_temporal=False))
             temporal = stack.enter_context(self.serve(cases, is_temporal=True)) if self.options.live else None
-            monitor = stack.enter_context(stalls.Monitor(tested.address))
+            monitor = stack.enter_context(stalls.Monitor(self.part))
             for wave, jobs in self.waves(cases):
                 executor = concurrent.futures.ThreadPoolExecutor(jobs if number == 1 else min(jobs, REPEAT_JOBS_MAX))
                 stack.callback(executor.shutdown, cancel_futures=True)
@@ -115,7 +143,7 @@ class Comparison:
             answers.append(first.result())
             while len(answers) < TEMPORAL_ATTEMPTS_MAX and self.needs_another(case, actual, answers):
                 answers.append(self.transcript(temporal, case, new_nonce()))
-        return Attempt(case, actual, answers, start, time.monotonic())
+        return Attempt(case, tested.name, actual, answers, start, time.monotonic())
 
     def transcript(self, side, case, nonce) -> list[str]:
         text = "\n".join(side.transcript(case, nonce))
@@ -124,43 +152,88 @@ class Comparison:
 
     def needs_another(self, case, actual, answers) -> bool:
         """Whether Temporal is to run the case again."""
-        return is_aborted(answers[-1]) or (case.name not in self.report.known and actual not in answers)
+        if is_aborted(answers[-1]):
+            return True
+        if case.name in self.report.known:
+            return self.uses_recordings and abridged(answers[-1]) not in self.recorded(case.name)
+        return actual not in answers
+
+    def recorded(self, name) -> list[list[str]]:
+        return [without(answer, self.options.ignore) for answer in self.recordings.answers.get(name, ())]
 
     def conclude(self, attempt, monitor, may_repeat) -> bool:
         """Reports an attempt, and returns whether it counts."""
-        name, actual = attempt.case.name, attempt.actual
+        name = attempt.case.name
         live = [answer for answer in attempt.answers if not is_aborted(answer)]
         if self.options.record and live:
-            self.recordings.answers[name] = worth_recording(live)
-        recorded = [without(answer, self.options.ignore) for answer in self.recordings.answers.get(name, ())]
+            self.record(attempt, live)
+
+        recorded = self.recorded(name)
         result = Result(name, attempt.end - attempt.start)
         if attempt.answers and not live:
             result.complaint = "\n".join(["the case does not work on Temporal:", *attempt.answers[-1]])
         elif self.uses_recordings and not recorded:
             result.complaint = f"not recorded with the pinned version of Temporal; {self.how_to_record(name)}"
+        elif name in self.report.known:
+            result.shown = f"known difference: {self.report.known[name]}\n"
+            result.complaint = self.check_known_difference(attempt, live, recorded)
         else:
-            result.complaint = self.difference(name, actual, live, recorded)
-            result.is_comparison = True
+            result.complaint = self.difference(attempt, live, recorded)
         if self.options.show:
-            result.shown = "\n".join([attempt.case.doc or "", *(live or recorded or [[]])[-1], ""])
-        is_failure = self.report.is_failure(result)
-        if is_failure and may_repeat and (stall := monitor.stall(attempt.start, attempt.end)):
+            result.shown += "\n".join([attempt.case.doc or "", *(live or recorded or [[]])[-1], ""])
+
+        if result.complaint and may_repeat and (stall := monitor.stall(attempt.start, attempt.end)):
             self.report.void(result, stall)
             return False
         self.complaints.append(result.complaint)
         self.report.add(result)
         return True
 
-    def difference(self, name, actual, live, recorded) -> str:
-        if live and actual not in live:
-            return diff(live, actual, "Temporal")
-        if not self.uses_recordings or abridged(actual) in recorded:
-            return ""
+    def record(self, attempt, live):
+        name = attempt.case.name
+        if name not in self.report.known:
+            self.recordings.answers[name] = worth_recording(live)
+            return
+
+        self.recordings.answers[name] = [abridged(live[-1])]
+        if not is_aborted(attempt.actual):
+            self.pins.answers[name] = [attempt.actual]
+
+    def difference(self, attempt, live, recorded) -> str:
+        name = attempt.case.name
+        if live and attempt.actual not in live:
+            return diff(live, attempt.actual, "Temporal", attempt.server)
         if live:
-            advice = f"Temporal's answer differs from its recording; {self.how_to_record(name)}"
-        else:
-            advice = f"differs from the recording; if the case was changed, {self.how_to_record(name)}"
-        return f"{advice}\n{diff(recorded, abridged(actual), 'recorded')}"
+            return self.check_recording(name, attempt.actual, recorded)
+
+        actual = abridged(attempt.actual)
+        if actual in recorded:
+            return ""
+        advice = f"differs from the recording; if the case was changed, {self.how_to_record(name)}"
+        return f"{advice}\n{diff(recorded, actual, 'recorded', attempt.server)}"
+
+    def check_known_difference(self, attempt, live, recorded) -> str:
+        name = attempt.case.name
+        # The pin also applies to a server that was already running, which has another nonce.
+        actual = [line.replace(self.nonce, NONCE) for line in attempt.actual]
+        if abridged(actual) in recorded or (live and attempt.actual == live[-1]):
+            return "no longer differs from Temporal; if that is intended, remove its line from known_differences.txt"
+
+        pinned = [without(answer, self.options.ignore) for answer in self.pins.answers.get(name, ())]
+        if not pinned:
+            return "\n".join([f"has no pin; {self.how_to_record(name)}", *actual[-DIFF_CONTEXT_LINES:]])
+        if actual not in pinned:
+            advice = f"differs from its pin; if that is intended, {self.how_to_record(name)}"
+            return f"{advice}\n{diff(pinned, actual, 'pinned', attempt.server)}"
+
+        return self.check_recording(name, live[-1], recorded) if live else ""
+
+    def check_recording(self, name, answer, recorded) -> str:
+        """A complaint if this answer of the running Temporal server is not a recorded one."""
+        if not self.uses_recordings or abridged(answer) in recorded:
+            return ""
+        advice = f"Temporal's answer differs from its recording; {self.how_to_record(name)}"
+        return f"{advice}\n{diff(recorded, abridged(answer), 'recorded', 'Temporal')}"
 
     def how_to_record(self, name) -> str:
         return f"run `tests/conformance/run.py --record --only {name.partition('/')[2]} {self.part}`"
@@ -198,9 +271,9 @@ def is_aborted(lines) -> bool:
     return any(line.startswith(ABORTED) for line in lines)
 
 
-def diff(answers, actual, origin) -> str:
-    """The difference from the most similar of Temporal's answers."""
-    diffs = (difflib.unified_diff(it, actual, origin, "tested", n=DIFF_CONTEXT_LINES, lineterm="") for it in answers)
+def diff(answers, actual, origin, server) -> str:
+    """The difference from the most similar of the expected answers."""
+    diffs = (difflib.unified_diff(it, actual, origin, server, n=DIFF_CONTEXT_LINES, lineterm="") for it in answers)
     lines = min(map(list, diffs), key=len)
     if len(lines) > DIFF_LINES_MAX:
         lines = [*lines[:DIFF_LINES_MAX], f".. {len(lines) - DIFF_LINES_MAX} more lines"]

@@ -26,7 +26,6 @@ class Result:
     seconds: float
     complaint: str = ""  # Empty: the case passed.
     shown: str = ""  # Additional output, such as the transcript for `--show`.
-    is_comparison: bool = False  # Whether `complaint` is a difference from Temporal, which may be a known one.
 
 
 class Report:
@@ -35,29 +34,15 @@ class Report:
     def __init__(self, out=sys.stdout, known=None):
         self.out = out
         self.known = known or {}
-        self.differing = []
         self.lock = threading.Lock()
         self.passed = 0
         self.skipped = 0
         self.voided = 0
         self.failed = []  # Name and the first line of the complaint.
 
-    def known_reason(self, result: Result) -> str | None:
-        return self.known.get(result.name) if result.is_comparison else None
-
-    def is_failure(self, result: Result) -> bool:
-        return bool(result.complaint) != bool(self.known_reason(result))
-
     def add(self, result: Result):
         with self.lock:
-            reason = self.known_reason(result)
             word = "ok  "
-            if reason and result.complaint:
-                self.differing.append(result.name)
-                print(f"known {result.name}  ({result.seconds:.1f} s): {reason}", file=self.out, flush=True)
-                return
-            if reason:
-                result.complaint = "this case no longer differs: remove its line from known_differences.txt"
             if result.complaint:
                 word = "FAIL"
                 self.failed.append(f"{result.name}: {first_line(result.complaint)}")
@@ -69,10 +54,11 @@ class Report:
             self.out.flush()
 
     def skip(self, name: str, reason: str):
-        """Reports a case whose set-up is impossible."""
+        """Reports a case whose set-up is impossible, in one line that CI compares with its list of allowed skips."""
+        assert ": " not in name, f"the name of a skip contains the separator: {name}"
         with self.lock:
             self.skipped += 1
-            print(f"skip {name}: {reason}", file=self.out, flush=True)
+            print(f"skipped: conformance: {name}: {first_line(reason)}", file=self.out, flush=True)
 
     def void(self, result: Result, stall: float):
         """Reports a failed attempt that does not count, because the machine stalled for `stall` seconds."""
@@ -83,10 +69,11 @@ class Report:
                 print(f"     {line}", file=self.out)
             self.out.flush()
 
+    def total(self) -> int:
+        return self.passed + len(self.failed) + self.skipped
+
     def finish(self) -> int:
         """Prints the failures and the totals, and returns the exit code. A run in which nothing passed fails."""
-        if self.differing:
-            print(f"{len(self.differing)} known differences, listed in known_differences.txt", file=self.out)
         if self.voided:
             print(f"{self.voided} attempts were void because of a stall, and repeated", file=self.out)
         for failure in self.failed:

@@ -9,6 +9,7 @@ import ctypes
 import json
 import os
 import pathlib
+import random
 import shutil
 import signal
 import socket
@@ -21,6 +22,8 @@ from harness import wire
 
 START_SECONDS_MAX = 60
 STOP_SECONDS_MAX = 30
+# Random, so that suites that start at the same time do not compete for the same ports.
+FIRST_PORT = random.randrange(20000, 30000)
 
 # Temporal's rate limits would make results depend on the suite's speed, its four partitions per queue would make the
 # order of tasks nondeterministic, and its checks before a deletion take up to a minute. Workflows see no difference.
@@ -235,7 +238,7 @@ def free_ports(count: int) -> int:
     Taken below the range from which the kernel gives ports to outgoing connections, so that none of those can take one
     before the server does.
     """
-    for port in range(20000 + os.getpid() % 10000, 32000, count):
+    for port in range(FIRST_PORT, 32000, count):
         if all(is_free(port + i) for i in range(count)):
             return port
     raise RuntimeError("no free port")

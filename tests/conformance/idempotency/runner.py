@@ -15,8 +15,11 @@ from .cases import CASES
 def run(options, report):
     scripts = [Script(f"idempotency/{it.__name__}", it.__doc__, it, 1, "usual", False) for it in CASES]
     scripts = [script for script in scripts if selected(script.name, options)]
-    if not scripts or options.against_itself:
+    if not scripts:
         return
+    if options.against_itself:
+        return report.skip("idempotency/*", "Temporal applies many of these retries a second time")
+
     with (
         servers.under_test(options, servers.SWITCHED_ON) as server,
         contextlib.closing(wire.Connection(server.addresses, server.http)) as connection,

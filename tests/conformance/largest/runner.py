@@ -1,4 +1,4 @@
-"""Runs every field if this part is named on the command line without `--short`, and otherwise a sample."""
+"""Runs every field if this part is named on the command line, and otherwise a sample."""
 
 import concurrent.futures
 import contextlib
@@ -44,7 +44,7 @@ def run(options, report):
         return report.skip("largest/*", "this part starts its own Everlog nodes: use --everlog, on Linux")
     if options.only and "largest" not in options.named_parts:
         return
-    is_whole = "largest" in options.named_parts and not options.short
+    is_whole = "largest" in options.named_parts
     count, idle = min(len(os.sched_getaffinity(0)), options.jobs, NODES_MAX), queue.SimpleQueue()
     # A node exits with the thread that has started it, so the threads outlive the nodes.
     with concurrent.futures.ThreadPoolExecutor(count) as threads, Issuer() as issuer, contextlib.ExitStack() as stack:
@@ -64,7 +64,7 @@ def run(options, report):
 
         fields = plan(nodes[0], report)
         chosen = [it for it in fields if (is_whole or it in SAMPLE) and selected(f"largest/{it}", options)]
-        list(threads.map(check, chosen))
+        list(threads.map(check, chosen[options.partition]))
 
 
 def plan(node, report):

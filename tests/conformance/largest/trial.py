@@ -47,7 +47,7 @@ class Trial:
             with worker(caller, queue) if queue and self.case.method in cases.ANSWERED else contextlib.nullcontext():
                 caller.send(self.case.method, message)
         except wire.Failure as failure:
-            assert failure.code not in FAULTS or self.case.is_rejected, repr(failure)
+            assert failure.code not in FAULTS, repr(failure)
             return failure
 
     def tenant(self, size):

@@ -1,9 +1,11 @@
 """Workflows of the Python SDK start on Temporal, are imported, complete on an Everlog cluster, and are exported."""
 
 import asyncio
+import collections
 import itertools
 import json
 import logging
+import re
 import time
 import traceback
 import uuid
@@ -41,12 +43,21 @@ def run(options, report):
     report.add(Result(NAME, time.monotonic() - begun, complaint, shown))
 
 
+def outcomes(summary):
+    """The number of runs by outcome, where "already imported" counts as "imported"."""
+    counts = collections.Counter()
+    for count, outcome in re.findall(r"(\d+) (?:already )?(\w+)", summary):
+        counts[outcome] += int(count)
+    return counts
+
+
 class Move:
     def __init__(self, cluster, source, running):
         self.cluster, self.source, self.queue = cluster, source, f"move-{uuid.uuid4()}"
         kinds = [*itertools.islice(itertools.cycle(KINDS), running - 1), "large", *["closed"] * 3]
         self.workflows = [(f"{self.queue}-{number}", kind, number) for number, kind in enumerate(kinds, 1)]
         self.selection = ("--query", f"TaskQueue = '{self.queue}'")
+        self.lengths = {}  # Of each workflow's history before the import.
 
     async def run(self):
         self.old, self.new = await Client.connect(self.source), await Client.connect(self.cluster.nodes[1].api)
@@ -56,6 +67,7 @@ class Move:
         runs = len(self.workflows) + sum(kind in ("parent", "chain", "reset") for _, kind, _ in self.workflows)
         while (await self.old.count_workflows(self.selection[1])).count < runs:
             await asyncio.sleep(0.2)
+        await self.each(self.measure)
 
         begun = time.monotonic()
         await self.everlog("import", "--address", self.source, "--workflow-id", self.workflows[0][0], says="1 imported")
@@ -97,8 +109,13 @@ class Move:
 
     async def everlog(self, *arguments, says, code=0):
         said = await asyncio.to_thread(self.cluster.everlog, *arguments, code=code)
-        # A run whose response was lost in a stall already exists at the second attempt.
-        assert f"runs: {says}\n" in said or "retrying in" in said, said
+        summary = re.search(r"runs: (.*)\n", said)
+        assert summary, said
+        if "retrying in" in said:
+            # A run whose response was lost already exists at the second attempt.
+            assert outcomes(summary[1]) == outcomes(says), said
+        else:
+            assert summary[1] == says, said
 
     async def each(self, step, wanted=lambda _: True):
         permits = asyncio.Semaphore(AT_A_TIME)
@@ -145,6 +162,9 @@ class Move:
             return is_started and await self.is_idle(self.old.get_workflow_handle(f"{handle.id}-child"), "signal")
         return ("workflow_execution_completed" if kind == "closed" else "timer_started") + "_event_attributes" in said
 
+    async def measure(self, name, _kind, _number):
+        self.lengths[name] = (await self.old.get_workflow_handle(name).describe()).history_length
+
     async def compare(self, name, kind, _number):
         handles = [client.get_workflow_handle(name) for client in (self.old, self.new)]
         old, new = [await it.describe() for it in handles]
@@ -153,10 +173,12 @@ class Move:
         for field in ("run_id", "status", "workflow_type", "task_queue", *times):
             assert getattr(old, field) == getattr(new, field), f"{name} has another {field}"
         assert await old.memo() == await new.memo()
+
+        old, new = [(await it.fetch_history()).events for it in handles]
+        assert len(new) >= self.lengths[name], f"{name} has {len(new)} of its {self.lengths[name]} events"
         # A timer or a sticky task may have timed out on either server since, and parents name
         # another namespace id.
         if kind not in ("timer", "parent", "large"):
-            old, new = [(await it.fetch_history()).events for it in handles]
             assert list(old)[: len(new)] == list(new)[: len(old)], f"{name} has another history"
 
     async def release(self, name, kind, number):

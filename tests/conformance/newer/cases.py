@@ -29,6 +29,12 @@ def has_context(message):
     return ENCODED in message.SerializeToString()
 
 
+def rejected(t, response, code):
+    """Whether the latest call, which returned `response`, failed with this code."""
+    errors = [line for line in t.lines if line.startswith("  ! ")]
+    return response is None and errors[-1].startswith(f"  ! {code}:")
+
+
 def update_with_context(t, update_id):
     request = Request(**commands.update_body(update_id))
     request.MergeFromString(bytes([6 << 3 | 2, len(ENCODED)]) + ENCODED)
@@ -41,7 +47,7 @@ def update_with_context(t, update_id):
 @case
 def context_of_a_workflow(t):
     """A retry, a successor and a reset keep the context. A child and a new chain do not get it."""
-    assert not t.start(**TOO_LONG)
+    assert rejected(t, t.start(**TOO_LONG), "InvalidArgument")
     t.start(retry_policy={"maximum_attempts": 2}, **WITH_CONTEXT)
     t.step(commands.fail_workflow())
     t.step(commands.continue_as_new(t))
@@ -74,7 +80,7 @@ def context_of_an_update(t):
 @case
 def context_of_standalone_executions(t):
     """An activity has the context of its start, and an operation that of its target."""
-    assert not standalone.start(t, **TOO_LONG)
+    assert rejected(t, standalone.start(t, **TOO_LONG), "InvalidArgument")
     standalone.start(t, **LONG, **WITH_CONTEXT)
     task = t.poll_activity()
     t.complete_activity(task)
@@ -116,7 +122,7 @@ def deleted_after_its_worker_commands(t):
     tasks = running(t, a="one")
     t.call("DeleteWorkflowExecution", workflow_execution={"workflow_id": t.id})
     assert receive(t, "one", tasks) == ["a"]
-    t.until(lambda: not t.describe(), "the deletion")
+    t.until(lambda: rejected(t, t.describe(), "NotFound"), "the deletion")
 
 
 @case
@@ -127,7 +133,7 @@ def pages_across_a_restart(t):
     task = t.poll()
     assert t.complete(task, marker, intermediate_page=True)
     t.restart()
-    assert not t.complete(task, page_number=1) and "NotFound" in t.lines[-2]
+    assert rejected(t, t.complete(task, page_number=1), "NotFound")
     task = t.poll()
     for number in range(pages + 1):
         assert t.complete(task, marker, marker, page_number=number, intermediate_page=number < pages, timeout=60)

@@ -13,8 +13,8 @@ from . import CASES, backups, monitoring, rules, traces  # noqa: F401  (register
 def run(options, report):
     if not options.starts_everlog:
         return report.skip("operations/*", "this part starts its own Everlog nodes: use --everlog")
-    if not all(map(shutil.which, ("prometheus", "promtool"))):
-        return report.skip("operations/*", "this part needs `prometheus` and `promtool` on the PATH")
+    if not all(map(shutil.which, ("prometheus", "promtool", "cc"))):
+        return report.skip("operations/*", "this part needs `prometheus`, `promtool` and `cc` on the PATH")
     for name, function in CASES.items():
         if selected(name, options):
             run_case(name, function, options, report)

@@ -99,6 +99,7 @@ def a_dead_collector_harms_nothing(t):
         node.env = exporting(*way) | {"OTEL_BSP_MAX_QUEUE_SIZE": "16"}
     for number, node in enumerate(t.bootstrap() * 30):
         node.start_workflow(f"start-{number}")
+        node.call("DescribeWorkflowExecution", execution={"workflow_id": f"start-{number}"})
     for node in t.nodes:
         node.process.terminate()
         assert node.process.wait(WAIT_SECONDS_MAX) == 0, f"{node.name} did not stop in order"

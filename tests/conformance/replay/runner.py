@@ -27,6 +27,7 @@ MODES = ("plain", "sealed")
 SECONDS_MAX = 120
 ROLLOUTS_AT_A_TIME = 2
 FORGED = "forged-"
+ORIGINS = ("everlog-", "python-", "rust-", FORGED)
 # With this flag in a history the official SDKs compare ids and types as well, as they do in their own histories.
 ID_AND_TYPE_CHECKS = 1
 
@@ -47,6 +48,10 @@ def run(options, report):
             for result in recorded.result():
                 report.add(result)
         files = sorted(map(str, directory.glob("*.json")))
+        if not options.only:
+            # The histories come from the server's list: if that were empty, nothing would be replayed.
+            missing = [f"no history is named {it}*" for it in ORIGINS if not any(directory.glob(f"{it}*.json"))]
+            report.add(Result("replay/every_origin_has_histories", 0.0, "\n".join(missing)))
         for sdk, program in programs.items() if files else ():
             begun = time.monotonic()
             lines = map(parsed, output([*program, "replay", *files], limit))
@@ -80,12 +85,17 @@ def check_versions(programs, options, directory, report):
     programs = {sdk: program for sdk, program in programs.items() if selected(name(sdk), options)}
     for language, build in builds.items():
         sdk = language.DIRECTORY.name
+        if not selected(name(sdk), options):
+            continue
         if reason := MISSING[language]():
             report.skip(name(sdk), reason)
-        elif selected(name(sdk), options):
+        else:
             programs[sdk] = build()
-    if options.against_itself or not programs:
+    if not programs:
         return
+    if options.against_itself:
+        return report.skip("replay/check-version", "the command needs an Everlog server")
+
     everlog, limit = cargo.beside_server(options, "everlog"), SECONDS_MAX * options.timeout_scale
     children = concurrent.futures.ProcessPoolExecutor(ROLLOUTS_AT_A_TIME, multiprocessing.get_context("spawn"))
     with servers.under_test(options, nodes=3) as server, children:
@@ -106,7 +116,7 @@ def output(command, limit) -> list[str]:
 
 def check(how, files, complaints, begun, report):
     """One case for the histories of each SDK, and one for the forged ones."""
-    for origin in ("everlog-", "python-", "rust-", FORGED):
+    for origin in ORIGINS:
         own = [file for file in files if pathlib.Path(file).name.startswith(origin)]
         wrong = [
             f"{pathlib.Path(file).name}: {complaints.get(file, 'not reported') or 'it replays'}"

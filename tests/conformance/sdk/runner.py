@@ -15,23 +15,17 @@ from harness import node, servers, stalls
 from harness.report import Result, selected
 
 from . import go, java, python, rust, topics, typescript
-from .batch import WITHOUT_CACHE
 
 # Each batch is a process that loads an SDK: more at a time only slows all of them down.
 JOBS_MAX = {python: 6, typescript: 3, rust: 4, go: 4, java: 2}
 # The SDKs that are skipped on a machine without their toolchain.
 MISSING = {typescript: node.missing, go: go.missing, java: java.missing}
 LINES_SHOWN_MAX = 20
-# The topics that `--short` also runs without the SDK's workflow cache.
-SHORT_WITHOUT_CACHE = ("messages", "updates")
-# `--short` runs these SDKs against three nodes, and the others against `--nodes`.
-SHORT_ON_A_CLUSTER = (rust,)
 
 
 def run(options, report):
     def is_chosen(name):
-        is_variation = name.endswith(WITHOUT_CACHE) and topics.of(name) not in SHORT_WITHOUT_CACHE
-        return selected(name, options) and not (options.short and is_variation)
+        return selected(name, options)
 
     if not options.only:
         for result in topics.check():
@@ -43,9 +37,10 @@ def run(options, report):
             report.skip(f"{language.DIRECTORY.name}/*", reason)
         # Collecting the batches installs, bundles and compiles, so it is done before the server starts.
         elif batches := list(language.batches(is_chosen)):
-            nodes = 3 if options.short and language in SHORT_ON_A_CLUSTER else options.nodes
-            with servers.under_test(options, nodes=nodes) as server, stalls.Monitor(server.addresses[0]) as monitor:
+            with servers.under_test(options) as server, stalls.Monitor("sdk") as monitor:
                 run_language(language, batches, server, monitor, options, report)
+        elif not options.only:
+            report.add(Result(language.__name__, 0.0, "the SDK's programs list no cases"))
 
 
 def run_language(language, batches, server, monitor, options, report):

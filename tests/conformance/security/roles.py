@@ -51,6 +51,8 @@ UI_ROUTES = (
 AS_A_PAGE = {"x-everlog-action": "1", "cookie": "_csrf=same", "x-csrf-token": "same"}
 PEER_PROTO = pathlib.Path(__file__).resolve().parents[3] / "proto" / "cluster.proto"
 SIGNATURE_BYTES = 32
+# These codes do not show that a caller was let in.
+FAULTS = ("Internal", "Unavailable")
 COLUMNS = ("none", "expired", "wrong key", "audience", "namespace", "too low", "right")
 
 
@@ -59,13 +61,15 @@ def grpc_doors():
 
     def knock(method, has_namespace, caller, namespace):
         code = caller.code(method, **({"namespace": namespace} if has_namespace else {}))
-        assert code != "Unavailable" or "RemoteCluster" in method, f"{method}: {code}"
+        assert code not in FAULTS or "RemoteCluster" in method, f"{method}: {code}"
         return code == DENIED.code
 
     def knock_at_own(path, caller, namespace):
         # The namespace is the first field of each request.
         message = bytes([1 << 3 | 2, len(namespace)]) + namespace.encode()
-        return caller.code(path, message=message) == DENIED.code
+        code = caller.code(path, message=message)
+        assert code not in FAULTS, f"{path}: {code}"
+        return code == DENIED.code
 
     for package, service in (("events", "EventService"), ("inspect", "InspectService")):
         for method in re.findall(r"rpc (\w+)", PEER_PROTO.with_name(f"{package}.proto").read_text()):
@@ -208,7 +212,7 @@ def forged_task_token(site):
     """A task token without a valid signature is rejected, even from a caller with the worker role."""
     token, worker = task_token(site, "forged"), site.holder("temporal-system:worker")
     for forged in (token[:-SIGNATURE_BYTES], token[:-SIGNATURE_BYTES] + bytes(SIGNATURE_BYTES)):
-        assert worker.code("RespondWorkflowTaskCompleted", task_token=forged) != "Ok"
+        equal(worker.code("RespondWorkflowTaskCompleted", task_token=forged), "InvalidArgument")
     worker.call("RespondWorkflowTaskCompleted", task_token=token)
 
 

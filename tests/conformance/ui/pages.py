@@ -4,9 +4,6 @@ from differential.commands import payload, payloads
 
 from .case import case
 
-# Endpoints that Everlog does not serve, so a page that requests one shows an error.
-NOT_SERVED = ("/worker-deployments", "/nexus", "/batch-operations", "/activities", "/activity-count")
-
 
 @case
 def lists_with_filters(t):
@@ -176,7 +173,7 @@ def namespaces(t):
     t.see("Retention Period")
 
 
-@case(rejected=NOT_SERVED)
+@case
 def workers(t):
     """The pollers of a queue, and all workers."""
     t.start()
@@ -190,7 +187,7 @@ def workers(t):
     t.see("@")
 
 
-@case(rejected=NOT_SERVED)
+@case
 def pages_of_unserved_features(t):
     """Pages of unused or unsupported features still load."""
     pages = ("batch-operations", "activities", "nexus-operations", "worker-deployments", "/nexus", "archival")

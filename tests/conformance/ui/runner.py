@@ -54,6 +54,8 @@ def browse(browser, server, options, report):
     until(lambda: wire.over_http(server.ui, "GET", "/")[0], 200, "the files of the Web UI")
     if options.starts_everlog:
         from . import console, login  # noqa: F401  (they start nodes of their own)
+    else:
+        report.skip("ui/console_and_login", "these cases start their own Everlog nodes: use --everlog")
     with contextlib.ExitStack() as stack:
         stack.callback(connection.close)
         stack.enter_context(worker(server.addresses[-1], queue))

@@ -3,8 +3,6 @@
 import pathlib
 import re
 
-from harness.transcripts import Recordings
-
 from .columns import COLUMNS
 from .rows import ROWS
 
@@ -18,12 +16,11 @@ WITHOUT_ROW = {
 }
 
 
-def gaps():
+def gaps(recorded):
     parts = set(re.findall(r"#\[serde\(skip\)\]\s+pub (\w+):", (ENGINE / "execution.rs").read_text()))
     covered = {part for row in ROWS.values() for part in row.state} | WITHOUT_ROW.keys()
     yield from (f"Execution.{part} has no row in the matrix" for part in sorted(parts - covered))
     yield from (f"the matrix names Execution.{part}, which does not exist" for part in sorted(covered - parts))
-    recorded = Recordings("differential").answers
     for name, row in ROWS.items():
         yield from (f"{name} has a reason for the unknown column {it}" for it in row.impossible.keys() - COLUMNS.keys())
         for column in COLUMNS:

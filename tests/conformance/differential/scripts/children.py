@@ -251,7 +251,7 @@ def canceled_after_it_continued(t):
     t.start()
     t.step(start_child(t))
     first = t.until_event("CHILD_WORKFLOW_EXECUTION_STARTED").child_workflow_execution_started_event_attributes
-    child_step(t, continue_as_new(t, task_queue={"name": t.queue_of("child")}))
+    child_step(t, continue_as_new(t, task_queue={"name": t.queue_of("child")}, backoff_start_interval=seconds(AMPLE)))
     t.step(cancel_external(t, "child", first.workflow_execution.run_id, child_workflow_only=True))
     t.until_event("EXTERNAL_WORKFLOW_EXECUTION_CANCEL_REQUESTED")
     child_step(t, complete_workflow())

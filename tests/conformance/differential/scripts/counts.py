@@ -67,6 +67,7 @@ def executions_of_a_batch(t):
             max_operations_per_second=10_000,
         )
         t.until(is_over(t, f"{count}"), "the end of the batch")
+        t.note("job", t.quiet("DescribeBatchOperation", job_id=f"{count}").job_id)
 
 
 def is_over(t, job_id):

@@ -28,7 +28,9 @@ def set_fields(message):
 def succeeds(t, method, **fields):
     try:
         t.quiet(method, **fields)
-    except wire.Failure:
+    except wire.Failure as error:
+        if error.code == "Internal":
+            raise
         return False
     return True
 

@@ -302,8 +302,8 @@ def newer_variants(t):
     for fields in ({"completion_callbacks": [{"nexus_handler": {"service": "s"}}]}, {"links": [{"callback": {}}]}):
         try:
             t.quiet("StartWorkflowExecution", **start, **fields)
-        except wire.Failure:
-            t.note(*fields, "rejected")
+        except wire.Failure as error:
+            t.note(*fields, error.code)
 
 
 @script

@@ -359,8 +359,8 @@ def gone(t):
     try:
         t.quiet("DescribeSchedule", schedule_id=t.id)
         return False
-    except wire.Failure:
-        return True
+    except wire.Failure as failure:
+        return failure.code == "NotFound"
 
 
 @script

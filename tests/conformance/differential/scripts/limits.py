@@ -160,7 +160,17 @@ def large_history(t):
     for _ in range(5):
         t.signal(input=blob(1 << 20))
     task = t.quiet_poll()
-    started = task.history.events[-1].workflow_task_started_event_attributes
+    t.note("events in the first page", len(task.history.events))
+
+    events = list(task.history.events)
+    token = task.next_page_token
+    while token:
+        page = t.quiet("GetWorkflowExecutionHistory", execution=task.workflow_execution, next_page_token=token)
+        events += page.history.events
+        token = page.next_page_token
+    t.note("events in all pages", len(events))
+
+    started = events[-1].workflow_task_started_event_attributes
     t.note("continue as new is suggested", started.suggest_continue_as_new)
     t.note("because", list(started.suggest_continue_as_new_reasons))
 

@@ -142,7 +142,7 @@ def answers_of_an_endpoint(t):
         t.quiet_step(complete_workflow())
 
 
-@script(seconds=3)
+@script(seconds=3, tight=True)
 def odd_answers_are_tried_again(t):
     """A response that is not valid Nexus counts as a failed attempt."""
     with Peer(t, (502, {}, {"message": "nobody behind me"})) as peer:

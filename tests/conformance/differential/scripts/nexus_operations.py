@@ -150,7 +150,7 @@ def handler_errors_of_older_workers(t):
     t.step(complete_workflow())
 
 
-@script(seconds=4)
+@script(seconds=4, tight=True)
 def retried(t):
     """Retryable handler errors are retried after a backoff, and only Describe shows them."""
     endpoint(t)
@@ -332,7 +332,7 @@ def too_many(t):
     t.step(schedule_operation(t))
 
 
-@script(seconds=12)
+@script(seconds=12, tight=True)
 def nobody_takes_it(t):
     """A request that no worker polls in time is made again."""
     endpoint(t)

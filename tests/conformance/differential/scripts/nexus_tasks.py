@@ -38,23 +38,25 @@ def polls(t):
     poll_nexus(t, identity="i" * 1001)
 
 
-@script(seconds=2)
+@script(seconds=2, opted_in=True)
 def a_worker_stops(t):
     """The polls of a worker that shuts down are answered empty."""
     poll = t.background(
-        "PollNexusTaskQueue", task_queue={"name": nexus_queue(t)}, worker_instance_key="instance", timeout=30
+        "PollNexusTaskQueue", task_queue={"name": nexus_queue(t)}, worker_instance_key="instance", timeout=60
     )
     t.settle()
+    t.note("the poll waits", not poll.future.done())
     t.call(
         "ShutdownWorker",
         task_queue=nexus_queue(t),
         worker_instance_key="instance",
         task_queue_types=["TASK_QUEUE_TYPE_NEXUS"],
     )
+    t.until(poll.future.done, "the end of the poll")
     poll.join()
 
 
-@script
+@script(tight=True)
 def rejected_completions(t):
     """Invalid responses leave the task pending."""
     task = waiting(t)
@@ -76,7 +78,7 @@ def rejected_completions(t):
     t.describe()
 
 
-@script
+@script(tight=True)
 def rejected_failures(t):
     """RespondNexusTaskFailed requires a handler failure."""
     task = waiting(t)
@@ -88,7 +90,7 @@ def rejected_failures(t):
     t.describe()
 
 
-@script
+@script(tight=True)
 def completions_of_another_kind(t):
     """The response to a cancel request is not a valid response to a start."""
     task = waiting(t)
@@ -97,7 +99,7 @@ def completions_of_another_kind(t):
     t.describe()
 
 
-@script
+@script(tight=True)
 def no_completion_at_all(t):
     """An empty response is not valid either."""
     task = waiting(t)

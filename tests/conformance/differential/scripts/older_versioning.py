@@ -46,9 +46,9 @@ def rules(t):
     t.call("UpdateWorkerVersioningRules")
 
 
-@script
+@script(seconds=28)
 def workers_of_the_older_kind(t):
-    """Polls with the older versioning are rejected."""
+    """Polls with the older versioning return empty."""
     capabilities = {"build_id": "1", "use_versioning": True}
     t.poll(worker_version_capabilities=capabilities)
     t.poll_activity(worker_version_capabilities=capabilities)

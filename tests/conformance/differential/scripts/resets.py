@@ -174,7 +174,7 @@ def activities(t):
     t.complete_activity(first)
 
 
-@script
+@script(seconds=15)
 def a_started_activity(t):
     """The reset point is between the start of an activity and its close."""
     t.start()
@@ -189,7 +189,7 @@ def a_started_activity(t):
     t.step(complete_workflow())
 
 
-@script
+@script(seconds=15)
 def timers(t):
     """A timer that had fired fires again, at once if its time has passed."""
     t.start()
@@ -223,7 +223,7 @@ def updated_and_reset(t):
     reset(t, 4)
 
 
-@script
+@script(seconds=15)
 def updates_are_reapplied(t):
     """An update after the reset point is reapplied as an admitted event, which delivers it to the worker; a repeated
     request gets the outcome.

@@ -589,7 +589,8 @@ def times_of_2030(t, cron):
     if create(t, spec={"cron_string": [cron]}, state={"paused": True}) is not None:
         year = {"start_time": {"seconds": 1_893_456_000}, "end_time": {"seconds": 1_924_992_000}}
         times = t.quiet("ListScheduleMatchingTimes", schedule_id=t.id, **year).start_time
-        t.note(cron, [time.ToJsonString() for time in times])
+        # Not in RFC 3339, which the transcript would replace with a placeholder.
+        t.note(cron, [str(time.ToDatetime()) for time in times])
         delete(t)
 
 

@@ -1,5 +1,7 @@
 """Standalone activities: cancel, terminate, delete, pause, reset, update options."""
 
+from harness import wire
+
 from ..case import AMPLE, script
 from ..commands import failure, payloads, seconds
 from ..standalone import cancel, complete_by_id, describe, of, outcome, start, terminate, until_closed
@@ -145,8 +147,8 @@ def deleted(t):
         def check():
             try:
                 t.quiet("DescribeActivityExecution", activity_id=activity_id)
-            except Exception:
-                return True
+            except wire.Failure as error:
+                return error.code == "NotFound"
 
         t.until(check, "the deletion")
 

@@ -2,6 +2,8 @@
 
 import time
 
+from harness import wire
+
 from ..case import AMPLE, script
 from ..commands import (
     cancel_workflow,
@@ -169,7 +171,7 @@ def completed_before_it_was_started(t):
     describe(t)
 
 
-@script(seconds=2)
+@script(seconds=2, tight=True)
 def completed_while_it_backs_off(t):
     """The handler has failed and its workflow keeps running."""
     begin(t)
@@ -239,8 +241,8 @@ def until_gone(t, operation_id):
     def gone():
         try:
             t.quiet("DescribeNexusOperationExecution", operation_id=operation_id)
-        except Exception:
-            return True
+        except wire.Failure as error:
+            return error.code == "NotFound"
 
     t.until(gone, "the deletion")
 
@@ -328,7 +330,7 @@ def failed(t):
         outcome(t, t.other(f"older-handler-{name}"))
 
 
-@script
+@script(tight=True)
 def handler_errors_permanently(t):
     """A non-retryable handler error."""
     endpoint(t)
@@ -342,7 +344,7 @@ def handler_errors_permanently(t):
     describe(t, t.other("empty"))
 
 
-@script(seconds=3)
+@script(seconds=3, tight=True)
 def retried(t):
     """A retryable handler error is followed by another attempt."""
     begin(t)
@@ -356,7 +358,7 @@ def retried(t):
     describe(t)
 
 
-@script(seconds=3)
+@script(seconds=3, tight=True)
 def ended_while_it_backs_off(t):
     """An operation that is backing off can be terminated or cancelled."""
     endpoint(t)
@@ -408,7 +410,7 @@ def cancelled(t):
     describe(t)
 
 
-@script(seconds=4)
+@script(seconds=4, tight=True)
 def cancellation_is_retried(t):
     """A cancel request is retried after a retryable error, and not after a non-retryable one."""
     endpoint(t)
@@ -638,7 +640,7 @@ def waiting_for_changes(t):
     describe(t, run_id=run_id, long_poll_token=token, timeout=2)
 
 
-@script(seconds=2)
+@script(seconds=2, tight=True)
 def waiting_for_the_next_attempt(t):
     """The end of a backoff wakes a long poll."""
     run_id = begin(t).run_id

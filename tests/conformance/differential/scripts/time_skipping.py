@@ -128,7 +128,7 @@ def rejections(t):
             {**SKIPS, "fast_forward_config": {"id": "f"}},
             fast_forward("f", 0),
             fast_forward("f", -1),
-            fast_forward("f" * 1001, 1),
+            fast_forward("f" * 1001, HOUR),
             {**SKIPS, "max_session_skip_count": -1},
             {**SKIPS, "max_session_skip_count": 1_000_000},
         ]

@@ -71,7 +71,7 @@ def replacing_a_running_workflow(t):
     call.join()
 
 
-@script
+@script(seconds=15)
 def without_a_policy(t):
     """A request without a workflow id conflict policy."""
     t.update_with_start().join()

@@ -1,5 +1,7 @@
 """Workflow tasks: scheduling, start, completion, failure and timeout."""
 
+import time
+
 from ..case import AMPLE, script
 from ..commands import complete_workflow, payloads, record_marker, schedule_activity, seconds, start_timer
 
@@ -254,8 +256,10 @@ def no_inline_task_without_need(t):
 @script
 def empty_long_poll(t):
     """A poll that finds nothing returns empty shortly before the caller's deadline."""
-    t.poll(timeout=3)
-    t.poll_activity(timeout=3)
+    for poll in (t.poll, t.poll_activity):
+        start = time.monotonic()
+        poll(timeout=3)
+        t.note("the poll has waited", time.monotonic() - start > 0.5)
 
 
 @script

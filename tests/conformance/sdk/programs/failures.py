@@ -131,3 +131,4 @@ async def no_worker(env):
     handle = await env.start("Anything")
     await raises(asyncio.TimeoutError, asyncio.wait_for(handle.result(), 1))
     await handle.terminate()
+    await raises(WorkflowFailureError, handle.result())

@@ -1,0 +1,1 @@
+"""Tests of the harness itself: it must fail for a wrong server."""

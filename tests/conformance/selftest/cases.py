@@ -1,0 +1,169 @@
+"""The cases. Each lets the suite pass, breaks one thing, and expects the complaint about that."""
+
+import io
+import threading
+import time
+from unittest import mock
+
+from harness import stalls
+from harness.report import Report
+from harness.wire import grpc
+
+from .suite import METHOD, NAME, PART, counts
+
+CASES = {}
+
+
+def case(function):
+    CASES[f"selftest/{function.__name__}"] = function
+
+
+def internal_error(context):
+    context.abort(grpc.StatusCode.INTERNAL, "the handler panicked")
+
+
+def empty_message(_context):
+    return b""
+
+
+def too_late(context):
+    cancelled = threading.Event()
+    if context.add_callback(cancelled.set):
+        cancelled.wait()
+    return counts(1)(context)
+
+
+def wrong_once():
+    handlers = iter([internal_error])
+    return lambda context: next(handlers, counts(1))(context)
+
+
+WRONG_HANDLERS = (internal_error, empty_message, counts(3))
+
+
+def record(suite):
+    suite.passes("--record")
+    suite.passes()
+    suite.passes("--live")
+
+
+def record_a_difference(suite):
+    suite.known[NAME] = "it counts one more"
+    suite.everlog.handler = counts(2)
+    record(suite)
+
+
+@case
+def wrong_answers(suite):
+    record(suite)
+    for handler in WRONG_HANDLERS:
+        suite.everlog.handler = handler
+        suite.fails("differs from the recording")
+        suite.fails("--- Temporal", "--live")
+        suite.fails("--- Temporal", "--record")
+
+
+@case
+def case_without_a_recording(suite):
+    record(suite)
+    suite.script.name += "_renamed"
+    suite.fails("not recorded")
+    suite.fails("is recorded but does not exist")
+
+
+@case
+def known_difference_with_wrong_answers(suite):
+    record_a_difference(suite)
+    for handler in WRONG_HANDLERS:
+        suite.everlog.handler = handler
+        suite.fails("differs from its pin")
+        suite.fails("differs from its pin", "--live")
+        suite.fails("differs from its pin", "--temporal", "stub")
+
+
+@case
+def known_difference_without_a_pin(suite):
+    record(suite)
+    suite.known[NAME] = "it counts one more"
+    suite.everlog.handler = counts(2)
+    suite.fails("has no pin")
+
+
+@case
+def known_difference_without_a_case(suite):
+    record(suite)
+    suite.known[f"{PART}/workflows.removed"] = "it was different"
+    suite.fails("does not exist")
+
+
+@case
+def known_difference_that_is_gone(suite):
+    record_a_difference(suite)
+    suite.temporal.handler = counts(2)
+    suite.fails("no longer differs", "--live")
+    suite.fails("no longer differs", "--record")
+    suite.fails("no longer differs")
+
+    suite.known.clear()
+    suite.fails("is pinned but is not a known difference")
+    record(suite)
+
+
+@case
+def known_difference_with_a_stale_recording(suite):
+    record_a_difference(suite)
+    suite.temporal.handler = counts(3)
+    suite.fails("Temporal's answer differs from its recording", "--live")
+
+
+@case
+def aborted_script_is_not_pinned(suite):
+    suite.script.function = lambda t: t.note("count", t.quiet(METHOD).count)
+    record_a_difference(suite)
+    suite.everlog.handler = internal_error
+    suite.fails("differs from its pin", "--record")
+
+
+@case
+def slow_server(suite):
+    record(suite)
+    suite.script.function = lambda t: t.call(METHOD, timeout=2 * stalls.STALL_SECONDS)
+    suite.everlog.handler = too_late
+    suite.fails("differs from the recording")
+
+    # The machine may really stall meanwhile, so this cannot assert that no attempt was void.
+    assert suite.everlog.methods == {METHOD}, f"the server is probed: {suite.everlog.methods}"
+
+
+@case
+def failure_is_repeated_only_after_a_stall(suite):
+    record(suite)
+    with mock.patch.object(stalls.Monitor, "stall", return_value=0):
+        suite.everlog.handler = wrong_once()
+        suite.fails("differs from the recording")
+
+    with mock.patch.object(stalls.Monitor, "stall", return_value=stalls.STALL_SECONDS):
+        suite.everlog.handler = wrong_once()
+        suite.passes()
+        suite.everlog.handler = internal_error
+        suite.fails("differs from the recording")
+
+
+@case
+def slow_disk_is_a_stall(_suite):
+    start = time.monotonic()
+    released = threading.Event()
+    with mock.patch.object(stalls.os, "fsync", lambda _: released.wait()), stalls.Monitor(PART) as monitor:
+        time.sleep(2 * stalls.STALL_SECONDS)
+        released.set()
+        assert monitor.stall(start, time.monotonic())
+
+
+@case
+def skip_is_one_line_and_no_success(_suite):
+    report = Report(io.StringIO())
+    report.skip(NAME, "a tool is missing\nwith details")
+    assert report.finish() == 1
+
+    lines = report.out.getvalue().splitlines()
+    assert lines == [f"skipped: conformance: {NAME}: a tool is missing", "0 passed, 0 failed, 1 skipped"], lines
