@@ -98,20 +98,24 @@ pub struct Append {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppendReply {
-    #[prost(oneof = "append_reply::Outcome", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "append_reply::Outcome", tags = "1, 3, 4")]
     pub outcome: ::core::option::Option<append_reply::Outcome>,
 }
 /// Nested message and enum types in `AppendReply`.
 pub mod append_reply {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Accepted {
+        /// The follower's log matches the leader's up to here. Absent if the request named no entry.
+        #[prost(message, optional, tag = "1")]
+        pub matching: ::core::option::Option<super::LogId>,
+    }
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Outcome {
-        #[prost(bool, tag = "1")]
-        Success(bool),
-        /// Only the entries up to this one were accepted.
-        #[prost(message, tag = "2")]
-        Partial(super::LogId),
-        #[prost(bool, tag = "3")]
-        Conflict(bool),
+        #[prost(message, tag = "1")]
+        Accepted(Accepted),
+        /// The `prev` of the request, which the follower's log lacks.
+        #[prost(message, tag = "3")]
+        Conflict(super::LogId),
         #[prost(message, tag = "4")]
         HigherVote(super::Vote),
     }
@@ -122,8 +126,9 @@ pub struct VoteRequest {
     pub vote: ::core::option::Option<Vote>,
     #[prost(message, optional, tag = "2")]
     pub last_log_id: ::core::option::Option<LogId>,
-    #[prost(bool, tag = "3")]
-    pub leadership_transfer: bool,
+    /// The leader that has asked the candidate to take over. Its followers vote despite its lease.
+    #[prost(message, optional, tag = "3")]
+    pub transfer_from: ::core::option::Option<Vote>,
     /// A pre-vote request, which changes no state at the receiver.
     #[prost(bool, tag = "4")]
     pub pre_vote: bool,

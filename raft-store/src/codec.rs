@@ -131,7 +131,7 @@ mod tests {
     use crate::{tests::golden::check, types::Member, wal::record::Kind};
 
     /// One payload of every kind.
-    fn payloads() -> [EntryPayload<Payload, u64, Member>; 3] {
+    fn payloads() -> [EntryPayload<Payload, Membership<u64, Member>>; 3] {
         let member = Member { peer_address: "peer:1".to_owned(), api_address: "api:2".to_owned() };
         let nodes: BTreeMap<u64, Member> = [(1, member.clone()), (2, member)].into();
         let configs = vec![[1].into(), [1, 2].into()];

@@ -11,15 +11,17 @@ mod entries;
 use std::{
     fmt::Debug,
     io,
-    ops::{Bound, RangeBounds},
+    ops::{Bound, Range, RangeBounds},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
 
+use futures::{Stream, StreamExt as _, stream};
 use openraft::{
-    OptionalSend, RaftLogReader,
+    EntryPayload, OptionalSend, RaftLogReader,
+    impls::leader_id_adv::LeaderId,
     storage::{IOFlushed, LogState, RaftLogStorage},
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
@@ -41,6 +43,8 @@ const COMMITTED_HINT_EVERY: u64 = 64;
 const READ_BYTES_MAX: u64 = 1 << 20;
 /// Largest gap of other groups' records that a read spans instead of splitting in two.
 const READ_GAP_BYTES_MAX: u64 = 64 << 10;
+/// Marks an entry as a placeholder. No election reaches this term.
+const PLACEHOLDER_LEADER: LeaderId<u64, u64> = LeaderId { term: u64::MAX, node_id: u64::MAX };
 
 /// The Raft log of one group. Cheap to clone.
 #[derive(Clone)]
@@ -186,6 +190,16 @@ impl LogStore {
         Ok(true)
     }
 
+    /// Reads the entry that a placeholder stands for. Returns any other entry as it is.
+    pub(crate) async fn resolve(&mut self, entry: EntryOf<Types>) -> io::Result<EntryOf<Types>> {
+        if entry.log_id.leader_id != PLACEHOLDER_LEADER {
+            return Ok(entry);
+        }
+        let index = entry.log_id.index;
+        let found = self.try_get_log_entries(index..=index).await?.pop();
+        found.ok_or_else(|| io::Error::other(format!("cannot apply entry {index}: it is not in the log")))
+    }
+
     /// Drops the values that proposers attached to applied entries.
     pub(crate) fn release(&self, applied: u64) {
         self.lock().entries.release(applied);
@@ -265,21 +279,31 @@ fn readable_at_once(locations: &[Location]) -> (usize, u64) {
     (count, end - first.offset)
 }
 
+fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(start) => start + 1,
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(end) => end.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
+fn placeholder(index: u64) -> EntryOf<Types> {
+    let log_id = LogIdOf::<Types> { leader_id: PLACEHOLDER_LEADER, index };
+    EntryOf::<Types> { log_id, payload: EntryPayload::Blank }
+}
+
 impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
     ) -> Result<Vec<EntryOf<Types>>, io::Error> {
-        let from = match range.start_bound() {
-            Bound::Included(from) => *from,
-            Bound::Excluded(from) => from + 1,
-            Bound::Unbounded => 0,
-        };
-        let to = match range.end_bound() {
-            Bound::Included(to) => to.saturating_add(1),
-            Bound::Excluded(to) => *to,
-            Bound::Unbounded => u64::MAX,
-        };
+        let Range { start: from, end: to } = half_open(&range);
         loop {
             let (first, locations, cached) = self.lock().entries.get(from, to);
             match self.read(first, &locations) {
@@ -292,6 +316,28 @@ impl RaftLogReader<Types> for LogStore {
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    /// Reads entries for the state machine.
+    ///
+    /// openraft reads up to 1,024 entries ahead of it, whatever their size, so a follower that appends faster than it
+    /// applies would hold its whole backlog in memory. Beyond the size of the entry cache, openraft therefore gets
+    /// placeholders, of which it uses only the index. The state machine [resolves](LogStore::resolve) them.
+    async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> impl Stream<Item = Result<EntryOf<Types>, io::Error>> + OptionalSend {
+        let range = half_open(&range);
+        let bytes_max = self.wal.options().cached_bytes_max;
+        if self.lock().entries.unapplied_exceed(range.end, bytes_max) {
+            return stream::iter(range.map(placeholder).map(Ok)).left_stream();
+        }
+
+        let entries = match self.try_get_log_entries(range).await {
+            Ok(entries) => entries.into_iter().map(Ok).collect(),
+            Err(error) => vec![Err(error)],
+        };
+        stream::iter(entries).right_stream()
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<Types>>, io::Error> {

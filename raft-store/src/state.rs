@@ -79,6 +79,7 @@ impl RaftStateMachine<Types> for StateMachine {
             }
             let (entry, responder) = next?;
             self.tables.wait_for_capacity().await?;
+            let entry = self.log.resolve(entry).await?;
             let log_id = entry.log_id;
             let mut batch = Batch::new(self.tables.clone());
             let reply = match entry.payload {

@@ -1,8 +1,7 @@
 //! Multi-Raft: one openraft group per shard, all over one store and one transport.
 //!
 //! A shard proposes entries, awaits their outcome, confirms leadership before a read, and watches for leader changes.
-//! Everything else about openraft, whose interface is not stable yet, stays in this module: its types, its
-//! configuration and its messages.
+//! Everything else about openraft stays in this module: its types, its configuration and its messages.
 //!
 //! # Invariants
 //!
@@ -17,9 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use everlog_raft_store::{Machine, Member, Store, threads::spawn_blocking};
+use everlog_raft_store::{Machine, Member, StateMachine, Store, threads::spawn_blocking};
 use prometheus_client::metrics::gauge::Gauge;
-use tokio::sync::watch;
+use tokio::{sync::watch, task::JoinHandle};
 
 use crate::transport::Peers;
 use everlog_common::config;
@@ -126,12 +125,12 @@ impl Groups {
         for (group, (log, state)) in opened {
             let log = bounded::Bounded { log, bytes_max: config.append_bytes_max as usize };
             let network = network::Network::new(group, peers.clone(), log.clone(), transfers.clone());
-            starting.push(tokio::spawn(Raft::new(me, library.clone(), network, log, state)));
+            starting.push(spawn_raft(me, library.clone(), network, log, state));
         }
         let mut groups = Vec::new();
         for (group, started) in (0..).zip(starting) {
             let failed = |source| Error::Start { group, source };
-            let raft = started.await.map_err(|died| failed(died.into()))?.map_err(|it| failed(it.into()))?;
+            let raft = started.await.map_err(|died| failed(died.into()))?.map_err(failed)?;
             groups.push(Group::new(group, me, raft, store.tables(), machine.clone(), metrics));
         }
         store.opened();
@@ -269,6 +268,18 @@ impl Groups {
     }
 }
 
+/// Starts one group. Not an `async fn`, so that openraft is compiled here and not in each crate that awaits
+/// [`Groups::start`].
+fn spawn_raft(
+    me: u64,
+    config: Arc<openraft::Config>,
+    network: network::Network,
+    log: bounded::Bounded,
+    state: StateMachine,
+) -> JoinHandle<Result<Raft, BoxError>> {
+    tokio::spawn(async move { Ok(Raft::new(me, config, network, log, state).await?) })
+}
+
 /// Translates our configuration to openraft's.
 fn openraft_config(config: &config::Raft) -> Result<openraft::Config, Error> {
     let library = openraft::Config {
@@ -283,8 +294,7 @@ fn openraft_config(config: &config::Raft) -> Result<openraft::Config, Error> {
         max_in_snapshot_log_to_keep: u64::MAX,
         // A partitioned node must not raise the term and depose a working leader.
         enable_pre_vote: Some(true),
-        // A restarted leader must be elected again. Entries that it had applied may not have reached its tables, and a
-        // new term makes it apply everything committed before it serves.
+        // A restarted leader would campaign at once, before this node knows whether it can trust its log.
         enable_leader_restore: Some(false),
         // A leader without a quorum pauses its heartbeats, and then retries. Otherwise the followers that still receive
         // them could not elect another leader.
@@ -293,7 +303,7 @@ fn openraft_config(config: &config::Raft) -> Result<openraft::Config, Error> {
         enable_elect: false,
         // A member that has lost entries receives them again. `network.rs` detects the loss.
         allow_log_reversion: Some(true),
-        backoff: "50ms 100ms 200ms ...1s".to_owned(),
+        backoff: Some("50ms 100ms 200ms ...1s".to_owned()),
         ..openraft::Config::default()
     };
     library.validate().map_err(|error| Error::Config(error.to_string()))

@@ -20,7 +20,7 @@ pub(super) struct Entries {
     /// A suffix of the entries.
     cached: VecDeque<EntryOf<Types>>,
     cached_bytes: usize,
-    /// The attached values of all entries before this index have been dropped.
+    /// All entries before this index are applied, and their attached values dropped.
     released: u64,
     next_ticket: u64,
 }
@@ -139,6 +139,18 @@ impl Entries {
             }
         }
         self.released = self.released.max(applied + 1);
+    }
+
+    /// Whether the entries from the first unapplied one up to `end`, exclusive, take more than `bytes_max` in memory.
+    pub(super) fn unapplied_exceed(&self, end: u64, bytes_max: usize) -> bool {
+        let mut bytes = 0;
+        for index in self.released.max(self.first)..end.min(self.end()) {
+            bytes += cached_bytes(self.locations[(index - self.first) as usize].bytes);
+            if bytes > bytes_max {
+                return true;
+            }
+        }
+        false
     }
 
     /// Drops entries from an index on.

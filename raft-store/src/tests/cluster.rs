@@ -93,7 +93,7 @@ const FAULTS: [Fault; 12] = [
 ];
 
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 fn nothing_acknowledged_is_lost_by_a_power_cut_a_partition_or_a_faulty_disk() {
     let number = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
     let only = number("EVERLOG_CLUSTER_SEED");
@@ -509,7 +509,7 @@ fn config() -> openraft::Config {
         enable_leader_restore: Some(false),
         quorum_loss_probe_interval: Some(2_400),
         allow_log_reversion: Some(false),
-        backoff: "50ms 100ms 200ms ...1s".to_owned(),
+        backoff: Some("50ms 100ms 200ms ...1s".to_owned()),
         ..openraft::Config::default()
     };
     config.validate().expect("a right configuration")

@@ -2,9 +2,15 @@
 
 use std::{any::Any, sync::Arc, time::Duration};
 
-use openraft::{EntryPayload, RaftLogReader, storage::RaftLogStorage};
+use futures::{TryStreamExt as _, stream};
+use openraft::{
+    EntryPayload, RaftLogReader,
+    storage::{RaftLogStorage, RaftStateMachine as _},
+};
 
-use super::support::{Group, World, entry, log_id, options, payload, run, vote};
+use super::support::{
+    Entry, Group, World, entry, expected_rows, log_id, noise, options, payload, rows, run, vote,
+};
 use crate::{
     Error, Options, Store, StoreFault,
     wal::{record, segment},
@@ -50,6 +56,29 @@ fn a_restart_finds_what_was_acknowledged() {
         assert_eq!(found.len(), 242);
         assert_eq!((found[0].log_id, payload(&found[0])), (log_id(1, 10), "payload 10".into()));
         assert_eq!((found[241].log_id, payload(&found[241])), (log_id(2, 251), "replaced".into()));
+    });
+}
+
+#[test]
+fn reading_ahead_of_the_state_machine_does_not_load_the_backlog() {
+    run(async {
+        let world = World::new(1);
+        let (store, mut group) = with_entries(&world, 0).await;
+        let payloads: Vec<_> = (0..40).map(|seed| noise(seed, 1_000)).collect();
+
+        let mut read_ahead = Vec::new();
+        for (index, payload) in (0..).zip(&payloads) {
+            group.append_durably(index, payload).await;
+            let entries = group.log.entries_stream(index..=index).await;
+            read_ahead.extend(entries.try_collect::<Vec<Entry>>().await.expect("it reads"));
+        }
+        let loaded = read_ahead.iter().filter(|entry| matches!(entry.payload, EntryPayload::Normal(_)));
+        assert_eq!(loaded.count(), 3, "as many as fit into the cache of 4 KiB");
+
+        let entries = stream::iter(read_ahead.into_iter().map(|entry| Ok((entry, None))));
+        group.state.apply(entries).await.expect("it applies");
+        assert_eq!(rows(&store, 3), expected_rows(3, payloads.iter().map(Vec::as_slice)));
+        assert_eq!(group.state.meta().last_log_id, Some(log_id(1, 39)));
     });
 }
 

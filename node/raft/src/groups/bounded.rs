@@ -8,6 +8,7 @@ use std::io;
 use std::ops::RangeBounds;
 
 use everlog_raft_store::LogStore;
+use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
@@ -31,6 +32,13 @@ impl RaftLogReader<C> for Bounded {
         range: R,
     ) -> Result<Vec<EntryOf<C>>, io::Error> {
         self.log.try_get_log_entries(range).await
+    }
+
+    async fn entries_stream<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: R,
+    ) -> impl Stream<Item = Result<EntryOf<C>, io::Error>> + OptionalSend {
+        self.log.entries_stream(range).await
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<C>>, io::Error> {

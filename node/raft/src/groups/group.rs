@@ -503,7 +503,7 @@ impl Group {
             snapshot_index: index(&metrics.snapshot),
             purged_index: index(&metrics.purged),
             voters: membership.voter_ids().collect::<std::collections::BTreeSet<u64>>().into_iter().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             error: metrics.running_state.as_ref().err().map(ToString::to_string).unwrap_or_default(),
             serving: leadership.is_me,
             configurations: (membership.get_joint_config().iter())
@@ -651,8 +651,7 @@ fn hash_rows(view: &View, ranges: Vec<KeyRange>) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(&sum.to_be_bytes()))
 }
 
-/// Disables openraft's tick, which fires 25 times a second per group, while the leader is the only member: it then
-/// needs neither heartbeats nor election timeouts.
+/// Disables openraft's heartbeat timer while the leader is the only member, so that an idle node does not wake up.
 async fn pause_tick_when_alone(group: Weak<Inner>) {
     let watched = group.upgrade().map(|inner| (inner.leadership.clone(), inner.raft.server_metrics()));
     let Some((mut leadership, mut server)) = watched else { return };

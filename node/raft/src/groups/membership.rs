@@ -126,7 +126,7 @@ impl Group {
         let stored = &metrics.membership_config;
         Membership {
             voters: stored.membership().voter_ids().collect(),
-            learners: stored.membership().learner_ids().collect(),
+            learners: stored.membership().non_write_voter_ids().collect(),
             is_joint: stored.membership().get_joint_config().len() > 1,
             is_committed: stored.log_id().is_some() && *stored.log_id() <= metrics.last_applied,
             caught_up,

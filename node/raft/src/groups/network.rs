@@ -15,7 +15,7 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
@@ -56,6 +56,7 @@ pub(super) struct Connection {
     pub(super) transfers: Arc<Transfers>,
     /// The highest index that the node has acknowledged on this connection.
     acknowledged: Arc<AtomicU64>,
+    is_for_heartbeats: bool,
 }
 
 impl Network {
@@ -78,7 +79,12 @@ impl RaftNetworkFactory<C> for Network {
             log: self.log.clone(),
             transfers: self.transfers.clone(),
             acknowledged: Arc::default(),
+            is_for_heartbeats: false,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> Connection {
+        Connection { is_for_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -110,9 +116,8 @@ impl Connection {
         priority: Priority,
         request: AppendEntriesRequest<C>,
         timeout: Duration,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<C>, RPCError<C>>> + Send + use<> {
+    ) -> impl Future<Output = Result<AppendResult<C>, RPCError<C>>> + Send + use<> {
         let previous = request.prev_log_id.as_ref().map_or(0, |log_id| log_id.index);
-        let last = request.entries.last().map_or(previous, |entry| entry.log_id.index);
         let answer = self.send(RPCTypes::AppendEntries, priority, wire::append(request), timeout);
         let (group, target, peers) = (self.group, self.target, self.peers.clone());
         let acknowledged = self.acknowledged.clone();
@@ -120,18 +125,18 @@ impl Connection {
             let Body::AppendReply(reply) = answer.await? else { return Err(unexpected()) };
             let reply = wire::parse_append_reply(reply).map_err(malformed)?;
             match &reply {
-                AppendEntriesResponse::Success => {
-                    acknowledged.fetch_max(last, Ordering::Relaxed);
+                Ok(matching) => {
+                    acknowledged.fetch_max(matching.map_or(0, |log_id| log_id.index), Ordering::Relaxed);
                 }
                 // A conflict at or below an acknowledged index means that the node has lost entries.
-                AppendEntriesResponse::Conflict if previous > 0 => {
+                Err(AppendError::Conflict { .. }) if previous > 0 => {
                     let before = acknowledged.swap(0, Ordering::Relaxed);
                     if previous <= before {
                         tokio::spawn(async move { peers.recover(target, group, previous).await });
                     }
                 }
-                AppendEntriesResponse::HigherVote(higher) => reject_own_id(higher, &peers)?,
-                AppendEntriesResponse::Conflict | AppendEntriesResponse::PartialSuccess(_) => {}
+                Err(AppendError::HigherVote(higher)) => reject_own_id(higher, &peers)?,
+                Err(AppendError::Conflict { .. }) => {}
             }
             Ok(reply)
         }
@@ -152,7 +157,7 @@ impl RaftNetworkV2<C> for Connection {
         &mut self,
         request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         self.append(Priority::Entries, request, option.soft_ttl()).await
     }
 
@@ -160,36 +165,28 @@ impl RaftNetworkV2<C> for Connection {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<C>, RPCError<C>>>, RPCError<C>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
-        let least = option.soft_ttl() * APPEND_TIMEOUT;
+        // openraft sends no heartbeat while it waits for the reply to the previous one.
+        let least =
+            if self.is_for_heartbeats { option.hard_ttl() } else { option.soft_ttl() * APPEND_TIMEOUT };
         let connection = &*self;
         // A heartbeat is a stream without entries. Once entries were sent, later requests must stay in order with them.
         let mut priority = Priority::Control;
         // No delay in group 0: every node reads the cluster's settings from its own replica.
         let linger = if self.group == 0 { Duration::ZERO } else { COMMIT_TIMEOUT };
         let answers = pipeline::requests(input, linger)
-            .map(move |(request, outdated)| {
+            .map(move |request| {
                 if !request.entries.is_empty() {
                     priority = Priority::Entries;
                 }
-                let first = request.prev_log_id;
-                let last = request.entries.last().map(|entry| entry.log_id).or(first);
                 let bytes: usize = request.entries.iter().map(bounded::entry_bytes).sum();
                 let timeout = least + Duration::from_secs(1) * (bytes / APPEND_BYTES_PER_SECOND_MIN) as u32;
-                let answer = connection.append(priority, request, timeout);
-                async move { Ok((answer.await?.into_stream_result(first, last), outdated)) }
+                connection.append(priority, request, timeout)
             })
-            .buffered(PIPELINE_DEPTH)
-            .filter_map(|answer| {
-                futures::future::ready(match answer {
-                    Ok((Ok(_), outdated)) if outdated.get() => None,
-                    Ok((result, _)) => Some(Ok(result)),
-                    Err(error) => Some(Err(error)),
-                })
-            });
+            .buffered(PIPELINE_DEPTH);
         // Polling `input` reads entries from the log, which each retry would repeat while the node is down.
         Box::pin(async move {
             let connected =

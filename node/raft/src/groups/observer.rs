@@ -12,7 +12,7 @@ use everlog_proto::cluster::{Notice, raft_message::Body};
 use everlog_raft_store::SnapshotData;
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 
 use super::{C, Group, Groups, recovery::Trust, wire};
@@ -41,7 +41,7 @@ async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
             Ok(()) = leadership.changed() => {}
             Some(answer) = answers.next() => {
                 if let Ok(Body::AppendReply(reply)) = answer
-                    && let Ok(AppendEntriesResponse::HigherVote(higher)) = wire::parse_append_reply(reply)
+                    && let Ok(Err(AppendError::HigherVote(higher))) = wire::parse_append_reply(reply)
                     && !higher.committed
                     && group.leadership().borrow().is_me
                 {
@@ -81,7 +81,7 @@ pub(super) async fn handle_notice(group: &Group, notice: Notice) -> Result<Body,
         return Err("the notice is out of date".to_owned());
     }
     if vote != group.vote()
-        && let rejection @ AppendEntriesResponse::HigherVote(_) = heartbeat(group, vote, None).await?
+        && let rejection @ Err(AppendError::HigherVote(_)) = heartbeat(group, vote, None).await?
     {
         return Ok(wire::append_reply(rejection));
     }
@@ -93,7 +93,7 @@ pub(super) async fn handle_notice(group: &Group, notice: Notice) -> Result<Body,
     if are_new || !group.is_observer() || group.trust() != Trust::Full {
         tokio::spawn(release(group.clone(), vote, position));
     }
-    Ok(wire::append_reply(AppendEntriesResponse::Success))
+    Ok(wire::append_reply(Ok(None)))
 }
 
 /// Whether the membership at `position` excludes this node, and this node knows no later one.
@@ -118,21 +118,17 @@ async fn release(group: Group, vote: VoteOf<C>, meta: SnapshotMetaOf<C>) {
 pub(super) async fn append(
     group: &Group,
     request: AppendEntriesRequest<C>,
-) -> Result<AppendEntriesResponse<C>, String> {
+) -> Result<AppendResult<C>, String> {
     let leader_commit = group.rows_lock().try_read().map_err(|_| "the replica is being removed")?;
     if !group.is_observer() {
         leader_commit.fetch_max(request.leader_commit.map_or(0, |it| it.index), Ordering::Relaxed);
         return group.raft().append_entries(request).await.map_err(|error| error.to_string());
     }
     group.noticed();
-    match heartbeat(group, request.vote, None).await? {
-        AppendEntriesResponse::Success if request.prev_log_id.is_some() => {
-            Ok(AppendEntriesResponse::Conflict)
-        }
-        AppendEntriesResponse::Success if !request.entries.is_empty() => {
-            Err("this node needs a snapshot".to_owned())
-        }
-        answer => Ok(answer),
+    match (heartbeat(group, request.vote, None).await?, request.prev_log_id) {
+        (Ok(_), Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+        (Ok(_), None) if !request.entries.is_empty() => Err("this node needs a snapshot".to_owned()),
+        (answer, _) => Ok(answer),
     }
 }
 
@@ -140,7 +136,7 @@ async fn heartbeat(
     group: &Group,
     vote: VoteOf<C>,
     prev_log_id: Option<LogIdOf<C>>,
-) -> Result<AppendEntriesResponse<C>, String> {
+) -> Result<AppendResult<C>, String> {
     let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
     group.raft().append_entries(request).await.map_err(|error| error.to_string())
 }

@@ -1,79 +1,35 @@
-//! Selects the requests of one replication stream that are sent, and the replies that count.
+//! Selects the requests of one replication stream that are sent.
 //!
-//! openraft treats a reply as the reply to all requests that end with the same entry. But a request without entries,
-//! which only carries the commit index, may be created after that reply was sent. It would count as acknowledged before
-//! it was sent, and a read would rely on a leadership that may have been lost by then. So among the requests that end
-//! with the same entry, only the reply to the last one is passed on.
-//!
-//! If everything that the follower was sent is committed, no caller waits for a reply. The commit index is then briefly
-//! held back to piggyback on the next entries, which saves most of these requests under load.
+//! A request without entries only carries the commit index, and no caller waits for it. It is briefly held back to
+//! piggyback on the next entries, which saves most of these requests under load.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
-};
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
 use openraft::raft::AppendEntriesRequest;
+use tokio::time::{Instant, timeout_at};
 
 use super::C;
 
-/// Maximum number of consecutive requests that are saved. Each one discards a reply, so the leader would never learn
-/// the progress of a follower that always replies after the commit.
-const SAVED_MAX: u32 = 32;
-
-/// Set on a request when a later one ends with the same entry.
-#[derive(Clone, Default)]
-pub(super) struct Outdated(Arc<AtomicBool>);
-
-impl Outdated {
-    pub(super) fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-}
-
-struct Pipeline<S> {
-    input: S,
-    before: Outdated,
-    has_entries: bool,
-    /// Number of requests without entries that were skipped since the last one that was sent.
-    saved: u32,
-}
-
 /// Returns the requests to send. A commit index waits for entries for at most `timeout`.
-pub(super) fn requests<S>(
-    input: S,
-    timeout: Duration,
-) -> impl Stream<Item = (AppendEntriesRequest<C>, Outdated)> + Send
+pub(super) fn requests<S>(input: S, timeout: Duration) -> impl Stream<Item = AppendEntriesRequest<C>> + Send
 where
     S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin,
 {
-    let pipeline =
-        Pipeline { input: input.fuse(), before: Outdated::default(), has_entries: false, saved: 0 };
-    stream::unfold(pipeline, move |mut pipeline| async move {
-        let mut request = pipeline.input.next().await?;
-        while request.entries.is_empty() {
-            pipeline.before.0.store(true, Ordering::Relaxed);
-            if !pipeline.has_entries
-                || request.leader_commit < request.prev_log_id
-                || pipeline.saved >= SAVED_MAX
-            {
-                break;
-            }
-            match tokio::time::timeout(timeout, pipeline.input.next()).await {
+    stream::unfold((input.fuse(), false), move |(mut input, has_sent_entries)| async move {
+        let mut request = input.next().await?;
+
+        // Before the first entries, an empty request is a heartbeat or a probe, and the leader waits for its reply.
+        let deadline = Instant::now() + timeout;
+        while has_sent_entries && request.entries.is_empty() {
+            match timeout_at(deadline, input.next()).await {
                 Ok(Some(next)) => request = next,
                 Ok(None) | Err(_) => break,
             }
-            pipeline.saved += 1;
         }
-        if request.entries.is_empty() {
-            pipeline.saved = 0;
-        }
-        pipeline.has_entries |= !request.entries.is_empty();
-        pipeline.before = Outdated::default();
-        let outdated = pipeline.before.clone();
-        Some(((request, outdated), pipeline))
+
+        let has_sent_entries = has_sent_entries || !request.entries.is_empty();
+        Some((request, (input, has_sent_entries)))
     })
 }
 
@@ -115,14 +71,14 @@ mod tests {
         input.unbounded_send(request(0, 2, 0)).expect("open");
         input.unbounded_send(request(2, 0, 2)).expect("open");
         input.unbounded_send(request(2, 1, 2)).expect("open");
-        let (first, outdated) = sent.next().await.expect("a request");
-        assert_eq!((summary(&first), outdated.get()), ((2, Some(0)), false));
-        let (second, _) = sent.next().await.expect("a request");
-        assert_eq!((summary(&second), outdated.get()), ((1, Some(2)), true), "one request for both");
+        let first = sent.next().await.expect("a request");
+        assert_eq!(summary(&first), (2, Some(0)));
+        let second = sent.next().await.expect("a request");
+        assert_eq!(summary(&second), (1, Some(2)), "one request for both");
 
         input.unbounded_send(request(3, 0, 3)).expect("open");
-        let before = tokio::time::Instant::now();
-        let (alone, _) = sent.next().await.expect("a request");
+        let before = Instant::now();
+        let alone = sent.next().await.expect("a request");
         assert_eq!(
             (summary(&alone), before.elapsed()),
             ((0, Some(3)), TIMEOUT),
@@ -133,24 +89,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_follower_that_always_answers_after_the_commit_still_reports_progress() {
-        let queued = (0..200).flat_map(|index| [request(index, 1, index), request(index + 1, 0, index + 1)]);
-        let sent: Vec<_> = requests(stream::iter(queued), TIMEOUT).collect().await;
-        let unreached = sent.split(|(_, outdated)| !outdated.get()).map(<[_]>::len).max();
-        assert_eq!(unreached, Some(SAVED_MAX as usize + 1));
-    }
-
-    /// The leader still needs the follower's reply, and gets it with this request.
-    #[tokio::test(start_paused = true)]
-    async fn a_request_is_not_delayed_while_entries_are_uncommitted() {
-        let (input, queued) = futures::channel::mpsc::unbounded();
-        let mut sent = Box::pin(requests(queued, TIMEOUT));
-        input.unbounded_send(request(0, 3, 0)).expect("open");
-        let (_, outdated) = sent.next().await.expect("a request");
-        input.unbounded_send(request(3, 0, 2)).expect("open");
-        let before = tokio::time::Instant::now();
-        let (second, last) = sent.next().await.expect("a request");
-        assert_eq!((summary(&second), before.elapsed()), ((0, Some(2)), Duration::ZERO));
-        assert!(outdated.get() && !last.get(), "the reply to the second one counts");
+    async fn a_heartbeat_is_not_delayed() {
+        let input = stream::iter([request(3, 0, 3)]).chain(stream::pending());
+        let before = Instant::now();
+        let sent = Box::pin(requests(input, TIMEOUT)).next().await.expect("a request");
+        assert_eq!((summary(&sent), before.elapsed()), ((0, Some(3)), Duration::ZERO));
     }
 }

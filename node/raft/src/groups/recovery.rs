@@ -289,9 +289,20 @@ impl Groups {
 impl Group {
     /// Adopts and persists a vote, as if its candidate had requested it. The grant is not sent anywhere.
     pub(super) async fn promise(&self, vote: VoteOf<C>, last: Option<LogIdOf<C>>) -> Option<()> {
-        let mut request = VoteRequest::new(wire::uncommitted(&vote), last);
-        // Bypass any leader lease: it was granted without knowledge of the earlier promises.
-        request.leadership_transfer = true;
-        self.raft().vote(request).await.ok().map(drop)
+        // A leader's lease was granted without knowledge of the earlier promises, and must not block this one. openraft
+        // ignores the lease only for a transfer from that very leader, which may change until the request is handled.
+        let mut followed = self.vote();
+        loop {
+            let request = VoteRequest {
+                vote: wire::uncommitted(&vote),
+                last_log_id: last,
+                leadership_transfer_from: Some(followed),
+            };
+            let reply = self.raft().vote(request).await.ok()?;
+            if reply.vote_granted || reply.vote == followed {
+                return Some(());
+            }
+            followed = reply.vote;
+        }
     }
 }

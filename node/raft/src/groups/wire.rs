@@ -1,14 +1,14 @@
 //! Conversions between openraft's types and the wire format.
 //!
-//! The wire format is our own (`cluster.proto`), so adjacent releases of Everlog interoperate however openraft changes
-//! its types. The payload of a received entry is not copied: it stays a slice of its frame.
+//! The messages are our own (`cluster.proto`), but a membership and the metadata of a snapshot travel as bincode of
+//! openraft's types. The payload of a received entry is not copied: it stays a slice of its frame.
 
 use bytes::Bytes;
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
 use everlog_raft_store::{Member, Payload};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf, VoteOf};
@@ -114,29 +114,25 @@ fn parse_entry(entry: proto::Entry) -> Result<EntryOf<C>, Error> {
     Ok(EntryOf::<C> { log_id, payload })
 }
 
-pub(super) fn append_reply(reply: AppendEntriesResponse<C>) -> Body {
-    use proto::append_reply::Outcome;
+pub(super) fn append_reply(reply: AppendResult<C>) -> Body {
+    use proto::append_reply::{Accepted, Outcome};
     let outcome = match reply {
-        AppendEntriesResponse::Success => Outcome::Success(true),
-        AppendEntriesResponse::PartialSuccess(Some(upto)) => Outcome::Partial(log_id(&upto)),
-        // No entry was accepted, which is encoded as a reply without an outcome.
-        AppendEntriesResponse::PartialSuccess(None) => {
-            return Body::AppendReply(proto::AppendReply { outcome: None });
-        }
-        AppendEntriesResponse::Conflict => Outcome::Conflict(true),
-        AppendEntriesResponse::HigherVote(higher) => Outcome::HigherVote(vote(&higher)),
+        Ok(matching) => Outcome::Accepted(Accepted { matching: matching.as_ref().map(log_id) }),
+        // Without the hint, the leader finds the last common entry by binary search.
+        Err(AppendError::Conflict { log_id: missing, hint: _ }) => Outcome::Conflict(log_id(&missing)),
+        Err(AppendError::HigherVote(higher)) => Outcome::HigherVote(vote(&higher)),
     };
     Body::AppendReply(proto::AppendReply { outcome: Some(outcome) })
 }
 
-pub(super) fn parse_append_reply(reply: proto::AppendReply) -> Result<AppendEntriesResponse<C>, Error> {
+pub(super) fn parse_append_reply(reply: proto::AppendReply) -> Result<AppendResult<C>, Error> {
     use proto::append_reply::Outcome;
-    Ok(match reply.outcome {
-        Some(Outcome::Success(_)) => AppendEntriesResponse::Success,
-        Some(Outcome::Partial(upto)) => AppendEntriesResponse::PartialSuccess(Some(parse_log_id(upto))),
-        Some(Outcome::Conflict(_)) => AppendEntriesResponse::Conflict,
-        Some(Outcome::HigherVote(higher)) => AppendEntriesResponse::HigherVote(parse_vote(Some(higher))?),
-        None => AppendEntriesResponse::PartialSuccess(None),
+    Ok(match reply.outcome.ok_or(Error::Missing("outcome"))? {
+        Outcome::Accepted(accepted) => Ok(accepted.matching.map(parse_log_id)),
+        Outcome::Conflict(missing) => {
+            Err(AppendError::Conflict { log_id: parse_log_id(missing), hint: None })
+        }
+        Outcome::HigherVote(higher) => Err(AppendError::HigherVote(parse_vote(Some(higher))?)),
     })
 }
 
@@ -144,15 +140,19 @@ pub(super) fn vote_request(request: VoteRequest<C>, pre_vote: bool) -> Body {
     Body::Vote(proto::VoteRequest {
         vote: Some(vote(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id),
-        leadership_transfer: request.leadership_transfer,
+        transfer_from: request.leadership_transfer_from.as_ref().map(vote),
         pre_vote,
     })
 }
 
 pub(super) fn parse_vote_request(request: proto::VoteRequest) -> Result<VoteRequest<C>, Error> {
-    let mut back = VoteRequest::new(parse_vote(request.vote)?, request.last_log_id.map(parse_log_id));
-    back.leadership_transfer = request.leadership_transfer;
-    Ok(back)
+    Ok(VoteRequest {
+        vote: parse_vote(request.vote)?,
+        last_log_id: request.last_log_id.map(parse_log_id),
+        leadership_transfer_from: request
+            .transfer_from
+            .map(|from| vote_of(from.term, from.node, from.committed)),
+    })
 }
 
 pub(super) fn vote_reply(reply: VoteResponse<C>) -> Body {

@@ -86,7 +86,7 @@ fn a_follower_that_wrongly_suspects_its_leader_renews_the_lease() {
     let pre_vote = Body::Vote(proto::VoteRequest {
         vote: Some(proto::Vote { term: term + 1, node: other, committed: false }),
         last_log_id: Some(proto::LogId { term, node: leader, index: written.index + 100 }),
-        leadership_transfer: false,
+        transfer_from: None,
         pre_vote: true,
     });
     let peers = cluster.peers(other);

@@ -17,10 +17,7 @@ use openraft::{
     base::{BoxFuture, BoxStream},
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable},
     network::RPCOption,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-        VoteResponse,
-    },
+    raft::{AppendEntriesRequest, AppendResult, SnapshotResponse, VoteRequest, VoteResponse},
     type_config::alias::{SnapshotOf, VoteOf},
 };
 use tokio::{
@@ -205,7 +202,7 @@ impl Connection {
         &self,
         request: AppendEntriesRequest<Types>,
         limit: Duration,
-    ) -> impl Future<Output = Result<AppendEntriesResponse<Types>, RPCError<Types>>> + Send + use<> {
+    ) -> impl Future<Output = Result<AppendResult<Types>, RPCError<Types>>> + Send + use<> {
         let append = |raft: Raft, _| async move { raft.append_entries(request).await.ok() };
         self.call(RPCTypes::AppendEntries, limit, append)
     }
@@ -218,7 +215,7 @@ impl RaftNetworkV2<Types> for Connection {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         self.append(request, option.soft_ttl()).await
     }
 
@@ -226,23 +223,13 @@ impl RaftNetworkV2<Types> for Connection {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         let limit = option.soft_ttl() * APPEND_TIMEOUT;
         let connection = &*self;
-        let answers = input
-            .map(move |request| {
-                let first = request.prev_log_id;
-                let last = request.entries.last().map(|entry| entry.log_id).or(first);
-                let answer = connection.append(request, limit);
-                async move { Ok(answer.await?.into_stream_result(first, last)) }
-            })
-            .buffered(PIPELINE_DEPTH);
+        let answers = input.map(move |request| connection.append(request, limit)).buffered(PIPELINE_DEPTH);
         let answers: BoxStream<'s, _> = Box::pin(answers);
         Box::pin(futures::future::ready(Ok(answers)))
     }

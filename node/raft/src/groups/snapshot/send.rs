@@ -14,7 +14,7 @@ use everlog_raft_store::{
 };
 use futures::Stream;
 use openraft::RaftLogReader as _;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft::storage::RaftLogStorage as _;
 use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
 use tokio::sync::mpsc;
@@ -168,9 +168,9 @@ impl CatchUp<'_> {
             let request =
                 AppendEntriesRequest { vote: self.vote, prev_log_id: previous, entries, leader_commit: last };
             match connection.append(Priority::Entries, request, CHUNK_TIMEOUT).await? {
-                AppendEntriesResponse::Success if last == self.wanted => return Ok(self.vote),
-                AppendEntriesResponse::Success => previous = last,
-                AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
+                Ok(matching) if matching == self.wanted => return Ok(self.vote),
+                Ok(matching) if matching == last => previous = last,
+                Err(AppendError::HigherVote(higher)) => return Ok(higher),
                 _ => bail!("it rejected entry {next}"),
             }
         }
