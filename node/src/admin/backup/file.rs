@@ -10,7 +10,8 @@
 use std::io::{self, Read, Write};
 
 use anyhow::{Context, Result, ensure};
-use everlog_engine::base::time::Time;
+use everlog_engine::{base::time::Time, cluster::FEATURE_LEVEL};
+use everlog_raft::data_dir::FORMAT_VERSION;
 use serde::{Deserialize, Serialize};
 
 use super::blocks::{BlockReader, BlockWriter};
@@ -54,6 +55,18 @@ pub(super) struct EntryKey {
 }
 
 impl Header {
+    /// Fails unless this build can restore the backup.
+    pub(super) fn check_readable(&self) -> Result<()> {
+        let Header { format_version, feature_level, release, .. } = self;
+        ensure!(
+            *format_version == FORMAT_VERSION && *feature_level <= FEATURE_LEVEL,
+            "the backup has format version {format_version} and feature level {feature_level}, but this build reads \
+             format version {FORMAT_VERSION} up to feature level {FEATURE_LEVEL}; use the build of Everlog {release} \
+             that wrote it"
+        );
+        Ok(())
+    }
+
     /// Returns the backup's file name.
     pub fn name(&self) -> String {
         format!("{PREFIX}{}{SUFFIX}", self.time.proto().to_string().replace([':', '-'], ""))
@@ -178,6 +191,14 @@ mod tests {
         for bytes in [everlog_engine::testing::golden_file(path, || written(true)), written(true)] {
             assert_eq!(read(&bytes).unwrap(), content());
         }
+    }
+
+    #[test]
+    fn an_older_format_is_rejected_by_its_number() {
+        let (older, _) = content();
+        let error = older.check_readable().unwrap_err().to_string();
+        assert!(error.contains("has format version 5"), "{error}");
+        assert!(Header { format_version: FORMAT_VERSION, ..older }.check_readable().is_ok());
     }
 
     #[test]

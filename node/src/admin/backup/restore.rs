@@ -6,7 +6,7 @@
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use everlog_engine::cluster::{self, ApiKey, FEATURE_LEVEL, Member, MemberState, Record};
+use everlog_engine::cluster::{self, ApiKey, Member, MemberState, Record};
 use everlog_raft_store::{
     Batch, Machine as _, Payload, Salvaged, Store, Value,
     threads::{block_on, spawn_blocking},
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{admin::membership, runtime::state_machine::StateMachine, storage};
 use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
-use everlog_raft::data_dir::{DataDir, FORMAT_VERSION, Origin};
+use everlog_raft::data_dir::{DataDir, Origin};
 
 /// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may differ from the
 /// backup's. Returns the files that were restored, and the API keys that are valid again.
@@ -27,9 +27,7 @@ pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<(Vec<
     ensure!(DataDir::origin(data)? == Origin::None, "the data directory {} is not empty", data.display());
     let chain = target.chain(name)?;
     for name in &chain {
-        let header = target.header(name)?;
-        let is_readable = header.format_version == FORMAT_VERSION && header.feature_level <= FEATURE_LEVEL;
-        ensure!(is_readable, "version {} wrote the backup, and this version cannot read it", header.release);
+        target.header(name)?.check_readable().with_context(|| name.clone())?;
     }
     // A damaged backup must leave the directory empty.
     for name in &chain {

@@ -235,10 +235,12 @@ impl Target {
 
     /// Verifies a backup and its whole chain.
     pub fn verify(&mut self, name: &str) -> Result<Vec<Summary>> {
-        self.chain(name)?
-            .into_iter()
-            .map(|name| file::verify(self.open_for("verifying", &name)?).context(name))
-            .collect()
+        let mut summaries = Vec::new();
+        for name in self.chain(name)? {
+            self.header(&name)?.check_readable().with_context(|| name.clone())?;
+            summaries.push(file::verify(self.open_for("verifying", &name)?).context(name)?);
+        }
+        Ok(summaries)
     }
 
     pub(super) fn remove(&self, name: &str) -> Result<()> {
