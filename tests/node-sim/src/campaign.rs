@@ -1,13 +1,16 @@
-//! Many seeds, each in a child process: the replaced clock and randomness belong to a whole process.
+//! Many plans, each in a child process: the replaced clock and randomness belong to a whole process.
+//!
+//! The plan of a seed that fails is written to the directory of regressions, so that no later change can discard it.
 
 use std::{
     env,
     fs::{self, File},
     num::NonZeroUsize,
+    path::{Path, PathBuf},
     process::Command,
     sync::{
         Mutex,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     thread,
     time::Duration,
@@ -15,6 +18,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use everlog_raft_store::threads::lock;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{Options, plan::Plan};
 
@@ -24,7 +28,7 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 const CANDIDATES_PER_SEED: usize = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The last line that a seed has printed.
+/// The line in which a run reports its outcome.
 struct Verdict(String);
 
 impl Verdict {
@@ -47,6 +51,21 @@ impl Verdict {
     }
 }
 
+/// A plan, and its file if it is a regression case.
+struct Case {
+    plan: Plan,
+    file: Option<PathBuf>,
+}
+
+impl Case {
+    fn name(&self) -> String {
+        match self.file.as_deref().and_then(Path::file_stem) {
+            Some(stem) => format!("{}, seed {}", stem.display(), self.plan.seed),
+            None => format!("seed {}", self.plan.seed),
+        }
+    }
+}
+
 #[derive(Default)]
 struct Totals {
     passed: u64,
@@ -54,81 +73,133 @@ struct Totals {
     seconds: u64,
 }
 
-/// Runs the seeds on all cores. Returns whether all pass, or with a mutant, whether one fails.
+/// Runs the plans on all cores. Returns whether all pass, or with a mutant, whether one fails.
 pub(crate) fn run(options: &Options) -> Result<bool> {
-    let is_wanted = |seed: &u64| {
-        let plan = Plan::of(*seed).to_string();
-        options.having.iter().all(|text| plan.contains(text))
+    let cases = match options.regressions {
+        Some(interleavings) => regressions(&options.regressions_dir, interleavings)?,
+        None => generated(options),
     };
-    let candidates = (options.from..).take(options.seeds as usize * CANDIDATES_PER_SEED);
-    let seeds = Vec::from_iter(candidates.filter(is_wanted).take(options.seeds as usize));
-    ensure!(!seeds.is_empty(), "no plan has {:?}", options.having);
-    let (next, totals, is_caught) =
-        (AtomicU64::new(0), Mutex::new(Totals::default()), AtomicBool::new(false));
-    let work = || -> Result<()> {
-        loop {
-            let index = next.fetch_add(1, Ordering::Relaxed);
-            let Some(&seed) = seeds.get(index as usize).filter(|_| !is_caught.load(Ordering::Relaxed)) else {
-                return Ok(());
-            };
-            let verdict = run_seed(seed, None, options)?;
-            lock(&totals).seconds += verdict.seconds();
-            if options.mutant.is_some() {
-                lock(&totals).passed += 1;
-                // The seed must pass without the mutant.
-                let control = Options { mutant: None, ..options.clone() };
-                if verdict.is_violation() && run_seed(seed, None, &control)?.has_passed() {
-                    println!("seed {seed}: {}", verdict.0);
-                    is_caught.store(true, Ordering::Relaxed);
-                }
-                continue;
-            }
-            let report = match verdict.has_passed() {
-                true if index < options.twice => check_determinism(seed, &verdict, options)?,
-                true => None,
-                false => Some(describe_failure(seed, &verdict, options)?),
-            };
-            let mut totals = lock(&totals);
-            *(if report.is_some() { &mut totals.failed } else { &mut totals.passed }) += 1;
-            report.iter().for_each(|report| println!("{report}"));
-        }
-    };
-    let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
-    })?;
-    if let Some(name) = &options.mutant {
-        let (is_caught, seeds) = (is_caught.into_inner(), lock(&totals).passed);
-        println!("{} {name} after {seeds} seeds", if is_caught { "caught" } else { "missed" });
-        return Ok(is_caught);
+    ensure!(!cases.is_empty(), "no plan is selected");
+    if let Some(mutant) = &options.mutant {
+        return catch(mutant, &cases);
     }
+
+    let totals = Mutex::new(Totals::default());
+    on_all_cores(&cases, |index, case| {
+        let verdict = run_plan(&case.plan, None)?;
+        let failure = match &case.plan.expected_failure {
+            Some(expected) => check_known_bug(case, expected, &verdict),
+            None if !verdict.has_passed() => Some(keep_failure(case, &verdict, options)?),
+            None if (index as u64) < options.twice => check_determinism(case, &verdict, options)?,
+            None => None,
+        };
+
+        let mut totals = lock(&totals);
+        totals.seconds += verdict.seconds();
+        match failure {
+            Some(failure) => {
+                println!("FAIL {name}\n    {failure}\nfailed: {name}", name = case.name());
+                totals.failed += 1;
+            }
+            None => totals.passed += 1,
+        }
+        Ok(())
+    })?;
+
     let Totals { passed, failed, seconds } = *lock(&totals);
-    println!("{:.1} simulated hours, from seed {}", seconds as f64 / 3_600.0, options.from);
+    println!("{:.1} simulated hours", seconds as f64 / 3_600.0);
     println!("{passed} passed, {failed} failed");
     Ok(failed == 0)
 }
 
-fn run_seed(seed: u64, steps: Option<&[usize]>, options: &Options) -> Result<Verdict> {
+fn generated(options: &Options) -> Vec<Case> {
+    let is_wanted = |plan: &Plan| {
+        let plan = plan.to_string();
+        options.having.iter().all(|text| plan.contains(text))
+    };
+    let count = options.seeds as usize;
+    let candidates = (options.from..).take(count * CANDIDATES_PER_SEED).map(Plan::of);
+    candidates.filter(is_wanted).take(count).map(|plan| Case { plan, file: None }).collect()
+}
+
+/// Reads the kept plans. A change of the code also changes the interleaving that a seed gives, so a plan can run with
+/// further seeds.
+fn regressions(dir: &Path, interleavings: u64) -> Result<Vec<Case>> {
+    let entries = fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
+    let mut files = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    files.sort();
+
+    let mut cases = Vec::new();
+    for file in files {
+        let kept = Plan::read(&file)?;
+        for offset in 0..interleavings {
+            let plan = Plan { seed: kept.seed.wrapping_add(offset), ..kept.clone() };
+            cases.push(Case { plan, file: Some(file.clone()) });
+        }
+    }
+    Ok(cases)
+}
+
+/// Calls `visit` with each case and its index.
+fn on_all_cores(cases: &[Case], visit: impl Fn(usize, &Case) -> Result<()> + Sync) -> Result<()> {
+    let next = AtomicUsize::new(0);
+    let work = || loop {
+        let index = next.fetch_add(1, Ordering::Relaxed);
+        let Some(case) = cases.get(index) else { return Ok(()) };
+        visit(index, case)?;
+    };
+
+    let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
+        workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
+    })
+}
+
+/// Runs plans until one fails with the mutant, and passes without it. Returns whether there is one.
+fn catch(mutant: &str, cases: &[Case]) -> Result<bool> {
+    let is_caught = AtomicBool::new(false);
+    let tried = AtomicUsize::new(0);
+    on_all_cores(cases, |_, case| {
+        if is_caught.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        tried.fetch_add(1, Ordering::Relaxed);
+        let verdict = run_plan(&case.plan, Some(mutant))?;
+        if verdict.is_violation() && run_plan(&case.plan, None)?.has_passed() {
+            println!("{}: {}", case.name(), verdict.0);
+            is_caught.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    })?;
+
+    let is_caught = is_caught.into_inner();
+    println!("{} {mutant} after {} seeds", if is_caught { "caught" } else { "missed" }, tried.into_inner());
+    Ok(is_caught)
+}
+
+fn run_plan(plan: &Plan, mutant: Option<&str>) -> Result<Verdict> {
     let dir = tempfile::tempdir()?;
+    let plan_file = dir.path().join("plan.toml");
+    plan.write(&plan_file, "One run of a campaign.")?;
+    let output_file = dir.path().join("output");
+    let output = File::create(&output_file)?;
+
     let mut command = Command::new(env::current_exe()?);
-    command.args(arguments(seed, steps, options)).arg("--dir").arg(dir.path());
-    let path = dir.path().join("output");
-    let output = File::create(&path)?;
+    command.arg("--plan").arg(plan_file).arg("--dir").arg(dir.path());
+    command.args(mutant.map(|name| format!("--mutant={name}")));
     let mut child =
         command.stderr(output.try_clone()?).stdout(output).spawn().context("cannot start a seed")?;
+
     // This program has no real clock, so it counts its pauses.
     for _ in 0..SEED_TIMEOUT.as_millis() / POLL_INTERVAL.as_millis() {
         if let Some(status) = child.try_wait()? {
-            let output = fs::read(&path)?;
-            let verdict =
-                Verdict(String::from_utf8_lossy(&output).lines().last().unwrap_or_default().to_owned());
-            let has_ended = verdict.has_passed() || verdict.is_violation();
-            return Ok(if has_ended {
-                verdict
-            } else {
-                Verdict(format!("crashed: {status}: {}", verdict.0))
-            });
+            let output = fs::read(&output_file)?;
+            let output = String::from_utf8_lossy(&output);
+            let mut lines = output.lines().map(|line| Verdict(line.to_owned()));
+            let verdict = lines.rfind(|line| line.has_passed() || line.is_violation());
+            let last_line = output.lines().last().unwrap_or_default();
+            return Ok(verdict.unwrap_or_else(|| Verdict(format!("crashed: {status}: {last_line}"))));
         }
         thread::sleep(POLL_INTERVAL);
     }
@@ -137,38 +208,70 @@ fn run_seed(seed: u64, steps: Option<&[usize]>, options: &Options) -> Result<Ver
     Ok(Verdict("hung: a task spins or a thread is blocked, so that no time passes".to_owned()))
 }
 
-fn arguments(seed: u64, steps: Option<&[usize]>, options: &Options) -> Vec<String> {
-    let mut arguments = vec![format!("--seed={seed}")];
-    arguments.extend(options.mutant.iter().map(|name| format!("--mutant={name}")));
-    if let Some(steps) = steps {
-        arguments.push("--steps".to_owned());
-        arguments.extend(steps.iter().map(usize::to_string));
+/// Describes the difference, unless the test of a known bug has failed in the expected way.
+fn check_known_bug(case: &Case, expected: &str, verdict: &Verdict) -> Option<String> {
+    if verdict.has_passed() {
+        return Some("it passes: if the bug is fixed, remove `expected_failure` from the plan".to_owned());
     }
-    arguments
+    if !verdict.is_violation() || !verdict.0.contains(expected) {
+        return Some(format!("expected `{expected}`, but it {}", verdict.0));
+    }
+    println!("known bug, fails as expected: {}", case.name());
+    None
 }
 
-fn check_determinism(seed: u64, first: &Verdict, options: &Options) -> Result<Option<String>> {
-    let second = run_seed(seed, None, options)?;
-    Ok((second.0 != first.0)
-        .then(|| format!("seed {seed} is not deterministic: {}, and then {}", first.0, second.0)))
+fn check_determinism(case: &Case, first: &Verdict, options: &Options) -> Result<Option<String>> {
+    let second = run_plan(&case.plan, None)?;
+    if second.0 == first.0 {
+        return Ok(None);
+    }
+    let file = keep(case, "two runs differ", options)?;
+    Ok(Some(format!("{} is not deterministic: {}, and then {}", file.display(), first.0, second.0)))
 }
 
-/// Leaves out each step without which the same invariant is still violated, and describes what remains.
-fn describe_failure(seed: u64, verdict: &Verdict, options: &Options) -> Result<String> {
-    let plan = Plan::of(seed);
-    let mut kept: Vec<usize> = (0..plan.steps.len()).collect();
-    for number in (0..plan.steps.len()).rev().filter(|_| !options.no_shrink) {
-        let fewer: Vec<usize> = kept.iter().copied().filter(|it| *it != number).collect();
-        let shrunk = run_seed(seed, Some(&fewer), options)?;
-        if !shrunk.has_passed() && shrunk.kind() == verdict.kind() {
-            kept = fewer;
+/// Keeps the plan of a failed case, and describes the failure.
+fn keep_failure(case: &Case, verdict: &Verdict, options: &Options) -> Result<String> {
+    // First, because shrinking takes long enough to be interrupted.
+    let file = keep(case, verdict.kind(), options)?;
+
+    let mut shrunk = case.plan.clone();
+    // Each attempt to shrink a hang would wait for the timeout.
+    if verdict.is_violation() && !options.no_shrink {
+        shrunk = shrink(shrunk, verdict)?;
+    }
+
+    let steps: String = shrunk.steps.iter().map(|step| format!("\n    {step}")).collect();
+    let numbers: String = shrunk.steps.iter().map(|step| format!(" {}", step.number)).collect();
+    let replay = format!("cargo x node-sim --plan {} --steps{numbers}", file.display());
+    Ok(format!("{}{steps}\n    commit the plan; to replay it: {replay}", verdict.0))
+}
+
+/// Adds a plan to the regression cases, unless it is one with the same seed. Returns its file.
+fn keep(case: &Case, why: &str, options: &Options) -> Result<PathBuf> {
+    if let Some(file) = &case.file
+        && Plan::read(file)?.seed == case.plan.seed
+    {
+        return Ok(file.clone());
+    }
+
+    // A later generator gives another plan for the same seed, which must not replace this one.
+    let hash = xxh3_64(case.plan.to_string().as_bytes()) as u16;
+    let file = options.regressions_dir.join(format!("seed_{}_{hash:04x}.toml", case.plan.seed));
+    if !file.exists() {
+        case.plan.write(&file, &format!("Has failed with: {why:.80}"))?;
+    }
+    Ok(file)
+}
+
+/// Leaves out each step without which the same invariant is still violated.
+fn shrink(mut plan: Plan, verdict: &Verdict) -> Result<Plan> {
+    for index in (0..plan.steps.len()).rev() {
+        let mut fewer = plan.clone();
+        fewer.steps.remove(index);
+        let outcome = run_plan(&fewer, None)?;
+        if outcome.is_violation() && outcome.kind() == verdict.kind() {
+            plan = fewer;
         }
     }
-    let steps = kept.iter().map(|number| format!("\n    {}", plan.steps[*number]));
-    let replay = arguments(seed, Some(&kept), options).join(" ");
-    Ok(format!(
-        "seed {seed} {}{}\n    replay: cargo x node-sim {replay}",
-        verdict.0,
-        String::from_iter(steps)
-    ))
+    Ok(plan)
 }

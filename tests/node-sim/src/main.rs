@@ -3,7 +3,8 @@
 //!
 //! A seed determines a [`plan`]: the cluster, the [`workload`], and a schedule of [`faults`]. A [`run`] executes it in
 //! a [`world`] whose network, disks, clocks, randomness and threads are simulated, lets the [`operator`] repair the
-//! cluster, and [`check`]s the outcome. A [`campaign`] runs many seeds, each in a process of its own.
+//! cluster, and [`check`]s the outcome. A [`campaign`] runs many plans, each in a process of its own, and keeps those
+//! that fail.
 
 mod campaign;
 mod check;
@@ -20,18 +21,34 @@ use std::{path::PathBuf, process::ExitCode};
 use clap::Parser;
 use everlog_engine::base::mutant::NODE_MUTANTS;
 
+use crate::plan::Plan;
+
 /// Runs whole nodes in a deterministic simulation.
 #[derive(Clone, Debug, Parser)]
 struct Options {
     /// Replay one seed, and print its plan and what happens.
-    #[arg(long)]
+    #[arg(long, group = "one")]
     seed: Option<u64>,
-    /// With --seed: run only these steps of the plan, or none.
-    #[arg(long, value_name = "STEP", num_args = 0.., requires = "seed")]
+    /// Replay the plan in a file.
+    #[arg(long, value_name = "FILE", group = "one")]
+    plan: Option<PathBuf>,
+    /// With --seed or --plan: run only these steps of the plan, or none.
+    #[arg(long, value_name = "STEP", num_args = 0.., requires = "one")]
     steps: Option<Vec<usize>>,
-    /// With --seed: also print the nodes' logs, selected as by RUST_LOG.
-    #[arg(long, value_name = "FILTER", requires = "seed")]
+    /// With --seed or --plan: also print the nodes' logs, selected as by RUST_LOG.
+    #[arg(long, value_name = "FILTER", requires = "one")]
     log: Option<String>,
+    /// Instead of seeds, run each plan that has failed before, with this many interleavings.
+    #[arg(long, value_name = "COUNT", num_args = 0..=1, default_missing_value = "1", conflicts_with = "one")]
+    regressions: Option<u64>,
+    /// The directory of the plans that have failed.
+    #[arg(
+        long,
+        value_name = "DIRECTORY",
+        env = "EVERLOG_REGRESSIONS",
+        default_value = "tests/node-sim/regressions"
+    )]
+    regressions_dir: PathBuf,
     /// The first seed of a campaign.
     #[arg(long, value_name = "SEED", default_value_t = 1)]
     from: u64,
@@ -67,9 +84,10 @@ fn main() -> anyhow::Result<ExitCode> {
     if let Some(name) = &options.mutant {
         anyhow::ensure!(enable(name), "cannot enable the mutant {name}; see --list-mutants");
     }
-    let has_passed = match options.seed {
-        Some(seed) => run::seed(seed, &options)?,
-        None => campaign::run(&options)?,
+    let has_passed = match (options.seed, &options.plan) {
+        (Some(seed), _) => run::plan(Plan::of(seed), &options)?,
+        (None, Some(file)) => run::plan(Plan::read(file)?, &options)?,
+        (None, None) => campaign::run(&options)?,
     };
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -27,6 +27,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
+use crate::trace;
 use crate::world::{
     World,
     machine::{Down, Machine},
@@ -55,11 +56,17 @@ struct Notes {
     originals: BTreeMap<usize, SimDisk>,
     lost: BTreeSet<usize>,
     last_backup: Option<Backup>,
-    has_accepted_loss: bool,
+    loss_accepted_at: Option<Duration>,
     /// A new cluster was forced from damaged data, so its rows may be inconsistent.
     has_accepted_damage: bool,
     /// The cluster has waited for the operator, possibly for longer than clients do.
     has_helped: bool,
+}
+
+impl Notes {
+    fn accept_loss(&mut self) {
+        self.loss_accepted_at.get_or_insert(trace::now());
+    }
 }
 
 impl Operator {
@@ -75,7 +82,12 @@ impl Operator {
     /// Whether acknowledged writes may be missing, because the operator has confirmed that or has rolled every node
     /// back.
     pub(crate) fn has_accepted_loss(&self) -> bool {
-        self.notes().has_accepted_loss
+        self.loss_accepted_at().is_some()
+    }
+
+    /// The time until which no acknowledged write may have been lost.
+    pub(crate) fn loss_accepted_at(&self) -> Option<Duration> {
+        self.notes().loss_accepted_at
     }
 
     pub(crate) fn has_accepted_damage(&self) -> bool {
@@ -106,7 +118,9 @@ impl Operator {
         *notes.copies.entry(machine.index).or_default() |= is_old;
         // If all directories are copies, the cluster continues from the best of them without asking.
         let are_all_copies = (0..self.world.plan.nodes).all(|index| notes.copies.contains_key(&index));
-        notes.has_accepted_loss |= are_all_copies && notes.copies.values().any(|is_old| *is_old);
+        if are_all_copies && notes.copies.values().any(|is_old| *is_old) {
+            notes.accept_loss();
+        }
     }
 
     pub(crate) fn keep_original(&self, machine: &Machine, original: SimDisk) {

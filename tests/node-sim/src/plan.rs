@@ -1,6 +1,8 @@
 //! The plan of a run, by swarm testing: each seed enables a random subset of the faults and of the features, so that
 //! those few meet often. Limits are tiny, so that snapshots, compactions and purges are common.
 
+mod file;
+
 use std::{fmt, time::Duration};
 
 use everlog_cluster_tests::mix::{FEATURES, feature::Feature};
@@ -10,6 +12,7 @@ use rand::{
     rngs::StdRng,
     seq::{IndexedRandom as _, IteratorRandom as _},
 };
+use serde::{Deserialize, Serialize};
 
 /// Machines that only run a node once the operator has added them.
 const SPARES: usize = 2;
@@ -19,28 +22,40 @@ const SCHEDULE_MILLIS: u64 = 20_000;
 /// A clock that is wrong by more than any timeout, and than the shortest retention.
 const A_DAY_MILLIS: i64 = 25 * 3_600_000;
 
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Plan {
+    /// For the test of a known bug: a part of the violation that it causes.
+    pub(crate) expected_failure: Option<String>,
+    /// The seed of all choices that the plan leaves open, such as the order of packets.
     pub(crate) seed: u64,
     /// The number of nodes at the start.
     pub(crate) nodes: usize,
     pub(crate) machines: usize,
     /// The settings that all nodes share.
+    #[serde(serialize_with = "file::without_defaults")]
     pub(crate) config: Config,
     pub(crate) is_encrypted: bool,
+    #[serde(rename = "latency_max_ms", with = "file::millis")]
     pub(crate) latency_max: Duration,
+    #[serde(rename = "sync_latency_ms", with = "file::millis")]
     pub(crate) sync_latency: Duration,
     /// The features of the process tests' workload that run beside the simulation's own.
+    #[serde(with = "file::features")]
     pub(crate) mix: Vec<&'static dyn Feature>,
     pub(crate) steps: Vec<Step>,
     pub(crate) has_scheduled_backups: bool,
 }
 
 /// One fault, or one command of the operator.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
 pub(crate) struct Step {
     /// The position in the seed's whole schedule.
     pub(crate) number: usize,
+    #[serde(rename = "at_ms", with = "file::millis")]
     pub(crate) at: Duration,
+    #[serde(rename = "lasts_ms", with = "file::millis")]
     pub(crate) lasts: Duration,
     pub(crate) action: Action,
     /// The affected machines: one, a quorum, or all.
@@ -49,7 +64,7 @@ pub(crate) struct Step {
     pub(crate) seed: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
 pub(crate) enum Action {
     /// SIGTERM.
     Stop,
@@ -184,6 +199,7 @@ impl Plan {
         let nodes = one_of(random, &[3, 3, 3, 3, 4, 5, 5, 5, 7]);
         let mix_size = one_of(random, &[0, 1, 2, 3]);
         Plan {
+            expected_failure: None,
             seed,
             nodes,
             machines: MACHINES_MAX.min(nodes + SPARES),

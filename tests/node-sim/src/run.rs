@@ -33,12 +33,12 @@ const AFTERMATH: Duration = Duration::from_secs(3);
 const TCP_CAPACITY: usize = 1_024;
 const STACK_BYTES: usize = 16 << 20;
 
-/// Runs a seed, and prints the verdict as the last line. A process can call this only once.
-pub(crate) fn seed(seed: u64, options: &Options) -> Result<bool> {
-    let mut plan = Plan::of(seed);
+/// Runs a plan, and prints the verdict. A process can call this only once.
+pub(crate) fn plan(mut plan: Plan, options: &Options) -> Result<bool> {
     if let Some(numbers) = &options.steps {
-        let unknown = numbers.iter().find(|number| **number >= plan.steps.len());
-        ensure!(unknown.is_none(), "seed {seed} has only the steps 0 to {}", plan.steps.len() - 1);
+        for number in numbers {
+            ensure!(plan.steps.iter().any(|step| step.number == *number), "the plan has no step {number}");
+        }
         plan.steps.retain(|step| numbers.contains(&step.number));
     }
     println!("{plan}");
@@ -50,7 +50,7 @@ pub(crate) fn seed(seed: u64, options: &Options) -> Result<bool> {
     let dir = options.dir.as_deref().or(temporary.as_ref().map(|dir| dir.path())).context("no directory")?;
     // Hash maps, `select!`, openraft and hyper do not use our seams, so the C library's randomness and clock are
     // replaced too. It takes a new thread, since this one has drawn its random keys.
-    mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
+    mad_turmoil::rand::set_rng(StdRng::seed_from_u64(plan.seed));
     thread::scope(|scope| {
         let scheduler =
             thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, || simulate(plan, dir))?;
@@ -65,7 +65,9 @@ pub(crate) fn seed(seed: u64, options: &Options) -> Result<bool> {
         Some(why) => println!("failed after {seconds} s, trace {hash:016x}: {why}"),
         None => println!("passed after {seconds} s, trace {hash:016x}"),
     }
-    Ok(trace::violation().is_none())
+    let has_passed = trace::violation().is_none();
+    println!("{} passed, {} failed", u8::from(has_passed), u8::from(!has_passed));
+    Ok(has_passed)
 }
 
 fn simulate(plan: Plan, dir: &Path) -> Result<()> {
@@ -131,13 +133,11 @@ async fn direct(operator: &Operator) -> Result<()> {
 
     trace::note("the faults have ended");
     world.machines.iter().for_each(|machine| machine.state().late_exits = Some(0));
-    if !operator.has_accepted_loss() {
-        workload.history.check_so_far()?;
-    }
+    let history = workload.history.clone();
     if plan.step(Action::Restore).is_some()
         && let Some(backup) = operator.last_backup()
     {
-        let history = workload.abort().await;
+        workload.abort().await;
         operator.restore(&backup).await?;
         operator.repair().await?;
         history.check_cut(operator, backup.began).await?;
@@ -153,7 +153,8 @@ async fn direct(operator: &Operator) -> Result<()> {
             workload.abort().await;
         }
     }
-    if operator.has_accepted_loss() {
+    if let Some(loss) = operator.loss_accepted_at() {
+        history.check_before(loss)?;
         trace::note("writes may be lost; a new workload starts");
         let workload = Workload::start(operator, &[]).await?;
         sleep(AFTERMATH).await;

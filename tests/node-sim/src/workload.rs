@@ -86,10 +86,9 @@ impl Workload {
         pending().await
     }
 
-    /// Stops all clients at once, and returns what they have seen.
-    pub(crate) async fn abort(mut self) -> Arc<History> {
+    /// Stops all clients at once.
+    pub(crate) async fn abort(mut self) {
         self.clients.shutdown().await;
-        self.history
     }
 
     /// Lets all work finish on a healthy cluster, and checks it.

@@ -167,7 +167,7 @@ impl Operator {
     }
 
     async fn stop_all(&self) {
-        self.notes().has_accepted_loss = true;
+        self.notes().accept_loss();
         let running = self.world.machines.iter().filter(|it| !it.state().down.contains(&Down::Killed));
         join_all(running.map(|machine| machine.take_down(Down::Killed))).await;
     }

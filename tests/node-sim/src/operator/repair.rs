@@ -153,7 +153,9 @@ impl Operator {
             trace::note(format_args!("the operator vouches for {machine}"));
             let is_complete =
                 loss.kind() == Kind::Copied && self.notes().copies.get(&machine.index) == Some(&false);
-            self.notes().has_accepted_loss |= !is_complete;
+            if !is_complete {
+                self.notes().accept_loss();
+            }
             // The side of the cluster that is left behind exits, to be resynced.
             self.world.machines.iter().for_each(|machine| machine.state().may_exit = true);
             let vouched =

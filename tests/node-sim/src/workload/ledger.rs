@@ -145,9 +145,12 @@ impl History {
         Ok(())
     }
 
-    /// Checks the calls up to the longest read of each ledger, before a disaster may lose the final state.
-    pub(crate) fn check_so_far(&self) -> anyhow::Result<()> {
-        let calls = lock(&self.calls);
+    /// Checks the calls before an accepted loss. The longest read of each ledger stands in for its final state.
+    pub(crate) fn check_before(&self, loss: Duration) -> anyhow::Result<()> {
+        let mut calls = lock(&self.calls).clone();
+        calls.retain(|call| call.returned.is_some_and(|returned| returned < loss));
+
+        let mut checked = 0;
         for index in 0..LEDGERS {
             let own = || calls.iter().filter(move |call| call.ledger == index);
             let reads = own().filter_map(|call| match &call.operation {
@@ -161,8 +164,11 @@ impl History {
                     last.contains(value) || call.returned.is_some_and(|returned| returned < invoked)
                 }
             };
-            check_linearizable(&Vec::from_iter(own().filter(is_covered)), last)?;
+            let covered = Vec::from_iter(own().filter(is_covered));
+            check_linearizable(&covered, last)?;
+            checked += covered.len();
         }
+        trace::note(format_args!("{checked} calls before the loss are linearizable"));
         Ok(())
     }
 
