@@ -18,27 +18,26 @@ const COMMAND_LIMIT: Duration = Duration::from_secs(90);
 const CATCH_UP_LIMIT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Waits until every shard has exactly its replicas, all at the same applied index, and compares their hashes. Returns
-/// the number of shards compared.
+/// Compares the hashes of each shard at a moment at which it has exactly its replicas, all at the same applied index.
+/// Returns the number of shards.
 pub async fn compare_replicas(cluster: &Cluster) -> Result<usize> {
     let deadline = Instant::now() + CATCH_UP_LIMIT;
     let (nodes, replicas) = (
         cluster.members().count(),
         members(cluster).await?["replication_factor"].as_u64().unwrap_or(0) as usize,
     );
+    let mut compared = BTreeSet::new();
     loop {
         let shards = hashes(cluster).await?;
         ensure!(!shards.is_empty(), "`everlog cluster hashes` shows no shards");
-        let lagging: Vec<u64> = shards
-            .iter()
-            .filter(|(shard, views)| {
-                !views.is_caught_up(if **shard == 0 { nodes } else { replicas.min(nodes) })
-            })
-            .map(|(id, _)| *id)
-            .collect();
         for (shard, views) in &shards {
             ensure!(views.agree(), "shard {shard} differs between nodes: {views:?}");
+            if views.is_caught_up(if *shard == 0 { nodes } else { replicas.min(nodes) }) {
+                compared.insert(*shard);
+            }
         }
+
+        let lagging: Vec<u64> = shards.keys().copied().filter(|shard| !compared.contains(shard)).collect();
         if lagging.is_empty() {
             return Ok(shards.len());
         }

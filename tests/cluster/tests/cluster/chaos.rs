@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use everlog_cluster_tests::{
     api::Api,
     cluster::{Cluster, admin},
@@ -45,6 +45,7 @@ async fn a_leader_dies_every_three_seconds() -> Result<()> {
             kills += 1;
         }
     }
+    ensure!(kills > 0, "no leader was found to kill");
     println!("{kills} leaders were killed");
     cluster.wait_ready().await?;
     mix.conclude().await?;

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use anyhow::{Context, Result, anyhow, ensure};
 use everlog_cluster_tests::{
     api::{self, Api, NAMESPACE},
-    cluster::{Cluster, admin},
+    cluster::{Cluster, STABLE_LEADERS, admin},
     wait::until,
 };
 use everlog_proto::{api::workflowservice::v1::*, inspect::v1::*};
@@ -34,8 +34,10 @@ const DAY: &str = "86400s";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn why_names_the_cause_of_each_wait() -> Result<()> {
-    let mut cluster =
-        Cluster::start_with(&["raft.shards=3", "dynamic.\"frontend.WorkflowPauseEnabled\"=true"]).await?;
+    // Only the owner of a queue knows its workers, so a busy machine must not cause an election.
+    let [_, election_min, election_max] = STABLE_LEADERS;
+    let pause = "dynamic.\"frontend.WorkflowPauseEnabled\"=true";
+    let mut cluster = Cluster::start_with(&["raft.shards=3", election_min, election_max, pause]).await?;
     cluster.wait_balanced().await?;
     let api = cluster.api()?;
     wait_in_own_state(&api).await?;

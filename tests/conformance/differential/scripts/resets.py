@@ -182,6 +182,7 @@ def a_started_activity(t):
     t.signal("go")
     first = t.poll_activity()
     t.heartbeat(first, "beat")
+    t.step(record_marker())
     t.complete_activity(first)
     t.step(start_timer())
     t.history()
@@ -191,12 +192,12 @@ def a_started_activity(t):
 
 @script(seconds=15)
 def timers(t):
-    """A timer that had fired fires again, at once if its time has passed."""
+    """A timer that had fired before the reset point does not fire again."""
     t.start()
     t.step(start_timer("short", 1), start_timer("long", 60))
     t.until_event("TIMER_FIRED")
     t.step(record_marker())
-    reset(t, 5, reset_reapply_exclude_types=[1])
+    reset(t, 10, reset_reapply_exclude_types=[1])
     t.step(record_marker("again"))
     t.history()
 

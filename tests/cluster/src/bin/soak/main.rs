@@ -79,8 +79,7 @@ async fn main() -> Result<ExitCode> {
     if let Ok(outcome) = sampler.await {
         report("the samples", outcome);
     }
-    // Retention keeps writing, so the shards are never all at rest, as `compare_replicas` requires.
-    report("the comparison of replicas", admin::run(&cluster, &["hashes"]).await.map(drop));
+    report("the comparison of replicas", admin::compare_replicas(&cluster).await.map(drop));
     report("the backups", check_backups(&mut cluster, backups.path()).await);
     println!("{passed} passed, {failed} failed, 0 skipped");
     if failed > 0 { Ok(ExitCode::FAILURE) } else { cluster.passed().map(|()| ExitCode::SUCCESS) }
