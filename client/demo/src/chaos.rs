@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::leaders::Watch;
 use super::processes::Processes;
 use super::screen::Screen;
+use super::timeout::TimedOut;
 
 /// Consecutive delays within a round: until the worker is killed, until it restarts, and until the node restarts.
 const WORKER_DIES_AFTER: Duration = Duration::from_millis(700);
@@ -93,7 +94,7 @@ async fn wait_healthy(processes: &mut Processes, watch: &Watch, shard: u64) -> a
         }
         anyhow::ensure!(
             Instant::now() < deadline,
-            "{HEALTHY_TIMEOUT:?} after the last restart, a node is not ready or a shard has no leader"
+            TimedOut::new("all nodes to be ready and all shards to have a leader", HEALTHY_TIMEOUT)
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

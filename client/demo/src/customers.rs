@@ -1,12 +1,12 @@
 //! The simulated customers: they subscribe, change amounts, query and cancel through the ordinary Rust client.
 //!
-//! Each records what was acknowledged. The client retries after a lost response, so a call that gets no response within
-//! [`CALL_TIMEOUT`] is a fault.
+//! Each records what was acknowledged. The client retries after a lost response, for up to [`CALL_TIMEOUT`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use everlog_client::Random;
 use everlog_client::client::Handle;
 use everlog_client::prelude::*;
@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::check::Customer;
 use super::history;
 use super::subscription::{Change, Subscription, Summary, WORKFLOW, subscription};
+use super::timeout::TimedOut;
 
 const FIRST_CENTS: u64 = 900;
 /// Increment of each amount change, so that no two amounts of a subscription are equal.
@@ -33,7 +34,7 @@ const TASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Interval between monitoring queries.
 const QUERY_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const COUNT_INTERVAL: Duration = Duration::from_millis(300);
+const COUNT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Live observations of the running subscriptions.
 #[derive(Debug, Default)]
@@ -61,6 +62,18 @@ impl Observations {
 
     pub(super) fn queries(&self) -> u64 {
         self.seen().queries
+    }
+
+    /// Waits until a query has been answered, which the checker requires.
+    pub(super) async fn wait_for_an_answer(&self) -> Result<(), TimedOut> {
+        let began = Instant::now();
+        while self.queries() == 0 {
+            if began.elapsed() > CALL_TIMEOUT {
+                return Err(TimedOut::new("the answer to a query", CALL_TIMEOUT));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     /// The answers that were older than earlier ones.
@@ -96,7 +109,7 @@ async fn customer(
     number: usize,
     started: watch::Sender<usize>,
     mut cancel: watch::Receiver<bool>,
-) -> Result<Ended, ClientError> {
+) -> anyhow::Result<Ended> {
     let mut random = Random::from_seed(parameters.seed.wrapping_add(number as u64));
     let mut draw = |max: Duration| Duration::from_millis(random.below(max.as_millis() as u64));
     let sub = Subscription {
@@ -105,6 +118,8 @@ async fn customer(
         period: parameters.period,
         so_far: Summary::default(),
     };
+    // Spreads the charges over the period.
+    tokio::time::sleep(draw(parameters.period)).await;
     let handle = client.start(subscription, sub).id(id(number)).task_timeout(TASK_TIMEOUT).await?;
     started.send_modify(|count| *count += 1);
     let mut sent = Vec::new();
@@ -123,8 +138,10 @@ async fn customer(
     sent.push(Change::Cancel);
     handle.send(Change::Cancel).await?;
     let result = match tokio::time::timeout(END_TIMEOUT, handle.result()).await {
+        // Not the outcome of the workflow, which may still be running.
+        Ok(Err(ResultError::Client(error))) => return Err(error.into()),
         Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("still open {END_TIMEOUT:?} after it was cancelled")),
+        Err(_) => anyhow::bail!(TimedOut::new("the end of the cancelled subscription", END_TIMEOUT)),
     };
     Ok(Ended { handle, sent, result })
 }
@@ -137,7 +154,7 @@ async fn wait_for_flag(flag: &mut watch::Receiver<bool>) {
 /// All customers.
 pub(super) struct Customers {
     client: Client,
-    tasks: Vec<tokio::task::JoinHandle<Result<Ended, ClientError>>>,
+    tasks: Vec<tokio::task::JoinHandle<anyhow::Result<Ended>>>,
     started: watch::Receiver<usize>,
     cancel: watch::Sender<bool>,
 }
@@ -172,7 +189,7 @@ impl Customers {
         self.cancel.send_replace(true);
         let mut ended = Vec::new();
         for (task, number) in self.tasks.into_iter().zip(1..) {
-            ended.push(task.await?.map_err(|error| anyhow::anyhow!("{}: {error}", id(number)))?);
+            ended.push(task.await?.with_context(|| id(number))?);
         }
         drop(self.client);
         Ok(ended)

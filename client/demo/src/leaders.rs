@@ -14,9 +14,10 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use super::check::Replica;
+use super::timeout::TimedOut;
 
 /// Interval and timeout of status polls.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for all replicas to reach the same applied index after the last request.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -184,7 +185,7 @@ pub(super) async fn replicas(
             let mut admin = admin(address)?;
             let answer = tokio::time::timeout(HASHES_TIMEOUT, admin.hashes(HashesRequest {})).await;
             let answer = answer
-                .map_err(|_| anyhow::anyhow!("node {node} timed out while hashing its state"))?
+                .map_err(|_| TimedOut::new(format!("node {node} to hash its state"), HASHES_TIMEOUT))?
                 .map_err(|status| anyhow::anyhow!("node {node}: {}", status.message()))?;
             for group in answer.into_inner().groups {
                 let hash = group.hash.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -195,15 +196,19 @@ pub(super) async fn replicas(
         let converged = shards
             .values()
             .all(|replicas| replicas.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index));
-        if converged || Instant::now() > deadline {
+        if converged {
             return Ok(shards);
         }
+        anyhow::ensure!(
+            Instant::now() < deadline,
+            TimedOut::new("all replicas to catch up", CONVERGE_TIMEOUT)
+        );
         tokio::time::sleep(CONVERGE_POLL_INTERVAL).await;
     }
 }
 
 fn admin(address: &str) -> anyhow::Result<AdminClient<Channel>> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(POLL_TIMEOUT);
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     Ok(AdminClient::new(endpoint.connect_lazy()))
 }
 

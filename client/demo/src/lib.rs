@@ -1,6 +1,6 @@
 //! `everlog demo`: a self-checking demonstration of fault tolerance, in half a minute.
 //!
-//! Three nodes and two workers, each a process of this binary, run a hundred subscriptions that are charged every
+//! Three nodes and two workers, each a process of this binary, run up to a hundred subscriptions that are charged every
 //! second. Meanwhile nodes and workers are killed with SIGKILL and restarted. At the end every charge is accounted for:
 //! the expected charges follow from the histories, the actual ones are in a bank's ledger, and all nodes must hold the
 //! same state. If anything is missing, duplicated or different, the command reports it and exits with an error.
@@ -18,6 +18,7 @@ use everlog_client::Client;
 use serde_json::json;
 use tokio::time::Instant;
 
+mod capacity;
 mod chaos;
 mod check;
 mod customers;
@@ -27,6 +28,7 @@ mod ledger;
 mod processes;
 mod screen;
 mod subscription;
+mod timeout;
 mod worker;
 
 use check::{Evidence, Verdict};
@@ -34,8 +36,12 @@ use customers::{Customers, Observations, Parameters};
 use leaders::{Record, Watch};
 use processes::Processes;
 use screen::{Progress, Screen, grouped, seconds};
+use timeout::{TimedOut, is_timeout};
 pub use worker::{Options as WorkerOptions, run as work};
 
+const IS_OPTIMIZED: bool = !cfg!(debug_assertions);
+/// The server's default, or fewer: without optimization, the heartbeats of 16 shards alone can saturate a busy machine.
+const SHARDS: usize = if IS_OPTIMIZED { 16 } else { 6 };
 const NODES: usize = 3;
 const WORKERS: usize = 2;
 const QUEUE: &str = "subscriptions";
@@ -50,9 +56,9 @@ const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Options {
-    /// Number of subscriptions to run.
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
-    workflows: u32,
+    /// Number of subscriptions to run. By default, as many as this build and machine serve with ease, up to 100.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    workflows: Option<u32>,
     /// Time before the subscriptions are cancelled, in seconds.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(3..=86_400))]
     seconds: u32,
@@ -84,6 +90,15 @@ pub async fn run(options: &Options, dir: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(dir)?;
     let screen = Screen::new(options.json);
     let outcome = run_scenario(options, dir, screen.clone()).await;
+    if outcome.as_ref().is_err_and(is_timeout) {
+        screen.line("");
+        screen.line(
+            "The demo ran out of time, which does not mean that any data is lost. Try it again when the",
+        );
+        screen.line(
+            "machine is less busy. If the machine was idle, please report this, with the directory below.",
+        );
+    }
     if options.keep || options.data_dir.is_some() || !matches!(outcome, Ok(true)) {
         screen.line(&format!("Logs, ledger and data are in {}.", dir.display()));
     }
@@ -95,10 +110,12 @@ pub async fn run(options: &Options, dir: &Path) -> anyhow::Result<()> {
 async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyhow::Result<bool> {
     let seed = options.seed.unwrap_or_else(|| rand::random::<u32>().into());
     let time = Duration::from_secs(options.seconds.into());
-    let parameters = Parameters { count: options.workflows as usize, trial: TRIAL, period: PERIOD, seed };
-    introduce(&screen, options, seed);
+    if !IS_OPTIMIZED {
+        screen.line("This build is unoptimized, and many times slower than `cargo run --release -- demo`.");
+        screen.line("");
+    }
 
-    let mut processes = Processes::prepare(dir, NODES, WORKERS, QUEUE)?;
+    let mut processes = Processes::prepare(dir, NODES, SHARDS, WORKERS, QUEUE)?;
     let peers: BTreeMap<u64, String> =
         processes.ports.iter().map(|ports| (ports.node, ports.peer.to_string())).collect();
     let watch = Watch::start(peers.clone())?;
@@ -107,6 +124,19 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
 
     let client =
         Client::connect(processes.api_addresses()).queue(QUEUE).deadline(customers::CALL_TIMEOUT).await?;
+    let count = match options.workflows {
+        Some(count) => count as usize,
+        None => {
+            let rate = capacity::measure(&client).await?;
+            screen.line(&format!(
+                "These processes complete {rate:.0} short workflows a second. The load is sized to fit:"
+            ));
+            capacity::subscriptions(rate, PERIOD)
+        }
+    };
+    let parameters = Parameters { count, trial: TRIAL, period: PERIOD, seed };
+    introduce(&screen, options, parameters);
+
     let observations = Observations::default();
     watch.begin();
     screen.begin();
@@ -119,6 +149,7 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
             processes.ensure_alive()?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        observations.wait_for_an_answer().await?;
         screen.note("cancelling all subscriptions");
         Ok::<_, anyhow::Error>((killed, customers.cancel_all().await?))
     };
@@ -140,22 +171,29 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
         unclean_exits: Vec::new(),
     };
     drop((watch, client));
-    evidence.unclean_exits = processes.stop().await;
-    report(&screen, options.json, seed, killed, &leaders, &check::check(&evidence))
+    let (mut slow_exits, unclean_exits): (Vec<_>, Vec<_>) =
+        processes.stop().await.into_iter().partition(is_timeout);
+    evidence.unclean_exits = unclean_exits.iter().map(|error| format!("{error:#}")).collect();
+
+    let is_good = report(&screen, options.json, seed, killed, &leaders, &check::check(&evidence))?;
+    match slow_exits.pop() {
+        Some(timeout) if is_good => Err(timeout),
+        _ => Ok(is_good),
+    }
 }
 
-fn introduce(screen: &Screen, options: &Options, seed: u64) {
+fn introduce(screen: &Screen, options: &Options, parameters: Parameters) {
+    let Parameters { count, trial, period, seed } = parameters;
     screen.line(&format!(
-        "{} subscriptions on {NODES} nodes and {WORKERS} workers: a trial of {}, then a charge every {} until they",
-        options.workflows,
-        seconds(TRIAL),
-        seconds(PERIOD)
+        "{count} subscriptions get a trial of {}, then a charge every {}, and are cancelled after {} s.",
+        seconds(trial),
+        seconds(period),
+        options.seconds
     ));
     screen.line(&format!(
-        "are cancelled after {} s. Meanwhile nodes and workers are killed, {} of each. To reproduce: --seed {seed}",
-        options.seconds, options.kills
+        "Nodes and workers are killed, {} of each. To reproduce: --workflows {count} --seed {seed}",
+        options.kills
     ));
-    screen.line("");
 }
 
 /// Starts all processes, and waits until the cluster is ready and leadership is balanced.
@@ -166,7 +204,10 @@ async fn start_cluster(processes: &mut Processes, watch: &Watch) -> anyhow::Resu
     let started = Instant::now();
     while !watch.is_healthy(NODES) {
         processes.ensure_alive()?;
-        anyhow::ensure!(started.elapsed() < READY_TIMEOUT, "the nodes are not ready after {READY_TIMEOUT:?}");
+        anyhow::ensure!(
+            started.elapsed() < READY_TIMEOUT,
+            TimedOut::new("the nodes to start", READY_TIMEOUT)
+        );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     for worker in &mut processes.workers {
@@ -199,6 +240,7 @@ fn show(screen: &Screen, processes: &Processes, watch: &Watch) {
     for worker in &processes.workers {
         screen.line(&format!("{}  process {}", worker.name, worker.pid().unwrap_or_default()));
     }
+    screen.line("");
 }
 
 /// Prints a progress line every second. Returns only on error.

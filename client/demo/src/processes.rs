@@ -7,11 +7,13 @@ use std::fs::{self, OpenOptions};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use everlog_client::Random;
 use tokio::process::{Child, ChildStdin, Command};
+
+use super::timeout::TimedOut;
 
 /// Prefix of the environment variables that configure a node.
 const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
@@ -20,6 +22,8 @@ const PORTS: std::ops::Range<u16> = 20_000..32_000;
 const PORTS_PER_NODE: usize = 3;
 /// Timeout for a graceful stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node aborts a shutdown that takes this long, and exits with the code 1.
+const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(9);
 /// Number of log lines shown when a process exits unexpectedly.
 const LOG_TAIL_LINES: usize = 15;
 
@@ -55,10 +59,16 @@ pub(super) struct Ports {
 
 impl Processes {
     /// Prepares the nodes and the workers in a directory. Nothing is started yet.
-    pub(super) fn prepare(dir: &Path, nodes: usize, workers: usize, queue: &str) -> anyhow::Result<Self> {
+    pub(super) fn prepare(
+        dir: &Path,
+        nodes: usize,
+        shards: usize,
+        workers: usize,
+        queue: &str,
+    ) -> anyhow::Result<Self> {
         let mut all = Self { nodes: Vec::new(), workers: Vec::new(), ports: ports(nodes)? };
         let file = dir.join("everlog.toml");
-        fs::write(&file, configuration(&all.ports))
+        fs::write(&file, configuration(&all.ports, shards))
             .with_context(|| format!("cannot write {}", file.display()))?;
         for Ports { node, metrics, .. } in &all.ports {
             let data = dir.join(format!("node-{node}")).display().to_string();
@@ -100,8 +110,8 @@ impl Processes {
         Ok(())
     }
 
-    /// Stops all processes, workers first. Returns an error message for each that did not exit cleanly.
-    pub(super) async fn stop(&mut self) -> Vec<String> {
+    /// Stops all processes, workers first. Returns an error for each that did not exit cleanly.
+    pub(super) async fn stop(&mut self) -> Vec<anyhow::Error> {
         let mut faults = Vec::new();
         for group in [&mut self.workers, &mut self.nodes] {
             let stops = group.iter_mut().map(Process::stop);
@@ -166,15 +176,19 @@ impl Process {
         }
     }
 
-    async fn stop(&mut self) -> Result<(), String> {
+    async fn stop(&mut self) -> anyhow::Result<()> {
         let Some(Running { mut child, pipe, .. }) = self.running.take() else { return Ok(()) };
+        let began = Instant::now();
+        let timed_out = || TimedOut::new(format!("{} to stop", self.name), began.elapsed());
         drop(pipe);
-        match tokio::time::timeout(STOP_TIMEOUT, child.wait()).await {
-            Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(format!("{} did not stop cleanly: {status}", self.name)),
-            Ok(Err(error)) => Err(format!("{} cannot be waited for: {error}", self.name)),
-            Err(_) => Err(format!("{} did not stop within {STOP_TIMEOUT:?} and was killed", self.name)),
+
+        let exited = tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.map_err(|_| timed_out())?;
+        let status = exited.with_context(|| format!("{} cannot be waited for", self.name))?;
+        if status.code() == Some(1) && began.elapsed() >= NODE_STOP_TIMEOUT {
+            return Err(timed_out().into());
         }
+        anyhow::ensure!(status.success(), "{} did not stop cleanly: {status}", self.name);
+        Ok(())
     }
 
     fn log_tail(&self) -> String {
@@ -184,9 +198,9 @@ impl Process {
     }
 }
 
-/// The configuration file shared by all nodes: the defaults and the peer list, which also sets listen addresses.
-fn configuration(nodes: &[Ports]) -> String {
-    let mut text = format!("bootstrap_expect = {}\n", nodes.len());
+/// The configuration file shared by all nodes: the shards and the peer list, which also sets listen addresses.
+fn configuration(nodes: &[Ports], shards: usize) -> String {
+    let mut text = format!("bootstrap_expect = {}\nraft.shards = {shards}\n", nodes.len());
     for Ports { node, api, peer, .. } in nodes {
         text.push_str(&format!("\n[[peers]]\nid = {node}\npeer = \"{peer}\"\napi = \"{api}\"\n"));
     }

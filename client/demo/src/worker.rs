@@ -6,11 +6,12 @@ use std::time::Duration;
 use clap::Args;
 use everlog_client::{Client, Worker};
 
+use super::capacity::{ping, probe};
 use super::ledger::Ledger;
 use super::subscription::{charge, subscription};
 
 /// The sticky queue timeout. Short, because workers are killed.
-const STICKY_TIMEOUT: Duration = Duration::from_secs(2);
+const STICKY_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct Options {
@@ -31,6 +32,8 @@ pub async fn run(options: Options, stopping: impl Future<Output = ()>) -> anyhow
     let worker = Worker::new(&client, options.queue)
         .workflow(subscription)
         .activity(charge)
+        .workflow(probe)
+        .activity(ping)
         .dep(Ledger::open(&options.ledger)?)
         .sticky_timeout(STICKY_TIMEOUT);
     worker.run_until(stopping).await?;

@@ -149,8 +149,8 @@ fn a_subscription_that_counts_wrongly_is_found() {
 }
 
 #[test]
-fn a_subscription_that_never_ended_is_found() {
-    found("subscriptions completed", |it| it.customers[0].result = Err("still open".into()));
+fn a_subscription_that_failed_is_found() {
+    found("subscriptions completed", |it| it.customers[0].result = Err("terminated".into()));
 }
 
 #[test]
