@@ -1,6 +1,6 @@
 //! The example that every talk on durable execution uses: a trial, then a charge every period until the
 //! customer cancels; the amount changed by a message while it runs, the state readable by a query.
-//! `cargo run -p everlog-client --example subscription -- http://127.0.0.1:7233`
+//! `cargo run -p everlog-client --features examples --example subscription -- http://127.0.0.1:7233`
 //!
 //! Prints: `the period is 1s`
 

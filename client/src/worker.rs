@@ -412,35 +412,7 @@ impl Worker {
         let (workflow_pollers, activity_pollers) = (self.workflow_pollers, self.activity_pollers);
         let shared = self.into_shared(completes_polls)?;
         let _guard = AbortOnDrop(Arc::clone(&shared));
-        let mut pollers = JoinSet::new();
-        let each = |min, fixed, slots: &Slots| {
-            let scaling = Arc::new(Scaling::new(min, fixed, slots.count));
-            std::iter::repeat_n((Arc::clone(&shared), Arc::clone(&scaling)), scaling.max).enumerate()
-        };
-        if kinds.contains(&TaskQueueType::Workflow) {
-            let queues = match shared.sticky_queue {
-                Some(_) => vec![
-                    (false, NORMAL_POLLERS, workflow_pollers.map(|all| all.div_ceil(3))),
-                    (true, STICKY_POLLERS, workflow_pollers.map(|all| all - all.div_ceil(3))),
-                ],
-                None => vec![(false, NORMAL_POLLERS + STICKY_POLLERS, workflow_pollers)],
-            };
-            for (is_sticky, min, fixed) in queues {
-                for (at, (shared, scaling)) in each(min, fixed, &shared.workflow_slots) {
-                    pollers.spawn(poll::workflows(shared, scaling, at, is_sticky));
-                }
-            }
-        }
-        if kinds.contains(&TaskQueueType::Activity) {
-            for (at, (shared, scaling)) in each(ACTIVITY_POLLERS, activity_pollers, &shared.activity_slots) {
-                pollers.spawn(poll::activities(shared, scaling, at));
-            }
-        }
-        if kinds.contains(&TaskQueueType::Nexus) {
-            for (at, (shared, scaling)) in each(OPERATION_POLLERS, None, &shared.operation_slots) {
-                pollers.spawn(poll::operations(shared, scaling, at));
-            }
-        }
+        let mut pollers = spawn_pollers(&shared, &kinds, workflow_pollers, activity_pollers);
         tracing::info!(queue = shared.queue, identity = shared.client.pool.identity, "worker started");
         let outcome = tokio::select! {
             value = stop => Ok(value),
@@ -509,6 +481,48 @@ impl Worker {
             windows: Windows::default(),
         }))
     }
+}
+
+/// Starts the pollers for these kinds of tasks. A count of `None` scales with the load.
+///
+/// Neither generic nor `async`, so that the worker is compiled once, here, and not again in each program.
+fn spawn_pollers(
+    shared: &Arc<Shared>,
+    kinds: &[TaskQueueType],
+    workflow_pollers: Option<usize>,
+    activity_pollers: Option<usize>,
+) -> JoinSet<()> {
+    let mut pollers = JoinSet::new();
+    let each = |min, fixed, slots: &Slots| {
+        let scaling = Arc::new(Scaling::new(min, fixed, slots.count));
+        std::iter::repeat_n((Arc::clone(shared), Arc::clone(&scaling)), scaling.max).enumerate()
+    };
+
+    if kinds.contains(&TaskQueueType::Workflow) {
+        let queues = match shared.sticky_queue {
+            Some(_) => vec![
+                (false, NORMAL_POLLERS, workflow_pollers.map(|all| all.div_ceil(3))),
+                (true, STICKY_POLLERS, workflow_pollers.map(|all| all - all.div_ceil(3))),
+            ],
+            None => vec![(false, NORMAL_POLLERS + STICKY_POLLERS, workflow_pollers)],
+        };
+        for (is_sticky, min, fixed) in queues {
+            for (at, (shared, scaling)) in each(min, fixed, &shared.workflow_slots) {
+                pollers.spawn(poll::workflows(shared, scaling, at, is_sticky));
+            }
+        }
+    }
+    if kinds.contains(&TaskQueueType::Activity) {
+        for (at, (shared, scaling)) in each(ACTIVITY_POLLERS, activity_pollers, &shared.activity_slots) {
+            pollers.spawn(poll::activities(shared, scaling, at));
+        }
+    }
+    if kinds.contains(&TaskQueueType::Nexus) {
+        for (at, (shared, scaling)) in each(OPERATION_POLLERS, None, &shared.operation_slots) {
+            pollers.spawn(poll::operations(shared, scaling, at));
+        }
+    }
+    pollers
 }
 
 /// Resolves on SIGINT or SIGTERM.

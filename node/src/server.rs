@@ -155,11 +155,33 @@ pub struct Addresses {
 
 /// Runs a node until `stop` resolves or a fatal error occurs. `on_listening` is called once all ports are open;
 /// readiness is reported by the health checks. It changes nothing that the whole process shares.
-pub async fn run(
+pub fn run<'a>(
     config: Config,
     application: Arc<dyn Application>,
-    on_listening: impl FnOnce(&Node, &Addresses),
-    stop: impl Future<Output = ()>,
+    on_listening: impl FnOnce(&Node, &Addresses) + Send + 'a,
+    stop: impl Future<Output = ()> + Send + 'a,
+) -> BoxFuture<'a, anyhow::Result<()>> {
+    boxed_lifecycle(config, application, Box::new(on_listening), Box::pin(stop))
+}
+
+type OnListening<'a> = Box<dyn FnOnce(&Node, &Addresses) + Send + 'a>;
+
+/// A generic function or an `async fn` is compiled in each crate that calls it, with all that it awaits. This function
+/// is neither, so the server is compiled once.
+fn boxed_lifecycle<'a>(
+    config: Config,
+    application: Arc<dyn Application>,
+    on_listening: OnListening<'a>,
+    stop: BoxFuture<'a, ()>,
+) -> BoxFuture<'a, anyhow::Result<()>> {
+    Box::pin(lifecycle(config, application, on_listening, stop))
+}
+
+async fn lifecycle(
+    config: Config,
+    application: Arc<dyn Application>,
+    on_listening: OnListening<'_>,
+    mut stop: BoxFuture<'_, ()>,
 ) -> anyhow::Result<()> {
     let started = Instant::now();
     let config = Arc::new(config);
@@ -248,7 +270,6 @@ pub async fn run(
         peer_tls: peer_tls.clone(),
         peer_connections_max: shares.peer,
     };
-    let mut stop = std::pin::pin!(stop);
     let mut locating = std::pin::pin!(peer_monitor::locate(&config.join, &peers));
     let (store, groups, peer_port) = tokio::select! {
         opened = opening.open(peer_port) => opened?,

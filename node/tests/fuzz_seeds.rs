@@ -21,7 +21,6 @@ const TARGETS: [(&str, fn(&[u8]) -> String); 5] = [
 
 /// One test, because costs are measured for the whole process.
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
 #[expect(clippy::disallowed_methods, reason = "a panic on any thread must fail the test")]
 fn every_seed_reaches_its_parser_and_has_a_linear_cost() {
     node::start();

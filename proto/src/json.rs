@@ -67,24 +67,3 @@ fn current_name(old: &str, kind: &EnumDescriptor) -> Option<String> {
     let mut names = kind.values().map(|value| value.name().to_owned());
     names.find(|name| is_old(name) || name.strip_prefix(prefix).is_some_and(is_old))
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::api::history::v1::History;
-
-    #[test]
-    fn the_enum_names_of_older_tools_are_read() {
-        let history = |event: &str, timeout: &str| {
-            let failure = serde_json::json!({"cause": {"timeoutFailureInfo": {"timeoutType": timeout}}});
-            let attributes = serde_json::json!({"failure": failure, "unknown": "Normal"});
-            let event =
-                serde_json::json!({"eventType": event, "activityTaskFailedEventAttributes": attributes});
-            from_str::<History>(&serde_json::json!({"events": [event]}).to_string()).unwrap()
-        };
-        let current = history("EVENT_TYPE_ACTIVITY_TASK_FAILED", "TIMEOUT_TYPE_START_TO_CLOSE");
-        assert_eq!(history("ActivityTaskFailed", "StartToClose"), current);
-        assert_eq!(history("EventTypeActivityTaskFailed", "StartToClose"), current);
-        assert_ne!(history("ActivityTaskFailed", "Heartbeat"), current);
-    }
-}

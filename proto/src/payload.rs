@@ -18,15 +18,3 @@ impl fmt::Debug for Payload {
         }
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn long_data_is_cut() {
-        let shown = |bytes: usize| format!("{:?}", Payload { data: vec![0; bytes], ..Payload::default() });
-        assert_eq!(shown(3), "[AAAA]");
-        assert_eq!(shown(64), format!("[{}.. 64 bytes]", "A".repeat(84)));
-    }
-}

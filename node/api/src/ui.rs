@@ -9,7 +9,8 @@
 use std::{path::Path, sync::Arc};
 
 use axum::body::Body;
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
+use futures::future::BoxFuture;
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header, request::Parts};
 use serde_json::json;
 
 use crate::http::{Http, Style};
@@ -18,6 +19,7 @@ mod assets;
 mod bundle;
 mod csrf;
 mod install;
+#[cfg(feature = "oidc")]
 mod login;
 mod markdown;
 mod session;
@@ -28,7 +30,6 @@ pub use assets::content_type;
 use bundle::UI_VERSION;
 pub use bundle::is_available;
 pub use install::install;
-use login::Login;
 pub use session::CONSOLE;
 pub use variables::check_variables;
 use variables::{is_set, variable};
@@ -42,12 +43,15 @@ const STYLE: Style = Style {
     content_type: "application/json",
 };
 
+type LoginRoutes = dyn Fn(Parts) -> BoxFuture<'static, Response<Body>> + Send + Sync;
+
 /// The Web UI of one node. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Ui {
     http: Http,
     assets: Arc<Assets>,
-    login: Option<Arc<Login>>,
+    /// The routes below `/auth/`, if users log in with an identity provider.
+    login: Option<Arc<LoginRoutes>>,
 }
 
 impl Ui {
@@ -56,13 +60,19 @@ impl Ui {
     }
 
     /// Enables login if `TEMPORAL_AUTH_ENABLED` is set.
+    #[cfg(feature = "oidc")]
     pub(super) fn with_login(self, backend: &crate::backend::Backend) -> anyhow::Result<Ui> {
-        let login = Login::new(backend)?.map(Arc::new);
+        let Some(login) = login::Login::new(backend)?.map(Arc::new) else { return Ok(self) };
         anyhow::ensure!(
-            login.is_none() || self.http.has_roles(),
+            self.http.has_roles(),
             "TEMPORAL_AUTH_ENABLED requires `[auth.jwt]`: without it, the API does not verify tokens"
         );
-        Ok(Ui { login, ..self })
+
+        let routes: Arc<LoginRoutes> = Arc::new(move |request| {
+            let login = login.clone();
+            Box::pin(async move { login.respond(request).await })
+        });
+        Ok(Ui { login: Some(routes), ..self })
     }
 
     pub(super) async fn serve(mut self, request: Request<Body>) -> Response<Body> {
@@ -99,7 +109,7 @@ impl Ui {
         if path.starts_with("/auth/") {
             let head = request.into_parts().0;
             return match &self.login {
-                Some(login) => login.respond(head).await,
+                Some(login) => login(head).await,
                 None => session::key_login(&head.uri),
             };
         }

@@ -66,7 +66,9 @@ impl Frontend {
     /// Returns the Web UI: static files from `assets`, and the API in the form that the UI expects.
     pub fn ui(&self, assets: &Path) -> anyhow::Result<axum::Router> {
         ui::check_variables()?;
-        let ui = Ui::new(Http::new(self.shared.clone()), assets).with_login(&self.shared.backend)?;
+        let ui = Ui::new(Http::new(self.shared.clone()), assets);
+        #[cfg(feature = "oidc")]
+        let ui = ui.with_login(&self.shared.backend)?;
         Ok(axum::Router::new().fallback(move |request| ui.clone().serve(request)))
     }
 

@@ -1,5 +1,6 @@
 //! TLS for one endpoint, with certificate files that are reloaded when they change.
 
+#[cfg(feature = "p521")]
 mod ecdsa;
 mod names;
 
@@ -22,10 +23,15 @@ use rustls::{
 };
 use tokio::time::Instant;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+use x509_parser::oid_registry::{OID_NIST_EC_P521, OID_SIG_ECDSA_WITH_SHA512};
 
 use crate::config::{self, Mode, PEER_NAME};
 use crate::net::{Socket, Stream};
 pub use crate::remote::Remote;
+
+/// The end of an error about a key or a signature that this build cannot use.
+pub const WITHOUT_P521: &str =
+    "this binary was built without the Cargo feature `p521`; build it with `--features full`";
 
 const READ_EVERY: Duration = Duration::from_secs(1);
 
@@ -61,9 +67,14 @@ pub fn reload() {
 
 /// Installs the cryptography provider. Must be called before any use of TLS; idempotent.
 pub fn prepare() {
+    #[cfg(feature = "p521")]
+    use ecdsa::provider;
+    #[cfg(not(feature = "p521"))]
+    use rustls::crypto::ring::default_provider as provider;
+
     static ONCE: Once = Once::new();
     // This fails if the program has installed its own.
-    ONCE.call_once(|| drop(ecdsa::provider().install_default()));
+    ONCE.call_once(|| drop(provider().install_default()));
 }
 
 /// Returns an HTTP client for an identity provider. Fails unless the URL is HTTPS or on the loopback interface.
@@ -184,11 +195,13 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Ar
     let [certificate, key, authority] = files;
     let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate).collect::<Result<_, _>>()?;
     ensure!(!chain.is_empty(), "there is no certificate");
+    chain.iter().try_for_each(check_algorithms)?;
     let (key, mut roots) =
         (PrivateKeyDer::from_pem_slice(key).context("there is no key")?, RootCertStore::empty());
     let mut constrained = Vec::new();
     for root in CertificateDer::pem_slice_iter(authority) {
         let root = root?;
+        check_algorithms(&root).context("its authority is not supported")?;
         roots.add(root.clone())?;
         if roots.roots.last().is_some_and(|it| it.name_constraints.is_some()) {
             constrained.push(root);
@@ -210,6 +223,24 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Ar
         ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?;
     (server.alpn_protocols, client.alpn_protocols) = (vec![protocol.into()], vec![protocol.into()]);
     Ok(Arc::new(Sides { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), constrained }))
+}
+
+/// Rejects a certificate with which handshakes would fail, because this build lacks its algorithm.
+fn check_algorithms(certificate: &CertificateDer<'_>) -> Result<()> {
+    if cfg!(feature = "p521") {
+        return Ok(());
+    }
+    // rustls reports a malformed one.
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(certificate) else { return Ok(()) };
+
+    let curve = certificate.public_key().algorithm.parameters().and_then(|curve| curve.as_oid().ok());
+    ensure!(curve != Some(OID_NIST_EC_P521), "it has a P-521 key, but {WITHOUT_P521}");
+
+    // The signature of a root is never verified.
+    let is_root = certificate.issuer() == certificate.subject();
+    let has_sha512 = certificate.signature_algorithm.algorithm == OID_SIG_ECDSA_WITH_SHA512;
+    ensure!(is_root || !has_sha512, "it is signed with ECDSA and SHA-512, but {WITHOUT_P521}");
+    Ok(())
 }
 
 fn expires([certificate, _, authority]: &[Vec<u8>; 3]) -> [Option<Time>; 2] {

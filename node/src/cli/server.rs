@@ -144,7 +144,7 @@ fn restart(error: anyhow::Error) -> anyhow::Error {
 pub(crate) async fn run_node(
     config: Config,
     application: Everlog,
-    stop: impl Future<Output = ()>,
+    stop: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
     let up = |node: &server::Node, addresses: &server::Addresses| {
         tracing::info!(

@@ -58,7 +58,6 @@ enum Unit {
 macro_rules! dimensions {
     ($($name:ident: $unit:expr;)*) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-        #[ignore = "slow: run by `cargo x ci`"]
         async fn $name() {
             check(&stringify!($name).replace('_', " "), $unit).await;
         }

@@ -16,6 +16,7 @@ use everlog_proto::api::{
         workflow_service_client::WorkflowServiceClient,
     },
 };
+use futures::{FutureExt as _, future::try_join};
 use rand::{RngExt, rngs::StdRng};
 use tokio::sync::oneshot;
 use tonic::transport::{Channel, Endpoint};
@@ -139,13 +140,14 @@ fn with_node(dir: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Result
         }
         work(Client::new(Endpoint::from_shared(format!("http://{address}"))?.connect().await?)).await
     };
-    let mut worked = Err(anyhow!("the node did not serve"));
-    let stop = async {
-        if let Ok(outcome) = tokio::time::timeout(RUN_TIMEOUT, working).await {
-            worked = outcome;
-        }
+
+    let (done, is_done) = oneshot::channel::<()>();
+    let working = async {
+        let _stops_the_node = done;
+        tokio::time::timeout(RUN_TIMEOUT, working).await.map_err(|_| anyhow!("the node did not serve"))?
     };
+    let stop = async { is_done.await.unwrap_or_default() };
     let node = server::run(config(dir), Arc::new(Everlog::default()), up, stop);
-    tokio::runtime::Runtime::new()?.block_on(node)?;
+    let ((), worked) = tokio::runtime::Runtime::new()?.block_on(try_join(node, working.map(Ok)))?;
     worked
 }

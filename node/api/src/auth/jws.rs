@@ -4,6 +4,7 @@
 //! cannot supply its own key.
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+#[cfg(feature = "p521")]
 use p521::ecdsa::signature::Verifier as _;
 use ring::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde::{Deserialize, de::IgnoredAny};
@@ -52,6 +53,10 @@ impl Token<'_> {
         header.crit.is_none().then_some(Token { header, payload, signed: signed.as_bytes(), signature })
     }
 
+    pub(super) fn needs_p521(&self) -> bool {
+        matches!(self.header.alg, Algorithm::Es512)
+    }
+
     /// Returns whether the token names this key, or none.
     pub(super) fn may_use(&self, key: &Key) -> bool {
         self.header.kid.is_none() || self.header.kid == key.id
@@ -72,6 +77,7 @@ impl Token<'_> {
             (Algorithm::Ps512, Material::Rsa(key)) => rsa(key, &algorithms::RSA_PSS_2048_8192_SHA512),
             (Algorithm::Es256, Material::P256(key)) => curve(key, &algorithms::ECDSA_P256_SHA256_FIXED),
             (Algorithm::Es384, Material::P384(key)) => curve(key, &algorithms::ECDSA_P384_SHA384_FIXED),
+            #[cfg(feature = "p521")]
             (Algorithm::Es512, Material::P521(key)) => {
                 p521::ecdsa::Signature::from_slice(signature).is_ok_and(|it| key.verify(message, &it).is_ok())
             }
@@ -90,6 +96,7 @@ enum Material {
     Rsa(RsaPublicKeyComponents<Vec<u8>>),
     P256(Vec<u8>),
     P384(Vec<u8>),
+    #[cfg(feature = "p521")]
     P521(p521::ecdsa::VerifyingKey),
     Ed25519(Vec<u8>),
 }
@@ -112,6 +119,7 @@ impl Key {
             ("RSA", _) => Material::Rsa(RsaPublicKeyComponents { n: integer("n")?, e: integer("e")? }),
             ("EC", Some("P-256")) => Material::P256(point(32)?),
             ("EC", Some("P-384")) => Material::P384(point(48)?),
+            #[cfg(feature = "p521")]
             ("EC", Some("P-521")) => {
                 Material::P521(p521::ecdsa::VerifyingKey::from_sec1_bytes(&point(66)?).ok()?)
             }

@@ -9,7 +9,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use everlog_common::{config, tls};
+use everlog_common::{
+    config,
+    tls::{self, WITHOUT_P521},
+};
 use serde_json::Value;
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
@@ -50,7 +53,12 @@ impl KeySet {
         let client = source.contains("://").then(|| tls::client_for(&source, FETCH_TIMEOUT)).transpose()?;
         let mut cache = Cache::default();
         if client.is_none() {
-            (cache.keys, cache.loaded) = (parse(&std::fs::read(&source)?)?, Some(Instant::now()));
+            let keys = entries(&std::fs::read(&source)?)?;
+            // Only here. Rejecting a later set would keep the keys in use that its issuer has withdrawn.
+            let has_p521 = keys.iter().any(|key| key["crv"] == "P-521" && key["use"] != "enc");
+            ensure!(cfg!(feature = "p521") || !has_p521, "it has a P-521 key, but {WITHOUT_P521}");
+            cache.keys = keys.iter().filter_map(Key::parse).collect();
+            cache.loaded = Some(Instant::now());
         }
         Ok(Arc::new(KeySet {
             source,
@@ -64,6 +72,10 @@ impl KeySet {
 
     /// Verifies a token's signature. Waits for the issuer only if the key is unknown, or after an idle period.
     pub(crate) async fn verify(self: &Arc<Self>, token: &Token<'_>) -> Result<(), Status> {
+        if token.needs_p521() && !cfg!(feature = "p521") {
+            return Err(Status::unauthenticated(format!("token uses ES512, but {WITHOUT_P521}")));
+        }
+
         let has_key = |cache: &Cache| {
             age(cache.loaded) < self.lifetime && cache.keys.iter().any(|key| token.may_use(key))
         };
@@ -144,6 +156,10 @@ fn age(since: Option<Instant>) -> Duration {
 }
 
 fn parse(set: &[u8]) -> Result<Arc<[Key]>> {
+    Ok(entries(set)?.iter().filter_map(Key::parse).collect())
+}
+
+fn entries(set: &[u8]) -> Result<Vec<Value>> {
     let set: Value = serde_json::from_slice(set).context("it is not JSON")?;
-    Ok(set["keys"].as_array().context("it has no array `keys`")?.iter().filter_map(Key::parse).collect())
+    set["keys"].as_array().cloned().context("it has no array `keys`")
 }

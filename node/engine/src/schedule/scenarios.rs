@@ -72,7 +72,7 @@ fn buffered_starts_follow_each_other() {
 
 /// The buffer holds a thousand starts. Further ones are dropped until one is launched.
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_buffer_is_full() {
     check_output(
         "schedule job every=60s overlap=buffer-all

@@ -79,7 +79,7 @@ fn a_thousand_signals_are_one_entry() {
 }
 
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 fn large_signals_are_split_into_bounded_entries() {
     const SIGNALS: usize = 40;
     let sizes = entries_of(SIGNALS, SIGNAL_BYTES);
@@ -227,7 +227,7 @@ fn most_written(
 }
 
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 fn small_requests_that_write_much_are_cut_into_several_entries() {
     let terminate = || Request::Terminate(Box::default());
     let fields =
@@ -313,7 +313,7 @@ fn only_the_request_with_undecodable_records_is_rejected() {
 }
 
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 fn more_records_than_an_entry_takes_go_into_the_next() {
     let sizes = entries_of(ENTRY_RECORDS_MAX + 1, 1);
     assert_eq!(sizes.len(), 2);

@@ -381,7 +381,7 @@ fn tables(dice: &Dice, shards: usize) -> (Vec<(MemoryTables, Vec<u16>)>, Vec<Row
 /// For any page size and read limit, paging across shards returns every matching row once and in order, and the count
 /// agrees.
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 fn concatenated_pages_are_the_list() {
     let limits = Limits::default();
     for seed in 0..SEEDS {
@@ -479,7 +479,7 @@ fn shards_and_matches(dice: &Dice) -> (&'static str, Vec<(MemoryTables, Vec<u16>
 }
 
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 fn concatenated_sorted_pages_are_the_sorted_list_up_to_its_limit() {
     let limits = Limits::default();
     let names =

@@ -172,7 +172,7 @@ fn a_retry_of_the_source_does_not_run_a_workflow_again() {
 }
 
 #[test]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_hostile_history_is_rejected_or_harmless() {
     let source = scenario(
         "start w retry=1s,2 run-timeout=100s; take w; finish w activity=a activity=b timer=t,60s child=c;

@@ -90,27 +90,6 @@ fn a_missing_client_certificate_names_the_flags() {
     }
 }
 
-#[cfg(not(any(feature = "cert", feature = "object-store", feature = "otlp")))]
-#[test]
-fn a_missing_cargo_feature_is_named() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let error_of = |arguments: &str| {
-        let mut command = Command::new(EVERLOG);
-        command.args(arguments.split(' ')).current_dir(&dir).stdin(Stdio::null());
-        let output = command.env("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1").output().expect("runs");
-        assert!(!output.status.success(), "{arguments}");
-        String::from_utf8_lossy(&output.stderr).into_owned()
-    };
-    for (arguments, feature) in [
-        ("cert node one", "`cert`"),
-        ("backup verify s3://bucket/backups", "`object-store`"),
-        ("dev --port 1 --stop-on-stdin-end", "`otlp`"),
-    ] {
-        let error = error_of(arguments);
-        assert!(error.contains(feature), "{arguments}: {error}");
-    }
-}
-
 /// As in `everlog config show | head`.
 #[test]
 fn a_closed_pipe_does_not_cause_a_panic() {

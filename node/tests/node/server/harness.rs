@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::{Status, service::Routes};
 
-use crate::machine::{Counting, payload};
+use super::machine::{Counting, payload};
 
 /// Turns a hang into a failure. No test should come near it.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);

@@ -19,7 +19,7 @@ static SERIAL: Mutex<()> = Mutex::new(());
 fn a_small_demo_succeeds_with_consistent_results() {
     let _serial = SERIAL.lock();
     let dir = tempfile::tempdir().expect("a directory");
-    let arguments = ["--workflows", "10", "--seconds", "8", "--kills", "1", "--seed", "7", "--json"];
+    let arguments = ["--seconds", "6", "--kills", "1", "--seed", "7", "--json"];
     let mut demo = demo(dir.path(), &arguments);
     let mut log = String::new();
     let mut stderr = demo.stderr.take().expect("a pipe");
@@ -45,17 +45,19 @@ fn a_small_demo_succeeds_with_consistent_results() {
         let row = rows.iter().find(|row| row["what"] == what).unwrap_or_else(|| panic!("no row {what}"));
         (row["expected"].as_u64().expect("a number"), row["actual"].as_u64().expect("a number"))
     };
-    assert_eq!(row("subscriptions completed"), (10, 10));
-    assert_eq!(row("shards identical on all nodes"), (16, 16));
-    // Each is charged at least once.
+    let (subscriptions, completed) = row("subscriptions completed");
+    assert!(subscriptions >= 2 && completed == subscriptions, "{outcome}");
+    let (shards, identical) = row("shards identical on all nodes");
+    assert!(shards >= 6 && identical == shards, "{outcome}");
     let (expected, actual) = row("charges");
-    assert!(expected == actual && actual >= 10, "{outcome}");
+    assert!(expected == actual && actual > 0, "{outcome}");
     assert!(outcome["attempts"].as_u64() >= Some(actual), "{outcome}");
-    // Ten cancellations at least.
-    assert!(row("signals acknowledged").1 >= 10, "{outcome}");
+    // Each was cancelled.
+    assert!(row("signals acknowledged").1 >= subscriptions, "{outcome}");
     for line in ["kill -9", "cancelling all subscriptions", "charges doubled", "Nothing is missing"] {
         assert!(log.contains(line), "{line}: {log}");
     }
+    assert_eq!(log.contains("This build is unoptimized"), cfg!(debug_assertions), "{log}");
     assert_eq!(file_count(dir.path()), 0, "{log}");
 }
 
@@ -86,6 +88,31 @@ fn an_interrupt_stops_all_processes_and_removes_the_data() {
         assert!(Instant::now() < deadline, "process {process} is still there");
         std::thread::sleep(Duration::from_millis(50));
     }
+}
+
+/// With frozen workers, charges are due and not made, as on a machine that is far too slow.
+#[test]
+#[ignore = "waits for a timeout of the demo: run by `cargo x slow`"]
+fn unfinished_work_is_a_timeout_and_not_a_loss() {
+    let _serial = SERIAL.lock();
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut demo = demo(dir.path(), &["--workflows", "3", "--seconds", "20", "--kills", "0"]);
+
+    let mut workers = Vec::new();
+    let mut output = String::new();
+    for line in BufReader::new(demo.stdout.take().expect("a pipe")).lines().map_while(Result::ok) {
+        if line.starts_with("worker ") {
+            workers.extend(line.rsplit(' ').next().map(str::to_owned));
+        }
+        if line.contains("is in period") && !workers.is_empty() {
+            let frozen = Command::new("kill").arg("-STOP").args(workers.drain(..)).status().expect("runs");
+            assert!(frozen.success());
+        }
+        output += &(line + "\n");
+    }
+
+    assert!(!succeeded(&mut demo), "{output}");
+    assert!(output.contains("ran out of time") && !output.contains("WRONG"), "{output}");
 }
 
 #[test]

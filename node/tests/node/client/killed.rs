@@ -80,7 +80,7 @@ async fn worker_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: run by `cargo x ci`"]
+#[ignore = "slow: run by `cargo x slow`"]
 async fn killed_workers_neither_lose_nor_double_a_charge() {
     let client = connect("killed").await;
     let ledger = std::env::temp_dir().join(format!("everlog-ledger-{}", uuid()));
@@ -135,8 +135,8 @@ struct WorkerProcess(Child);
 impl WorkerProcess {
     fn start(queue: &str, ledger: &Path) -> Self {
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["killed::worker_process", "--exact", "--ignored", "--nocapture"])
-            .env(crate::server::ADDRESS_VARIABLE, crate::server::address())
+            .args(["client::killed::worker_process", "--exact", "--ignored", "--nocapture"])
+            .env(super::server::ADDRESS_VARIABLE, super::server::address())
             .env(QUEUE, queue)
             .env(LEDGER, ledger)
             .stdout(Stdio::null())

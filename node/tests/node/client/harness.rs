@@ -9,7 +9,7 @@ use everlog_client::{Client, Worker};
 const TEST_MAX: Duration = Duration::from_secs(300);
 
 pub(crate) async fn connect(queue: &str) -> Client {
-    let address = crate::server::address();
+    let address = super::server::address();
     // Tests run concurrently and repeatedly, so each has its own task queue.
     let queue = format!("{queue}-{}", uuid());
     Client::connect(address).queue(queue).deadline(Duration::from_secs(30)).await.expect("the server answers")

@@ -76,7 +76,7 @@ async fn lists_and_counts() {
 
 #[tokio::test]
 async fn a_dead_address_among_others_does_no_harm() {
-    let good = crate::server::address();
+    let good = super::server::address();
     let addresses = std::iter::once("127.0.0.1:1").chain(good.split(',')).map(str::to_owned);
     let client = Client::connect(addresses.collect::<Vec<_>>()).queue(uuid()).await.unwrap();
     #[workflow]
@@ -93,7 +93,7 @@ async fn a_dead_address_among_others_does_no_harm() {
 
 #[tokio::test]
 async fn a_worker_fails_on_an_unknown_namespace() {
-    let address = crate::server::address();
+    let address = super::server::address();
     let client = Client::connect(address).namespace("no-such-namespace").await.unwrap();
     let error =
         Worker::new(&client, "q").workflow(sleeper).run_until(std::future::pending()).await.unwrap_err();
