@@ -13,13 +13,18 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
-  ci:
+  gate:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
       - uses: ./.github/actions/setup
       - run: .ci/run
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: failed-plans
+          path: tests/node-sim/regressions
 
   macos:
     runs-on: macos-15

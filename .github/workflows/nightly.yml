@@ -1,3 +1,4 @@
+# The campaigns that take longer than a part of the full CI may.
 name: Nightly
 
 on:
@@ -17,27 +18,15 @@ jobs:
       fail-fast: false
       matrix:
         task:
-          - ci --full
           - sim --release --seeds 10000
-          - chaos
-          - conformance largest
-          - fuzz
           - fuzz-readers 300
-          - upgrade
-          - release
           - soak
     steps:
       - uses: actions/checkout@v5
-        with:
-          # `upgrade` builds the tag of the last release.
-          fetch-depth: 0
       - uses: ./.github/actions/setup
-      - if: matrix.task == 'release' || matrix.task == 'soak'
+      - if: matrix.task == 'soak'
         uses: ./.github/actions/setup-release
-      - if: matrix.task != 'release'
-        run: cargo x ${{ matrix.task }}
-      - if: matrix.task == 'release'
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo x release
+      - run: cargo x ${{ matrix.task }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

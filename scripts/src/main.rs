@@ -29,7 +29,7 @@ type Run = fn(&Workspace, &[String]) -> Result<Tally>;
 
 /// The name, summary and function of each subcommand.
 const TASKS: &[(&str, &str, Run)] = &[
-    ("ci", "everything a change must pass [--full]", tasks::ci::run),
+    ("ci", "the gate that a change must pass, or every suite [--full] [PART ...]", tasks::ci::run),
     ("fmt", "format the sources [--check]", tasks::fmt::run),
     ("lint", "rustfmt, clippy, rustdoc and actionlint, with warnings as errors", tasks::lint::run),
     ("tidy", "repository rules: vocabulary, file sizes, dependency layers", tasks::tidy::run),
@@ -42,6 +42,7 @@ const TASKS: &[(&str, &str, Run)] = &[
     ("sim", "deterministic simulation of the engine [--release] [--seeds N] [--seed S]", tasks::sim::run),
     ("node-sim", "deterministic simulation of whole nodes [--help]", tasks::node_sim::run),
     ("mutants", "every injected bug is caught [NAME ...]", tasks::mutants::run),
+    ("slow", "the slow tests that `cargo test` leaves out, except the process tests", tasks::slow::run),
     ("cluster", "process tests: crashes, partitions, disk faults [TEST ...]", tasks::cluster::run),
     ("chaos", "a mixed workload while leaders are killed [--seconds N]", tasks::chaos::run),
     ("fuzz", "fuzz the API of three nodes [--seconds N] [--seed S]", tasks::fuzz::run),
@@ -55,7 +56,6 @@ const TASKS: &[(&str, &str, Run)] = &[
         tasks::release::run,
     ),
     ("soak", "two hours of load and crashes on the packaged binary [--minutes N]", tasks::soak::run),
-    ("ui", "the Web UI in a browser [--only CASE]", tasks::ui::run),
     ("bench-wal", "the log against a bare fdatasync loop [DIRECTORY] [SECONDS]", tasks::bench_wal::run),
     ("bench", "end-to-end benchmarks against Temporal and Restate [--help]", tasks::bench::run),
 ];

@@ -12,13 +12,17 @@ use crate::{process::stream, tools::BUILD_TIMEOUT};
 
 /// Prefix of the line that names a failure.
 pub const FAILED: &str = "failed: ";
+/// Prefix of the line that names a skipped test, as `SUITE: NAME: REASON`.
+const SKIPPED: &str = "skipped: ";
 
 /// The outcome of a task.
 #[derive(Debug, Default)]
 pub struct Tally {
     pub passed: u64,
-    /// Tests that did not run: their set-up is impossible on this machine, or they belong to a longer run.
+    /// Tests that did not run, because their set-up is impossible on this machine.
     pub skipped: u64,
+    /// The name and the reason of each skip, as far as the program has printed them.
+    pub skips: Vec<String>,
     /// A short description of each failure.
     pub failures: Vec<String>,
     /// Failures that a program counted without naming them.
@@ -35,26 +39,13 @@ impl Tally {
     /// Runs a test program and counts its tests. It is a failure if none ran, or if the program fails without
     /// counting a failed test, as after a compile error.
     pub fn of(part: &str, command: &mut Command) -> Result<Self> {
-        Self::observing(part, command, |_| {})
+        Self::within(2 * BUILD_TIMEOUT, part, command)
     }
 
-    /// Like [`Tally::of`], and passes each line of the output to `observe`.
-    pub fn observing(part: &str, command: &mut Command, observe: impl FnMut(&str)) -> Result<Self> {
-        Self::within(2 * BUILD_TIMEOUT, part, command, observe)
-    }
-
-    /// Like [`Tally::observing`], with another timeout.
-    pub fn within(
-        timeout: Duration,
-        part: &str,
-        command: &mut Command,
-        mut observe: impl FnMut(&str),
-    ) -> Result<Self> {
+    /// Like [`Tally::of`], with another timeout.
+    pub fn within(timeout: Duration, part: &str, command: &mut Command) -> Result<Self> {
         let mut reader = Reader::default();
-        let status = stream(command, timeout, |line| {
-            observe(line);
-            reader.line(line);
-        })?;
+        let status = stream(command, timeout, |line| reader.line(line))?;
         let mut tally = reader.finish(part);
         if !status.success() && tally.failed() == 0 {
             tally.failures.push(format!("{part}: failed with {status}"));
@@ -72,14 +63,16 @@ impl Tally {
     }
 
     /// Counts one check that cannot run on this machine.
-    pub fn skip(&mut self, reason: &str) {
-        println!("    skipped: {reason}");
+    pub fn skip(&mut self, name: &str, reason: &str) {
+        println!("    {SKIPPED}{name}: {reason}");
+        self.skips.push(format!("{name}: {reason}"));
         self.skipped += 1;
     }
 
     pub fn add(&mut self, other: Self) {
         self.passed += other.passed;
         self.skipped += other.skipped;
+        self.skips.extend(other.skips);
         self.failures.extend(other.failures);
         self.unnamed_failures += other.unnamed_failures;
         self.excerpts.extend(other.excerpts);
@@ -168,6 +161,7 @@ struct Reader {
     /// the output of a failed test.
     summary: Option<Counts>,
     failures: Vec<String>,
+    skips: Vec<String>,
     excerpts: Vec<Excerpt>,
     /// Whether the next line belongs to the last excerpt.
     is_excerpt: bool,
@@ -198,6 +192,8 @@ impl Reader {
         } else if is_our_summary(line) {
             let (passed, failed, skipped) = (count("passed"), count("failed"), count("skipped"));
             self.summary = Some(Counts { passed, failed, skipped });
+        } else if let Some(skip) = line.strip_prefix(SKIPPED) {
+            self.skips.push(skip.to_owned());
         } else if let Some(name) = of_libtest.or(nextest_failure(line)).or(line.strip_prefix(FAILED))
             && !self.failures.iter().any(|known| known == name)
         {
@@ -227,7 +223,7 @@ impl Reader {
         let qualified = |name: String| if name.starts_with(part) { name } else { format!("{part}: {name}") };
         let failures: Vec<String> = self.failures.into_iter().map(qualified).collect();
         let unnamed_failures = failed.saturating_sub(failures.len() as u64);
-        Tally { passed, skipped, failures, unnamed_failures, excerpts: self.excerpts }
+        Tally { passed, skipped, skips: self.skips, failures, unnamed_failures, excerpts: self.excerpts }
     }
 }
 

@@ -21,7 +21,7 @@ pub mod protos;
 pub mod purity;
 pub mod release;
 pub mod sim;
+pub mod slow;
 pub mod soak;
 pub mod tidy;
-pub mod ui;
 pub mod upgrade;

@@ -21,15 +21,23 @@ pub const BUILD_TIMEOUT: Duration = Duration::from_hours(1);
 /// The Cargo feature that enables everything optional in the server.
 pub const FULL: &str = "--features=everlog-node/full";
 
+/// Selects all code. Every target then shares the features of its dependencies, so that each is built once.
+pub const ALL_CODE: [&str; 2] = ["--workspace", "--features=everlog-node/full,everlog-client/examples"];
+/// The build that the full CI tests.
+pub const CI_BUILD: [&str; 3] = ["--profile=ci", ALL_CODE[0], ALL_CODE[1]];
+
 const ACTIONLINT_VERSION: &str = "1.7.12";
 const CARGO_DENY_VERSION: &str = "0.20.2";
 const NEXTEST_VERSION: &str = "0.9.132";
 
+/// Builds a binary of the workspace on the libraries of `cargo test`, and returns its path.
+pub fn dev_binary(workspace: &Workspace, name: &str) -> Result<PathBuf> {
+    binary(workspace, name, &[])
+}
+
 /// Builds a binary of the workspace with the profile `ci`, and returns its path.
-///
-/// The whole workspace is selected, so that all binaries share the features of their dependencies.
 pub fn ci_binary(workspace: &Workspace, name: &str) -> Result<PathBuf> {
-    binary(workspace, name, &["--profile=ci", "--workspace", FULL])
+    binary(workspace, name, &CI_BUILD)
 }
 
 /// Builds the server as it is packaged, and returns its path.

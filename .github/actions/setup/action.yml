@@ -8,7 +8,7 @@ runs:
       run: |
         rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
         rustup default 1.95
-        # The full-disk tests mount a tmpfs in a user namespace. Without this they are skipped.
+        # The full-disk tests mount a tmpfs in a user namespace. Without this they are skipped, which fails CI.
         sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
     - uses: actions/setup-node@v4
       with:

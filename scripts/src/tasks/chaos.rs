@@ -4,7 +4,7 @@
 
 use anyhow::{Result, bail};
 
-use crate::{tally::Tally, tasks::cluster::campaign, tools, workspace::Workspace};
+use crate::{tally::Tally, tasks::cluster::campaign, workspace::Workspace};
 
 const DEFAULT_SECONDS: &str = "300";
 
@@ -14,6 +14,5 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         [flag, seconds] if flag == "--seconds" => seconds,
         _ => bail!("usage: cargo x chaos [--seconds N]"),
     };
-    let server = tools::ci_binary(workspace, "everlog")?;
-    Tally::of("chaos", campaign(workspace, &server, "chaos::").env("EVERLOG_CHAOS_SECONDS", seconds))
+    Tally::of("chaos", campaign(workspace, "chaos::").env("EVERLOG_CHAOS_SECONDS", seconds))
 }

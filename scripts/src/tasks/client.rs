@@ -14,8 +14,11 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let data = env::temp_dir().join(format!("everlog-client-tests-{}", process::id()));
     fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
     let mut server = server::start(&program, NODES, server::free_ports()?, &data, &[])?;
-    let mut command = workspace.cargo(["test", "--package=everlog-node", "--test=client", "--"]);
+    let mut command = workspace.cargo(["test", "--test=node", "--"]);
     command.args(["--include-ignored", "--skip=worker_process"]).args(arguments);
+    if arguments.is_empty() {
+        command.arg("client::");
+    }
     let tally = Tally::of("client", command.env("EVERLOG_TEST_ADDRESS", server.addresses.join(",")));
     kill_tree(&mut server.process);
     if tally.as_ref().is_ok_and(|tally| tally.failed() == 0) {

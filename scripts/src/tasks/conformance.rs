@@ -1,44 +1,46 @@
 //! `cargo x conformance`: the official SDKs and CLI against our server, with Temporal as the reference.
 
-use std::{path::Path, process::Command};
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 
 use crate::{
     process::stream,
     tally::Tally,
-    tools::{self, BUILD_TIMEOUT, FULL},
+    tools::{self, BUILD_TIMEOUT, CI_BUILD},
     workspace::Workspace,
 };
 
-/// The full run: everything against one node and a live Temporal server, then the clients against three nodes.
-const RUNS: [&[&str]; 2] = [&["--live"], &["--nodes", "3", "sdk", "cli"]];
+/// The suites that run programs of our Rust crate.
+const NEED_CLIENT_PROGRAMS: [&str; 3] = ["all", "examples", "replay"];
 
-/// Arguments are passed on; see `tests/conformance/run.py --help`. `--short` compares with recorded transcripts.
+/// Arguments are passed on; see `tests/conformance/run.py --help`.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let server = tools::ci_binary(workspace, "everlog")?;
-    build_client_programs(workspace)?;
-    if !arguments.is_empty() {
-        return Tally::of("conformance", runner(workspace, &server).args(arguments));
+
+    let names_a_suite =
+        arguments.iter().any(|name| workspace.has(format!("tests/conformance/{name}/runner.py")));
+    if !names_a_suite || arguments.iter().any(|name| NEED_CLIENT_PROGRAMS.contains(&name.as_str())) {
+        build_client_programs(workspace)?;
     }
-    let mut tally = Tally::default();
-    for arguments in RUNS {
-        tally.add(Tally::of("conformance", runner(workspace, &server).args(arguments))?);
-    }
-    Ok(tally)
+    against(workspace, &server, arguments)
 }
 
-/// The Python program that runs the suites against this server.
-pub fn runner(workspace: &Workspace, server: &Path) -> Command {
-    let mut command = workspace.command("python3");
-    command.args(["tests/conformance/run.py", "--everlog"]).arg(server);
-    command
+/// Like [`run`], against the server that `cargo test` builds.
+pub fn unoptimized(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    against(workspace, &tools::dev_binary(workspace, "everlog")?, arguments)
+}
+
+fn against(workspace: &Workspace, server: &Path, arguments: &[String]) -> Result<Tally> {
+    let mut runner = workspace.command("python3");
+    runner.args(["tests/conformance/run.py", "--everlog"]).arg(server).args(arguments);
+    Tally::of("conformance", &mut runner)
 }
 
 /// Builds the client's examples and its side of the cross-SDK replay test. The runner finds them beside the server.
 fn build_client_programs(workspace: &Workspace) -> Result<()> {
-    let mut build = workspace.cargo(["build", "--profile=ci", "--workspace", FULL]);
-    build.args(["--examples", "--bin=everlog-cross-replay"]);
+    let mut build = workspace.cargo(["build", "--examples", "--bin=everlog-cross-replay"]);
+    build.args(CI_BUILD);
     ensure!(stream(&mut build, BUILD_TIMEOUT, |_| {})?.success(), "cannot build the client's programs");
     tools::component("fmt", "rustfmt")
 }

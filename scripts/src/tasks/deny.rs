@@ -29,7 +29,7 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
         let status = stream(&mut deny(&["check", "--disable-fetch", "advisories"]), TIMEOUT, |_| {})?;
         tally.check(status.success(), "deny: advisories");
     } else {
-        tally.skip("advisories, because their database is unreachable");
+        tally.skip("deny: advisories", "their database is unreachable");
     }
     Ok(tally)
 }

@@ -5,7 +5,7 @@
 
 use anyhow::{Result, bail};
 
-use crate::{tally::Tally, tasks::cluster::campaign, tools, workspace::Workspace};
+use crate::{tally::Tally, tasks::cluster::campaign, workspace::Workspace};
 
 const DEFAULT_SECONDS: &str = "600";
 
@@ -18,6 +18,6 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
             _ => bail!("usage: cargo x fuzz [--seconds N] [--seed S]"),
         }
     }
-    let mut command = campaign(workspace, &tools::ci_binary(workspace, "everlog")?, "fuzz::");
+    let mut command = campaign(workspace, "fuzz::");
     Tally::of("fuzz", command.env("EVERLOG_FUZZ_SECONDS", seconds).env("EVERLOG_FUZZ_SEED", first_seed))
 }

@@ -1,7 +1,7 @@
 //! `cargo x mutants`: mutation testing with hand-written bugs.
 //!
 //! Each mutant is compiled in and inactive until it is selected by name. With a mutant active, the tests that are
-//! meant to catch it must fail. The control, the same programs without a mutant, is the rest of `cargo x ci`.
+//! meant to catch it must fail. As a control, the same seed or the same tests must pass without it.
 //!
 //! The mutants of the engine and of the node are in every build with debug assertions, and their simulations catch
 //! them. The store's are in its unit tests only, and the simulated power cuts catch them.
@@ -11,15 +11,13 @@ use std::{path::Path, process::Command, time::Duration};
 use anyhow::{Result, ensure};
 
 use crate::{
-    process::{output, stream, watch},
+    process::{output, stream, succeeds, watch},
     tally::Tally,
-    tasks::{ci::SHORT, node_sim, sim},
+    tasks::{node_sim, sim},
     tools::{self, BUILD_TIMEOUT},
     workspace::Workspace,
 };
 
-/// Mutants that take hundreds of seeds to catch. The short run skips them.
-const RARELY_TRIGGERED: &[&str] = &["message_dedupe_lost"];
 const SIM_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The plans that can trigger each of the node's mutants. Skipping the others saves time, and changes no check.
@@ -41,8 +39,7 @@ const TEST_RUN_FAILED: i32 = 100;
 
 /// Runs all mutants, or those that the arguments name.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let is_short = arguments == [SHORT];
-    let is_selected = |name: &&str| is_short || arguments.is_empty() || arguments.iter().any(|it| it == name);
+    let is_selected = |name: &&str| arguments.is_empty() || arguments.iter().any(|it| it == name);
     let mut tally = Tally::default();
 
     let simulator = tools::ci_binary(workspace, sim::PROGRAM)?;
@@ -56,38 +53,33 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     );
 
     for name in of_engine.iter().map(String::as_str).filter(is_selected) {
-        if is_short && RARELY_TRIGGERED.contains(&name) {
-            tally.skip(&format!("{name} is part of the full run"));
-            continue;
-        }
-        tally.check(catches(&mut Command::new(&simulator), name)?, format!("mutants: {name} was not caught"));
+        let seed = catching_seed(&mut Command::new(&simulator), name)?;
+        let is_caught = seed.is_some_and(|seed| succeeds(Command::new(&simulator).args(["--seed", &seed])));
+        tally.check(is_caught, format!("mutants: {name} was not caught"));
     }
     for name in of_node.iter().map(String::as_str).filter(is_selected) {
         let texts = NODE_PLANS.iter().filter(|(mutant, _)| *mutant == name).flat_map(|(_, texts)| *texts);
         let mut command = Command::new(&node_simulator);
         command.args(texts.flat_map(|text| ["--having", text]));
-        tally.check(catches(&mut command, name)?, format!("mutants: {name} was not caught"));
+        // This simulator runs the control itself.
+        tally.check(catching_seed(&mut command, name)?.is_some(), format!("mutants: {name} was not caught"));
     }
-    for name in of_store.into_iter().filter(is_selected) {
-        let mut tests = tools::nextest(workspace)?;
-        tests.args([
-            "run",
-            "--package=everlog-raft-store",
-            "--max-fail=1:immediate",
-            "--run-ignored=all",
-            "--filterset",
-            STORE_TESTS,
-        ]);
+
+    let of_store: Vec<&str> = of_store.into_iter().filter(is_selected).collect();
+    if !of_store.is_empty() {
+        tally.add(Tally::of("mutants", &mut store_tests(workspace)?)?);
+    }
+    for name in of_store {
         // The failure is expected, so it is not shown. An unknown name also fails the tests, but is no catch.
         let mut is_known = true;
-        let status = watch(tests.env("EVERLOG_MUTANT", name), BUILD_TIMEOUT, |line| {
+        let status = watch(store_tests(workspace)?.env("EVERLOG_MUTANT", name), BUILD_TIMEOUT, |line| {
             is_known &= !line.contains("unknown mutant");
         })?;
         let is_caught = is_known && status.code() == Some(TEST_RUN_FAILED);
         println!("    {} {name}", if is_caught { "caught" } else { "missed" });
         tally.check(is_caught, format!("mutants: {name} was not caught"));
     }
-    Ok(tally)
+    Ok(tally.not_empty("mutants"))
 }
 
 /// The names of a simulator's mutants.
@@ -97,13 +89,22 @@ fn list(simulator: &Path) -> Result<Vec<String>> {
     Ok(lines.lines().filter_map(|line| line.split_whitespace().next()).map(str::to_owned).collect())
 }
 
-/// Only a reported violation counts: a simulator that crashes has caught nothing.
-fn catches(simulator: &mut Command, mutant: &str) -> Result<bool> {
-    let (mut is_reported, report) = (false, format!("caught {mutant} after "));
+/// The seed with which a simulator reports a violation. One that crashes has caught nothing.
+fn catching_seed(simulator: &mut Command, mutant: &str) -> Result<Option<String>> {
+    let mut seed = None;
     let status = stream(simulator.args(["--mutant", mutant]), SIM_TIMEOUT, |line| {
-        is_reported |= line.starts_with(&report);
+        if let Some((number, _)) = line.strip_prefix("seed ").and_then(|rest| rest.split_once(": ")) {
+            seed = Some(number.to_owned());
+        }
     })?;
-    Ok(is_reported && status.success())
+    Ok(if status.success() { seed } else { None })
+}
+
+fn store_tests(workspace: &Workspace) -> Result<Command> {
+    let mut tests = tools::nextest(workspace)?;
+    tests.args(["run", "--package=everlog-raft-store", "--max-fail=1:immediate", "--run-ignored=all"]);
+    tests.args(["--filterset", STORE_TESTS]);
+    Ok(tests)
 }
 
 /// The variants of the first enum in a source file.

@@ -1,54 +1,46 @@
 //! `cargo x node-sim`: deterministic simulation of whole nodes.
 
-use std::{
-    hash::{DefaultHasher, Hash as _, Hasher as _},
-    process::Command,
-};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 
-use crate::{tally::Tally, tasks::ci::SHORT, tools, workspace::Workspace};
+use crate::{tally::Tally, tools, workspace::Workspace};
 
 pub const PROGRAM: &str = "everlog-node-sim";
-/// The seeds of the short run, which take about three minutes on two cores, and those of the full run.
-const SEEDS_SHORT: &str = "48";
-const SEEDS_FULL: &str = "1000";
+/// The number of seeds that are new for each version of the sources.
+const FRESH_SEEDS: u64 = 1_000;
 /// The directories of the code that the simulation runs. `Cargo.lock` stands for the dependencies.
 const SOURCES: [&str; 6] =
     ["client/", "node/", "proto/", "raft-store/", "tests/cluster/src/", "tests/node-sim/"];
 
-/// Arguments are passed on; see `--help`. Without any, or with `--short`, it runs seeds that are new for this code.
+/// Arguments are passed on; see `--help`. Without any, it runs the fresh seeds.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let mut command = Command::new(tools::ci_binary(workspace, PROGRAM)?);
-    match arguments {
-        [] => command.args(["--from", &first_seed(workspace)?, "--seeds", SEEDS_FULL]),
-        [short] if short == SHORT => {
-            command.args(["--from", &first_seed(workspace)?, "--seeds", SEEDS_SHORT])
-        }
-        _ => command.args(arguments),
-    };
-    let mut lines = Vec::new();
-    let mut tally = Tally::observing("node-sim", &mut command, |line| lines.push(line.to_owned()))?;
-    for report in lines.chunk_by(|_, next| next.starts_with(' ')).filter(|report| is_known_bug(report)) {
-        let seed = report[0].split(" failed").next().unwrap_or_default();
-        tally.unnamed_failures = tally.unnamed_failures.saturating_sub(1);
-        tally.skip(&format!("{seed} has met the known bug of docs/reliability.md"));
+    if arguments.is_empty() {
+        return fresh(workspace, 0, FRESH_SEEDS);
     }
-    Ok(tally)
+    Tally::of("node-sim", workspace.command(tools::ci_binary(workspace, PROGRAM)?).args(arguments))
 }
 
-/// Whether a failure is the open bug of `docs/reliability.md`: openraft finds a committed entry replaced, and the
-/// shrunk schedule rolls back several directories at once.
-fn is_known_bug(report: &[String]) -> bool {
-    let rolls_back_several =
-        |step: &String| step.contains("RolledBackDirectory") && step.matches(" m").count() > 1;
-    report[0].ends_with("assertion failed: Some(log_id.to_ref()) <= self.committed().to_ref()")
-        && report[1..].iter().any(rolls_back_several)
+/// Like [`run`], on the build of `cargo test`.
+pub fn unoptimized(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    Tally::of("node-sim", workspace.command(tools::dev_binary(workspace, PROGRAM)?).args(arguments))
+}
+
+/// Runs a quarter of the fresh seeds. The argument says which, from 0 to 3.
+pub fn fresh_quarter(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    let quarter: u64 = arguments.first().context("no quarter is given")?.parse()?;
+    let count = FRESH_SEEDS / 4;
+    fresh(workspace, quarter * count, count)
+}
+
+fn fresh(workspace: &Workspace, offset: u64, count: u64) -> Result<Tally> {
+    let first = first_seed(workspace)? + offset;
+    run(workspace, &[format!("--from={first}"), format!("--seeds={count}")])
 }
 
 /// A hash of the sources. Every change gets fresh seeds, and running the same code again cannot turn a failure into a
-/// pass.
-fn first_seed(workspace: &Workspace) -> Result<String> {
+/// pass. Nor can an edit, because the simulation keeps the plan of a seed that fails.
+fn first_seed(workspace: &Workspace) -> Result<u64> {
     let mut hasher = DefaultHasher::new();
     for file in workspace.files()? {
         if file == "Cargo.lock" || (file.ends_with(".rs") && SOURCES.iter().any(|dir| file.starts_with(dir)))
@@ -56,22 +48,5 @@ fn first_seed(workspace: &Workspace) -> Result<String> {
             workspace.read(file)?.hash(&mut hasher);
         }
     }
-    Ok((hasher.finish() >> 24).to_string())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_known_assertion_after_a_rollback_of_several_nodes_is_known() {
-        let known = "seed 1 failed: assertion failed: Some(log_id.to_ref()) <= self.committed().to_ref()";
-        let is_known = |why: &str, step| {
-            is_known_bug(&[why.to_owned(), format!("    step 5: {step} at 1.0s for 500.0ms")])
-        };
-        assert!(is_known(known, "RolledBackDirectory on m1 m2"));
-        assert!(!is_known(known, "RolledBackDirectory on m1"));
-        assert!(!is_known(known, "PowerCut on m1 m2"));
-        assert!(!is_known("seed 1 failed: an acknowledged write is lost", "RolledBackDirectory on m1 m2"));
-    }
+    Ok(hasher.finish() >> 24)
 }

@@ -19,12 +19,12 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
             generate(workspace)?.write(&workspace.path(GENERATED))?;
             Ok(Tally { passed: 1, ..Tally::default() })
         }
-        [flag] if flag == "--check" => check(workspace, &[]),
+        [flag] if flag == "--check" => check(workspace),
         _ => bail!("usage: cargo x protos [--check]"),
     }
 }
 
-pub fn check(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+fn check(workspace: &Workspace) -> Result<Tally> {
     let (expected, actual) = (generate(workspace)?, Tree::read(&workspace.path(GENERATED))?);
     let stale = expected.differences(&actual);
     let mut tally = Tally::default();

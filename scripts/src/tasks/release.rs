@@ -1,35 +1,38 @@
 //! `cargo x release`: builds the artifacts of a release for this machine, and tests them, the deployment files and the
 //! documents. It uploads nothing.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Result, ensure};
 
 use crate::{
     process::stream,
     tally::Tally,
-    tasks::ci::SHORT,
     tools::{self, BUILD_TIMEOUT},
     workspace::Workspace,
 };
 
 /// `--short` runs only the tests that take seconds and need no packages. Other arguments are passed on to pytest.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let mut tests = workspace.command("python3");
-    tests.arg("tests/release/run.py").args(arguments.iter().filter(|argument| *argument != SHORT));
-    let server = if arguments.iter().any(|argument| argument == SHORT) {
-        tests.args(["-m", "short"]);
-        tools::ci_binary(workspace, "everlog")?
-    } else {
-        tests.arg("--packages=target/distrib");
-        build_packages(workspace)?
-    };
-    Tally::of("release", tests.arg(format!("--everlog={}", server.display())))
+    let mut arguments = arguments.to_vec();
+    if let Some(short) = arguments.iter().position(|argument| argument == "--short") {
+        arguments.splice(short..=short, ["-m".to_owned(), "short".to_owned()]);
+        return without_packages(workspace, &arguments);
+    }
+
+    arguments.push("--packages=target/distrib".to_owned());
+    pytest(workspace, &build_packages(workspace)?, &arguments)
 }
 
-/// The part of `cargo x ci`, also with `--full`: the other tests need root, and a build of their own.
-pub fn short(workspace: &Workspace, _: &[String]) -> Result<Tally> {
-    run(workspace, &[SHORT.to_owned()])
+/// Runs tests that need only a server with all Cargo features.
+pub fn without_packages(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    pytest(workspace, &tools::ci_binary(workspace, "everlog")?, arguments)
+}
+
+fn pytest(workspace: &Workspace, server: &Path, arguments: &[String]) -> Result<Tally> {
+    let mut tests = workspace.command("python3");
+    tests.arg("tests/release/run.py").args(arguments).arg(format!("--everlog={}", server.display()));
+    Tally::of("release", &mut tests)
 }
 
 /// Fills `target/distrib`, and returns the binary from this machine's archive.

@@ -20,3 +20,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     };
     Tally::of("sim", Command::new(program).args(arguments))
 }
+
+/// Like [`run`], on the build of `cargo test`.
+pub fn unoptimized(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    Tally::of("sim", Command::new(tools::dev_binary(workspace, PROGRAM)?).args(arguments))
+}

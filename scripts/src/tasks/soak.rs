@@ -37,7 +37,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let samples = workspace.path("target/soak.csv");
     let mut soak = Command::new(tools::ci_binary(workspace, "everlog-soak")?);
     soak.arg(minutes.to_string()).arg(&samples).env("EVERLOG_BIN", release::build_packages(workspace)?);
-    let mut tally = Tally::within(Duration::from_mins(minutes) + BUILD_TIMEOUT, "soak", &mut soak, |_| {})?;
+    let mut tally = Tally::within(Duration::from_mins(minutes) + BUILD_TIMEOUT, "soak", &mut soak)?;
     tally.add(evaluate(&samples)?);
     Ok(tally)
 }

@@ -10,34 +10,31 @@ use anyhow::{Result, bail};
 use crate::{
     process::output,
     tally::Tally,
-    tasks::{ci::SHORT, cluster::campaign},
-    tools::{self, FULL},
+    tasks::cluster::campaign,
+    tools::{self, CI_BUILD},
     workspace::Workspace,
 };
 
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    if !arguments.is_empty() && arguments != [SHORT] {
-        bail!("usage: cargo x upgrade [{SHORT}]");
+    if !arguments.is_empty() && arguments != ["--short"] {
+        bail!("usage: cargo x upgrade [--short]");
     }
-    let (mut tally, server) = (Tally::default(), tools::ci_binary(workspace, "everlog")?);
+    let mut tally = Tally::default();
     let tags = output(workspace.command("git").args(["tag", "--merged", "HEAD", "--sort=-version:refname"]))?;
     match tags.lines().find(|tag| tag.starts_with('v') && !tag.contains('-')) {
         Some(tag) => {
             let released = build_release(workspace, tag)?;
-            let mut test = campaign(workspace, &server, "upgrade::");
+            let mut test = campaign(workspace, "upgrade::");
             tally.add(Tally::of("upgrade", test.env("EVERLOG_RELEASED_BIN", released))?);
         }
-        None => tally.skip("the upgrade from a release, because no earlier commit has a tag such as v0.1.0"),
+        None => tally.skip("upgrade: from a release", "no earlier commit has a tag such as v0.1.0"),
     }
     if arguments.is_empty() {
-        let arguments = ["--profile=ci", "--workspace", FULL, "--features=everlog-engine/next-release"];
-        let next = server.with_file_name("everlog-next");
-        fs::rename(tools::binary(workspace, "everlog", &arguments)?, &next)?;
-        let server = tools::ci_binary(workspace, "everlog")?;
-        tally.add(Tally::of(
-            "upgrade",
-            campaign(workspace, &server, "drill::").env("EVERLOG_NEXT_BIN", next),
-        )?);
+        let arguments = [&CI_BUILD[..], &["--features=everlog-engine/next-release"]].concat();
+        let built = tools::binary(workspace, "everlog", &arguments)?;
+        let next = built.with_file_name("everlog-next");
+        fs::rename(built, &next)?;
+        tally.add(Tally::of("upgrade", campaign(workspace, "drill::").env("EVERLOG_NEXT_BIN", next))?);
     }
     Ok(tally)
 }

@@ -1,0 +1,23 @@
+//! `cargo x slow`: the tests that `cargo test` ignores or does not build, except the process tests.
+
+use anyhow::Result;
+
+use crate::{
+    tally::Tally,
+    tools::{self, ALL_CODE},
+    workspace::Workspace,
+};
+
+/// `worker_process` is only the entry point of a child process.
+const IGNORED: &str = "not binary_id(everlog-node::cluster) & not test(=client::killed::worker_process)";
+
+pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    let mut ignored = tools::nextest(workspace)?;
+    ignored.args(["run", "--run-ignored=only", "--filterset", IGNORED]);
+    let mut tally = Tally::of("slow", &mut ignored)?;
+
+    let mut costs = tools::nextest(workspace)?;
+    costs.args(["run", "--cargo-profile=ci", "--test=scaling", "--test=fuzz_seeds"]).args(ALL_CODE);
+    tally.add(Tally::of("slow", &mut costs)?);
+    Ok(tally)
+}
