@@ -666,10 +666,10 @@ async fn pause_tick_when_alone(group: Weak<Inner>) {
                 group.inner.raft.runtime_config().tick(!is_alone);
             }
         }
-        // Wait for a change of the members or the leader.
+        // Wait for a change of the members or the leader. On a follower, `server` changes with every heartbeat.
         let changed = tokio::select! {
             changed = leadership.changed() => changed.is_ok(),
-            changed = server.changed() => changed.is_ok(),
+            changed = server.changed(), if is_me => changed.is_ok(),
         };
         if !changed {
             return;

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use everlog_raft_store::Member;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::{ChangeMembers, Instant as _};
+use openraft::raft::Precondition;
+use openraft::{ChangeMembers, EntryPayload, Instant as _};
 
 use super::Group;
 use crate::transport::Peers;
@@ -135,21 +136,45 @@ impl Group {
 
     /// Executes a step on the leader. A step that fails may still take effect.
     pub async fn change_members(&self, step: Step, peers: &Peers) -> Result<(), String> {
+        let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
         let change = match step {
             Step::AddLearners(nodes) => ChangeMembers::AddNodes(nodes),
             Step::RemoveLearners(nodes) => ChangeMembers::RemoveNodes(nodes),
-            Step::SetVoters(nodes) => ChangeMembers::ReplaceAllVoters(nodes),
+            Step::SetVoters(nodes) => {
+                self.enter_joint_consensus(nodes).await?;
+                finish
+            }
             Step::HandOver(nodes) => {
                 super::transfer_leadership_to(self, peers, |node| nodes.contains(node)).await;
                 return Ok(());
             }
-            Step::Finish => ChangeMembers::AddVoterIds(BTreeSet::new()),
+            Step::Finish => finish,
         };
         // Every node needs group 0, as a voter or as a learner.
         let stay_learners = self.id() == 0;
         let changed =
             tokio::time::timeout(STEP_TIMEOUT, self.raft().change_membership(change, stay_learners)).await;
         changed.map_err(|late| late.to_string())?.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// Commits the joint configuration of the current voters and these.
+    ///
+    /// openraft would skip it for a change of one voter, so that two of four voters could remove a third. That is safe
+    /// in Raft, but a [survey](super::Survey) relies on a quorum of the former voters knowing of every change.
+    async fn enter_joint_consensus(&self, voters: BTreeSet<u64>) -> Result<(), String> {
+        let current = self.raft().metrics().borrow_watched().membership_config.clone();
+        let [former] = current.membership().get_joint_config().as_slice() else {
+            return Err("another change of the voters is in progress".to_owned());
+        };
+        let nodes: BTreeMap<_, _> =
+            current.membership().nodes().map(|(id, node)| (*id, node.clone())).collect();
+        let joint = openraft::Membership::new(vec![former.clone(), voters], nodes)
+            .map_err(|error| error.to_string())?;
+
+        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *current.log_id() };
+        let appending = self.raft().append_membership(joint, EntryPayload::Blank, [unchanged]);
+        let appended = tokio::time::timeout(STEP_TIMEOUT, appending).await;
+        appended.map_err(|late| late.to_string())?.map(drop).map_err(|error| error.to_string())
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everlog_common::limits::ENTRY_BYTES_MAX;
-use everlog_raft::groups::{ProposeError, ReadError};
+use everlog_raft::groups::{ProposeError, ReadError, Step};
 use everlog_raft_store::{Payload, disk::DataDisk as _};
 
 use crate::harness::Cluster;
@@ -104,4 +104,25 @@ fn the_log_is_purged_by_size_too() {
         cluster.disks[&1].dir_bytes("log") <= LOG_BYTES_MAX
     });
     cluster.propose_anywhere(1, "one more");
+}
+
+/// Recovery relies on it: if the two that agree then lose their disks, the other two know nothing of later writes.
+#[test]
+fn half_of_the_voters_cannot_remove_a_voter() {
+    let mut cluster = Cluster::start(4, |config| config.raft.replicas = 5);
+    let (leader, term) = cluster.leader(0);
+    let group = cluster.group(leader, 0);
+    let mut voters = group.membership().voters;
+    assert_eq!(voters.len(), 4);
+
+    let removed = cluster.other(&[leader]);
+    let lagging = cluster.other(&[leader, removed]);
+    cluster.propose(leader, 0, term, "before").expect("applied");
+    cluster.kill(removed);
+    cluster.kill(lagging);
+    voters.remove(&removed);
+    let changed = cluster.run(group.change_members(Step::SetVoters(voters), cluster.peers(leader)));
+
+    assert!(changed.is_err());
+    assert_eq!(group.status().configurations.len(), 2, "the joint configuration is appended");
 }
