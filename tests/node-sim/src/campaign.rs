@@ -88,7 +88,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     on_all_cores(&cases, |index, case| {
         let verdict = run_plan(&case.plan, None)?;
         let failure = match &case.plan.expected_failure {
-            Some(expected) => check_known_bug(case, expected, &verdict),
+            Some(expected) => check_known_bug(case, expected, &verdict, options)?,
             None if !verdict.has_passed() => Some(keep_failure(case, &verdict, options)?),
             None if (index as u64) < options.twice => check_determinism(case, &verdict, options)?,
             None => None,
@@ -127,6 +127,7 @@ fn generated(options: &Options) -> Vec<Case> {
 fn regressions(dir: &Path, interleavings: u64) -> Result<Vec<Case>> {
     let entries = fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))?;
     let mut files = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "toml"));
     files.sort();
 
     let mut cases = Vec::new();
@@ -209,15 +210,22 @@ fn run_plan(plan: &Plan, mutant: Option<&str>) -> Result<Verdict> {
 }
 
 /// Describes the difference, unless the test of a known bug has failed in the expected way.
-fn check_known_bug(case: &Case, expected: &str, verdict: &Verdict) -> Option<String> {
+fn check_known_bug(
+    case: &Case,
+    expected: &str,
+    verdict: &Verdict,
+    options: &Options,
+) -> Result<Option<String>> {
     if verdict.has_passed() {
-        return Some("it passes: if the bug is fixed, remove `expected_failure` from the plan".to_owned());
+        return Ok(Some(
+            "it passes: if the bug is fixed, remove `expected_failure` from the plan".to_owned(),
+        ));
     }
     if !verdict.is_violation() || !verdict.0.contains(expected) {
-        return Some(format!("expected `{expected}`, but it {}", verdict.0));
+        return Ok(Some(format!("expected `{expected}`, but it {}", keep_failure(case, verdict, options)?)));
     }
     println!("known bug, fails as expected: {}", case.name());
-    None
+    Ok(None)
 }
 
 fn check_determinism(case: &Case, first: &Verdict, options: &Options) -> Result<Option<String>> {

@@ -182,7 +182,8 @@ impl Machine {
     pub(super) fn reconcile(&self, sim: &mut Sim<'_>) {
         let mut state = self.state();
         let down = state.down.iter().max().copied().or((!state.is_deployed).then_some(Down::Stopped));
-        let is_off = down == Some(Down::PowerOff) || state.disk.is_off();
+        let is_cut = state.disk.is_off();
+        let is_off = down == Some(Down::PowerOff) || is_cut;
         let was_off = std::mem::replace(&mut state.is_off, is_off);
         let has_exited = state.process.as_ref().is_some_and(|process| process.has_exited);
         let dies = state.process.is_some() && (is_off || has_exited || down == Some(Down::Killed));
@@ -204,7 +205,8 @@ impl Machine {
             }
             self.network.reconcile(sim);
         }
-        if dies || (is_off && !was_off) {
+        // A disk that is cut while the machine is already off must be replaced by its survivor too, or it stays off.
+        if dies || is_cut || (is_off && !was_off) {
             self.kill(sim, is_off);
         } else if starts {
             self.state().process = Some(Process { started: trace::now(), ..Process::default() });
