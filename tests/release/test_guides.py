@@ -31,7 +31,7 @@ def guide(request):
 
 def test_demo(terminal, guide):
     with guide("README") as take:
-        terminal.run(take("everlog demo"))
+        assert "Nothing is missing" in terminal.run(take("everlog demo"))
 
 
 def test_http_api_and_web_ui(terminal, guide):

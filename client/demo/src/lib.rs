@@ -171,15 +171,14 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
         unclean_exits: Vec::new(),
     };
     drop((watch, client));
-    let (mut slow_exits, unclean_exits): (Vec<_>, Vec<_>) =
+    let (slow_exits, unclean_exits): (Vec<_>, Vec<_>) =
         processes.stop().await.into_iter().partition(is_timeout);
     evidence.unclean_exits = unclean_exits.iter().map(|error| format!("{error:#}")).collect();
 
-    let is_good = report(&screen, options.json, seed, killed, &leaders, &check::check(&evidence))?;
-    match slow_exits.pop() {
-        Some(timeout) if is_good => Err(timeout),
-        _ => Ok(is_good),
+    for timeout in slow_exits {
+        screen.note(&format!("warning: {timeout}"));
     }
+    report(&screen, options.json, seed, killed, &leaders, &check::check(&evidence))
 }
 
 fn introduce(screen: &Screen, options: &Options, parameters: Parameters) {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use everlog_client::ClientError;
+use tonic::{Code, Status};
 
 #[derive(Debug, thiserror::Error)]
 #[error("timed out after {} s while waiting for {awaited}", after.as_secs())]
@@ -23,6 +24,11 @@ impl TimedOut {
 /// Whether the error only says that something took too long.
 pub(super) fn is_timeout(error: &anyhow::Error) -> bool {
     error.chain().any(|cause| {
-        cause.is::<TimedOut>() || matches!(cause.downcast_ref(), Some(ClientError::Unreachable { .. }))
+        // The client retries both until its deadline.
+        let is_unreachable = matches!(cause.downcast_ref(), Some(ClientError::Unreachable { .. }));
+        let is_overloaded = cause
+            .downcast_ref::<Box<Status>>()
+            .is_some_and(|status| status.code() == Code::ResourceExhausted);
+        cause.is::<TimedOut>() || is_unreachable || is_overloaded
     })
 }

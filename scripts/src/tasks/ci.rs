@@ -33,6 +33,7 @@ const GATE: &[Part] = &[
     ("features", features::run, &[]),
     ("processes", cluster::unoptimized, &[]),
     ("recorded", conformance::unoptimized, &["selftest", "differential", "idempotency", "cli"]),
+    ("formats", release::unoptimized, &["-k", "test_stability.py"]),
     ("engine-seeds", sim::unoptimized, &["--seeds", "20"]),
     ("node-seeds", node_sim::unoptimized, &["--seeds=4", "--twice=1"]),
     ("failed-seeds", node_sim::unoptimized, &["--regressions", "--twice=0"]),

@@ -16,7 +16,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let mut server = server::start(&program, NODES, server::free_ports()?, &data, &[])?;
     let mut command = workspace.cargo(["test", "--test=node", "--"]);
     command.args(["--include-ignored", "--skip=worker_process"]).args(arguments);
-    if arguments.is_empty() {
+    if arguments.iter().all(|argument| argument.starts_with('-')) {
         command.arg("client::");
     }
     let tally = Tally::of("client", command.env("EVERLOG_TEST_ADDRESS", server.addresses.join(",")));

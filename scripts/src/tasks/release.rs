@@ -29,6 +29,11 @@ pub fn without_packages(workspace: &Workspace, arguments: &[String]) -> Result<T
     pytest(workspace, &tools::ci_binary(workspace, "everlog")?, arguments)
 }
 
+/// Runs tests against the server that `cargo test` builds.
+pub fn unoptimized(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    pytest(workspace, &tools::dev_binary(workspace, "everlog")?, arguments)
+}
+
 fn pytest(workspace: &Workspace, server: &Path, arguments: &[String]) -> Result<Tally> {
     let mut tests = workspace.command("python3");
     tests.arg("tests/release/run.py").args(arguments).arg(format!("--everlog={}", server.display()));
