@@ -5,7 +5,6 @@ import os
 import pathlib
 import re
 import textwrap
-import time
 
 from harness.environment import cache_dir
 from playwright.sync_api import expect, sync_playwright
@@ -17,21 +16,25 @@ from ui.runner import FLAGS
 INSTALLED = "/usr/local/bin/everlog"
 
 
-def test_quick_start(terminal, packages, capsys):
-    terminal.run("python -m venv venv; source venv/bin/activate")
+def test_quick_start(terminal):
+    """The README's examples, with Cargo in this checkout."""
+    # The isolated terminal cannot download, and its timeouts are too short for a build.
+    terminal.run(f"cd {ROOT}; cargo test --no-run --test cluster; cargo build --bin everlog --example hello")
+    terminal.run(f"python -m venv {terminal.home}/venv; source {terminal.home}/venv/bin/activate")
+
     with blocks_of("README.md", "test_quick_start") as take:
-        began = time.monotonic()
-        # With the wheel installed, pip does not look for its name in the registry.
-        terminal.run(f"pip install --no-index --find-links {packages} everlog")
-        installed = time.monotonic()
-        terminal.run(take("pip install"))
+        install_sdk, run_python = take("pip install").splitlines()
+        terminal.run(install_sdk)
         terminal.isolate()
-        assert web_ui("README.md") in terminal.start(take("everlog dev"), until=READY)
+        assert "1 passed" in terminal.run(take("--test cluster"))
+
+        assert len(re.findall(r"^node \d pid", terminal.start(take("dev --nodes 3"), until=READY), re.MULTILINE)) == 3
+        terminal.poll(take("cluster status"), until="(?s)( ready .*){3}")
+        assert "Hello, world!" in terminal.run(take("--example hello"))
+
+        terminal.run(f"cd {terminal.home}")
         terminal.save("hello.py", take("import"))
-        assert "Hello, world!" in terminal.run(take("python hello.py"))
-    see_completed(terminal, web_ui("README.md"), "hello-1", "Hello, world!")
-    with capsys.disabled():
-        print(f" wheel: {installed - began:.0f} s; from there to the Web UI: {time.monotonic() - installed:.0f} s ")
+        assert "Hello, world!" in terminal.run(run_python)
 
 
 def web_ui(document: str) -> str:

@@ -1,5 +1,7 @@
 //! The example of the README and the guide equals the one that is compiled and run.
 
+const FRONT_PAGE: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../README.md"));
+
 #[test]
 fn the_readme_quotes_the_example() {
     let guide = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/rust.md"));
@@ -13,10 +15,20 @@ fn the_readme_quotes_the_example() {
         },
     );
     assert!(code.contains("#[workflow]"), "the example has a workflow");
-    for readme in [guide, include_str!("../../README.md")] {
+    for readme in [guide, include_str!("../../README.md"), FRONT_PAGE] {
         assert!(
             readme.contains(&format!("```rust\n{code}```\n")),
             "a README has another example than\n{code}"
         );
     }
+}
+
+#[test]
+fn the_readme_quotes_the_test_that_kills_leaders() {
+    let source = include_str!("../../testing/tests/scenarios/cluster.rs");
+    let test = &source[source.find("#[everlog_testing::test").expect("a test")..];
+    assert!(
+        FRONT_PAGE.contains(&format!("```rust\n{test}```\n")),
+        "the README has another test than\n{test}"
+    );
 }
