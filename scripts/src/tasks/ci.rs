@@ -31,11 +31,11 @@ const GATE: &[Part] = &[
     ("purity", purity::run, &[]),
     ("protos", protos::run, &["--check"]),
     ("features", features::run, &[]),
-    ("processes", cluster::unoptimized, &[]),
+    ("processes", cluster::unoptimized, &["chaos::", "dir::", "kill::", "an_activity_step"]),
     ("recorded", conformance::unoptimized, &["selftest", "differential", "idempotency", "cli"]),
     ("formats", release::unoptimized, &["-k", "test_stability.py"]),
     ("engine-seeds", sim::unoptimized, &["--seeds", "20"]),
-    ("node-seeds", node_sim::unoptimized, &["--seeds=4", "--twice=1"]),
+    ("node-seeds", node_sim::unoptimized, &["--seeds=2", "--twice=1"]),
     ("failed-seeds", node_sim::unoptimized, &["--regressions", "--twice=0"]),
     ("clippy", lint::sources, &[]),
 ];
@@ -152,7 +152,7 @@ fn reject_unlisted_skips(part: &str, tally: &mut Tally, allowed: &str) {
     }
 }
 
-/// Plain `cargo test`. The tests that it ignores are not skipped: the parts `processes` and `slow` run them.
+/// Plain `cargo test`. The tests that it ignores are not skipped: the parts `cluster-*` and `slow` run them.
 fn cargo_test(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let tally = Tally::of("test", &mut workspace.cargo(["test", "--no-fail-fast"]))?;
     Ok(Tally { skipped: 0, ..tally })

@@ -43,11 +43,9 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
 }
 
 /// Runs the process tests that `cargo test` builds and ignores. One at a time, because their servers are unoptimized.
-pub fn unoptimized(workspace: &Workspace, _: &[String]) -> Result<Tally> {
-    Tally::of(
-        "cluster",
-        &mut workspace.cargo(["test", "--test=cluster", "--", "--ignored", "--test-threads=1"]),
-    )
+pub fn unoptimized(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    let mut command = workspace.cargo(["test", "--test=cluster", "--", "--ignored", "--test-threads=1"]);
+    Tally::of("cluster", command.args(arguments))
 }
 
 /// The command for a single process test without a timeout, for campaigns of any length.

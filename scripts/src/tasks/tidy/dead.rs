@@ -13,6 +13,8 @@ const ROOT_DIRS: &[&str] = &["src/bin", "tests", "benches", "examples"];
 pub fn files(texts: &[Text]) -> Findings {
     let crates: BTreeSet<&str> =
         texts.iter().filter_map(|text| text.path.strip_suffix("Cargo.toml")).collect();
+    let with_paths: BTreeSet<&str> =
+        texts.iter().filter(|text| text.content.contains("#[path")).map(|text| text.path.as_str()).collect();
     let mut findings: Findings = texts
         .iter()
         .filter(|text| LEFTOVERS.iter().any(|ending| text.path.ends_with(ending)))
@@ -26,7 +28,7 @@ pub fn files(texts: &[Text]) -> Findings {
             continue;
         };
         let inside = &text.path[crate_dir.len()..];
-        if !is_root(inside) && !is_declared(texts, crate_dir, inside) {
+        if !is_root(inside) && !is_declared(texts, &with_paths, crate_dir, inside) {
             findings.push(format!("{}: no `mod` names it", text.path));
         }
     }
@@ -38,8 +40,8 @@ fn is_root(inside: &str) -> bool {
     ROOTS.contains(&inside) || ROOT_DIRS.contains(&dir) || inside.ends_with("/main.rs")
 }
 
-/// Whether the file that owns the directory declares `mod name;`.
-fn is_declared(texts: &[Text], crate_dir: &str, inside: &str) -> bool {
+/// Whether the file that owns the directory, or one of those `with_paths` attributes, declares `mod name;`.
+fn is_declared(texts: &[Text], with_paths: &BTreeSet<&str>, crate_dir: &str, inside: &str) -> bool {
     let path = inside.strip_suffix("/mod.rs").or_else(|| inside.strip_suffix(".rs")).unwrap_or(inside);
     let Some((dir, name)) = path.rsplit_once('/') else { return false };
     let owners = ["/lib.rs", "/main.rs", "/mod.rs", ".rs"].map(|ending| format!("{crate_dir}{dir}{ending}"));
@@ -49,7 +51,7 @@ fn is_declared(texts: &[Text], crate_dir: &str, inside: &str) -> bool {
     texts.iter().any(|text| {
         let may_own =
             owners.contains(&text.path) || (ROOT_DIRS.contains(&dir) && text.path.starts_with(&neighbours));
-        (may_own || text.content.contains("#[path"))
+        (may_own || with_paths.contains(text.path.as_str()))
             && text.content.lines().any(|line| {
                 let line = line.trim();
                 declarations.iter().any(|declaration| line.ends_with(declaration.as_str()))

@@ -43,29 +43,37 @@ pub fn words(texts: &[Text]) -> Findings {
     let is_licence = |path: &str| path.starts_with("LICENSE") || path.ends_with("NOTICE");
     let is_checked = |text: &&Text| !text.is_generated() && !is_licence(&text.path) && text.path != file!();
     for text in texts.iter().filter(is_checked) {
-        findings.extend(avoided(&text.path).map(|advice| format!("{}: {advice}", text.path)));
+        let candidates = candidates(text);
+        findings.extend(avoided(&text.path, &candidates).map(|advice| format!("{}: {advice}", text.path)));
         // A stored key keeps its name, and so does a file system.
         let is_exempt = |line: &str| line.contains("#[serde(rename") || line.contains("mount -t");
         for (number, line) in text.content.lines().enumerate().filter(|(_, line)| !is_exempt(line)) {
-            findings.extend(avoided(line).map(|advice| text.finding(number, advice)));
+            findings.extend(avoided(line, &candidates).map(|advice| text.finding(number, advice)));
         }
     }
     findings
 }
 
-fn avoided(line: &str) -> impl Iterator<Item = String> {
+/// The phrases all of whose words occur in a file, with their replacements. Only these need a search in each line.
+fn candidates(text: &Text) -> Vec<(&'static str, &'static str)> {
+    let lowercase = format!("{} {}", text.path, text.content).to_lowercase();
+    REPLACEMENTS
+        .iter()
+        .flat_map(|(phrases, better)| phrases.iter().map(move |phrase| (*phrase, *better)))
+        .filter(|(phrase, _)| phrase.split(' ').all(|word| lowercase.contains(word)))
+        .collect()
+}
+
+fn avoided(line: &str, candidates: &[(&str, &str)]) -> impl Iterator<Item = String> {
     let words = split_words(line);
     let contains = move |phrase: &str| {
         words
             .match_indices(phrase)
             .any(|(at, _)| words[..at].ends_with(' ') && words[at + phrase.len()..].starts_with(' '))
     };
-    let phrases = REPLACEMENTS
-        .iter()
-        .flat_map(|(phrases, better)| phrases.iter().map(move |phrase| (*phrase, *better)));
     let hyphenated =
         line.to_lowercase().contains(HYPHENATED_TIMEOUT).then_some((HYPHENATED_TIMEOUT, "timeout"));
-    let found = phrases.filter(move |(phrase, _)| contains(phrase)).chain(hyphenated);
+    let found = candidates.iter().copied().filter(move |(phrase, _)| contains(phrase)).chain(hyphenated);
     found.map(|(phrase, better)| format!("write \"{better}\" instead of \"{phrase}\""))
 }
 
