@@ -65,7 +65,6 @@ const HOSTS: &[&str] = &[
     "www.w3.org",
     // Credits that tools write into their output.
     "opencollective.com",
-    "terminal.sexy",
     "tidelift.com",
 ];
 /// Endings that identify a host without a scheme, as in the name of an image.
