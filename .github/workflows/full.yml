@@ -38,6 +38,7 @@ jobs:
           - node-sim-4
           - regressions
           - mutants
+          - cli
           - live
           - sdk
           - sdk-cluster
