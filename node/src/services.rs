@@ -8,6 +8,7 @@ pub mod batches;
 pub mod deletion;
 pub mod deployments;
 pub mod drainage;
+pub mod erasure;
 pub mod event_log;
 mod gather;
 pub mod history_limit;

@@ -7,7 +7,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use everlog_common::config::Config;
-use everlog_engine::base::rows;
+use everlog_engine::{base::rows, workflow::history_rows};
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{Error as StoreError, Options, Store, StoreFault, threads::spawn_blocking};
 use tokio::time::Instant;
@@ -19,7 +19,12 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// The options of the store of a data directory.
 pub(crate) async fn options(config: &Config, dir: &DataDir) -> anyhow::Result<Options> {
     let key = data_key::of_dir(config, dir).await?;
-    Ok(Options { key, is_separated: rows::is_history, ..config.store_options() })
+    Ok(Options {
+        key,
+        is_separated: rows::is_history,
+        is_boundary: history_rows::is_boundary,
+        ..config.store_options()
+    })
 }
 
 /// Opens the store in `path`, which is the data directory or its quarantine. Runs on a blocking thread, since crash

@@ -1103,9 +1103,12 @@ pub struct ImportRunReply {
     #[prost(bool, tag = "1")]
     pub is_new: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EraseRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {
-    /// The header of an earlier backup, as JSON. If the logs reach back to it, only what follows is sent.
+    /// JSON: the header of an earlier backup, to get only the rows that were written since; or a string with the reason
+    /// for a full backup. Anything else also requests a full one.
     #[prost(string, tag = "1")]
     pub base: ::prost::alloc::string::String,
 }
@@ -2957,6 +2960,28 @@ pub mod operator_client {
                 .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "ReadAuditLog"));
             self.inner.unary(req, path, codec).await
         }
+        /// Removes all data that was deleted before this call from the files of this node, and returns when that is done.
+        pub async fn erase(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EraseRequest>,
+        ) -> std::result::Result<tonic::Response<super::Done>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/everlog.cluster.v1.Operator/Erase",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "Erase"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Imports a workflow run from another server. Idempotent.
         pub async fn import_run(
             &mut self,
@@ -3152,6 +3177,11 @@ pub mod operator_server {
             tonic::Response<super::ReadAuditLogReply>,
             tonic::Status,
         >;
+        /// Removes all data that was deleted before this call from the files of this node, and returns when that is done.
+        async fn erase(
+            &self,
+            request: tonic::Request<super::EraseRequest>,
+        ) -> std::result::Result<tonic::Response<super::Done>, tonic::Status>;
         /// Imports a workflow run from another server. Idempotent.
         async fn import_run(
             &self,
@@ -4082,6 +4112,49 @@ pub mod operator_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ReadAuditLogSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/everlog.cluster.v1.Operator/Erase" => {
+                    #[allow(non_camel_case_types)]
+                    struct EraseSvc<T: Operator>(pub Arc<T>);
+                    impl<T: Operator> tonic::server::UnaryService<super::EraseRequest>
+                    for EraseSvc<T> {
+                        type Response = super::Done;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EraseRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operator>::erase(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EraseSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

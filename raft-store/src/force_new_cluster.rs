@@ -17,7 +17,7 @@ use openraft::{
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
 
-use crate::{Batch, Member, Payload, StateMachine, Types};
+use crate::{Member, Payload, StateMachine, Types};
 
 impl StateMachine {
     /// The last entry of the group that this store has, either applied or in its log.
@@ -28,15 +28,6 @@ impl StateMachine {
     /// The last entry known to be committed, whether or not this store has its rows.
     pub fn committed(&self) -> Option<LogIdOf<Types>> {
         self.watermark.applied
-    }
-
-    /// Writes rows that do not come from a log entry. They may belong to any group.
-    pub async fn import(&mut self, write: impl FnOnce(&mut Batch)) -> io::Result<()> {
-        self.tables.wait_for_capacity().await?;
-        let mut batch = Batch::new(self.tables.clone());
-        write(&mut batch);
-        self.tables.commit(self.group, batch, self.watermark.clone());
-        Ok(())
     }
 
     /// Replaces the group's rows with those of another store. Call [`apply_log`](Self::apply_log) on both first.

@@ -27,6 +27,7 @@ mod group;
 mod lsm;
 mod mutant;
 pub mod platform;
+mod restore;
 mod running_hash;
 mod scrub;
 mod snapshot;
@@ -35,21 +36,24 @@ mod store;
 #[cfg(test)]
 mod tests;
 pub mod threads;
+mod transfer;
 mod types;
 mod wal;
 
 use std::sync::Arc;
 
+use rustix::io::Errno;
+
 pub use cipher::Key;
 pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
-pub use lsm::{
-    Batch, Deferred, KeyRange, Scan, Tables, Traffic, Value, View, ViewRows, checkpoint::CheckpointOptions,
-};
+pub use lsm::{Batch, Deferred, KeyRange, Scan, Tables, Traffic, Value, View, checkpoint::CheckpointOptions};
+pub use restore::Restore;
 pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
-pub use store::{Options, Salvaged, Store, StoreMetrics};
+pub use store::{ErasedTables, Options, Salvaged, Store, StoreMetrics};
+pub use transfer::{ChunkReader, Export, Inventory, Verifier};
 pub use types::{Machine, Member, Payload, Types};
 pub use wal::{WalOptions, record::RECORD_BYTES_MAX};
 
@@ -114,6 +118,15 @@ impl Error {
                 | RowsLost(_)
                 | Recorded(_)
         )
+    }
+
+    /// Whether disk space or file descriptors have run out, so that a later attempt may succeed.
+    pub(crate) fn is_transient(&self) -> bool {
+        self.is_full() || matches!(self.errno(), Some(Errno::MFILE | Errno::NFILE))
+    }
+
+    pub(crate) fn errno(&self) -> Option<Errno> {
+        if let Error::Io { error, .. } = self { Errno::from_io_error(error) } else { None }
     }
 
     /// Whether the only cause is a full disk.

@@ -13,12 +13,14 @@
 //! # Invariants
 //!
 //! - The writes of an entry and the group's watermark become visible together, and durable together.
+//! - Each put gets the next *sequence number* of its group. A row has the same number on every member.
 //! - No lock is held during disk I/O, so neither applies nor readers wait for another thread's I/O.
 //! - Everything on disk is immutable. A reader takes the memtables and the current [`Version`] under one lock, which
 //!   makes a read across all layers consistent.
 
 mod batch;
 mod block;
+pub(crate) mod builder;
 mod cache;
 pub(crate) mod checkpoint;
 pub(crate) mod compaction;
@@ -32,7 +34,11 @@ mod view;
 use std::{
     any::Any,
     collections::{BTreeMap, btree_map::Entry},
-    ops::Range,
+    ops::{
+        Bound::{Excluded, Included},
+        Range,
+    },
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{
         Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicU64, Ordering},
@@ -44,7 +50,7 @@ use openraft::type_config::alias::{LogIdOf, StoredMembershipOf};
 
 pub use batch::Batch;
 pub use scan::Scan;
-pub use view::{View, ViewRows};
+pub use view::View;
 
 use scan::Selection;
 use sstable::{KeyHash, SsTable};
@@ -118,6 +124,8 @@ pub struct KeyRange {
 pub(crate) enum Stored {
     Inline(Value),
     Separated(Pointer),
+    /// A separated value, with a copy that serves reads until its piece is [gathered](builder).
+    Copied(Pointer, Bytes),
 }
 
 /// The latest write of each key, in key order.
@@ -127,9 +135,17 @@ pub(crate) type Memtable = BTreeMap<Vec<u8>, Write<Value>>;
 #[derive(Clone, Debug)]
 pub(crate) struct Write<V> {
     /// `None` for a tombstone.
-    value: Option<V>,
+    pub(crate) value: Option<V>,
+    /// The sequence number of a put, from its commit on. Otherwise 0.
+    pub(crate) sequence: u64,
     /// No older layer has this key, so deleting the row needs no tombstone.
-    is_new: bool,
+    pub(crate) is_new: bool,
+}
+
+impl Write<Value> {
+    fn to_stored(&self) -> Write<Stored> {
+        Write { value: self.value.clone().map(Stored::Inline), sequence: self.sequence, is_new: self.is_new }
+    }
 }
 
 /// Inserts a write into a memtable, and returns the write that it replaces.
@@ -156,6 +172,8 @@ pub(crate) struct Watermark {
     pub(crate) installed: Option<u64>,
     /// The node has the group's applied index and membership, but none of its rows.
     pub(crate) is_metadata_only: bool,
+    /// The sequence number of the group's last put.
+    pub(crate) sequence: u64,
 }
 
 impl Watermark {
@@ -164,19 +182,30 @@ impl Watermark {
     }
 
     pub(crate) fn encode(&self) -> Result<Bytes, Error> {
-        let encoded =
-            codec::encode(&(self.applied, &*self.membership, self.installed, self.is_metadata_only));
+        let encoded = codec::encode(&(
+            self.applied,
+            &*self.membership,
+            self.installed,
+            self.is_metadata_only,
+            self.sequence,
+        ));
         encoded.map(Bytes::from).map_err(|error| Error::Tables(error.to_string()))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Watermark, Error> {
         let unreadable = |error| Error::Tables(format!("cannot decode a group's applied index: {error}"));
-        let (applied, membership, installed, is_metadata_only) = codec::decode(bytes).map_err(unreadable)?;
-        Ok(Watermark { applied, membership: Arc::new(membership), installed, is_metadata_only })
+        let (applied, membership, installed, is_metadata_only, sequence) =
+            codec::decode(bytes).map_err(unreadable)?;
+        Ok(Watermark { applied, membership: Arc::new(membership), installed, is_metadata_only, sequence })
     }
 }
 
 pub(crate) type Watermarks = BTreeMap<u64, Watermark>;
+
+/// The applied index of each group that has one.
+fn indexes(watermarks: &Watermarks) -> BTreeMap<u64, u64> {
+    watermarks.iter().filter_map(|(group, watermark)| Some((*group, watermark.index()?))).collect()
+}
 
 /// The files of the tree at one moment.
 #[derive(Clone, Default)]
@@ -249,10 +278,12 @@ pub struct Traffic {
 /// A read handle to the LSM tree. Cheap to clone.
 ///
 /// Reads return no errors. If stored data is unreadable, the store is marked as failed and the read panics, because any
-/// answer could be wrong.
+/// answer could be wrong. A caller that can fail alone uses [`try_read`](Self::try_read).
 #[derive(Clone)]
 pub struct Tables {
     shared: Arc<Shared>,
+    /// An I/O error unwinds to [`try_read`](Self::try_read), and does not stop the store.
+    is_fallible: bool,
 }
 
 struct Shared {
@@ -275,7 +306,16 @@ impl Tables {
         let checkpoints = checkpoint::Checkpoints::new(&watermarks, memtable_bytes_max);
         let layers = RwLock::new(Layers { version: Arc::new(version), watermarks, ..Layers::default() });
         let (rows_read, bytes_read) = Default::default();
-        Tables { shared: Arc::new(Shared { layers, value_log, checkpoints, damage, rows_read, bytes_read }) }
+        let shared = Arc::new(Shared { layers, value_log, checkpoints, damage, rows_read, bytes_read });
+        Tables { shared, is_fallible: false }
+    }
+
+    /// Runs reads that change nothing. An I/O error in one of them fails only this call. Corrupt data also stops the
+    /// store, as in any other read.
+    pub fn try_read<T>(&self, read: impl FnOnce(&Tables) -> T) -> Result<T, Arc<Error>> {
+        let tables = Tables { shared: self.shared.clone(), is_fallible: true };
+        catch_unwind(AssertUnwindSafe(|| read(&tables)))
+            .map_err(|panic| *panic.downcast::<Arc<Error>>().unwrap_or_else(|other| resume_unwind(other)))
     }
 
     fn layers(&self) -> RwLockReadGuard<'_, Layers> {
@@ -328,6 +368,7 @@ impl Tables {
         for table in version.sstables.iter().rev() {
             match table.get(key, hash)?.map(|found| found.value) {
                 Some(Some(Stored::Inline(value))) => return Ok(Some(value)),
+                Some(Some(Stored::Copied(_, value))) => return Ok(Some(Value::Bytes(value))),
                 Some(Some(Stored::Separated(pointer))) => {
                     let mut values = Reader::new(self.value_log().clone(), version.clone());
                     return Ok(Some(Value::Bytes(values.cached(pointer)?)));
@@ -359,6 +400,39 @@ impl Tables {
     /// Like [`scan_numbered`](Self::scan_numbered), in descending order.
     pub fn scan_numbered_back(&self, prefix: &[u8], numbers: Range<u64>) -> Scan {
         Scan::new(self.clone(), Selection::numbered(prefix, numbers), true)
+    }
+
+    /// Like [`scan_numbered`](Self::scan_numbered), but sees only the memtables, and so never blocks. It begins with
+    /// the last row at or before `numbers.start`. `None` if they have no such row, or more than `rows_max` in all.
+    pub fn recent_numbered(&self, prefix: &[u8], numbers: Range<u64>, rows_max: usize) -> Option<Vec<Bytes>> {
+        let key = |number: u64| [prefix, &number.to_be_bytes()].concat();
+        let wanted = key(numbers.start);
+        let end = key(numbers.end);
+
+        let layers = self.layers();
+        let frozen = layers.frozen.iter().rev().map(|frozen| &frozen.rows);
+        let mut values = Vec::new();
+        let mut before = &end[..];
+        for memtable in [&layers.active].into_iter().chain(frozen) {
+            for (key, write) in memtable.range::<[u8], _>((Included(prefix), Excluded(before))).rev() {
+                if values.len() == rows_max {
+                    return None;
+                }
+                values.push(write.value.as_ref()?.to_bytes());
+                if *key <= wanted {
+                    values.reverse();
+                    self.count_reads(values.len(), values.iter().map(Bytes::len).sum());
+                    return Some(values);
+                }
+                before = key;
+            }
+        }
+        None
+    }
+
+    /// The last applied index of every group.
+    pub(crate) fn all_applied(&self) -> BTreeMap<u64, u64> {
+        indexes(&self.layers().watermarks)
     }
 
     /// The last applied index of a group, or `None` if nothing has been applied.
@@ -406,10 +480,13 @@ impl Tables {
         version.add(generations.iter().cloned());
     }
 
-    /// Replaces adjacent SSTables with their compacted output.
-    fn replace_sstables(&self, old: &[Arc<SsTable>], new: Arc<SsTable>) {
+    /// Replaces adjacent SSTables with their compacted output, and adds the generations with its gathered pieces.
+    fn replace_sstables(&self, old: &[Arc<SsTable>], new: Arc<SsTable>, generations: &[Arc<Generation>]) {
         let mut layers = self.layers_mut();
-        let sstables = &mut Arc::make_mut(&mut layers.version).sstables;
+        let version = Arc::make_mut(&mut layers.version);
+        version.add(generations.iter().cloned());
+
+        let sstables = &mut version.sstables;
         let from = sstables.iter().position(|table| Arc::ptr_eq(table, &old[0]));
         let from = from.expect("only compaction removes tables");
         sstables.splice(from..from + old.len(), [new]);
@@ -426,13 +503,17 @@ impl Tables {
         version.add(new);
     }
 
-    /// Atomically publishes the writes of a batch and the group's new watermark.
-    pub(crate) fn commit(&self, group: u64, batch: Batch, watermark: Watermark) {
+    /// Numbers the puts of a batch, and publishes its writes and the group's new watermark atomically.
+    pub(crate) fn commit(&self, group: u64, batch: Batch, watermark: &mut Watermark) {
         let writes = batch.into_writes();
         let mut replaced = Vec::new();
         {
             let mut layers = self.layers_mut();
-            for (key, write) in writes {
+            for (key, mut write) in writes {
+                if write.value.is_some() {
+                    watermark.sequence += 1;
+                    write.sequence = watermark.sequence;
+                }
                 layers.rows_written += 1;
                 layers.bytes_written += write.value.as_ref().map_or(0, Value::encoded_bytes) as u64;
                 let key_bytes = key.len();
@@ -447,7 +528,7 @@ impl Tables {
                     replaced.push(old);
                 }
             }
-            layers.watermarks.insert(group, watermark);
+            layers.watermarks.insert(group, watermark.clone());
             // Must happen under the lock: a stale size from before a freeze would stall all writers with nothing to
             // flush.
             self.shared.checkpoints.grown(layers.active_bytes + layers.pinned_bytes);

@@ -97,9 +97,9 @@ impl RaftStateMachine<Types> for StateMachine {
                     Bytes::new()
                 }
             };
-            self.running_hash.take(log_id.index, || batch.hash());
+            self.running_hash.take(log_id.index, || batch.hash().wrapping_add(self.watermark.sequence));
             self.watermark.applied = Some(log_id);
-            self.tables.commit(self.group, batch, self.watermark.clone());
+            self.tables.commit(self.group, batch, &mut self.watermark);
             self.machine.applied(self.group, log_id.index);
             if let Some(responder) = responder {
                 responder.send(reply);
@@ -126,14 +126,16 @@ impl RaftStateMachine<Types> for StateMachine {
             membership: Arc::new(meta.last_membership.clone()),
             installed: meta.last_log_id.map(|log_id| log_id.index),
             is_metadata_only: snapshot.is_metadata_only(),
+            sequence: 0,
         };
         let (tables, flusher, metrics) = (self.tables.clone(), self.flusher.clone(), self.metrics.clone());
-        let (group, ranges, installed) = (self.group, self.machine.ranges(self.group), watermark.clone());
+        let group = self.group;
+        let ranges = self.machine.ranges(group);
         let work = move || {
             let (tables, flusher, metrics) = (&tables, &*flusher, &*metrics);
             Installation { tables, flusher, metrics, group, ranges, watermark }.run(&snapshot)
         };
-        crate::threads::spawn_blocking(work).await.map_err(io::Error::other)??;
+        let installed = crate::threads::spawn_blocking(work).await.map_err(io::Error::other)??;
         self.snapshot.store(installed.index().unwrap_or_default(), Ordering::Relaxed);
         self.watermark = installed;
         self.running_hash.interrupt();

@@ -4,6 +4,7 @@
 //! Five threads work in the background: the log writer, the segment preallocator, the checkpointer, the compactor and
 //! the scrub. A file lock keeps other processes out of the directory.
 
+mod erasure;
 mod gc;
 mod salvage;
 
@@ -18,12 +19,9 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use openraft::{
-    EntryPayload, RaftLogReader as _,
-    type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf},
-};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 
+pub use erasure::ErasedTables;
 pub use salvage::Salvaged;
 
 use crate::{
@@ -37,7 +35,7 @@ use crate::{
     lsm::{
         Tables, Version,
         checkpoint::{CheckpointOptions, Checkpointer, Flusher},
-        compaction::Compactor,
+        compaction::{Compactor, Erasures},
         table_set::TableSet,
         value_log::{self, Databases, ValueLog, sled::SledDatabases},
     },
@@ -60,6 +58,10 @@ pub struct Options {
     /// Selects, by key, the rows whose values are stored in sled instead of SSTables. They should never change and be
     /// read rarely: after the next checkpoint, a read can block for milliseconds. By default there are none.
     pub is_separated: fn(&[u8]) -> bool,
+    /// Selects, by key and value, the separated rows that begin or end a *series*: rows that are read together, and
+    /// whose keys differ only in their last eight bytes. The store gathers the rows between them, so that a series
+    /// which grew slowly lies in few databases. By default every row is a series of its own.
+    pub is_boundary: fn(&[u8], &[u8]) -> bool,
     /// The approximate memory for open sled databases, in bytes.
     pub cache_bytes: u64,
     /// Tolerates the loss of the log's tail, for example because other members have it: a damaged last write is
@@ -79,6 +81,7 @@ impl Default for Options {
             wal,
             checkpoint,
             is_separated: |_| false,
+            is_boundary: |_, _| true,
             cache_bytes: 64 << 20,
             allow_tail_loss: false,
             key: None,
@@ -105,6 +108,11 @@ struct Inner {
     groups: Mutex<BTreeMap<u64, LogStore>>,
     /// Set when entries were purged.
     purged: Arc<AtomicBool>,
+    erasures: Arc<Erasures>,
+    /// For each group, the last entry that an erasure needs to be purged.
+    erased_entries: Mutex<BTreeMap<u64, u64>>,
+    /// Set by an erasure, and cleared when the checkpointer has retired the log's segments.
+    should_retire_log: AtomicBool,
     allow_tail_loss: bool,
     key: Option<Key>,
     /// The checkpointer, the compactor and the scrub.
@@ -140,6 +148,8 @@ pub struct StoreMetrics {
     pub history_bytes: u64,
     /// Uncompressed bytes that garbage collection has copied from one generation to another.
     pub history_copied_bytes: u64,
+    /// How often a read had to open a generation.
+    pub history_opens: u64,
     /// Bytes that the scrub has verified, its complete passes, and the Unix time in seconds at which the last one
     /// ended.
     pub scrubbed_bytes: u64,
@@ -221,6 +231,9 @@ impl Store {
             recovered: Mutex::new(recovered),
             groups: Mutex::default(),
             purged: Arc::default(),
+            erasures: Arc::default(),
+            erased_entries: Mutex::default(),
+            should_retire_log: AtomicBool::new(false),
             allow_tail_loss: options.allow_tail_loss,
             key: options.key,
             threads: Mutex::default(),
@@ -232,6 +245,7 @@ impl Store {
         let gc = Box::new(move |is_wanted| {
             if let Some(inner) = weak.upgrade() {
                 inner.shrink_if_idle(&mut idle);
+                inner.retire_log();
                 inner.gc(is_wanted);
             }
         });
@@ -243,7 +257,7 @@ impl Store {
             metrics: inner.scrubbed.clone(),
             period: options.scrub_period,
         };
-        let compactor = Compactor::new(tables, table_set, options.checkpoint);
+        let compactor = Compactor::new(tables, table_set, options.checkpoint, inner.erasures.clone());
         let checkpointer = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
         inner.threads().push(checkpointer);
         inner.threads().push(compactor.start().map_err(Error::io("the compaction thread"))?);
@@ -312,21 +326,6 @@ impl Store {
         state::meta(&self.inner.tables.watermark(group).unwrap_or_default())
     }
 
-    /// The term of an entry, and its payload unless it is a blank or membership entry.
-    ///
-    /// # Errors
-    ///
-    /// `NotFound` if the log does not have the entry.
-    pub async fn entry(&self, group: u64, index: u64) -> io::Result<(u64, Option<Bytes>)> {
-        let mut log = self.inner.groups().get(&group).cloned().ok_or(io::ErrorKind::NotFound)?;
-        let entry = log.try_get_log_entries(index..=index).await?.pop().ok_or(io::ErrorKind::NotFound)?;
-        let bytes = match entry.payload {
-            EntryPayload::Normal(payload) => Some(payload.bytes),
-            EntryPayload::Blank | EntryPayload::Membership(_) => None,
-        };
-        Ok((entry.log_id.leader_id.term, bytes))
-    }
-
     /// The hashes of a group's writes from span `since` on, for comparison with other members.
     pub fn span_hashes(&self, group: u64, since: u64) -> Vec<SpanHash> {
         self.inner.running_hashes().get(&group).map(|running| running.since(since)).unwrap_or_default()
@@ -356,11 +355,15 @@ impl Store {
         self.damage().map_or(Ok(()), |why| Err(Error::Recorded(why)))
     }
 
-    /// If the log exceeds its size limit: for each group, the last index that should be snapshotted and purged.
+    /// For each group, the last index that should be snapshotted and purged, because the log exceeds its size limit or
+    /// is being [erased](Self::erase_log).
     pub fn log_excess(&self) -> BTreeMap<u64, u64> {
-        let Some(kept) = self.inner.wal.oldest_within_bounds() else { return BTreeMap::new() };
-        let groups = self.inner.groups();
-        groups.iter().filter_map(|(group, log)| Some((*group, log.last_before(kept)?))).collect()
+        let erased = self.inner.erased_entries().clone();
+        let Some(kept) = self.inner.wal.oldest_within_bounds() else { return erased };
+        let last = |(group, log): (&u64, &LogStore)| {
+            Some((*group, log.last_before(kept).max(erased.get(group).copied())?))
+        };
+        self.inner.groups().iter().filter_map(last).collect()
     }
 
     /// Whether the log writer has nothing left to write, so that a simulated clock may advance.
@@ -395,6 +398,7 @@ impl Store {
             history_generations: version.generations.len() as u64,
             history_bytes: version.value_log_bytes(),
             history_copied_bytes: read(&made.history_copied_bytes),
+            history_opens: self.inner.tables.value_log().opens(),
             scrubbed_bytes: read(&self.inner.scrubbed.bytes),
             scrub_passes: read(&self.inner.scrubbed.passes),
             scrub_ended: read(&self.inner.scrubbed.ended),
@@ -511,6 +515,10 @@ fn lock(disk: &dyn Disk) -> Result<Lock, Error> {
 impl Inner {
     fn groups(&self) -> MutexGuard<'_, BTreeMap<u64, LogStore>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn erased_entries(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+        self.erased_entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn running_hashes(&self) -> MutexGuard<'_, BTreeMap<u64, RunningHash>> {

@@ -91,6 +91,7 @@ pub(crate) struct WalMetrics {
 /// The segments that are in use.
 pub(crate) struct Extent {
     pub(crate) oldest: u64,
+    pub(crate) newest: u64,
     pub(crate) count: usize,
     pub(crate) bytes: u64,
 }
@@ -126,6 +127,12 @@ struct Shared {
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// The small segment in which an idle log continues. All earlier segments count as excess.
     shrunk_to: AtomicU64,
+    /// The writer leaves any earlier segment, even if it is not full.
+    roll_to: AtomicU64,
+    /// The files of all earlier segments may have erased payloads, and must be deleted.
+    retired_before: AtomicU64,
+    /// All earlier segments have left the log, and their files were deleted or recycled.
+    discarded_before: AtomicU64,
     /// The active segment, and the end offset of its durable records.
     durable_end: Mutex<(u64, u64)>,
 }
@@ -146,6 +153,9 @@ impl Shared {
             options,
             threads: Mutex::default(),
             shrunk_to: AtomicU64::new(0),
+            roll_to: AtomicU64::new(0),
+            retired_before: AtomicU64::new(0),
+            discarded_before: AtomicU64::new(0),
             durable_end: Mutex::default(),
         }
     }
@@ -281,6 +291,7 @@ impl Wal {
         let segments = self.shared.segments();
         Extent {
             oldest: segments.first_key_value().map_or(0, |(number, _)| *number),
+            newest: segments.last_key_value().map_or(0, |(number, _)| *number),
             count: segments.len(),
             bytes: segments.values().map(|segment| segment.bytes).sum(),
         }
@@ -308,12 +319,46 @@ impl Wal {
     pub(crate) fn shrink(&self) -> bool {
         let Some(next) = self.shared.preallocator.request_small() else { return false };
         self.shared.shrunk_to.store(next, Ordering::Release);
+        self.delete_spare();
+        self.roll_to(next)
+    }
+
+    fn roll_to(&self, next: u64) -> bool {
+        self.shared.roll_to.store(next, Ordering::Release);
+        self.barrier().is_ok()
+    }
+
+    /// Marks all segments for deletion, and also a preallocated one, whose file may be recycled. Must be called on the
+    /// thread that drops segments, or another file could become the spare meanwhile.
+    pub(crate) fn retire(&self) {
+        self.delete_spare();
+        self.shared.retired_before.store(self.shared.preallocator.first_unbegun(), Ordering::Release);
+    }
+
+    pub(crate) fn is_retired(&self, segment: u64) -> bool {
+        segment < self.shared.retired_before.load(Ordering::Acquire)
+    }
+
+    /// Whether the file of a retired segment still exists.
+    pub(crate) fn has_retired(&self) -> bool {
+        self.is_retired(self.shared.discarded_before.load(Ordering::Acquire))
+    }
+
+    /// If the active segment is retired, switches to the next one as soon as that is preallocated.
+    pub(crate) fn leave_retired(&self) {
+        if self.is_retired(self.extent().newest)
+            && let Some(next) = self.shared.preallocator.request_small()
+        {
+            self.roll_to(next);
+        }
+    }
+
+    fn delete_spare(&self) {
         if let Some(spare) = self.shared.preallocator.take_spare()
             && let Err(error) = self.shared.disk.remove(&segment::unfinished_path(spare.number))
         {
             tracing::warn!(%error, "cannot delete the spare log segment");
         }
-        self.barrier().is_ok()
     }
 
     /// Deletes or recycles the segments before `needed`, except the active one.
@@ -330,8 +375,9 @@ impl Wal {
                     _ => return Ok(dropped),
                 }
             };
-            let path = segment::path(oldest.number);
-            self.discard(oldest).map_err(Error::io(path))?;
+            let number = oldest.number;
+            self.discard(oldest).map_err(Error::io(segment::path(number)))?;
+            self.shared.discarded_before.store(number + 1, Ordering::Release);
             dropped += 1;
         }
     }
@@ -344,8 +390,9 @@ impl Wal {
         let active_bytes = self.shared.segments().last_key_value().map_or(0, |(_, active)| active.bytes);
         let has_shrunk =
             obsolete.number < self.shared.shrunk_to.load(Ordering::Acquire) || obsolete.bytes > active_bytes;
+        let is_reusable = !has_shrunk && !self.is_retired(obsolete.number);
         // A file that is still being read must not be overwritten.
-        let spare = Arc::into_inner(obsolete).filter(|_| !has_shrunk);
+        let spare = Arc::into_inner(obsolete).filter(|_| is_reusable);
         // A rename can fail on a full disk.
         if let Some(spare) = spare
             && disk.rename(&path, &unfinished).is_ok()

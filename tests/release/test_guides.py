@@ -122,6 +122,7 @@ def test_cluster(terminal, guide):
         terminal.run(take("--join"))
         terminal.poll("everlog cluster members", until="four .*voter")
         terminal.run(take("backup create"))
+        terminal.run(take("cluster erase"))
 
 
 def test_memory_limit(terminal, guide):

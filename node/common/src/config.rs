@@ -191,6 +191,8 @@ pub struct Store {
     pub free_bytes_min: u64,
     /// The scrub verifies every stored byte at least once in this time.
     pub scrub_seconds: u64,
+    /// Deleted and expired data leaves every file of the store within this time.
+    pub erase_seconds: u64,
     /// Truncate a damaged last write of the log instead of failing. Meant for one start of a single node.
     pub truncate_damaged_tail: bool,
 }
@@ -324,6 +326,7 @@ impl Default for Store {
             cache_bytes,
             free_bytes_min: 1 << 30,
             scrub_seconds: scrub_period.as_secs(),
+            erase_seconds: 86_400,
             truncate_damaged_tail: false,
         }
     }
@@ -331,7 +334,7 @@ impl Default for Store {
 
 impl Default for Backup {
     fn default() -> Self {
-        Self { target: String::new(), increments_max: 5, every_seconds: 3_600, keep: 24 }
+        Self { target: String::new(), increments_max: 1_000, every_seconds: 3_600, keep: 24 }
     }
 }
 
@@ -393,6 +396,11 @@ impl Config {
             (1..=365 * 86_400).contains(&self.store.scrub_seconds),
             "store.scrub_seconds",
             "must be between 1 second and a year",
+        )?;
+        require(
+            (10..=365 * 86_400).contains(&self.store.erase_seconds),
+            "store.erase_seconds",
+            "must be between 10 seconds and a year",
         )?;
         require(self.backup.every_seconds > 0, "backup.every_seconds", "must not be 0")?;
         require(self.backup.keep > 0, "backup.keep", "must not be 0")?;

@@ -52,9 +52,9 @@ impl MemoryBudget {
         saturate(self.limit_bytes / 32)
     }
 
-    /// The limit of the keys that a backup sorts. It makes one pass over the histories each time they fill this.
-    pub fn backup_bytes(self) -> usize {
-        saturate((self.limit_bytes / 16).min(1 << 30))
+    /// The limit of the histories that resets and imports have read.
+    pub fn prefetched_bytes(self) -> usize {
+        saturate((self.limit_bytes / 8).min(256 << 20))
     }
 
     /// The limit of `store.cache_bytes`.

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod audit;
+pub mod backup_mark;
 pub mod budget;
 pub mod codec;
 pub mod context;
@@ -9,6 +10,7 @@ pub mod dedup;
 pub mod entity;
 pub mod event;
 pub mod fairness;
+pub mod field;
 pub mod go_duration;
 pub mod heap;
 pub mod key;
@@ -16,6 +18,7 @@ pub mod limits;
 pub mod mutant;
 pub mod nesting;
 pub(crate) mod outputs;
+pub mod overflow;
 pub mod payload;
 pub mod reject;
 pub mod rows;

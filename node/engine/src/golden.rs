@@ -45,6 +45,8 @@ macro_rules! golden {
 }
 
 golden! {
+    marks_of_backups: crate::base::backup_mark::BackupMark = "backup-mark-1.bin";
+    commands_for_drafts: crate::workflow::draft::DraftCommand = "draft-command-1.bin";
     audit_records: crate::base::audit::AuditRecord = "audit-record-1.bin";
     heads_of_event_logs: event_log::Head = "event-log-head-1.bin";
     records_of_event_logs: event_log::Record = "event-log-record-1.bin";

@@ -36,7 +36,8 @@ pub use self::{
     reader::StateReader,
     workflow::{
         ACTOR_IDLE_KEPT, TAKEOVER_PAGE_RUNS,
-        prefetch::{needs_history, prefetch},
+        drafter::{STEP_BYTES, draft_step},
+        prefetch::{needs_history, prefetch, prefetched_bytes},
     },
 };
 use self::{

@@ -21,6 +21,7 @@ use crate::{
         codec::CodecError,
         key::RunKey,
         limits::Limits,
+        overflow,
         rows::{self, ApplyError, Rows, StoredState},
     },
     deployment,
@@ -28,7 +29,7 @@ use crate::{
     schedule,
     shard::StateReader,
     standalone::{self, Standalone, StandaloneRun},
-    workflow::{execution::Execution, record::Change, run_rows},
+    workflow::{execution::Execution, history_rows, record::Change, run_rows},
 };
 
 /// The applied state of one shard.
@@ -103,14 +104,14 @@ impl MemoryTables {
         let from = rows::history_key(run, 0);
         let to = rows::history_key(run, i64::MAX);
         let bytes: Vec<u8> = self.rows.range(from..to).flat_map(|(_, value)| value.clone()).collect();
-        run_rows::decode_history(&bytes).map(|history| history.events).unwrap_or_default()
+        history_rows::decode_history(&bytes).map(|history| history.events).unwrap_or_default()
     }
 
     pub fn executions(&self) -> Vec<Execution> {
         self.rows
             .iter()
             .filter(|(key, _)| rows::is_execution(key))
-            .filter_map(|(_, value)| Execution::decode(value).ok())
+            .filter_map(|(key, _)| self.state(key).ok()?.map(Arc::unwrap_or_clone))
             .collect()
     }
 
@@ -142,15 +143,16 @@ impl Rows for MemoryTables {
     }
 
     fn state<S: StoredState>(&self, key: &[u8]) -> Result<Option<Arc<S>>, CodecError> {
-        self.rows.get(key).map(|bytes| S::decode(bytes).map(Arc::new)).transpose()
+        let decode = |row: &Vec<u8>| overflow::decode(key, row, |from, to| self.scan(from, to)).map(Arc::new);
+        self.rows.get(key).map(decode).transpose()
     }
 
     fn put_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
-        self.write(key, state.encode());
+        self.write(key, overflow::encode_row(&*state));
     }
 
     fn put_new_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {
-        self.write_new(key, state.encode());
+        self.write_new(key, overflow::encode_row(&*state));
     }
 
     fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {

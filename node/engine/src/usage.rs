@@ -101,7 +101,7 @@ pub fn largest_histories(
     found.sort();
     let read = |(rest, namespace, workflow_type): (Vec<u8>, String, Vec<u8>)| {
         let run = rows::parse_ranked_run(&namespace, &rest)?;
-        let state = Execution::read(stored, &run, Execution::decode_core)?;
+        let state = Execution::read_core(stored, &run)?;
         Some(HistorySize {
             namespace,
             workflow_id: run.workflow.workflow_id.to_string(),

@@ -43,7 +43,7 @@ pub use self::{
     fields::OperationField,
     filter::{ExecutionKind, Filter, FilterError, Purpose},
     page::{Counts, Found, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX, PageToken, Part, merge},
-    row::{Closed, Parent, Row},
+    row::{Closed, MEMO_TAG, Parent, Row},
     search::{Rows, RunState, Search, SearchError, Stored},
     syntax::check_batch,
 };

@@ -137,7 +137,7 @@ fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
 }
 
 fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
-    Execution::read(stored, run, Execution::decode)
+    Execution::read(stored, run)
 }
 
 struct Waits<'a> {

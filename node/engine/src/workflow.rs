@@ -8,7 +8,9 @@
 pub mod apply;
 pub(crate) mod clock_rollback;
 pub mod decide;
+pub mod draft;
 pub mod execution;
+pub mod history_rows;
 pub mod leader_state;
 pub mod list;
 pub mod message;

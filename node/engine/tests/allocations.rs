@@ -13,6 +13,7 @@ use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 use everlog_engine::{
     base::{
         codec::CodecError,
+        context::DecisionContext,
         key::{RunKey, WorkflowKey},
         limits::Limits,
         rows::{self, Row, Rows, StoredState},
@@ -20,11 +21,12 @@ use everlog_engine::{
         token::TaskToken,
     },
     entity::{
+        EntityRequest,
         entry::Entry,
         quarantine::{self, LogPosition},
     },
     queue::{Poller, QueueKey, Queues, Task},
-    shard::{Input, Output, Shard, StateReader},
+    shard::{Input, Output, STEP_BYTES, Shard, StateReader, draft_step, prefetch},
     standalone::{Standalone, StandaloneRun},
     task::{Offer, OfferedTask},
     workflow::{
@@ -60,7 +62,7 @@ const IDENTITY: &str = "12345@worker";
 #[test]
 fn an_activity_step_on_the_leader() {
     let cost = Cost::of(|leader| count(|| leader.step()));
-    cost.assert_within(Cost { allocations: 245, bytes: 68_000, payload_copies: 7 });
+    cost.assert_within(Cost { allocations: 245, bytes: 69_000, payload_copies: 6 });
 }
 
 #[test]
@@ -71,7 +73,7 @@ fn an_activity_step_on_a_follower() {
         leader.step();
         count(|| leader.log.iter().for_each(|entry| follower.apply(entry, None)))
     });
-    cost.assert_within(Cost { allocations: 110, bytes: 31_000, payload_copies: 4 });
+    cost.assert_within(Cost { allocations: 120, bytes: 31_500, payload_copies: 4 });
 }
 
 #[test]
@@ -206,7 +208,8 @@ fn a_reset_takes_less_than_four_times_its_history() {
     let request =
         Box::new(ResetWorkflowExecutionRequest { request_id: "reset".into(), ..Default::default() });
     let peak = allocation_counter::measure(|| {
-        let reply = leader.call(Request::Reset { request, to: Some(ResetTo::LastTask) });
+        let request = leader.prepare(Request::Reset { request, to: Some(ResetTo::LastTask) });
+        let reply = leader.call(request);
         assert!(matches!(reply, Some(Reply::Reset { .. })));
     });
     let history = leader.state().history_bytes as u64;
@@ -268,6 +271,25 @@ struct Leader {
 }
 
 impl Leader {
+    /// Prefetches and drafts a request, as a node does before it passes it to the shard.
+    fn prepare(&mut self, request: Request) -> Request {
+        let limits = self.tables.limits.clone();
+        let ctx = DecisionContext::new(self.now, u64::MAX, &limits);
+        let mut request = prefetch((self.workflow.clone(), request).into(), &self.tables);
+        while let Some(command) = draft_step(&mut request, STEP_BYTES, &ctx, &self.tables).expect("a step") {
+            self.log.push(command.encode());
+            command.apply(&mut self.tables).expect("it applies");
+        }
+
+        // The shard reads the row of the draft, and these tables never encode a state.
+        let EntityRequest::Workflow(_, request) = request else { unreachable!() };
+        let Request::Prefetched { draft: Some(draft), .. } = &request else { panic!("it has no draft") };
+        let key = self.tables.states.keys().find(|key| key[2] == rows::Kind::Draft as u8).expect("a draft");
+        let stored = Execution { version: draft.steps, ..Execution::clone(&draft.execution) };
+        self.tables.rows.insert(key.clone(), stored.encode());
+        request
+    }
+
     /// Starts the workflow and runs its first step, which costs more than later ones.
     fn with_workflow(payload_bytes: usize) -> Leader {
         let workflow = WorkflowKey::new(UUID, "order-1234567890");

@@ -29,11 +29,13 @@ pub use loss::{Loss, LossKind, Timeline, Waiver, position};
 const IDENTITY_FILE: &str = "identity.json";
 /// The samples from which `everlog usage` computes growth.
 const USAGE_FILE: &str = "usage.bin";
+/// The time of the last erasure, as a decimal number.
+const ERASED_FILE: &str = "erased";
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "node.lock";
 /// The format version of everything in the directory. Until the first tagged release, each new layout of an entry, row
 /// or file raises it. After that, a new layout gets a feature level instead; see `docs/internals/formats.md`.
-pub const FORMAT_VERSION: u32 = 14;
+pub const FORMAT_VERSION: u32 = 15;
 /// The subdirectories of the store, which are quarantined when it is damaged.
 const STORE_DIRS: [&str; 3] = ["log", "sorted", "history"];
 /// The quarantine directory while it is incomplete.
@@ -483,6 +485,15 @@ impl DataDir {
         replace_file(&*self.disk, USAGE_FILE, samples)
     }
 
+    /// The time at which the last complete erasure began, in seconds since the Unix epoch.
+    pub fn erased_seconds(&self) -> Option<i64> {
+        String::from_utf8(self.disk.read(ERASED_FILE).ok()?).ok()?.parse().ok()
+    }
+
+    pub fn save_erased_seconds(&self, seconds: i64) -> io::Result<()> {
+        replace_file(&*self.disk, ERASED_FILE, seconds.to_string().as_bytes())
+    }
+
     /// Returns the total size of the store's files in bytes.
     pub fn store_bytes(&self) -> u64 {
         STORE_DIRS.into_iter().map(|dir| self.disk.dir_bytes(dir)).sum()
@@ -663,7 +674,7 @@ mod tests {
     /// Every build of this format version reads this file, and rejects unknown fields in it.
     #[test]
     fn the_identity_file_matches_its_golden_file() {
-        const GOLDEN: &str = include_str!("../golden/identity-14.json");
+        const GOLDEN: &str = include_str!("../golden/identity-15.json");
         let incarnation = |number, token: &str, before: &str| Incarnation {
             number,
             token: token.to_owned(),

@@ -1,9 +1,8 @@
 //! Backups: a consistent snapshot of all shards, in one file.
 //!
 //! The coordinator finds a consistent [`cut`], and then reads it from each shard's [`source`] node into a [`mod@file`].
-//! A full backup contains the rows; an incremental one contains the log entries since an earlier backup.
+//! A full backup contains all rows; an incremental one contains those that were written since an earlier backup.
 
-mod blocks;
 #[cfg(feature = "object-store")]
 mod bucket;
 mod cut;
@@ -23,9 +22,9 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
-use everlog_engine::base::reject::Reject;
+use everlog_engine::base::{backup_mark::MARKS_MAX, reject::Reject};
 use everlog_raft_store::threads::{block_on, spawn_blocking};
 use futures::{
     StreamExt as _, TryStreamExt as _,
@@ -43,18 +42,17 @@ use tonic::Status;
 
 use self::{
     cut::{Action, CutFinder, Input},
-    file::{End, Header},
-    source::{Cursor, HoldProposals, Page, PinTables, ReadBackupPage, UnpinTables},
+    file::{Base, Header},
+    source::{HoldProposals, MarkBackup, Page, PinTables, ReadBackupPage, UnpinTables},
 };
 use super::membership::NO_QUORUM;
 use crate::{
-    runtime::{barrier, context::NodeContext, rpc::Handlers},
+    runtime::{barrier, context::NodeContext, retry::Retry, rpc::Handlers},
     services::audit,
 };
 use everlog_api::status::of_reject;
 use everlog_common::config::Config;
 use everlog_common::encryption::Encryption;
-use everlog_common::memory::MemoryBudget;
 use everlog_raft::data_dir::FORMAT_VERSION;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,7 +85,7 @@ pub struct BackupStatus {
 impl Backups {
     /// Creates the coordinator, and registers this node as a source for the backups of any node.
     pub fn new(context: NodeContext, config: Arc<Config>, handlers: &mut Handlers) -> Backups {
-        source::register(handlers, &context, MemoryBudget::new(config.memory_limit).backup_bytes());
+        source::register(handlers, &context);
         Backups {
             context,
             config,
@@ -97,7 +95,7 @@ impl Backups {
         }
     }
 
-    /// Takes a backup and streams its file. `base` is a header as JSON; anything else requests a full backup.
+    /// Takes a backup and streams its file. `base` is a [`Base`] as JSON; anything else requests a full backup.
     pub async fn stream(&self, base: &str) -> Result<BoxStream<'static, Result<Bytes, Status>>, Status> {
         audit::record(&self.context, "Backup", String::new()).await;
         let found = Cut::find(self, serde_json::from_str(base).ok().as_ref()).await;
@@ -128,8 +126,8 @@ impl Backups {
 struct Cut {
     header: Header,
     pinned: Pinned,
-    /// The first page of each stream of records, with the node that serves it.
-    cursors: VecDeque<(u64, Cursor)>,
+    /// The first page of each stream, with the node that serves it.
+    streams: Vec<(u64, ReadBackupPage)>,
 }
 
 /// Table snapshots that stay pinned on their nodes until this is dropped.
@@ -151,8 +149,8 @@ impl Drop for Pinned {
 }
 
 impl Cut {
-    /// Finds a cut, which is incremental if the logs reach back to `base`. The guard blocks other backups on this node.
-    async fn find(backups: &Backups, base: Option<&Header>) -> anyhow::Result<(Cut, OwnedMutexGuard<()>)> {
+    /// Finds a cut, which is incremental if the shards continue `base`. The guard blocks other backups on this node.
+    async fn find(backups: &Backups, base: Option<&Base>) -> anyhow::Result<(Cut, OwnedMutexGuard<()>)> {
         let context = &backups.context;
         let guard = timeout(READER_TIMEOUT, backups.in_progress.clone().lock_owned());
         let guard = guard.await.context("this node is still busy with another backup")?;
@@ -185,7 +183,12 @@ impl Cut {
                 }
                 Action::Succeed { held } => {
                     tracing::info!(held_ms = held.as_millis() as u64, "backup started");
-                    return Ok((pinned.context("no shard is pinned")?, guard));
+                    let cut = pinned.context("no shard is pinned")?;
+                    if let Some(why) = &cut.header.full_because {
+                        tracing::info!("the backup is full, because {why}");
+                    }
+                    cut.mark().await?;
+                    return Ok((cut, guard));
                 }
                 Action::GiveUp => bail!("a shard has no leader; `everlog cluster status` shows which"),
             };
@@ -193,7 +196,7 @@ impl Cut {
     }
 
     /// Pins each shard on its leader.
-    async fn pin(context: &NodeContext, base: Option<&Header>) -> Result<Cut, Reject> {
+    async fn pin(context: &NodeContext, base: Option<&Base>) -> Result<Cut, Reject> {
         let node = |shard| context.router.leader(shard).unwrap_or(context.me());
         let id = everlog_common::random::seed();
         let pinned =
@@ -206,56 +209,107 @@ impl Cut {
             time: context.clock.time(),
             ends: Vec::new(),
             base: None,
+            full_because: None,
+            id,
+            stored_bytes: 0,
         };
-        let base = base.filter(|it| it.cluster_id == header.cluster_id && it.time < header.time);
-        let since = &base.map(|base| base.ends.clone()).unwrap_or_default();
+        let mark = if let Some(Base::Backup(base)) = base { Some(base.mark()) } else { None };
         let pins = BTreeSet::from_iter(pinned.nodes.clone()).into_iter().map(|node| async move {
-            let reply =
-                context.rpc.call_within(node, PinTables { id, since: since.clone() }, PAGE_TIMEOUT).await;
+            let reply = context.rpc.call_within(node, PinTables { id, base: mark }, PAGE_TIMEOUT).await;
             reply.map(|reply| (node, reply))
         });
         let replies = BTreeMap::from_iter(try_join_all(pins).await?);
-        let mut is_incremental = true;
+
+        let mut unmarked = None;
         for (shard, node) in context.router.shards().zip(&pinned.nodes) {
             let missing = || Reject::Unavailable(format!("node {node} has no replica of shard {shard}"));
-            let (end, continues) = replies[node].shards.get(&shard).ok_or_else(missing)?;
-            header.ends.push(*end);
+            let found = replies[node].shards.get(&shard).ok_or_else(missing)?;
+            header.ends.push(found.end);
+            header.stored_bytes += found.stored_bytes;
             header.feature_level = header.feature_level.max(replies[node].feature_level);
-            is_incremental &= continues;
+            if !found.continues_base {
+                unmarked.get_or_insert(shard);
+            }
         }
-        header.base = base.filter(|_| is_incremental).map(Header::name);
-        let sources = || context.router.shards().zip(pinned.nodes.iter().copied());
-        let cursors = if is_incremental {
-            let after =
-                |((shard, node), end): (_, &End)| (node, Cursor::Entries { shard, index: end.index + 1 });
-            sources().zip(since).map(after).collect()
-        } else {
-            let shards = |of| sources().filter(|(_, node)| *node == of).map(|(shard, _)| shard).collect();
-            replies.keys().map(|&node| (node, Cursor::Rows { shards: shards(node), read: 0 })).collect()
+
+        let mut after = vec![0; header.ends.len()];
+        match base.map(|base| check_base(base, &header, unmarked)) {
+            Some(Ok(base)) => {
+                header.base = Some(base.name());
+                after = base.ends.iter().map(|end| end.sequence).collect();
+            }
+            Some(Err(why)) => header.full_because = Some(why.to_string()),
+            None => {}
+        }
+
+        let mut streams = BTreeMap::new();
+        for ((shard, node), after) in context.router.shards().zip(&pinned.nodes).zip(after) {
+            let first_page = ReadBackupPage { id, shards: BTreeMap::new(), page: 0 };
+            streams.entry(*node).or_insert(first_page).shards.insert(shard, after);
+        }
+        Ok(Cut { header, pinned, streams: streams.into_iter().collect() })
+    }
+
+    /// Commits the backup's mark in every shard, so that a later backup can build on this one.
+    async fn mark(&self) -> anyhow::Result<()> {
+        let context = &self.pinned.context;
+        let mark = self.header.mark();
+        let commit = |shard| {
+            Retry::LEADER_CHANGE.run(move || context.rpc.call_leader(shard, MarkBackup { shard, mark }))
         };
-        Ok(Cut { header, pinned, cursors })
+        let marked = try_join_all(context.router.shards().map(commit)).await;
+        marked
+            .map(drop)
+            .map_err(|reject| anyhow!("cannot record the backup: {}", of_reject(reject).message()))
     }
 
     /// Reads the cut and writes its file; blocks. The streams are read round-robin, so that no pin expires from
-    /// idleness, and the next page is read while one is compressed.
-    fn write(mut self, to: impl Write, encryption: &Encryption) -> io::Result<()> {
+    /// idleness, and the next page is read while one is written.
+    fn write(self, to: impl Write, encryption: &Encryption) -> io::Result<()> {
         let to = sealed::writer(to, encryption).map_err(|error| io::Error::other(format!("{error:#}")))?;
         let mut writer = file::Writer::new(to, &self.header)?;
-        let read = |(node, from)| {
-            let (context, request) =
-                (self.pinned.context.clone(), ReadBackupPage { id: self.pinned.id, from });
-            (node, tokio::spawn(async move { context.rpc.call_within(node, request, PAGE_TIMEOUT).await }))
+        let read = |(node, request): (u64, ReadBackupPage)| {
+            let context = self.pinned.context.clone();
+            let next = ReadBackupPage { page: request.page + 1, ..request.clone() };
+            (
+                node,
+                next,
+                tokio::spawn(async move { context.rpc.call_within(node, request, PAGE_TIMEOUT).await }),
+            )
         };
-        let mut in_flight = self.cursors.pop_front().map(read);
-        while let Some((node, page)) = in_flight {
+        let mut in_flight: VecDeque<_> = self.streams.into_iter().map(read).collect();
+        while let Some((node, next, page)) = in_flight.pop_front() {
             let failed = |reject| io::Error::other(format!("node {node}: {}", of_reject(reject).message()));
-            let Page { records, next } = block_on(page)?.map_err(failed)?;
-            self.cursors.extend(next.map(|next| (node, next)));
-            in_flight = self.cursors.pop_front().map(read);
-            records.iter().try_for_each(|(key, value)| writer.record(key, value))?;
+            let Page { chunks, is_last } = block_on(page)?.map_err(failed)?;
+            if !is_last {
+                in_flight.push_back(read((node, next)));
+            }
+            chunks.iter().try_for_each(|chunk| writer.chunk(node, chunk))?;
         }
         writer.finish()
     }
+}
+
+/// Returns the base if the backup `next` can build on it. `unmarked` is a shard that lacks its mark.
+fn check_base<'a>(base: &'a Base, next: &Header, unmarked: Option<u16>) -> anyhow::Result<&'a Header> {
+    let base = match base {
+        Base::Backup(base) => base,
+        Base::Missing(why) => bail!("{why}"),
+    };
+
+    let name = base.name();
+    ensure!(
+        base.cluster_id == next.cluster_id && base.ends.len() == next.ends.len(),
+        "{name} is of another cluster"
+    );
+    ensure!(base.format_version == next.format_version, "{name} has another format version");
+    ensure!(base.time < next.time, "{name} has a time in the future");
+    if let Some(shard) = unmarked {
+        bail!(
+            "shard {shard} has no record of {name}: its data was rolled back, or {MARKS_MAX} backups were taken since"
+        );
+    }
+    Ok(base)
 }
 
 async fn hold(context: &NodeContext, length: Duration) {

@@ -28,7 +28,10 @@ use super::{
 };
 use crate::{
     runtime::{cluster, context::NodeContext},
-    services::audit::{self, AuditCursor},
+    services::{
+        audit::{self, AuditCursor},
+        erasure::Eraser,
+    },
     storage::disk_space::DiskSpace,
 };
 
@@ -37,6 +40,7 @@ type Replied<T> = Result<Response<T>, Status>;
 pub struct Operator {
     pub context: NodeContext,
     pub backups: Arc<Backups>,
+    pub eraser: Eraser,
     pub disk_space: DiskSpace,
 }
 
@@ -101,6 +105,14 @@ impl operator_server::Operator for Operator {
 
     async fn check_quorums(&self, _: Request<proto::CheckQuorumsRequest>) -> Replied<proto::Done> {
         done(membership::check_quorums(&self.context).await.map_err(of_reject))
+    }
+
+    async fn erase(&self, request: Request<proto::EraseRequest>) -> Replied<proto::Done> {
+        let erase = async {
+            audit::record(&self.context, "Erase", format!("node {}", self.context.me())).await;
+            self.eraser.erase_now().await.map_err(|error| Reject::Unavailable(format!("{error:#}")))
+        };
+        done(audited(&request, erase).await)
     }
 
     async fn list_quarantine(

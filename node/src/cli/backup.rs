@@ -16,7 +16,7 @@ use super::{
     progress::Progress,
     server::{NodeOptions, runtime},
 };
-use everlog_common::{clock::Clock, encryption::Encryption};
+use everlog_common::{clock::Clock, config::Backup, encryption::Encryption};
 use everlog_node::admin::backup::{
     self,
     file::{Header, Summary},
@@ -44,7 +44,8 @@ enum Command {
     Create {
         /// A directory, an object store URL (`s3://`, `gs://`, `az://`), or `-` for standard output.
         target: String,
-        /// Write only the changes since the target's latest backup, if the Raft logs still contain them.
+        /// Write only the changes since the target's latest backup. If that is not possible, write a full backup
+        /// and say why.
         #[arg(long)]
         incremental: bool,
     },
@@ -86,7 +87,7 @@ pub(super) fn run(Options { node, keys, output, command }: Options) -> Result<()
         Command::List { target } => list(&target, keys, output),
         Command::Verify { source } => {
             let (mut target, name) = find(&source, keys)?;
-            let (json, text) = describe("is intact", &target.verify(&name)?);
+            let (json, text) = describe("is intact", &target.verify(&name)?.0);
             output.result(json, text);
             Ok(())
         }
@@ -142,8 +143,11 @@ fn create(
         return fetch(address, String::new(), &mut std::io::stdout().lock());
     }
     let mut target = Target::new(target, keys)?.with_progress(show_progress);
-    let newest = if is_incremental { target.of_cluster(&status.cluster_id)?.pop() } else { None };
-    let base = serde_json::to_string(&newest.filter(|newest| target.can_build_on(newest)))?;
+    let mut base = String::new();
+    if is_incremental {
+        let newest = target.of_cluster(&status.cluster_id)?.pop();
+        base = serde_json::to_string(&target.base(newest.as_ref(), Backup::default().increments_max))?;
+    }
     let (json, text) = describe("is written", &[target.save(|file| fetch(address, base, file))?]);
     output.result(json, text);
     Ok(())
@@ -245,15 +249,14 @@ fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
 
 fn describe(outcome: &str, summaries: &[Summary]) -> (Value, String) {
     let (mut objects, mut text) = (Vec::new(), String::new());
-    for Summary { header, records } in summaries {
+    for Summary { header, rows } in summaries {
         let (name, time) = (header.name(), header.time.proto());
-        let content = if header.base.is_some() { "log entries" } else { "rows" };
-        text += &format!(
-            "{name} {outcome}: {records} {content} of cluster {}, as of {time}\n",
-            header.cluster_id
-        );
+        let content = if header.base.is_some() { "changed rows" } else { "rows" };
+        text +=
+            &format!("{name} {outcome}: {rows} {content} of cluster {}, as of {time}\n", header.cluster_id);
+        text.extend(header.full_because.as_ref().map(|why| format!("It is a full backup, because {why}.\n")));
         let mut object = to_json(header);
-        object["records"] = json!(records);
+        object["records"] = json!(rows);
         objects.push(object);
     }
     (json!({ "backups": objects }), text)
@@ -263,6 +266,7 @@ fn to_json(header: &Header) -> Value {
     json!({
         "file": header.name(), "kind": kind(header), "base": header.base, "time": header.time.proto().to_string(),
         "cluster": header.cluster_id, "shards": header.ends.len(), "version": header.release,
+        "full_because": header.full_because,
     })
 }
 

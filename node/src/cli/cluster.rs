@@ -3,6 +3,7 @@
 //! Any node's peer address works: that node lists the members, and each member is then queried for its own status. A
 //! node that does not respond is reported, and makes the exit code non-zero.
 
+mod erase;
 mod members;
 mod metadata;
 mod quarantine;
@@ -104,6 +105,9 @@ enum Command {
     },
     /// Compare the state hashes of all replicas. Replicas at the same applied index must have the same hash.
     Hashes,
+    /// Remove deleted and expired data from the files of every node now, and wait until that is done. A node that is
+    /// down meanwhile needs snapshots when it returns.
+    Erase,
     /// List, release or remove quarantined workflows and other entities.
     Quarantine(quarantine::Options),
     /// List or delete the task queue settings and batch operations that namespaces keep on every node.
@@ -151,6 +155,7 @@ pub(super) fn run(Options { node, output, command }: Options) -> anyhow::Result<
             Command::Resume(target) => members::resume(address, output, &target).await,
             Command::TransferLeader { shard, to } => transfer(address, output, shard, to).await,
             Command::Hashes => hashes(address, output.json).await,
+            Command::Erase => erase::run(address, output).await,
             Command::Metadata(command) => metadata::run(address, output, command).await,
             Command::Quarantine(command) => quarantine::run(address, output.json, command).await,
         }

@@ -25,15 +25,13 @@ use super::{
     mailbox::ShardHandle,
     metrics::WorkMetrics,
     pacer::Pacer,
-    permits::PermitPool,
+    readers::Readers,
     router::Router,
     rpc,
     slots::ShardSlots,
     state_machine::{ClusterView, StateMachine},
 };
 
-/// Maximum concurrent scans for callers: a quarter of the blocking threads, which Raft and the store also need.
-const SCANS_MAX: usize = 128;
 /// The time for which a report waits for a node that may be hung.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -57,8 +55,7 @@ pub struct Shared {
     pub quotas: Arc<Quotas>,
     /// Limits the rate at which schedules start workflows.
     pub schedule_starts: Pacer,
-    /// Limits the scans of lists, counts and event logs.
-    pub scans: PermitPool,
+    pub readers: Readers,
     /// By shard.
     pub shards: Vec<ShardHandle>,
     /// Set once [`cluster`](Self::cluster) has caught up with the leader of shard 0 for the first time.
@@ -92,6 +89,7 @@ impl NodeContext {
             router,
             groups,
             peers,
+            readers: Readers::new(tables.clone()),
             tables,
             machine,
             cluster,
@@ -101,7 +99,6 @@ impl NodeContext {
             audit: AuditBuffer::default(),
             quotas,
             schedule_starts: Pacer::default(),
-            scans: PermitPool::for_namespaces(SCANS_MAX),
             shards,
             has_caught_up: AtomicBool::new(false),
         }))

@@ -2,8 +2,12 @@
 
 use std::{any::Any, sync::Arc};
 
-use everlog_engine::base::{codec::CodecError, rows::StoredState};
-use everlog_raft_store::{Deferred, Value};
+use everlog_engine::base::{
+    codec::CodecError,
+    overflow::{self, StateRow},
+    rows::StoredState,
+};
+use everlog_raft_store::{Deferred, Tables, Value};
 
 /// A state that stays decoded in the memtable, and is encoded only when it is flushed.
 pub struct Decoded<S> {
@@ -13,7 +17,7 @@ pub struct Decoded<S> {
 
 impl<S: StoredState> Deferred for Decoded<S> {
     fn to_bytes(&self) -> Vec<u8> {
-        self.state.encode()
+        overflow::encode_row(&*self.state)
     }
 
     fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {
@@ -29,13 +33,19 @@ impl<S: StoredState> Deferred for Decoded<S> {
     }
 }
 
-/// The state in a row. Decodes it unless it is still in the memtable.
-pub fn state_of<S: StoredState>(value: Value) -> Result<Arc<S>, CodecError> {
-    match value {
-        Value::Deferred(deferred) => match deferred.clone().as_any().downcast::<Decoded<S>>() {
-            Ok(decoded) => Ok(decoded.state.clone()),
-            Err(_) => S::decode(&deferred.to_bytes()).map(Arc::new),
-        },
-        Value::Bytes(bytes) => S::decode(&bytes).map(Arc::new),
+/// The state in a value if that is still in the memtable, or else its bytes.
+pub fn state_row<S: StoredState>(value: Value) -> StateRow<S> {
+    if let Value::Deferred(deferred) = &value
+        && let Ok(decoded) = deferred.clone().as_any().downcast::<Decoded<S>>()
+    {
+        return StateRow::Decoded(decoded.state.clone());
     }
+    StateRow::Encoded(value.to_bytes())
+}
+
+/// Reads the state under a key, with its overflow rows.
+pub fn read_state<S: StoredState>(tables: &Tables, key: &[u8]) -> Result<Option<Arc<S>>, CodecError> {
+    let scan =
+        |from, to| tables.scan(from, to).map(|(key, value)| (key, value.to_bytes().to_vec())).collect();
+    overflow::read(key, || tables.get(key).map(state_row), scan)
 }

@@ -1,20 +1,26 @@
 //! History reads. Histories are append-only, so any replica that has applied the requested events can serve them.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use everlog_api::backend::{HistoryRead, Order};
 use everlog_engine::{
     base::{key::RunKey, reject::Reject, rows},
-    workflow::{execution::Execution, record::Event, run_rows},
+    workflow::{execution::Execution, history_rows, record::Event},
 };
 use everlog_raft_store::Tables;
 use serde::{Deserialize, Serialize};
 
 use super::{
     context::NodeContext,
+    readers::{Caller, Class},
     retry::Retry,
     rpc::{Handlers, rpcs},
     scan::CountingReader,
 };
+
+/// A read for another node is dropped after this time.
+const REMOTE_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadHistory {
@@ -26,44 +32,77 @@ rpcs! { ReadHistory => Vec<Bytes>, batched = true; }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
     handlers.add(context, async |context, ReadHistory { run, read }| {
-        // Batched requests share one task, which a read from disk would block.
-        let reading = tokio::spawn(async move { read_local(&context, &run, read) });
-        reading.await.map_err(|error| Reject::Unavailable(error.to_string()))?
+        // The cancellation of a batched request does not reach this node.
+        let reading = tokio::time::timeout(REMOTE_READ_TIMEOUT, read_local(&context, &run, read));
+        reading.await.unwrap_or_else(|_| Err(Reject::Unavailable("the history was not read in time".into())))
     });
 }
 
 /// Reads rows of a run's history. Each row is an encoded `History` message with the events of one commit.
 ///
-/// Falls back to the leader if this replica lags, or if this node holds no replica of the shard. The read may block the
-/// calling task on the disk, so that task must serve nothing else.
+/// Falls back to the leader if this replica lags or cannot be read, or if this node holds no replica of the shard.
 pub async fn read(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
     if read.to < read.from {
         return Ok(Vec::new());
     }
     let attempt = || async move {
-        if let Ok(rows) = read_local(context, run, read) {
-            return Ok(rows);
-        }
+        let reject = match read_local(context, run, read).await {
+            Ok(rows) => return Ok(rows),
+            Err(reject) => reject,
+        };
         let shard = context.router.shard_of_slot(run.workflow.slot());
-        context.rpc.call_leader(shard, ReadHistory { run: run.clone(), read }).await.map_err(|_| lagging())
+        context.rpc.call_leader(shard, ReadHistory { run: run.clone(), read }).await.map_err(|_| reject)
     };
     Retry::LEADER_CHANGE.run(attempt).await
 }
 
 /// Reads one committed event, like [`read`].
 pub async fn event(context: &NodeContext, run: &RunKey, id: i64) -> Result<Event, Reject> {
-    let only = HistoryRead { from: id, to: id, order: Order::Forward, rows_max: 1, bytes_max: 1 };
-    let row = read(context, run, only).await?.pop().unwrap_or_default();
-    let events = run_rows::events_of(&row, id).map_err(|error| Reject::Internal(error.to_string()))?;
+    let row = read(context, run, HistoryRead::event(id)).await?.pop().unwrap_or_default();
+    let events = history_rows::events_of(&row, id).map_err(|error| Reject::Internal(error.to_string()))?;
     events.into_iter().next().ok_or_else(Reject::execution_not_found)
 }
 
-fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
-    let tables = &context.tables;
-    if !has_applied(tables, run, read.to) {
-        return Err(lagging());
+async fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
+    if let Some(rows) = read_recent(&context.tables, run, read) {
+        return Ok(rows);
     }
-    let (start, number) = (rows::history_start(run), |event_id: i64| event_id.max(0) as u64);
+
+    let class = if read.is_urgent { Class::Urgent } else { Class::Bulk };
+    let owned = run.clone();
+    let reading = context.readers.run(class, &run.workflow.namespace_id, move |tables, caller| {
+        read_stored(tables, &owned, read, caller)
+    });
+    // Boxed, so that the common case above has a small future.
+    let rows = Box::pin(reading).await?;
+
+    // This node's replica may have been removed during the scan.
+    let is_observer = context.group(context.router.shard_of_slot(run.workflow.slot()))?.is_observer();
+    rows.filter(|_| !is_observer).ok_or_else(lagging)
+}
+
+/// Reads events that fit into one page, if they are all in the memtables. Never blocks.
+fn read_recent(tables: &Tables, run: &RunKey, read: HistoryRead) -> Option<Vec<Bytes>> {
+    let numbers = number(read.from)..number(read.to.saturating_add(1));
+    let mut rows = tables.recent_numbered(&rows::history_start(run), numbers, read.rows_max)?;
+    let fits = rows.len() == 1 || rows.iter().map(Bytes::len).sum::<usize>() <= read.bytes_max;
+    if !fits || history_rows::last_event_id(rows.last()?)? < read.to {
+        return None;
+    }
+
+    if read.order == Order::Backward {
+        rows.reverse();
+    }
+    Some(rows)
+}
+
+/// `None` if this replica lacks some of the events.
+fn read_stored(tables: &Tables, run: &RunKey, read: HistoryRead, caller: &Caller) -> Option<Vec<Bytes>> {
+    if Execution::read_core(&CountingReader::new(tables), run)?.history_length() < read.to {
+        return None;
+    }
+
+    let start = rows::history_start(run);
     let end = number(read.to.saturating_add(1));
     // The row that holds the first event may begin before it.
     let before = tables.scan_numbered_back(&start, 0..number(read.from.saturating_add(1))).keys().next();
@@ -78,21 +117,16 @@ fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<
         let value = value.to_bytes();
         bytes += value.len();
         found.push(value);
-        if found.len() >= read.rows_max || bytes >= read.bytes_max {
+        if found.len() >= read.rows_max || bytes >= read.bytes_max || caller.has_gone() {
             break;
         }
     }
-    // This node's replica may have been removed during the scan.
-    if context.group(context.router.shard_of_slot(run.workflow.slot()))?.is_observer() {
-        Err(lagging())
-    } else {
-        Ok(found)
-    }
+    Some(found)
 }
 
-fn has_applied(tables: &Tables, run: &RunKey, event_id: i64) -> bool {
-    Execution::read(&CountingReader::new(tables), run, Execution::decode_core)
-        .is_some_and(|run| run.history_length() >= event_id)
+/// The end of the key of the row that begins with an event.
+fn number(event_id: i64) -> u64 {
+    event_id.max(0) as u64
 }
 
 fn lagging() -> Reject {

@@ -15,27 +15,39 @@ use everlog_engine::{
     base::{audit::AuditedCall, key::RunKey, reject::Reject},
     entity::{Entity, EntityRequest},
     shard::{Call, needs_history},
-    workflow::{reply::Reply, request::Request},
+    workflow::reply::Reply,
 };
-use tokio::{sync::oneshot, time::Instant};
+use tokio::{
+    sync::{oneshot, watch},
+    time::{Instant, timeout_at},
+};
 
-use super::{
-    permits::{Permit, PermitPool},
-    shares::{self, Receiver, SendError, Sender},
-};
+use super::shares::{self, Receiver, SendError, Sender};
 
 /// Capacity of a mailbox, in messages.
 const CAPACITY: usize = 20 * 1024;
-/// Maximum number of requests to a shard that hold prefetched histories, which may be large. Others wait.
-const PREFETCHED_MAX: usize = 2;
 
 /// The receiving end of a mailbox.
 pub struct Inbox(pub(super) Receiver<Message>);
 
 pub fn channel(shard: u16) -> (ShardHandle, Inbox) {
     let (inbox, receiver) = shares::channel(CAPACITY);
-    let prefetches = Arc::new(PermitPool::for_namespaces(PREFETCHED_MAX));
-    (ShardHandle { id: shard, inbox, next_call: Arc::new(AtomicU64::new(1)), prefetches }, Inbox(receiver))
+    (
+        ShardHandle {
+            id: shard,
+            inbox,
+            next_call: Arc::new(AtomicU64::new(1)),
+            held_until: watch::Sender::new(Instant::now()),
+        },
+        Inbox(receiver),
+    )
+}
+
+/// A request, with the trace and the audit record of its call.
+pub(super) struct Submission {
+    pub request: EntityRequest,
+    pub span: Option<Box<ShardSpan>>,
+    pub audited: Option<Box<AuditedCall>>,
 }
 
 pub(super) enum Message {
@@ -46,11 +58,10 @@ pub(super) enum Message {
         span: Option<Box<ShardSpan>>,
         audited: Option<Box<AuditedCall>>,
     },
-    /// Read the histories that a request needs, on the blocking pool.
+    /// A request that needs history. It returns as a `Request` once that has been read.
     Prefetch {
-        request: Box<EntityRequest>,
-        permit: Permit,
-        reply: oneshot::Sender<(EntityRequest, Permit)>,
+        submission: Box<Submission>,
+        reply: oneshot::Sender<Result<Reply, Reject>>,
     },
     Cancel {
         call: Call,
@@ -75,7 +86,7 @@ pub struct ShardHandle {
     id: u16,
     inbox: Sender<Message>,
     next_call: Arc<AtomicU64>,
-    prefetches: Arc<PermitPool>,
+    held_until: watch::Sender<Instant>,
 }
 
 /// Cancels a call if its future is dropped before the reply.
@@ -100,35 +111,36 @@ impl ShardHandle {
     /// Sends a request to an entity of this shard. Fails with [`Reject::Unavailable`] unless this node is the leader,
     /// and with [`Reject::Overloaded`] if the namespace's share of the mailbox is full.
     pub async fn call(&self, request: impl Into<EntityRequest>) -> Result<Reply, Reject> {
-        let (mut request, mut _permit) = (request.into(), None);
-        if needs_history(&request) {
-            (request, _permit) = Box::pin(self.prefetch(Box::new(request))).await?;
-        }
+        let request = request.into();
         let entity = request.entity();
         let mut audited = audit::current_call();
         if let Some(audited) = &mut audited {
             let (noun, _, id) = entity.named();
             audited.event.entity = format!("{noun} {id}");
         }
+
+        let submission = Submission { request, span: ShardSpan::begin(self.id), audited };
+        if !needs_history(&submission.request) {
+            return self.submit(submission).await;
+        }
+        let (reply, response) = oneshot::channel();
+        self.enqueue(&entity, Message::Prefetch { submission: Box::new(submission), reply })?;
+        response.await.unwrap_or_else(|_| Err(stopped()))
+    }
+
+    /// Passes a request to the shard as it is.
+    pub(super) async fn submit(
+        &self,
+        Submission { request, span, audited }: Submission,
+    ) -> Result<Reply, Reject> {
+        let entity = request.entity();
         let (reply, response) = oneshot::channel();
         let call = self.next_call.fetch_add(1, Ordering::Relaxed);
-        let span = ShardSpan::begin(self.id);
         self.enqueue(&entity, Message::Request { call, request, reply, span, audited })?;
         let mut guard = CancelOnDrop { inbox: &self.inbox, call, entity: Some(entity) };
         let result = response.await.unwrap_or_else(|_| Err(stopped()));
         guard.entity = None;
         result
-    }
-
-    /// Attaches the histories that a request needs. The permit is to be held for as long as the request holds them.
-    async fn prefetch(&self, request: Box<EntityRequest>) -> Result<(EntityRequest, Option<Permit>), Reject> {
-        let entity = request.entity();
-        let permit = self.prefetches.acquire(entity.namespace_id()).await;
-        let (reply, response) = oneshot::channel();
-        self.enqueue(&entity, Message::Prefetch { request, permit, reply })?;
-        let (request, permit) = response.await.map_err(|_| stopped())?;
-        let has_histories = matches!(request, EntityRequest::Workflow(_, Request::Prefetched { .. }));
-        Ok((request, has_histories.then_some(permit)))
     }
 
     fn enqueue(&self, entity: &Entity, message: Message) -> Result<(), Reject> {
@@ -152,8 +164,21 @@ impl ShardHandle {
 
     /// Suspends proposals for `length`, replacing any earlier hold. Requests wait meanwhile.
     pub fn hold(&self, length: Duration) {
+        let until = Instant::now() + length;
+        self.held_until.send_replace(until);
         // A hold is best effort: it expires, and the requester verifies its effect.
-        let _ = self.inbox.try_send_reserved(Message::Hold(Instant::now() + length));
+        let _ = self.inbox.try_send_reserved(Message::Hold(until));
+    }
+
+    /// Waits for the end of a hold. For long series of entries that bypass the driver.
+    pub(super) async fn released(&self) {
+        let mut held_until = self.held_until.subscribe();
+        loop {
+            let until = *held_until.borrow_and_update();
+            if until <= Instant::now() || timeout_at(until, held_until.changed()).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Whether any work is in flight that is not visible in the tables.
@@ -179,7 +204,7 @@ fn stopped() -> Reject {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::base::key::WorkflowKey;
+    use everlog_engine::{base::key::WorkflowKey, workflow::request::Request};
     use futures::FutureExt as _;
 
     use super::*;

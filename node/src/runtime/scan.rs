@@ -3,12 +3,13 @@
 use std::cell::Cell;
 
 use everlog_engine::{
+    base::overflow::StateRow,
     visibility::{Rows, RunState, Stored},
     workflow::execution::Execution,
 };
-use everlog_raft_store::{Tables, Value};
+use everlog_raft_store::Tables;
 
-use super::decoded::state_of;
+use super::decoded::state_row;
 
 /// Reads the tables, and counts the rows that it touches.
 pub struct CountingReader<'a> {
@@ -34,9 +35,9 @@ impl Stored for CountingReader<'_> {
 
     fn run_state(&self, key: &[u8]) -> Option<RunState> {
         self.reads.set(self.reads.get() + 1);
-        match self.tables.get(key)? {
-            Value::Bytes(bytes) => Some(RunState::Encoded(bytes.into())),
-            decoded => Some(RunState::Decoded(state_of::<Execution>(decoded).ok()?)),
+        match state_row::<Execution>(self.tables.get(key)?) {
+            StateRow::Encoded(bytes) => Some(RunState::Encoded(bytes.into())),
+            StateRow::Decoded(state) => Some(RunState::Decoded(state)),
         }
     }
 

@@ -4,18 +4,18 @@
 
 use std::time::Duration;
 
-use everlog_api::backend::{HistoryRead, Order};
+use everlog_api::backend::HistoryRead;
 use everlog_engine::{
     base::{key::WorkflowKey, reject::Reject, rows},
     schedule::outbound::{OutboundReply, OutboundRequest},
-    workflow::{execution::Execution, reply::Reply, run_rows},
+    workflow::{execution::Execution, history_rows, reply::Reply},
 };
 use everlog_proto::api::history::v1::HistoryEvent;
 use serde::{Deserialize, Serialize};
 
 use super::{
     context::NodeContext,
-    decoded::state_of,
+    decoded::read_state,
     history, overrides,
     rpc::{Handlers, rpcs},
 };
@@ -78,8 +78,8 @@ async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRe
         reply,
         |_| event,
         |run_id| {
-            let value = context.tables.get(&rows::execution_key(&workflow.run(run_id)))?;
-            Some(state_of::<Execution>(value).ok()?.origin.request_id.clone())
+            let run = read_state::<Execution>(&context.tables, &rows::execution_key(&workflow.run(run_id)));
+            Some(run.ok()??.origin.request_id.clone())
         },
     )
 }
@@ -87,12 +87,10 @@ async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRe
 /// The event that closed a run.
 async fn last_event(context: &NodeContext, execution: &Execution) -> Result<Option<HistoryEvent>, Reject> {
     let id = execution.close_event_id;
-    let read = HistoryRead { from: id, to: id, order: Order::Forward, rows_max: 1, bytes_max: usize::MAX };
-    // A call to this node is polled by the task of the schedule's shard, which must not wait for the disk.
-    let (context, run) = (context.clone(), execution.key().clone());
-    let reading = tokio::spawn(async move { history::read(&context, &run, read).await });
-    let rows = reading.await.map_err(|error| Reject::Unavailable(error.to_string()))??;
-    let events =
-        rows.iter().filter_map(|row| run_rows::decode_history(row).ok()).flat_map(|history| history.events);
+    let rows = history::read(context, execution.key(), HistoryRead::event(id)).await?;
+    let events = rows
+        .iter()
+        .filter_map(|row| history_rows::decode_history(row).ok())
+        .flat_map(|history| history.events);
     Ok(events.into_iter().find(|event| event.event_id == id))
 }

@@ -4,6 +4,7 @@
 //! (group commit). Commits, read barriers, leadership changes and timers are inputs of the same loop, so the shard is
 //! never accessed concurrently and never waits.
 
+mod prefetcher;
 mod world;
 
 use std::{
@@ -22,16 +23,17 @@ use everlog_engine::{
     base::{audit::Envelope, reject::Reject, time::Time},
     entity::entry::Entry,
     schedule::outbound::OutboundReply,
-    shard::{Call, Input, Output, Shard, ShardMemory, prefetch},
+    shard::{Call, Input, Output, Shard, ShardMemory},
     workflow::reply::Reply,
 };
 use everlog_raft::groups::{Group, Leadership, ProposeError};
-use everlog_raft_store::{Payload, blocking, threads::spawn_blocking};
+use everlog_raft_store::{Payload, blocking};
 use futures::{
     StreamExt,
     future::BoxFuture,
     stream::{FuturesOrdered, FuturesUnordered},
 };
+pub use prefetcher::Prefetcher;
 use tokio::{sync::oneshot, time::Instant};
 pub use world::NodeWorld;
 
@@ -56,6 +58,7 @@ pub struct Environment {
     pub id: u16,
     pub group: Group,
     pub world: NodeWorld,
+    pub prefetcher: Arc<Prefetcher>,
     pub matching: Matching,
     pub messenger: Messenger,
     pub context: NodeContext,
@@ -195,11 +198,9 @@ impl Driver {
                             None => Input::Request { call, request },
                         }
                     }
-                    Message::Prefetch { request, permit, reply } => {
-                        let world = self.environment.world.clone();
-                        spawn_blocking(move || {
-                            let _ = reply.send((prefetch(*request, &world), permit));
-                        });
+                    Message::Prefetch { submission, reply } => {
+                        let prefetcher = self.environment.prefetcher.clone();
+                        tokio::spawn(prefetcher.run(self.environment.id, *submission, reply));
                         continue;
                     }
                     Message::Cancel { call, entity } => {

@@ -18,7 +18,9 @@ use everlog_api::checks::dynamic_config::DynamicConfig;
 use everlog_engine::{
     base::{
         audit::{ENVELOPE_KIND, Envelope},
+        backup_mark::{self, BackupMark},
         codec::{self, CodecError},
+        overflow,
         rows::{self, Rows, StoredState},
         time::Time,
     },
@@ -29,6 +31,7 @@ use everlog_engine::{
         event_log,
         quarantine::{self, LogPosition, Outcome, QuarantineCommand},
     },
+    workflow::draft::{self, DraftCommand},
 };
 use everlog_raft_store::{Batch, KeyRange, Machine, Payload, Tables, Value};
 use tokio::sync::watch;
@@ -37,7 +40,7 @@ pub use self::{
     deployments::Deployments, forwarded_polls::ForwardedPolls, quarantine_index::QuarantineIndex,
 };
 use super::{
-    decoded::{Decoded, state_of},
+    decoded::{Decoded, state_row},
     scan::CountingReader,
     slots::ShardSlots,
     time_skipping::TestClock,
@@ -196,14 +199,16 @@ impl Machine for StateMachine {
             Some(&event_log::COMMAND_KIND) => {
                 event_logs.set(Some(true));
                 let blocks: Vec<u16> = self.slots.blocks(shard).collect();
-                match self
-                    .rows(batch)
-                    .attempt(|rows| event_log::EventLogCommand::decode(bytes)?.apply(rows, &blocks))
-                {
-                    Ok(()) => Outcome::default(),
-                    Err(error) => self.unreadable(position, error.to_string(), bytes, batch),
-                }
+                self.apply_command(position, bytes, batch, |rows| {
+                    event_log::EventLogCommand::decode(bytes)?.apply(rows, &blocks)
+                })
             }
+            Some(&draft::COMMAND_KIND) => {
+                self.apply_command(position, bytes, batch, |rows| DraftCommand::decode(bytes)?.apply(rows))
+            }
+            Some(&backup_mark::COMMAND_KIND) => self.apply_command(position, bytes, batch, |rows| {
+                BackupMark::decode(bytes).map(|mark| mark.apply(rows, slot))
+            }),
             _ => self.unreadable(position, "an entry of an unknown kind".to_owned(), bytes, batch),
         };
         for state in &outcome.deployments {
@@ -238,6 +243,20 @@ impl Machine for StateMachine {
 impl StateMachine {
     fn rows<'a>(&'a self, batch: &'a mut Batch) -> BatchRows<'a> {
         BatchRows { batch, written: &self.written }
+    }
+
+    /// Applies an entry that belongs to no entity, atomically. If that fails, the entry is quarantined.
+    fn apply_command(
+        &self,
+        position: LogPosition,
+        bytes: &[u8],
+        batch: &mut Batch,
+        apply: impl FnOnce(&mut BatchRows<'_>) -> Result<(), CodecError>,
+    ) -> Outcome {
+        match self.rows(batch).attempt(|rows| quarantine::catch_panic(|| apply(rows))) {
+            Ok(()) => Outcome::default(),
+            Err(reason) => self.unreadable(position, reason, bytes, batch),
+        }
     }
 
     /// Quarantines an entry that cannot be attributed to any entity.
@@ -327,7 +346,8 @@ impl Rows for BatchRows<'_> {
     }
 
     fn state<S: StoredState>(&self, key: &[u8]) -> Result<Option<Arc<S>>, CodecError> {
-        self.batch.get(key).map(state_of).transpose()
+        // A state that this entry has written is decoded, so the scan need not see the entry's writes.
+        overflow::read(key, || self.batch.get(key).map(state_row), |from, to| self.scan(from, to))
     }
 
     fn put_state<S: StoredState>(&mut self, key: Vec<u8>, state: Arc<S>) {

@@ -42,18 +42,19 @@ use crate::{
         context::NodeContext,
         history,
         limits::NamespaceLimits,
+        lookup,
         mailbox::{self, ShardHandle},
         matching::{self, Matching},
         messenger::{self, Messenger},
         rpc::Handlers,
         schedule_calls,
-        shard::{self, Environment, NodeWorld},
+        shard::{self, Environment, NodeWorld, Prefetcher},
         state_machine::{ClusterView, StateMachine},
         time_skipping::{self, TestClock},
     },
     services::{
-        audit, batches, deletion, deployments, drainage, event_log, history_limit, limit_metrics, retention,
-        settings, time_series, top, usage, visibility, waits, workers,
+        audit, batches, deletion, deployments, drainage, erasure::Eraser, event_log, history_limit,
+        limit_metrics, retention, settings, time_series, top, usage, visibility, waits, workers,
     },
     storage::data_key,
 };
@@ -236,6 +237,7 @@ impl Application for Everlog {
             event_log::register,
             history::register,
             history_limit::register,
+            lookup::register,
             membership::register,
             messenger::register,
             schedule_calls::register,
@@ -253,6 +255,7 @@ impl Application for Everlog {
             Messenger::new(context.clone(), limits.clone(), dynamic.clone(), budget.message_bytes());
         let (machine, router) = (context.machine.clone(), context.router.clone());
         let world = NodeWorld { tables, limits, machine, router, pinned_bytes: budget.pinned_bytes() };
+        let prefetcher = Arc::new(Prefetcher::new(context.clone(), world.clone(), budget.prefetched_bytes()));
         let memory_limits = ShardMemory {
             offered_bytes: budget.offered_bytes() / shards,
             cached_bytes: budget.workflow_cache_bytes() / shards,
@@ -262,6 +265,7 @@ impl Application for Everlog {
                 id: group.id() as u16,
                 group: group.clone(),
                 world: world.clone(),
+                prefetcher: prefetcher.clone(),
                 matching: matching.clone(),
                 messenger: messenger.clone(),
                 context: context.clone(),
@@ -271,6 +275,12 @@ impl Application for Everlog {
             shard::start(environment, inbox);
         }
         let mut tasks = self.spawn_tasks(&node, &context, &matching);
+        tasks.push(("draft sweep", tokio::spawn(prefetcher.sweep())));
+        let eraser = Eraser::new(context.clone(), node.dir.clone(), &node.metrics);
+        if self.test_clock.is_none() {
+            let period = Duration::from_secs(node.config.store.erase_seconds);
+            tasks.push(("erasure", tokio::spawn(eraser.clone().run(period))));
+        }
         tasks.push(("time series", tokio::spawn(samples.record(context.clone(), node.disk_space.clone()))));
         let (groups, peers) = (node.groups.clone(), node.peers.clone());
         let served = move || health::shards_served(&groups, &peers);
@@ -296,7 +306,7 @@ impl Application for Everlog {
         let frontend =
             Frontend::new(Backend::new(backend), authenticator, dynamic, quotas, context.metrics.api.clone());
         messenger.install(frontend.system_endpoint());
-        let (operator, http, ui) = operations.routes(&node, &context, &frontend)?;
+        let (operator, http, ui) = operations.routes(&node, &context, &frontend, eraser)?;
         tasks.extend(operations.schedule_backups(&node)?.map(|task| ("backup", task)));
         Ok(Services {
             api: frontend.routes()?,

@@ -8,7 +8,10 @@ use tokio::task::JoinHandle;
 use tonic::service::Routes;
 
 use super::Node;
-use crate::runtime::{context::NodeContext, rpc::Handlers};
+use crate::{
+    runtime::{context::NodeContext, rpc::Handlers},
+    services::erasure::Eraser,
+};
 
 pub(super) struct Operations;
 
@@ -25,7 +28,13 @@ impl Operations {
         Self::check(&node.config).map(|()| Operations)
     }
 
-    pub(super) fn routes(&self, _: &Node, _: &NodeContext, _: &Frontend) -> Result<(Routes, Router, Router)> {
+    pub(super) fn routes(
+        &self,
+        _: &Node,
+        _: &NodeContext,
+        _: &Frontend,
+        _: Eraser,
+    ) -> Result<(Routes, Router, Router)> {
         Ok(Default::default())
     }
 

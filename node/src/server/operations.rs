@@ -22,6 +22,7 @@ use crate::{
         quarantine,
     },
     runtime::{context::NodeContext, rpc::Handlers},
+    services::erasure::Eraser,
 };
 
 pub(super) struct Operations {
@@ -51,11 +52,13 @@ impl Operations {
         node: &Node,
         context: &NodeContext,
         frontend: &Frontend,
+        eraser: Eraser,
     ) -> Result<(Routes, Router, Router)> {
         let backups = self.backups.clone();
         let console =
             Console { context: context.clone(), admin: node.admin.clone(), backups: backups.clone() };
-        let operator = Operator { context: context.clone(), backups, disk_space: node.disk_space.clone() };
+        let operator =
+            Operator { context: context.clone(), backups, eraser, disk_space: node.disk_space.clone() };
         let operator = OperatorServer::new(operator).max_decoding_message_size(transport::MESSAGE_BYTES_MAX);
         let diagnostics = Diagnostics {
             context: context.clone(),

@@ -24,7 +24,7 @@ use super::visibility;
 use crate::runtime::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
-    overrides,
+    lookup, overrides,
     retry::Retry,
     rpc::{Handlers, rpcs},
 };
@@ -89,6 +89,9 @@ async fn drive(context: NodeContext, mut job: Job) {
             Action::List { query, after, limit } => visibility::list(&context, &query, after, limit)
                 .await
                 .map_or_else(query_failed, Input::Listed),
+            Action::Read { namespace_id, rows } => {
+                lookup::rows(&context, &namespace_id, rows).await.map_or_else(query_failed, Input::Read)
+            }
             Action::Operate { operations, interval } => {
                 Input::Operated(operate_all(&context, operations, interval).await)
             }
@@ -129,6 +132,10 @@ async fn operate_all(context: &NodeContext, operations: Vec<Work>, interval: Dur
 
 /// Applies an operation, retrying while its target is unavailable. A target that no longer exists counts as a success.
 pub(super) async fn operate(context: &NodeContext, work: &Work) -> Result<(), Reject> {
+    if work.has_no_run() {
+        return Ok(());
+    }
+
     let shard = context.router.shard_of_slot(work.target.workflow.slot());
     let attempt = || async {
         let reply = context.rpc.call_leader(shard, ApplyBatchOperation(Box::new(work.clone())));

@@ -12,14 +12,16 @@ use everlog_engine::{
     },
     visibility::Filter,
 };
-use everlog_raft_store::threads::spawn_blocking;
+use everlog_raft_store::Tables;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::audit;
 use crate::runtime::{
-    barrier, cluster,
+    cluster,
     context::NodeContext,
+    lookup,
+    readers::Class,
     retry::Retry,
     rpc::{Handlers, Rpc, rpcs},
     scan::CountingReader,
@@ -60,7 +62,11 @@ pub async fn retain(context: &NodeContext, namespace_id: &str, retention: Durati
 }
 
 pub async fn read(context: &NodeContext, query: &Query) -> Result<Page, Reject> {
-    query.merge(broadcast(context, |shard| ReadEventLog { shard, query: query.clone() }).await?)
+    let mut page =
+        query.merge(broadcast(context, |shard| ReadEventLog { shard, query: query.clone() }).await?)?;
+    let bodies = lookup::rows(context, &query.namespace_id, query.body_rows(&page)).await?;
+    query.add_bodies(&mut page, bodies)?;
+    Ok(page)
 }
 
 async fn broadcast<R: Rpc>(
@@ -76,30 +82,21 @@ async fn read_shard(
     context: NodeContext,
     ReadEventLog { shard, query }: ReadEventLog,
 ) -> Result<Page, Reject> {
-    barrier::read_index(&context, shard).await?;
     let cluster = context.cluster.borrow().clone();
     let attributes = cluster.namespace_by_id(&query.namespace_id).map(|it| it.custom_attributes());
     let filter = Filter::parse(&query.filter, &attributes.unwrap_or_default())?;
     let (blocks, shards): (Vec<_>, _) =
         (context.slots().blocks(shard).collect(), context.router.shards().len());
-    let permit = context.scans.acquire(&query.namespace_id).await;
-    let page = in_tables(&context, move |tables| {
-        let _permit = permit;
-        query.read(tables, &blocks, shards, &filter)
-    });
-    let page = page.await;
-    if context.group(shard)?.is_observer() {
-        return Err(Reject::Unavailable("the shard has moved to other nodes, please retry".into()));
-    }
-    page?
+    let namespace_id = query.namespace_id.clone();
+    let read = move |tables: &Tables| query.read(&CountingReader::new(tables), &blocks, shards, &filter);
+    lookup::on_leader(&context, shard, &namespace_id, read).await?
 }
 
 async fn in_tables<T: Send + 'static>(
     context: &NodeContext,
     read: impl FnOnce(&CountingReader<'_>) -> T + Send + 'static,
 ) -> Result<T, Reject> {
-    let tables = context.tables.clone();
-    spawn_blocking(move || read(&CountingReader::new(&tables))).await.map_err(internal)
+    context.readers.run(Class::Scan, "", |tables, _| read(&CountingReader::new(tables))).await
 }
 
 /// Periodically deletes expired events from the shards led by this node.

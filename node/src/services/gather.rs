@@ -7,11 +7,10 @@ use std::{
 };
 
 use everlog_engine::{base::reject::Reject, cluster::Namespace, visibility::Stored};
-use everlog_raft_store::threads::spawn_blocking;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use crate::runtime::{barrier, context::NodeContext, retry::Retry, rpc::Rpc, scan::CountingReader};
+use crate::runtime::{context::NodeContext, lookup, retry::Retry, rpc::Rpc, scan::CountingReader};
 
 /// Outlasts most elections.
 const RETRY: Retry = Retry::within(Duration::from_secs(2));
@@ -45,13 +44,9 @@ pub(super) async fn read_shard<T: Send + 'static>(
     charged: &str,
     read: impl FnOnce(&dyn Stored, &[u16]) -> T + Send + 'static,
 ) -> Result<T, Reject> {
-    barrier::read_index(context, shard).await?;
-    let (permit, context) = (context.scans.acquire(charged).await, context.clone());
-    let read = spawn_blocking(move || {
-        let _permit = permit;
-        read(&CountingReader::new(&context.tables), &context.slots().blocks(shard).collect::<Vec<_>>())
-    });
-    read.await.map_err(|error| Reject::Internal(error.to_string()))
+    let blocks: Vec<u16> = context.slots().blocks(shard).collect();
+    lookup::on_leader(context, shard, charged, move |tables| read(&CountingReader::new(tables), &blocks))
+        .await
 }
 
 /// The namespace whose scan permits a read of these takes. Reads of several namespaces have a share of their own.

@@ -7,6 +7,8 @@
 //!
 //! Visibility rows are written in the same apply as the history, so lists are linearizable per shard.
 
+mod memos;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
@@ -39,6 +41,7 @@ use tokio::time::Instant;
 use crate::runtime::{
     context::NodeContext,
     metrics::namespace_label,
+    readers::Class,
     retry::Retry,
     rpc::{Handlers, Rpc, rpcs},
     scan::CountingReader,
@@ -144,6 +147,7 @@ rpcs! {
 }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext, metrics: &Metrics) {
+    memos::register(handlers, context);
     let scanner = Scanner { context: context.clone(), metrics: metrics.clone() };
     handlers.add(&scanner, async |scanner, ListShards { query, cursors, limit, shard_limit }| {
         let parts = scanner.scan(&query, cursors, move |search, tables, prefixes| match prefixes {
@@ -197,7 +201,8 @@ pub async fn page(
     let next_page_token =
         token.next(filter, page_size, &listed).map(|next| next.encode()).unwrap_or_default();
     let rows: Result<Vec<Row>, _> = listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
-    Ok(ListPage { rows: rows.map_err(|error| Reject::Internal(error.to_string()))?, next_page_token })
+    let rows = rows.map_err(|error| Reject::Internal(error.to_string()))?;
+    Ok(ListPage { rows: memos::add(context, query.kind, rows).await?, next_page_token })
 }
 
 /// Lists up to `limit` matches after the sort key `after`, in order. Returns fewer if matches are so sparse that the
@@ -287,12 +292,11 @@ impl Scanner {
             async move {
                 let group = scanner.context.group(shard)?.clone();
                 group.read_index().await.map_err(|_| no_leader())?;
-                let permit = scanner.context.scans.acquire(&query.namespace_id).await;
-                let found = spawn_blocking(move || {
-                    let _permit = permit;
+                let namespace_id = query.namespace_id.clone();
+                let found = self.context.readers.run(Class::Scan, &namespace_id, move |tables, _| {
                     let Scanner { context, metrics } = &scanner;
                     let blocks: Vec<u16> = context.slots().blocks(shard).collect();
-                    let tables = CountingReader::new(&context.tables);
+                    let tables = CountingReader::new(tables);
                     let queue_of =
                         |offer: &Offer| queued::queue_of(&context.machine.deployments().read(), offer);
                     let with_tasks = WithQueuedTasks { stored: &tables, queue_of: &queue_of };
@@ -303,7 +307,7 @@ impl Scanner {
                     metrics.list_rows_read(tables.rows_read());
                     Ok::<_, Reject>(found?)
                 });
-                let found = found.await.map_err(|error| Reject::Internal(error.to_string()))?;
+                let found = found.await?;
                 // This node's replica may have been removed during the scan.
                 if group.is_observer() { Err(no_leader()) } else { Ok((shard, found?)) }
             }

@@ -1,8 +1,8 @@
 //! The cost of a call does not grow with what else is there.
 //!
 //! For each dimension, two nodes in this process serve the calls of `calls.txt` at the sizes N and 4N. The test counts
-//! the rows and bytes that a node reads and writes, and the allocations of the whole process. A call may cost more at
-//! 4N only if `docs/scaling.md` says so.
+//! the rows and bytes that a node reads and writes, and the allocations and file reads of the whole process. A call may
+//! cost more at 4N only if `docs/scaling.md` says so.
 //!
 //! Background work adds to the counts at random, so a cost has grown only if it has in each of several rounds.
 
@@ -31,11 +31,12 @@ static DOCUMENT: LazyLock<String> =
 const N: u64 = 60;
 const ROUNDS_MAX: usize = 8;
 /// The counters, each with the growth from N to 4N that is still constant. A tenth of the cost at N is added.
-const COUNTERS: [(&str, u64); 6] = [
+const COUNTERS: [(&str, u64); 7] = [
     ("rows read", N),
     ("bytes read", 100 * N),
     ("rows written", N),
     ("bytes written", 100 * N),
+    ("bytes read from files", 10_000 * N),
     ("allocations", 2 * N),
     ("bytes allocated", 400 * N),
 ];
@@ -53,6 +54,8 @@ enum Unit {
     Command(&'static str),
     /// A kilobyte in the inputs of one of its pending activities, and of a standalone activity.
     Kilobyte,
+    /// A tenth of a checkpoint in which that workflow has changed. Its history is the same at both sizes.
+    Age,
 }
 
 macro_rules! dimensions {
@@ -76,6 +79,7 @@ dimensions! {
     pending_children: Unit::Command("$start_child workflow_id: $new } }");
     pending_timers: Unit::Command("$start_timer timer_id: $new start_to_fire_timeout $day } }");
     payload_size: Unit::Kilobyte;
+    age: Unit::Age;
 }
 
 async fn check(dimension: &str, unit: Unit) {
@@ -93,7 +97,11 @@ async fn check(dimension: &str, unit: Unit) {
         "CountSchedules",
         "RegisterNamespace",
     ];
-    assert!(controls.iter().any(|name| grown.contains_key(name)), "the counters show no growth");
+    let has_control = !matches!(unit, Unit::Age);
+    assert!(
+        !has_control || controls.iter().any(|name| grown.contains_key(name)),
+        "the counters show no growth"
+    );
     for _ in 1..ROUNDS_MAX {
         if grown.keys().any(|name| !declared.contains(name)) {
             grown = compare().await.into_iter().filter(|(name, _)| grown.contains_key(name)).collect();
@@ -126,12 +134,29 @@ async fn round(node: &Node, unit: Unit, size: u64) -> BTreeMap<&'static str, Cos
     for line in script::lines() {
         match (line, unit) {
             (Line::Grow, Unit::Sent(calls)) => drop(node.run(&repeated(calls, " ; ")).await),
+            (Line::Grow, Unit::Age) => grow_old(node, size / 10).await,
             (Line::Setup(calls), _) => drop(node.run(calls).await),
             (Line::Measured { name, calls }, _) => drop(costs.insert(name, node.run(calls).await)),
             _ => {}
         }
     }
+    if let Unit::Age = unit {
+        assert!(costs.values().any(|cost| cost[4] > 0), "the counters show no read from a file");
+    }
     costs
+}
+
+/// Spreads a fixed number of signals over some checkpoints.
+async fn grow_old(node: &Node, checkpoints: u64) {
+    const SIGNALS: u64 = 4 * N / 10;
+    for number in 0..SIGNALS {
+        if number.is_multiple_of(SIGNALS / checkpoints) {
+            for _ in 0..SIGNALS / checkpoints {
+                node.run("$signal").await;
+            }
+        }
+        node.checkpoint().await;
+    }
 }
 
 /// Describes the counters that have grown, if any.
@@ -148,7 +173,8 @@ fn growth(small: &Cost, large: &Cost) -> Option<String> {
 fn declared_linear(dimension: &str) -> BTreeSet<&'static str> {
     let rows = DOCUMENT.lines().filter(|line| line.starts_with("| `"));
     let cells = rows.map(|row| row.split('|').collect::<Vec<_>>());
-    let matching = cells.filter(|cells| cells[2].contains(dimension) || cells[2].trim() == "all");
+    let matching =
+        cells.filter(|cells| cells[2].contains(&format!(" {dimension}")) || cells[2].trim() == "all");
     matching.flat_map(|cells| cells[1].split('`').skip(1).step_by(2)).collect()
 }
 

@@ -72,6 +72,12 @@ struct Polled {
     task_token: Bytes,
 }
 
+/// The bytes that this process has read from files, cached or not. Linux does not count sockets here.
+fn file_bytes_read() -> u64 {
+    let counters = std::fs::read_to_string("/proc/self/io").expect("the counters of Linux");
+    counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("a number")
+}
+
 pub(crate) struct Node {
     api: Channel,
     peer: Channel,
@@ -142,6 +148,16 @@ impl Node {
         self.variables.borrow_mut().insert(variable, text);
     }
 
+    /// Takes a checkpoint whose generation is too large to be merged with its neighbours.
+    pub(crate) async fn checkpoint(&self) {
+        let input = format!("input {{ payloads {{ data: '{}' }} }}", "x".repeat(1_450_000));
+        let start = "StartWorkflowExecution workflow_id: $new workflow_type { name: 'T' } task_queue { name: 'other' }";
+        for _ in 0..3 {
+            self.run(&format!("{start} {input}")).await;
+        }
+        self.tables.checkpoint().expect("a checkpoint");
+    }
+
     /// Runs the calls of one line, and returns their cost.
     pub(crate) async fn run(&self, calls: &str) -> Cost {
         let (expanded, counters) = (self.expand(calls), || {
@@ -152,6 +168,7 @@ impl Node {
                 bytes_read,
                 rows_written,
                 bytes_written,
+                file_bytes_read(),
                 heap.allocations as u64,
                 heap.bytes_allocated as u64,
             ]

@@ -36,7 +36,7 @@ pub struct Waits {
 #[derive(Debug, Default)]
 struct Operations {
     begun: u64,
-    /// Kind, directory and start time of each operation, in start order.
+    /// The kind and directory of each operation, and the time from which it counts as waiting.
     in_flight: BTreeMap<u64, (Kind, Arc<str>, Instant)>,
 }
 
@@ -58,7 +58,7 @@ impl Waits {
     /// The oldest in-flight operation.
     pub fn longest(&self) -> Option<Wait> {
         let operations = self.lock();
-        let (kind, dir, since) = operations.in_flight.first_key_value()?.1;
+        let (kind, dir, since) = operations.in_flight.values().min_by_key(|(_, _, since)| since)?;
         Some(Wait { what: format!("{kind} in the directory {dir}"), duration: since.elapsed() })
     }
 
@@ -67,7 +67,12 @@ impl Waits {
     }
 
     pub(crate) fn track(&self, kind: Kind, dir: &Arc<str>) -> InFlightGuard<'_> {
-        let since = Instant::now();
+        self.track_after(Duration::ZERO, kind, dir)
+    }
+
+    /// Tracks an operation that also computes, and so counts as waiting only after a grace period.
+    pub(crate) fn track_after(&self, grace: Duration, kind: Kind, dir: &Arc<str>) -> InFlightGuard<'_> {
+        let since = Instant::now() + grace;
         let mut operations = self.lock();
         operations.begun += 1;
         let number = operations.begun;

@@ -62,17 +62,17 @@ impl Batch {
     }
 
     pub fn put(&mut self, key: Vec<u8>, value: Value) {
-        insert_write(&mut self.latest, key, Write { value: Some(value), is_new: false });
+        insert_write(&mut self.latest, key, Write { value: Some(value), sequence: 0, is_new: false });
     }
 
     /// Puts a row whose key must not exist. If it is deleted before the next checkpoint, it leaves no tombstone.
     pub fn put_new(&mut self, key: Vec<u8>, value: Value) {
         debug_assert!(self.get(&key).is_none(), "a new row is there already");
-        insert_write(&mut self.latest, key, Write { value: Some(value), is_new: true });
+        insert_write(&mut self.latest, key, Write { value: Some(value), sequence: 0, is_new: true });
     }
 
     pub fn delete(&mut self, key: Vec<u8>) {
-        insert_write(&mut self.latest, key, Write { value: None, is_new: false });
+        insert_write(&mut self.latest, key, Write { value: None, sequence: 0, is_new: false });
     }
 
     /// Deletes all rows of `from..to`.

@@ -18,14 +18,21 @@ pub(super) fn encode(content: &[u8], out: &mut Vec<u8>) {
     out[from..from + 4].copy_from_slice(&crc.to_le_bytes());
 }
 
+/// Verifies the checksum of a block, and returns the size of its content, or `None` if it is corrupt.
+pub(super) fn verify(stored: &[u8]) -> Option<usize> {
+    let (crc, checked) = stored.split_first_chunk()?;
+    let bytes = u32::from_le_bytes(*checked.first_chunk()?);
+    (crc32c::crc32c(checked) == u32::from_le_bytes(*crc)).then_some(bytes as usize)
+}
+
+/// Returns the content of a block for which [`verify`] has returned `bytes`.
+pub(super) fn decompress(stored: &[u8], bytes: usize) -> Option<Vec<u8>> {
+    let mut content = vec![0; bytes];
+    let found = lz4_flex::block::decompress_into(&stored[HEADER_BYTES..], &mut content).ok()?;
+    (found == bytes).then_some(content)
+}
+
 /// Returns the content of a block, or `None` if it is corrupt.
 pub(super) fn decode(stored: &[u8]) -> Option<Vec<u8>> {
-    let (crc, checked) = stored.split_first_chunk()?;
-    if crc32c::crc32c(checked) != u32::from_le_bytes(*crc) {
-        return None;
-    }
-    let (bytes, compressed) = checked.split_first_chunk()?;
-    let mut content = vec![0; u32::from_le_bytes(*bytes) as usize];
-    let found = lz4_flex::block::decompress_into(compressed, &mut content).ok()?;
-    (found == content.len()).then_some(content)
+    decompress(stored, verify(stored)?)
 }

@@ -9,6 +9,7 @@
 
 use std::{
     collections::BTreeMap,
+    panic::resume_unwind,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -20,10 +21,12 @@ use tokio::sync::Notify;
 
 use super::{
     FrozenMemtable, KeyRange, Memtable, Tables, Watermark, Watermarks,
+    builder::TableBuilder,
+    indexes,
     merge::merge_writes,
     sstable::{Properties, SsTable},
     table_set::{NewFile, TableSet},
-    value_log::{Appended, Appender, is_unreadable},
+    value_log::{Appended, is_unreadable},
 };
 use crate::{
     Error, StoreFault,
@@ -196,11 +199,36 @@ impl Tables {
 
     /// Requests a checkpoint without waiting for it. Does nothing if the memtable is small.
     pub(crate) fn checkpoint_soon(&self) {
-        let checkpoints = &self.shared.checkpoints;
-        if !checkpoints.is_small() {
-            checkpoints.lock().wanted += 1;
-            checkpoints.wanted.notify_all();
+        if !self.shared.checkpoints.is_small() {
+            self.request_checkpoint();
         }
+    }
+
+    /// Requests a checkpoint, and returns its ticket for [`has_checkpoint`](Self::has_checkpoint).
+    pub(crate) fn request_checkpoint(&self) -> u64 {
+        let mut progress = self.shared.checkpoints.lock();
+        progress.wanted += 1;
+        self.shared.checkpoints.wanted.notify_all();
+        progress.wanted
+    }
+
+    pub(crate) fn has_checkpoint(&self, ticket: u64) -> bool {
+        self.shared.checkpoints.lock().done >= ticket
+    }
+
+    /// Delays a new SSTable while compaction is lagging.
+    pub(crate) fn wait_for_compaction(&self) {
+        let deadline = Instant::now() + SLOWDOWN_MAX;
+        while self.version().sstables.len() >= SLOWDOWN_SSTABLES
+            && Instant::now() < deadline
+            && !self.is_closing()
+        {
+            self.shared.checkpoints.pause(POLL_INTERVAL);
+        }
+    }
+
+    pub(crate) fn is_closing(&self) -> bool {
+        self.shared.checkpoints.is_closing()
     }
 
     /// The write stall: waits while the memtable is far over its limit. Fails if it can never be flushed.
@@ -222,8 +250,7 @@ impl Tables {
 
     /// The durable applied index of each group.
     pub(crate) fn durable(&self) -> BTreeMap<u64, u64> {
-        let progress = self.shared.checkpoints.lock();
-        progress.durable.iter().filter_map(|(group, watermark)| Some((*group, watermark.index()?))).collect()
+        indexes(&self.shared.checkpoints.lock().durable)
     }
 
     /// The watermark of a group at the last checkpoint.
@@ -246,11 +273,19 @@ impl Tables {
     /// Handles a failed foreground read. The node must not answer without rows that it had, so this stops the store and
     /// unwinds the caller. The rest of the node sees a [`StoreFault`].
     pub(super) fn abort_read(&self, error: Error) -> ! {
+        // None of this is a bug, so it bypasses the panic hook. The caller or the exiting node reports the reason.
+        if self.is_fallible && !error.is_damage() {
+            resume_unwind(Box::new(Arc::new(error)));
+        }
+
         if is_unreadable(&error) {
             self.shared.damage.escalate(&error);
         }
-        // This is not a bug, so bypass the panic hook: the node reports the reason once, when it exits.
-        std::panic::resume_unwind(Box::new(format!("the tables cannot be read: {}", self.stop(error))));
+        let error = self.stop(error);
+        if self.is_fallible {
+            resume_unwind(Box::new(error));
+        }
+        resume_unwind(Box::new(format!("the tables cannot be read: {error}")));
     }
 
     /// Stops the store permanently. The node reports the reason when it exits.
@@ -352,22 +387,14 @@ impl Checkpointer {
                 || progress.fault.is_some()
                 || checkpoints.is_large()
                 || last.elapsed() >= self.options.every;
-            // Imported rows do not advance any watermark.
-            let has_rows = self.tables.memtable_bytes() > 0;
-            let is_changed = has_rows || self.tables.layers().watermarks != progress.durable;
+            let is_changed = self.tables.layers().watermarks != progress.durable;
             drop(progress);
             if !is_due {
                 (self.gc)(false);
                 continue;
             }
             last = Instant::now();
-            let delayed_since = Instant::now();
-            while self.tables.version().sstables.len() >= SLOWDOWN_SSTABLES
-                && delayed_since.elapsed() < SLOWDOWN_MAX
-                && !checkpoints.is_closing()
-            {
-                checkpoints.pause(POLL_INTERVAL);
-            }
+            self.tables.wait_for_compaction();
             let made = if is_changed { self.flusher.run(&self.tables).map(Some) } else { Ok(None) };
             let mut progress = checkpoints.lock();
             match made {
@@ -448,7 +475,7 @@ impl Flusher {
             watermarks: watermarks.clone(),
         };
         let written = self.write(tables, &frozen, properties);
-        let (table, values) = written.map_err(|error| Failure { is_final: !error.is_full(), error })?;
+        let (table, values) = written.map_err(|error| Failure { is_final: !error.is_transient(), error })?;
         *last += 1;
         let metrics = tables.checkpoint_metrics();
         metrics.made.fetch_add(1, Ordering::Relaxed);
@@ -469,31 +496,13 @@ impl Flusher {
             [one] => &one.rows,
             several => &merge_memtables(several),
         };
-        let log = tables.value_log();
-        let separated = rows.iter().filter(|(key, _)| log.is_separated(key));
-        let bytes = separated.filter_map(|(_, write)| Some(write.value.as_ref()?.to_bytes().len() as u64));
-        let mut values = Appender::new(log, bytes.sum());
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
-        let mut writer = file.writer();
+        let mut builder = TableBuilder::new(&file, tables.value_log());
         for (key, write) in rows {
-            // Encode one row at a time: encoding all at once would double the memory use.
-            let value = write.value.as_ref().map(|value| values.store(key, value.to_bytes())).transpose()?;
-            writer.put(key, value.as_ref(), write.is_new)?;
+            builder.put(key, write.to_stored())?;
         }
-        let values = values.finish()?;
-        Ok((self.commit(&file, writer.finish(properties)?, &values)?, values))
-    }
-
-    /// Makes a table durable, and keeps the generations that it points into.
-    fn commit(&self, file: &NewFile, table: SsTable, values: &Appended) -> Result<Arc<SsTable>, Error> {
-        let committed = match self.table_set.put(file, table) {
-            Err(error) if error.is_full() && !file.is_kept() => return Err(error),
-            // Only recovery can tell whether the table exists, so this must not be retried.
-            Err(error) => Err(Error::io("a new table")(std::io::Error::other(error))),
-            committed => committed,
-        };
-        values.generations.iter().for_each(|generation| generation.set_kept(true));
-        committed
+        let (table, values) = builder.finish(properties)?;
+        Ok((self.table_set.commit(&file, table, &values)?, values))
     }
 
     /// Ingests a snapshot file as the newest SSTable, replacing all older rows in `ranges`.
@@ -512,7 +521,7 @@ impl Flusher {
         watermarks.insert(group, watermark.clone());
         let properties =
             Properties { first: *last + 1, last: *last + 1, cleared: ranges, watermarks: watermarks.clone() };
-        let table = self.commit(file, file.open()?.with(properties)?, values)?;
+        let table = self.table_set.commit(file, file.open()?.with(properties)?, values)?;
         *last += 1;
         tables.flushed(&[], table, &values.generations);
         tables.layers_mut().watermarks.insert(group, watermark.clone());

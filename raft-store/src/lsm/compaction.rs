@@ -3,13 +3,13 @@
 //! Compaction merges adjacent SSTables into one and keeps only the newest version of each key. The *tier* of a table is
 //! the logarithm of its size to the base of the fan-in, so write amplification and the number of tables that a read
 //! consults are both logarithmic in the size of the data. Separated values are not rewritten, only their
-//! pointers.
+//! pointers, unless they are [gathered](super::builder).
 //!
 //! A low-priority thread repeatedly performs the first step that applies:
 //!
 //! 1. Merge the newest tables, once a tier among them has as many tables as the fan-in ([`due`]).
 //! 2. Merge all tables (a major compaction), if tombstones are numerous or have waited long. Deletions thus free their
-//!    space without further writes.
+//!    space without further writes. An erasure also begins with one.
 //! 3. [Collect the garbage](gc) of the value log that the merges have left.
 //!
 //! # Invariants
@@ -25,17 +25,21 @@
 
 use std::{
     ops::Range,
-    sync::{Arc, Weak, atomic::Ordering},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
 use super::{
-    KeyRange, Tables, Version,
+    KeyRange, Tables, Version, Write,
+    builder::TableBuilder,
     checkpoint::CheckpointOptions,
     merge::Merge,
     sstable::{END_KEY_BYTES, Properties, SsTable},
     table_set::TableSet,
-    value_log::gc,
+    value_log::gc::{self, Garbage},
 };
 use crate::{
     Error,
@@ -67,6 +71,27 @@ pub(crate) struct Compactor {
     reclaimed: Instant,
     /// The last version in whose value log there was no garbage to collect, and when that was.
     collected: (Weak<Version>, Instant),
+    erasures: Arc<Erasures>,
+    /// The ticket of the erasure whose major compaction is done, and the databases that it waits for.
+    erasing: Option<(u64, Garbage)>,
+}
+
+/// Counters of the requested and the completed erasures of the tables.
+#[derive(Default)]
+pub(crate) struct Erasures {
+    wanted: AtomicU64,
+    done: AtomicU64,
+}
+
+impl Erasures {
+    /// Returns the ticket for [`is_done`](Self::is_done).
+    pub(crate) fn request(&self) -> u64 {
+        self.wanted.fetch_add(1, Ordering::AcqRel) + 1
+    }
+
+    pub(crate) fn is_done(&self, ticket: u64) -> bool {
+        self.done.load(Ordering::Acquire) >= ticket
+    }
 }
 
 /// The outcome of a step.
@@ -78,9 +103,22 @@ enum Step {
 }
 
 impl Compactor {
-    pub(crate) fn new(tables: Tables, table_set: Arc<TableSet>, options: CheckpointOptions) -> Compactor {
+    pub(crate) fn new(
+        tables: Tables,
+        table_set: Arc<TableSet>,
+        options: CheckpointOptions,
+        erasures: Arc<Erasures>,
+    ) -> Compactor {
         let now = Instant::now();
-        Compactor { tables, table_set, options, reclaimed: now, collected: (Weak::new(), now) }
+        Compactor {
+            tables,
+            table_set,
+            options,
+            reclaimed: now,
+            collected: (Weak::new(), now),
+            erasures,
+            erasing: None,
+        }
     }
 
     pub(crate) fn start(self) -> std::io::Result<JoinHandle<()>> {
@@ -100,9 +138,9 @@ impl Compactor {
                 Ok(Step::Idle) => checkpoints.pause(POLL_INTERVAL),
                 // The next step skips the damaged table.
                 Err(_) if self.damaged_tables() > damaged => {}
-                Err(error) if error.is_full() => {
+                Err(error) if error.is_transient() => {
                     if retry_after == RETRY_AFTER_MIN {
-                        tracing::warn!(%error, "compaction waits for free disk space");
+                        tracing::warn!(%error, "compaction waits for disk space or file descriptors");
                     }
                     tables.sleep_until(Instant::now() + retry_after);
                     retry_after = (2 * retry_after).min(RETRY_AFTER_MAX);
@@ -140,10 +178,29 @@ impl Compactor {
             return merged;
         }
         let collected = self.collect_garbage()?;
+        if collected == Step::Idle
+            && let Some((ticket, garbage)) = &self.erasing
+            && garbage.is_deleted(self.tables.value_log())?
+        {
+            self.erasures.done.store(*ticket, Ordering::Release);
+            self.erasing = None;
+        }
         merged.map(|_| collected)
     }
 
+    fn begin_erasure(&mut self, ticket: u64, sstables: &[Arc<SsTable>]) -> Result<Step, Error> {
+        if sstables.len() > 1 {
+            self.reclaimed = Instant::now();
+            self.merge(sstables, true)?;
+        }
+        self.erasing = Some((ticket, Garbage::mark(&self.tables)?));
+        self.collected.0 = Weak::new();
+        Ok(Step::Done)
+    }
+
     fn compact(&mut self) -> Result<Step, Error> {
+        // Read first, so that the tables include the checkpoint that has preceded the request.
+        let ticket = self.erasures.wanted.load(Ordering::Acquire);
         let sstables = self.tables.version().sstables.clone();
         if let Some(damaged) = sstables.iter().rposition(|table| table.is_damaged()) {
             return self.merge_due(&sstables, damaged + 1);
@@ -151,6 +208,11 @@ impl Compactor {
         if self.merge_due(&sstables, 0)? == Step::Done {
             return Ok(Step::Done);
         }
+        if !self.erasures.is_done(ticket) && self.erasing.is_none() && self.table_set.has_space_for(&sstables)
+        {
+            return self.begin_erasure(ticket, &sstables);
+        }
+
         let (bytes, since_reclaim) =
             (sstables.iter().map(|table| table.bytes()).sum::<u64>(), self.reclaimed.elapsed());
         let intervals = u32::try_from(bytes / RECLAIM_BYTES_PER_INTERVAL + 1).unwrap_or(u32::MAX);
@@ -188,13 +250,13 @@ impl Compactor {
         let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_KEY_BYTES] };
         let mut rows = Merge::new(old, &everything.into(), false)?;
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
-        let mut writer = file.writer();
+        let mut builder = TableBuilder::new(&file, self.tables.value_log());
         let (reserve, mut unchecked) = (self.table_set.free_bytes() / 2, 0);
         while let Some(row) = rows.next()? {
-            if row.value().is_some() || !is_bottom {
-                writer.put(&row.key, row.value(), row.write.is_new || is_bottom)?;
-            }
             unchecked += row.bytes();
+            if row.value().is_some() || !is_bottom {
+                builder.put(&row.key, Write { is_new: row.write.is_new || is_bottom, ..row.write })?;
+            }
             if unchecked >= CHECK_EVERY_BYTES {
                 unchecked = 0;
                 if checkpoints.is_closing() {
@@ -212,9 +274,10 @@ impl Compactor {
             cleared: union(cleared.collect()),
             watermarks: newest.properties().watermarks.clone(),
         };
-        let new = self.table_set.put(&file, writer.finish(properties)?)?;
+        let (table, gathered) = builder.finish(properties)?;
+        let new = self.table_set.commit(&file, table, &gathered)?;
         self.tables.checkpoint_metrics().compacted_bytes.fetch_add(new.bytes(), Ordering::Relaxed);
-        self.tables.replace_sstables(old, new);
+        self.tables.replace_sstables(old, new, &gathered.generations);
         old.iter().for_each(|table| self.table_set.remove(table));
         Ok(())
     }

@@ -31,8 +31,15 @@ pub struct Scan {
     cursor: Cursor,
     /// The iterator over the SSTables of the version from which `rows` were read, and a reader of its values.
     disk: Option<(DiskRows, Reader)>,
-    rows: VecDeque<(Vec<u8>, Stored)>,
+    rows: VecDeque<Row>,
     rows_read: u64,
+}
+
+/// A row as it is stored.
+pub(crate) struct Row {
+    pub(crate) key: Vec<u8>,
+    pub(crate) value: Stored,
+    pub(crate) sequence: u64,
 }
 
 /// The keys that a scan selects.
@@ -97,10 +104,10 @@ impl Scan {
 
     /// Yields only the keys, and so never reads the value log.
     pub fn keys(mut self) -> impl Iterator<Item = Vec<u8>> {
-        std::iter::from_fn(move || self.next_stored().map(|(key, _)| key))
+        std::iter::from_fn(move || self.next_stored().map(|row| row.key))
     }
 
-    fn next_stored(&mut self) -> Option<(Vec<u8>, Stored)> {
+    fn next_stored(&mut self) -> Option<Row> {
         while self.rows.is_empty() && !self.cursor.is_empty() {
             self.fetch().unwrap_or_else(|error| self.tables.abort_read(error));
         }
@@ -131,16 +138,13 @@ impl Iterator for Scan {
     type Item = (Vec<u8>, Value);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (key, value) = match self.next_stored()? {
-            (key, Stored::Inline(value)) => (key, value),
-            (key, Stored::Separated(pointer)) => {
+        let Row { key, value, .. } = self.next_stored()?;
+        let value = match value {
+            Stored::Inline(value) => value,
+            Stored::Copied(_, copy) => Value::Bytes(copy),
+            Stored::Separated(pointer) => {
                 let (_, values) = self.disk.as_mut().expect("the pointer was read from an SSTable");
-                (
-                    key,
-                    Value::Bytes(
-                        values.cached(pointer).unwrap_or_else(|error| self.tables.abort_read(error)),
-                    ),
-                )
+                Value::Bytes(values.cached(pointer).unwrap_or_else(|error| self.tables.abort_read(error)))
             }
         };
         self.tables.count_reads(0, value.encoded_bytes());
@@ -149,10 +153,10 @@ impl Iterator for Scan {
 }
 
 type MemtableRow<'a> = (&'a Vec<u8>, &'a Write<Value>);
-pub(super) type MemtableRows = Vec<(Vec<u8>, Option<Stored>)>;
+pub(super) type MemtableRows = Vec<(Vec<u8>, Write<Stored>)>;
 
-fn copy((key, write): MemtableRow<'_>) -> (Vec<u8>, Option<Stored>) {
-    (key.clone(), write.value.clone().map(Stored::Inline))
+fn copy((key, write): MemtableRow<'_>) -> (Vec<u8>, Write<Stored>) {
+    (key.clone(), write.to_stored())
 }
 
 impl Cursor {
@@ -184,7 +188,7 @@ impl Cursor {
         disk_rows: &mut DiskRows,
         frozen: &[Arc<FrozenMemtable>],
         active: MemtableRows,
-    ) -> Result<VecDeque<(Vec<u8>, Stored)>, Error> {
+    ) -> Result<VecDeque<Row>, Error> {
         // A memtable that has a full batch may have more rows after its last key.
         let last_row = self.batch_rows - 1;
         let ends = frozen.iter().filter_map(|frozen| Some(self.batch_of(&frozen.rows).nth(last_row)?.0));
@@ -197,7 +201,7 @@ impl Cursor {
         let (mut on_disk, mut bytes) = (Vec::new(), 0);
         while let Some(row) = disk_rows.next_if(|key| is_within(key, &horizon))? {
             bytes += row.bytes();
-            on_disk.push((row.key.to_vec(), row.write.value));
+            on_disk.push((row.key.to_vec(), row.write));
             if on_disk.len() == self.batch_rows || bytes >= BATCH_BYTES {
                 horizon = Some(row.key.to_vec());
                 break;
@@ -216,7 +220,8 @@ impl Cursor {
         rows.sort_by(|(one, _), (other, _)| self.order(one, other));
         rows.dedup_by(|(later, _), (earlier, _)| later == earlier);
         self.advance(horizon);
-        Ok(rows.into_iter().filter_map(|(key, value)| Some((key, value?))).collect())
+        let live = |(key, Write { value, sequence, .. })| Some(Row { key, value: value?, sequence });
+        Ok(rows.into_iter().filter_map(live).collect())
     }
 
     /// Advances past the horizon, or to the end of the range if there is none.

@@ -6,13 +6,13 @@
 //! addresses of the value log that the table points to.
 //!
 //! ```text
-//! block*       ( key bytes u32 | key | tag u32 | value )*
+//! block*       ( key bytes u32 | key | tag u32 | value | sequence number u64 )*
 //! meta block   see `MetaBlock`
 //! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64
 //! ```
 //!
-//! `tag` is 0 for a tombstone. Otherwise it is `4 * (value bytes + 1)`, plus 2 if the value is a [`Pointer`], plus 1
-//! if no older table has the key.
+//! `tag` is 0 for a tombstone, which ends there. Otherwise it is `4 * (value bytes + 1)`, plus 1 if no older table has
+//! the key, plus 2 if the value is a [`Pointer`]. Any bytes after the pointer are a copy of what it points to.
 
 mod filter;
 
@@ -22,7 +22,7 @@ use std::sync::{
 };
 
 use bincode::Options as _;
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use filter::KeyHash;
@@ -40,7 +40,7 @@ use crate::{
     disk::{DiskFile, SYNC_EVERY_BYTES},
 };
 
-const MAGIC: &[u8; 8] = b"EVERSST2";
+const MAGIC: &[u8; 8] = b"EVERSST3";
 const FOOTER_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
 const IS_NEW: usize = 1;
 const IS_POINTER: usize = 2;
@@ -62,7 +62,7 @@ pub(super) const END_KEY_BYTES: usize = 64;
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: Bytes,
-    pub(super) write: Write<Stored>,
+    pub(crate) write: Write<Stored>,
 }
 
 impl Entry {
@@ -75,6 +75,7 @@ impl Entry {
     pub(super) fn bytes(&self) -> usize {
         match self.value() {
             Some(Stored::Inline(value)) => self.key.len() + value.heap_bytes(),
+            Some(Stored::Copied(_, value)) => self.key.len() + value.len(),
             Some(Stored::Separated(_)) | None => self.key.len(),
         }
     }
@@ -409,19 +410,25 @@ impl Block<'_> {
         let key_bytes = self.take_number()?;
         let key = self.take(key_bytes)?;
         let tag = self.take_number()?;
-        let value = match (tag >> FLAG_BITS).checked_sub(1) {
-            Some(bytes) if tag & IS_POINTER != 0 => {
-                Some(Stored::Separated(Pointer::decode(&self.take(bytes)?)?))
-            }
-            Some(bytes) => Some(Stored::Inline(Value::Bytes(self.take(bytes)?))),
-            None => None,
-        };
         let is_new = tag & IS_NEW != 0;
-        Some(Entry { key, write: Write { value, is_new } })
+        let Some(value_bytes) = (tag >> FLAG_BITS).checked_sub(1) else {
+            return Some(Entry { key, write: Write { value: None, sequence: 0, is_new } });
+        };
+
+        let bytes = self.take(value_bytes)?;
+        let value = if tag & IS_POINTER == 0 {
+            Stored::Inline(Value::Bytes(bytes))
+        } else if value_bytes <= Pointer::BYTES {
+            Stored::Separated(Pointer::decode(&bytes)?)
+        } else {
+            Stored::Copied(Pointer::decode(&bytes[..Pointer::BYTES])?, bytes.slice(Pointer::BYTES..))
+        };
+        let sequence = self.rest.try_get_u64_le().ok()?;
+        Some(Entry { key, write: Write { value: Some(value), sequence, is_new } })
     }
 
     fn take_number(&mut self) -> Option<usize> {
-        Some(u32::from_le_bytes(*self.take(4)?.first_chunk()?) as usize)
+        Some(self.rest.try_get_u32_le().ok()? as usize)
     }
 
     fn take(&mut self, bytes: usize) -> Option<Bytes> {
@@ -473,29 +480,33 @@ impl Writer {
         }
     }
 
-    /// Appends a row. Keys must be strictly ascending. `is_new` means that no older table has the key.
-    pub(crate) fn put(&mut self, key: &[u8], value: Option<&Stored>, is_new: bool) -> Result<(), Error> {
+    /// Appends a row. Keys must be strictly ascending.
+    pub(crate) fn put(&mut self, key: &[u8], write: &Write<Stored>) -> Result<(), Error> {
         if self.rows > 0 && key <= &self.last_key[..] {
             return Err(damaged(&self.name, "rows are out of order"));
         }
-        let tag =
-            |value: &[u8], flags| (value.len() + 1) << FLAG_BITS | flags | if is_new { IS_NEW } else { 0 };
-        match value {
-            None => self.put_encoded(key, 0, &[]),
+
+        let tag = |bytes: usize| (bytes + 1) << FLAG_BITS | if write.is_new { IS_NEW } else { 0 };
+        let sequence = write.sequence.to_le_bytes();
+        let (pointer, copy) = match &write.value {
+            None => return self.put_encoded(key, 0, &[]),
             Some(Stored::Inline(value)) => {
                 let value = value.to_bytes();
-                self.put_encoded(key, tag(&value, 0), &value)
+                return self.put_encoded(key, tag(value.len()), &[&value, &sequence]);
             }
-            Some(Stored::Separated(pointer)) => {
-                self.references.insert(pointer.addresses());
-                let pointer = pointer.encode();
-                self.put_encoded(key, tag(&pointer, IS_POINTER), &pointer)
-            }
-        }
+            Some(Stored::Separated(pointer)) => (pointer, &[][..]),
+            Some(Stored::Copied(pointer, copy)) => (pointer, &copy[..]),
+        };
+        self.references.insert(pointer.addresses());
+        self.put_encoded(
+            key,
+            tag(Pointer::BYTES + copy.len()) | IS_POINTER,
+            &[&pointer.encode(), copy, &sequence],
+        )
     }
 
-    fn put_encoded(&mut self, key: &[u8], tag: usize, value: &[u8]) -> Result<(), Error> {
-        let bytes = key.len() + value.len();
+    fn put_encoded(&mut self, key: &[u8], tag: usize, fields: &[&[u8]]) -> Result<(), Error> {
+        let bytes = key.len() + fields.iter().map(|field| field.len()).sum::<usize>();
         if self.index.blocks() == 0 {
             self.index.begin_block(&[]);
         }
@@ -513,7 +524,9 @@ impl Writer {
         self.block.extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.block.extend_from_slice(key);
         self.block.extend_from_slice(&(tag as u32).to_le_bytes());
-        self.block.extend_from_slice(value);
+        for field in fields {
+            self.block.extend_from_slice(field);
+        }
         self.hashes.add(key);
         self.rows += 1;
         self.tombstones += u64::from(tag == 0);
@@ -722,21 +735,19 @@ mod tests {
     fn table(disk: &SimDisk, rows: u32) -> SsTable {
         let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
         for number in 0..rows {
-            writer
-                .put(&key(2 * number), value(number).map(inline).as_ref(), number % 3 == 0)
-                .expect("it writes");
+            writer.put(&key(2 * number), &write(value(number), number % 3 == 0)).expect("it writes");
         }
         writer.finish(properties()).expect("it is intact")
     }
 
-    fn inline(value: Vec<u8>) -> Stored {
-        Stored::Inline(Value::Bytes(value.into()))
+    fn write(value: Option<Vec<u8>>, is_new: bool) -> Write<Stored> {
+        Write { value: value.map(|value| Stored::Inline(Value::Bytes(value.into()))), sequence: 9, is_new }
     }
 
     fn bytes(stored: Stored) -> Vec<u8> {
         match stored {
             Stored::Inline(value) => value.to_bytes().to_vec(),
-            Stored::Separated(pointer) => pointer.encode().to_vec(),
+            other => panic!("{other:?} was not written"),
         }
     }
 
@@ -787,7 +798,7 @@ mod tests {
         let disk = SimDisk::new(1);
         let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
         for (key, bytes) in [(b"a", BLOCK_BYTES), (b"b", 1), (b"c", 1), (b"d", BLOCK_BYTES)] {
-            writer.put(key, Some(&inline(vec![0; bytes])), true).expect("it writes");
+            writer.put(key, &write(Some(vec![0; bytes]), true)).expect("it writes");
         }
         let table = writer.finish(properties()).expect("it is intact");
         let rows = (0..table.blocks()).map(|block| table.block(block).expect("it reads").len());
@@ -802,7 +813,7 @@ mod tests {
         let huge_key = vec![b'x'; HUGE_ROW_BYTES];
         let rows = [(&b"bb"[..], HUGE_ROW_BYTES), (b"dd", HUGE_ROW_BYTES), (b"f", 1), (&huge_key, 0)];
         for (key, bytes) in rows {
-            writer.put(key, Some(&inline(vec![0; bytes])), true).expect("it writes");
+            writer.put(key, &write(Some(vec![0; bytes]), true)).expect("it writes");
         }
         let table = Arc::new(writer.finish(properties()).expect("it is intact"));
         let count = |from: &[u8], to: &[u8], backward| {
@@ -836,9 +847,11 @@ mod tests {
     fn rows_out_of_order_are_rejected() {
         let disk = SimDisk::new(1);
         let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
-        writer.put(b"", None, false).expect("the first key of all");
-        writer.put(b"b", None, false).expect("it writes");
-        assert!(writer.put(b"b", None, false).is_err() && writer.put(b"a", None, false).is_err());
+        writer.put(b"", &write(None, false)).expect("the first key of all");
+        writer.put(b"b", &write(None, false)).expect("it writes");
+        assert!(
+            writer.put(b"b", &write(None, false)).is_err() && writer.put(b"a", &write(None, false)).is_err()
+        );
     }
 
     #[test]
@@ -862,7 +875,7 @@ mod tests {
     fn a_table_matches_the_golden_file() {
         let disk = SimDisk::new(1);
         drop(table(&disk, 7));
-        let golden = crate::tests::golden::check("sstable-2.bin", &disk.content(NAME));
+        let golden = crate::tests::golden::check("sstable-3.bin", &disk.content(NAME));
         disk.replace(NAME, Some(golden));
         let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
         let rows = table.block(0).expect("it reads").into_iter().map(plain);

@@ -13,7 +13,10 @@ use std::{
     },
 };
 
-use super::sstable::{Properties, SsTable, Writer};
+use super::{
+    sstable::{Properties, SsTable, Writer},
+    value_log::Appended,
+};
 use crate::{
     Error, Key,
     damage::DamageRecord,
@@ -115,6 +118,23 @@ impl TableSet {
         file.is_kept.store(true, Ordering::Relaxed);
         self.disk.sync_dir(DIR).map_err(Error::io(DIR))?;
         Ok(Arc::new(table.stored(name, self.damage.clone())))
+    }
+
+    /// Makes a table durable, and keeps the new generations that it points into.
+    pub(crate) fn commit(
+        &self,
+        file: &NewFile,
+        table: SsTable,
+        values: &Appended,
+    ) -> Result<Arc<SsTable>, Error> {
+        let committed = match self.put(file, table) {
+            Err(error) if error.is_full() && !file.is_kept() => return Err(error),
+            // Only recovery can tell whether the table exists, so this must not be retried.
+            Err(error) => Err(Error::io("a new table")(io::Error::other(error))),
+            committed => committed,
+        };
+        values.generations.iter().for_each(|generation| generation.set_kept(true));
+        committed
     }
 
     /// Deletes the file of an obsolete table. Open handles stay readable.

@@ -2,14 +2,14 @@
 //! BlobDB. Everlog keeps event histories here.
 //!
 //! A checkpoint appends the values of the [separated](crate::Options::is_separated) rows of a memtable in key order,
-//! and writes a [`Pointer`] to each into its SSTable. Compaction then moves only pointers.
+//! and writes a [`Pointer`] to each into its SSTable. Compaction moves only pointers, except that it
+//! [gathers](super::builder) the small pieces of a series.
 //!
 //! The log is one space of byte *addresses*, which only grows. It is divided into *generations*: immutable
 //! [sled databases](sled), each with a range of addresses. A generation maps the end address of each block, a
 //! big-endian `u64`, to the [encoded](super::block) and optionally encrypted block.
 //!
-//! A value keeps its address for life, so [garbage collection](gc) never touches the LSM tree and cannot race with an
-//! apply.
+//! [Garbage collection](gc) changes no address, so it never touches the LSM tree and cannot race with an apply.
 //!
 //! # Invariants
 //!
@@ -74,12 +74,19 @@ pub(crate) struct Pointer {
 }
 
 impl Pointer {
+    /// The encoded size.
+    pub(crate) const BYTES: usize = 16;
+
+    pub(crate) fn crc(&self) -> u32 {
+        self.crc
+    }
+
     pub(crate) fn addresses(&self) -> Range<u64> {
         self.address..self.address.saturating_add(self.bytes.into())
     }
 
     /// `address u64 | bytes u32 | crc32c u32`, little-endian.
-    pub(crate) fn encode(&self) -> [u8; 16] {
+    pub(crate) fn encode(&self) -> [u8; Pointer::BYTES] {
         (u128::from(self.address) | u128::from(self.bytes) << 64 | u128::from(self.crc) << 96).to_le_bytes()
     }
 
@@ -100,6 +107,8 @@ pub(crate) trait Databases: Send + Sync + 'static {
     /// The size of a database on disk.
     fn bytes(&self, name: &str) -> Result<u64, Error>;
     fn remove(&self, name: &str) -> Result<(), Error>;
+    /// How often a read had to open a database.
+    fn opens(&self) -> u64;
     /// Drops a database from all caches, so that the next read comes from the device.
     fn evict(&self, _name: &str) {}
     /// If a database does not open, deletes the files that can be rebuilt from its data.
@@ -141,6 +150,8 @@ pub(crate) struct Generation {
     value_bytes: u64,
     disk_bytes: u64,
     is_damaged: AtomicBool,
+    /// An erasure waits for its dead bytes to be removed, however few they are.
+    must_be_rewritten: AtomicBool,
 }
 
 impl Generation {
@@ -190,6 +201,7 @@ pub(crate) struct ValueLog {
     databases: Arc<dyn Databases>,
     key: Option<Key>,
     is_separated: fn(&[u8]) -> bool,
+    is_boundary: fn(&[u8], &[u8]) -> bool,
     damage: Arc<DamageRecord>,
     allocation: Mutex<Allocation>,
     next_new: AtomicU64,
@@ -231,6 +243,7 @@ impl ValueLog {
             databases,
             key: options.key,
             is_separated: options.is_separated,
+            is_boundary: options.is_boundary,
             damage,
             next_new: AtomicU64::new(1),
             orphans: Mutex::default(),
@@ -259,7 +272,14 @@ impl ValueLog {
     ) -> Result<Arc<Generation>, Error> {
         let database = self.owned(Generation::name(&addresses, value_bytes), is_kept);
         let disk_bytes = self.databases.bytes(&database.name)?;
-        Ok(Arc::new(Generation { database, addresses, value_bytes, disk_bytes, is_damaged: false.into() }))
+        Ok(Arc::new(Generation {
+            database,
+            addresses,
+            value_bytes,
+            disk_bytes,
+            is_damaged: false.into(),
+            must_be_rewritten: false.into(),
+        }))
     }
 
     fn owned(&self, name: String, is_kept: bool) -> Owned {
@@ -275,6 +295,16 @@ impl ValueLog {
         (self.is_separated)(key)
     }
 
+    /// Whether a separated row is the first or the last of its series.
+    pub(crate) fn is_boundary(&self, key: &[u8], value: &[u8]) -> bool {
+        (self.is_boundary)(key, value)
+    }
+
+    /// How often a read had to open a database.
+    pub(crate) fn opens(&self) -> u64 {
+        self.databases.opens()
+    }
+
     /// Deletes the generations that a crash has left unreferenced. Call it once the SSTables are known to be complete:
     /// an operator may still restore a missing one.
     pub(crate) fn remove_orphans(&self) {
@@ -287,32 +317,34 @@ impl ValueLog {
         self.databases.close();
     }
 
-    fn encode(&self, end: u64, content: &[u8]) -> Result<Vec<u8>, Error> {
-        let mut stored = Vec::new();
-        block::encode(content, &mut stored);
+    /// Encrypts an encoded block, if the store has a key.
+    fn seal(&self, end: u64, encoded: Vec<u8>) -> Result<Vec<u8>, Error> {
         match self.key {
-            Some(key) => key.seal(&end.to_be_bytes(), &stored).map_err(Error::io(DIR)),
-            None => Ok(stored),
+            Some(key) => key.seal(&end.to_be_bytes(), &encoded).map_err(Error::io(DIR)),
+            None => Ok(encoded),
         }
     }
 
-    fn decode(&self, end: u64, stored: &[u8]) -> Option<Block> {
-        let content = match self.key {
-            Some(key) => block::decode(&key.open(&end.to_be_bytes(), stored)?)?,
-            None => block::decode(stored)?,
+    fn unseal(&self, end: u64, stored: Bytes) -> Option<Block> {
+        let encoded = match self.key {
+            Some(key) => key.open(&end.to_be_bytes(), &stored)?.into(),
+            None => stored,
         };
-        Some(Block { addresses: end.checked_sub(content.len() as u64)?..end, content: content.into() })
+        let start = end.checked_sub(block::verify(&encoded)? as u64)?;
+        Some(Block { addresses: start..end, encoded, content: None })
     }
 
     /// Reads and verifies the first block that ends after an address. All readers use this, so every bad block is
     /// reported.
     fn block_after(&self, generation: &Generation, address: u64) -> Result<Option<Block>, Error> {
-        let found = self.databases.block_after(&generation.database.name, address);
+        let read = || self.databases.block_after(&generation.database.name, address);
+        // A device can fail once. Only an error that persists is damage.
+        let found = read().or_else(|error| if is_unreadable(&error) { read() } else { Err(error) });
         let Some((end, stored)) = found.map_err(|error| self.report(generation, error))? else {
             return Ok(None);
         };
         let block =
-            self.decode(end, &stored).ok_or_else(|| self.damaged(generation, "checksum mismatch in a block"));
+            self.unseal(end, stored).ok_or_else(|| self.damaged(generation, "checksum mismatch in a block"));
         block.map(Some)
     }
 
@@ -342,7 +374,7 @@ impl ValueLog {
             && let Some(block) = self.block_after(generation, progress.address)?
         {
             progress.address = block.addresses.end;
-            progress.value_bytes += block.content.len() as u64;
+            progress.value_bytes += count([block.addresses]);
         }
         if progress.value_bytes > before {
             return Ok(Some(progress.value_bytes - before));
@@ -370,9 +402,7 @@ impl ValueLog {
 
 /// Whether an error comes from the stored data or the device. Opening a database can also fail for lack of a resource.
 pub(crate) fn is_unreadable(error: &Error) -> bool {
-    let is_of_device =
-        |error: &std::io::Error| error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error());
-    error.is_damage() || matches!(error, Error::Io { error, .. } if is_of_device(error))
+    error.is_damage() || error.errno() == Some(rustix::io::Errno::IO)
 }
 
 /// The progress of [`ValueLog::verify`].
@@ -401,9 +431,38 @@ impl Version {
     }
 }
 
+/// A decrypted block whose checksum is valid.
 struct Block {
     addresses: Range<u64>,
-    content: Bytes,
+    encoded: Bytes,
+    /// Decompressed on demand.
+    content: Option<Bytes>,
+}
+
+/// Adjacent bytes of the log on their way to another generation.
+pub(crate) enum Extent {
+    /// A whole block, which need not be compressed again.
+    Block {
+        encoded: Bytes,
+        value_bytes: u64,
+    },
+    Plain(Bytes),
+}
+
+impl Extent {
+    /// Verifies a block from another store.
+    pub(crate) fn of_block(encoded: Bytes) -> Option<Extent> {
+        let bytes = block::verify(&encoded).filter(|bytes| (1..=writer::BLOCK_BYTES_MAX).contains(bytes))?;
+        Some(Extent::Block { encoded, value_bytes: bytes as u64 })
+    }
+
+    /// The number of addresses that it takes.
+    pub(crate) fn value_bytes(&self) -> u64 {
+        match self {
+            Extent::Block { value_bytes, .. } => *value_bytes,
+            Extent::Plain(bytes) => bytes.len() as u64,
+        }
+    }
 }
 
 /// Reads the values of one version. It remembers its last block, so reading in address order is cheapest.
@@ -430,44 +489,44 @@ impl Reader {
     /// Reads and verifies a value.
     pub(crate) fn value(&mut self, pointer: Pointer) -> Result<Bytes, Error> {
         let mut value = Vec::with_capacity(pointer.bytes as usize);
-        self.append_to(&mut value, pointer.addresses())?;
-        self.verified(pointer, value)
-    }
+        let Range { start, end } = pointer.addresses();
+        while value.len() < pointer.bytes as usize {
+            value.extend_from_slice(&self.content(start + value.len() as u64..end)?);
+        }
 
-    fn verified(&self, pointer: Pointer, value: Vec<u8>) -> Result<Bytes, Error> {
         if crc32c::crc32c(&value) != pointer.crc {
-            let generation = self.version.generation_of(pointer.address)?;
-            return Err(self.log.damaged(generation, "checksum mismatch in a value"));
+            return Err(self.log.damaged(self.version.generation_of(start)?, "checksum mismatch in a value"));
         }
         Ok(value.into())
     }
 
-    fn append_to(&mut self, bytes: &mut Vec<u8>, range: Range<u64>) -> Result<(), Error> {
-        self.read(range, |_, piece| {
-            bytes.extend_from_slice(piece);
-            Ok(())
-        })
+    /// The part of `wanted` that lies in the block of `address`, and its addresses.
+    fn extent(&mut self, address: u64, wanted: &Range<u64>) -> Result<(Range<u64>, Extent), Error> {
+        let block = self.block_of(address)?;
+        let addresses = block.addresses.start.max(wanted.start)..block.addresses.end.min(wanted.end);
+        let extent = if addresses == block.addresses {
+            Extent::Block { encoded: block.encoded.clone(), value_bytes: addresses.end - addresses.start }
+        } else {
+            // A slice would keep the whole block in memory.
+            Extent::Plain(Bytes::copy_from_slice(&self.content(addresses.clone())?))
+        };
+        Ok((addresses, extent))
     }
 
-    /// Passes the bytes of a range to `piece` with their address, once for each block.
-    pub(crate) fn read<E: From<Error>>(
-        &mut self,
-        mut range: Range<u64>,
-        mut piece: impl FnMut(u64, &[u8]) -> Result<(), E>,
-    ) -> Result<(), E> {
-        while !range.is_empty() {
-            let Block { addresses, content } = self.block_of(range.start)?;
-            let end = range.end.min(addresses.end);
-            piece(
-                range.start,
-                &content[(range.start - addresses.start) as usize..(end - addresses.start) as usize],
-            )?;
-            range.start = end;
+    /// The bytes of a range, up to the end of its first block.
+    fn content(&mut self, range: Range<u64>) -> Result<Bytes, Error> {
+        let Block { addresses, encoded, content } = self.block_of(range.start)?;
+        let offset = |address: u64| (address.min(addresses.end) - addresses.start) as usize;
+        if content.is_none() {
+            *content = block::decompress(encoded, offset(addresses.end)).map(Bytes::from);
         }
-        Ok(())
+        match content {
+            Some(content) => Ok(content.slice(offset(range.start)..offset(range.end))),
+            None => Err(self.log.damaged(self.version.generation_of(range.start)?, "a block is invalid")),
+        }
     }
 
-    fn block_of(&mut self, address: u64) -> Result<&Block, Error> {
+    fn block_of(&mut self, address: u64) -> Result<&mut Block, Error> {
         let has = |block: &Block| block.addresses.contains(&address);
         let block = match self.block.take().filter(has) {
             Some(block) => block,

@@ -5,13 +5,14 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use bytes::Bytes;
+use crc32c::crc32c;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::{
     FrozenMemtable, KeyRange, Stored, Tables, Version, Watermark, Watermarks,
     merge::Merge,
-    scan::{Cursor, DiskRows},
-    value_log::{Addresses, Pointer, ReadAhead, Reader, ValueLog},
+    scan::{Cursor, DiskRows, Row},
+    value_log::{Addresses, ReadAhead, Reader, ValueLog},
 };
 use crate::Error;
 
@@ -61,21 +62,35 @@ impl View {
         disk_bytes(&self.version, range)
     }
 
-    /// Iterates over the rows of some ranges, **in no particular order**: in key order, consecutive values would lie in
-    /// different generations. Blocks on the disk. After an error, the iterator must not be used again.
-    ///
-    /// It sorts the keys of separated rows by address in windows of `window_bytes`, and opens each generation once for
-    /// each window.
-    pub fn rows(&self, ranges: Vec<KeyRange>, window_bytes: usize) -> ViewRows {
-        ViewRows { stored: self.stored(ranges), window: Vec::new(), window_bytes, values: None }
+    /// The sequence number of a group's last put. Every row that is written later has a higher one.
+    pub fn sequence(&self, group: u64) -> u64 {
+        self.watermarks.get(&group).map_or(0, |watermark| watermark.sequence)
+    }
+
+    /// A hash of the rows of some ranges and their sequence numbers. A separated value counts by its checksum, so sled
+    /// is not read. Blocks.
+    pub fn hash(&self, ranges: Vec<KeyRange>) -> Result<u128, Error> {
+        let mut rows = self.rows(ranges);
+        let mut sum = 0_u128;
+        while let Some(Row { key, value, sequence }) = rows.next()? {
+            let digest = match value {
+                Stored::Separated(pointer) | Stored::Copied(pointer, _) => pointer.crc().into(),
+                Stored::Inline(value) if self.value_log().is_separated(&key) => {
+                    crc32c(&value.to_bytes()).into()
+                }
+                Stored::Inline(value) => xxh3_64(&value.to_bytes()),
+            };
+            sum = sum.wrapping_add(xxh3_128_with_seed(&key, digest ^ sequence.rotate_left(u32::BITS)));
+        }
+        Ok(sum)
     }
 
     /// Iterates over the rows of some ranges in key order, without reading the value log.
-    pub(crate) fn stored(&self, ranges: Vec<KeyRange>) -> StoredRows {
-        StoredRows { view: self.clone(), ranges: ranges.into(), range: None, batch: VecDeque::new() }
+    pub(crate) fn rows(&self, ranges: Vec<KeyRange>) -> ViewRows {
+        ViewRows { view: self.clone(), ranges: ranges.into(), range: None, batch: VecDeque::new() }
     }
 
-    pub(crate) fn value_log(&self) -> &Arc<ValueLog> {
+    fn value_log(&self) -> &Arc<ValueLog> {
         self.tables.value_log()
     }
 
@@ -86,20 +101,20 @@ impl View {
 
     /// Fails if the store is closing, so that a long read ends.
     pub(crate) fn check_open(&self) -> Result<(), Error> {
-        if self.tables.shared.checkpoints.is_closing() { Err(Error::Closed) } else { Ok(()) }
+        if self.tables.is_closing() { Err(Error::Closed) } else { Ok(()) }
     }
 }
 
-/// The iterator of [`View::stored`].
-pub(crate) struct StoredRows {
+/// The iterator of [`View::rows`].
+pub(crate) struct ViewRows {
     view: View,
     ranges: VecDeque<KeyRange>,
     range: Option<(Cursor, DiskRows)>,
-    batch: VecDeque<(Vec<u8>, Stored)>,
+    batch: VecDeque<Row>,
 }
 
-impl StoredRows {
-    pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, Stored)>, Error> {
+impl ViewRows {
+    pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
         while self.batch.is_empty() {
             self.view.check_open()?;
             if let Some((cursor, disk_rows)) = self.range.as_mut().filter(|(cursor, _)| !cursor.is_empty()) {
@@ -113,52 +128,5 @@ impl StoredRows {
             }
         }
         Ok(self.batch.pop_front())
-    }
-}
-
-/// The iterator of [`View::rows`]. It yields inline rows at once, and collects a window of separated ones.
-pub struct ViewRows {
-    stored: StoredRows,
-    window: Vec<(Vec<u8>, Pointer)>,
-    window_bytes: usize,
-    /// The values of a complete window, which is then sorted by descending address, and is read before further rows.
-    values: Option<ReadAhead>,
-}
-
-impl ViewRows {
-    fn try_next(&mut self) -> Result<Option<(Vec<u8>, Bytes)>, Error> {
-        let values = loop {
-            if let Some(values) = &mut self.values {
-                break values;
-            }
-            let is_complete = match self.stored.next()? {
-                Some((key, Stored::Inline(value))) => return Ok(Some((key, value.to_bytes()))),
-                Some((key, Stored::Separated(pointer))) => {
-                    // Keys of separated rows have about the same length.
-                    let row_bytes = size_of::<(Vec<u8>, Pointer)>() + key.len();
-                    self.window.push((key, pointer));
-                    self.window.len() * row_bytes >= self.window_bytes
-                }
-                None => true,
-            };
-            if is_complete {
-                self.window.sort_unstable_by_key(|(_, pointer)| std::cmp::Reverse(pointer.address));
-                let addresses = self.window.iter().map(|(_, pointer)| pointer.addresses()).collect();
-                self.values = Some(self.stored.view.values(addresses));
-            }
-        };
-        let Some((key, pointer)) = self.window.pop() else { return Ok(None) };
-        self.stored.view.check_open()?;
-        let value = values.value(pointer)?;
-        self.values.take_if(|_| self.window.is_empty());
-        Ok(Some((key, value)))
-    }
-}
-
-impl Iterator for ViewRows {
-    type Item = Result<(Vec<u8>, Bytes), Error>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.try_next().transpose()
     }
 }

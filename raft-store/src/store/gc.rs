@@ -58,6 +58,18 @@ impl Inner {
         }
     }
 
+    /// Takes the next step of replacing all segments for an erasure.
+    pub(super) fn retire_log(&self) {
+        if self.should_retire_log.load(Ordering::Acquire) {
+            self.wal.retire();
+            self.should_retire_log.store(false, Ordering::Release);
+        }
+        if self.wal.has_retired() {
+            self.wal.leave_retired();
+            self.purged.store(true, Ordering::Release);
+        }
+    }
+
     /// Deletes obsolete segments if entries were purged since the last call, or if a checkpoint was just written.
     pub(super) fn gc(&self, after_checkpoint: bool) {
         if after_checkpoint {
@@ -84,9 +96,10 @@ impl Inner {
     fn empty_segments(&self) -> Result<(), Error> {
         loop {
             let (extent, live) = (self.wal.extent(), self.live());
-            let is_wasteful = extent.bytes > WASTE_FACTOR * live.bytes;
-            if extent.count <= self.wal.options().segments_min || !is_wasteful || live.oldest < extent.oldest
-            {
+            let is_wasteful =
+                extent.count > self.wal.options().segments_min && extent.bytes > WASTE_FACTOR * live.bytes;
+            let is_retired = self.wal.is_retired(extent.oldest) && !self.wal.is_retired(extent.newest);
+            if !(is_wasteful || is_retired) || live.oldest < extent.oldest {
                 return Ok(());
             }
             let logs: Vec<LogStore> = self.groups().values().cloned().collect();

@@ -12,10 +12,10 @@ use crate::{
     damage::DamageRecord,
     disk::Disk,
     lsm::{
-        KeyRange, Stored, Version,
+        KeyRange, Stored, Value, Version, Write,
         sstable::SsTable,
         table_set::TableSet,
-        value_log::{self, Addresses, Reader, ValueLog, gc},
+        value_log::{self, Addresses, Pointer, Reader, ValueLog, gc},
     },
     wal::{self, segment},
 };
@@ -99,17 +99,23 @@ impl Salvaged {
                 continue;
             };
             for row in found {
-                let is_lost = match row.value() {
-                    Some(Stored::Separated(pointer)) if suspect.overlaps(&pointer.addresses()) => {
-                        is_lost(values.value(*pointer))?
-                    }
-                    _ => false,
+                let mut is_unreadable = |pointer: Pointer| -> Result<bool, Error> {
+                    Ok(suspect.overlaps(&pointer.addresses()) && is_lost(values.value(pointer))?)
                 };
-                if is_lost {
-                    self.dropped.push(KeyRange { from: row.key.to_vec(), to: [&row.key[..], &[0]].concat() });
-                    rows += 1;
-                }
-                writer.put(&row.key, row.value().filter(|_| !is_lost), false)?;
+                let value = match row.write.value {
+                    Some(Stored::Separated(pointer)) if is_unreadable(pointer)? => {
+                        self.dropped
+                            .push(KeyRange { from: row.key.to_vec(), to: [&row.key[..], &[0]].concat() });
+                        rows += 1;
+                        None
+                    }
+                    // The next compaction appends it to the value log again.
+                    Some(Stored::Copied(pointer, copy)) if is_unreadable(pointer)? => {
+                        Some(Stored::Inline(Value::Bytes(copy)))
+                    }
+                    intact => intact,
+                };
+                writer.put(&row.key, &Write { value, sequence: row.write.sequence, is_new: false })?;
             }
         }
         if blocks > 0 {

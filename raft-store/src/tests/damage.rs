@@ -116,7 +116,7 @@ fn a_view_records_the_bad_block_that_it_reads() {
         flip_the_middle(&world, &table);
         let store = world.open().expect("it opens");
         let range = KeyRange { from: prefix(GROUP), to: prefix(GROUP + 1) };
-        assert!(store.tables().pin().rows(vec![range], 1).any(|row| row.is_err()));
+        assert!(store.tables().pin().hash(vec![range]).is_err());
         drop(store);
         assert!(world.cut().open().expect("the damage is latent").damage().is_some());
     });

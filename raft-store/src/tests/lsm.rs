@@ -110,7 +110,11 @@ fn random_change(random: &mut StdRng) -> Change {
 
 /// Options that separate about half of the random keys.
 fn separating() -> Options {
-    Options { is_separated: |key| key.last().is_some_and(|last| last % 100 == 0), ..options() }
+    Options {
+        is_separated: |key| key.last().is_some_and(|last| last % 100 == 0),
+        is_boundary: |key, _| key.len() % 2 == 0,
+        ..options()
+    }
 }
 
 /// After any writes, deletions and checkpoints, every scan matches a sorted map.
@@ -170,9 +174,7 @@ async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
             assert_eq!(found.as_ref(), model.get(&from), "seed {seed}");
         }
     }
-    let viewed =
-        tables.pin().rows(driver.machine.ranges(1), 50 * seed as usize).map(|row| row.expect("it reads"));
-    assert_eq!(viewed.collect::<Model>(), model, "seed {seed}");
+    assert_eq!(super::support::viewed(&tables.pin(), 1, driver.machine.ranges(1)), model, "seed {seed}");
 }
 
 #[test]

@@ -1,10 +1,14 @@
 //! Shared test support: a state machine whose rows reveal any wrong apply, and a store on a simulated disk.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use crate::{
-    Batch, CheckpointOptions, Error, KeyRange, LogStore, Machine, Options, Payload, StateMachine, Store,
-    Types, Value, WalOptions, disk::sim::SimDisk,
+    Batch, CheckpointOptions, ChunkReader, Error, Export, KeyRange, LogStore, Machine, Options, Payload,
+    Restore, StateMachine, Store, Types, Value, Verifier, View, WalOptions, disk::sim::SimDisk,
 };
 use bytes::Bytes;
 use futures::stream;
@@ -40,6 +44,7 @@ pub(crate) fn options() -> Options {
         },
         cache_bytes: 1 << 20,
         is_separated: |key| key.windows(6).any(|part| part == b"entry/"),
+        is_boundary: |_, _| true,
         allow_tail_loss: false,
         key: None,
         scrub_period: Duration::from_secs(3600),
@@ -252,6 +257,29 @@ pub(crate) fn vote(term: u64) -> VoteOf<Types> {
 pub(crate) fn rows(store: &Store, group: u64) -> Model {
     let rows = store.tables().scan(prefix(group), prefix(group + 1));
     rows.map(|(key, value)| (key, value.to_bytes())).collect()
+}
+
+/// The rows of a view, as a backup delivers them.
+pub(crate) fn viewed(view: &View, group: u64, ranges: Vec<KeyRange>) -> Model {
+    let exports = [Export { group, ranges, after: 0 }];
+    let mut verifier = Verifier::default();
+    let mut stream = ChunkReader::default();
+    view.back_up(&exports, |chunk| verifier.read(&mut stream, &chunk).map(drop)).expect("it is valid");
+
+    let store = World::new(0).open().expect("it opens");
+    let mut groups = [Group::open(&store, group).expect("a group").state];
+    let mut restore = Restore::new(&mut groups, verifier.finish([group]).expect("it is complete"));
+    view.back_up(&exports, |chunk| restore.write(0, &chunk)).expect("it arrives");
+    restore.end_backup().expect("it is installed");
+    store.tables().scan(Vec::new(), vec![u8::MAX; 16]).map(|(key, value)| (key, value.to_bytes())).collect()
+}
+
+pub(crate) async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(120);
+    while !is_done() {
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
 }
 
 /// Runs a test's scenario.

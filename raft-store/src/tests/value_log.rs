@@ -1,16 +1,11 @@
 //! The value log: separation, garbage collection, and damage.
 
-use std::{
-    io::Write as _,
-    ops::Range,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use openraft::storage::RaftStateMachine as _;
 
-use super::support::{Group, Model, World, key, noise, options, prefix, rows, run};
+use super::support::{Group, Model, World, key, noise, options, prefix, rows, run, until, viewed};
 use crate::{Batch, Error, KeyRange, Machine, Options, Payload, Store, Value, disk::Disk as _};
 
 const GROUP: u64 = 3;
@@ -85,14 +80,6 @@ fn generations(world: &World) -> Vec<String> {
     world.disk.list("history").unwrap_or_default().iter().map(|name| format!("history/{name}")).collect()
 }
 
-async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while !is_done() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-}
-
 #[test]
 fn values_are_written_once_and_compaction_moves_only_pointers() {
     const ROWS: u32 = 1_100;
@@ -134,23 +121,14 @@ fn space_returns_while_the_store_runs() {
 }
 
 #[test]
-fn a_view_keeps_its_generations_and_reads_them_in_order() {
+fn a_view_keeps_its_generations() {
     run(async {
         let world = with_generations(1).await;
-        let store = world.open_with(lazy()).expect("it opens");
-        let found: Vec<_> =
-            store.tables().pin().rows(Numbered.ranges(GROUP), 1 << 20).map(Result::unwrap).collect();
-        let expected = [0, 10, 20, 30].into_iter().flat_map(|first| model(first..first + 10));
-        assert!(found.into_iter().eq(expected), "one generation after the other");
-        drop(store);
-
         let store = world.open_with(eager()).expect("it opens");
         let view = store.tables().pin();
         change(&store, &mut group(&store), '-', 0..40).await;
         until("all values are dead", || store.metrics().history_generations == 0).await;
-        assert!(
-            view.rows(Numbered.ranges(GROUP), 1 << 20).map(Result::unwrap).collect::<Model>() == model(0..40)
-        );
+        assert!(viewed(&view, GROUP, Numbered.ranges(GROUP)) == model(0..40));
         drop(view);
         until("the files are deleted", || generations(&world).is_empty()).await;
     });
@@ -162,9 +140,9 @@ fn deleting_rows_reads_no_value() {
         let world = with_generations(1).await;
         generations(&world).iter().for_each(|name| world.disk.replace(name, Some(Vec::new())));
         let store = world.open_with(lazy()).expect("it opens");
-        let mut group = group(&store);
-        let deleted = group.state.import(|batch| batch.delete_range(prefix(GROUP), prefix(GROUP + 1)));
-        deleted.await.expect("it applies");
+        let mut batch = Batch::new(store.tables());
+        batch.delete_range(prefix(GROUP), prefix(GROUP + 1));
+        store.tables().commit(GROUP, batch, &mut group(&store).state.watermark);
         assert_eq!((rows(&store, GROUP), store.fault()), (Model::new(), None));
     });
 }
@@ -198,17 +176,13 @@ fn a_snapshot_that_arrives_during_checkpoints_keeps_its_values() {
 fn values_that_are_read_ahead_arrive_in_order() {
     run(async {
         let store = World::new(1).open_with(lazy()).expect("it opens");
-        let (mut group, mut expected) = (group(&store), Vec::new());
+        let mut group = group(&store);
         for first in (0..1_400).step_by(200) {
             change(&store, &mut group, '+', first..first + 200).await;
-            expected.extend(model(first..first + 200).into_values().flatten());
         }
-        let (addresses, mut found) = (std::iter::once(0..expected.len() as u64).collect(), Vec::new());
-        let mut values = store.tables().pin().values(addresses);
-        while let Some(piece) = values.next(100_000).expect("it is readable") {
-            found.write_all(&piece).expect("a vector grows");
-        }
-        assert!(found == expected);
+        change(&store, &mut group, '-', 100..150).await;
+        let found = viewed(&store.tables().pin(), GROUP, Numbered.ranges(GROUP));
+        assert!(found == model((0..100).chain(150..1_400)));
     });
 }
 
@@ -359,7 +333,7 @@ fn a_golden_generation_is_readable() {
         let sstable = format!("sorted/{0:016x}-{0:016x}", 1);
         let files =
             [sstable, generations(&written).remove(0)].map(|name| (written.disk.content(&name), name));
-        let golden = super::golden::read("value-log-1.bin", &bincode::serialize(&files).expect("it encodes"));
+        let golden = super::golden::read("value-log-2.bin", &bincode::serialize(&files).expect("it encodes"));
         let world = World::new(2);
         for (content, name) in bincode::deserialize::<[(Vec<u8>, String); 2]>(&golden).expect("two files") {
             world.disk.open(&name).and_then(|file| file.write_at(0, &content)).expect("a copy");

@@ -131,6 +131,12 @@ impl Preallocator {
         is_kept
     }
 
+    /// The first segment whose creation has not begun.
+    pub(crate) fn first_unbegun(&self) -> u64 {
+        let state = self.lock();
+        state.next + u64::from(state.is_requested)
+    }
+
     pub(crate) fn take_spare(&self) -> Option<Segment> {
         self.lock().spare.take()
     }

@@ -82,7 +82,7 @@ impl Writer {
                 pending.fail(&why);
                 continue;
             }
-            if pending.records.is_empty() && !self.should_shrink() {
+            if pending.records.is_empty() && !self.should_roll() {
                 // Only barriers are queued, and all earlier records are durable.
                 complete(&mut pending, 0, 0);
                 continue;
@@ -104,16 +104,16 @@ impl Writer {
         }
     }
 
-    fn should_shrink(&self) -> bool {
-        let shrunk_to = self.shared.shrunk_to.load(Ordering::Acquire);
-        self.current.as_ref().is_some_and(|(segment, _)| segment.number < shrunk_to)
+    fn should_roll(&self) -> bool {
+        let roll_to = self.shared.roll_to.load(Ordering::Acquire);
+        self.current.as_ref().is_some_and(|(segment, _)| segment.number < roll_to)
     }
 
     /// Writes and syncs a batch. Returns the segment and the offset of its first record.
     fn write(&mut self, pending: &mut Pending) -> io::Result<(u64, u64)> {
         let bytes = pending.records.len() as u64;
         let fits =
-            |(segment, at): &(Arc<Segment>, u64)| at + bytes <= segment.capacity() && !self.should_shrink();
+            |(segment, at): &(Arc<Segment>, u64)| at + bytes <= segment.capacity() && !self.should_roll();
         let ((segment, batch), preamble) = match self.current.clone().filter(fits) {
             Some(current) => (current, Vec::new()),
             None => {
@@ -171,7 +171,7 @@ impl Writer {
     /// Takes the next segment, and makes sure that it can hold `bytes` bytes of records.
     fn roll(&self, bytes: u64) -> io::Result<Arc<Segment>> {
         let mut segment = self.shared.preallocator.take()?;
-        if self.should_shrink() {
+        if self.should_roll() {
             segment.bytes = segment.bytes.min(SMALL_SEGMENT_BYTES);
             segment.file.set_bytes(segment.bytes)?;
             // The file may be recycled, and an idle log would keep its old payloads forever.

@@ -20,6 +20,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 
+mod aged;
 mod backlog;
 mod client;
 mod load;
@@ -44,7 +45,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios a,b] [--seconds N]
                 [--warmup N] [--idle N] [--idle-peers N]
                 [--size GB | --replace GB | --turnover MINUTES | --backlog N | --scale N | --due N | --client]
-                [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
+                [--aged [--workflows N]] [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
 
   --server     the Everlog binary to measure, such as an older one (default: build one)
   --servers    everlog-1, everlog-3, temporal, restate-1, restate-3 (default: the first four;
@@ -61,6 +62,8 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --scale      only: on three nodes, drain 2N tasks; fire N timers; terminate and remove their workflows
   --due        only: fire N timers that are due at the same time, on one node
   --client     only: compare the Rust crate with the official SDK: crates, build, processor time
+  --aged       only: resume, back up and copy workflows that are 365 checkpoints old, and young ones
+  --workflows  for --aged (default 500)
   --payload    of each workflow, for --size and --replace (default 8192), --turnover (4096), --backlog (128)
   --set        a configuration key of Everlog; can be repeated
   --generators a directory with built load generators (default: build them)
@@ -77,6 +80,7 @@ struct Options {
     idle: u64,
     idle_peers: u64,
     campaign: Option<Campaign>,
+    workflows: u64,
     payload: Option<u64>,
     settings: Vec<String>,
     generators: Option<PathBuf>,
@@ -93,6 +97,7 @@ enum Campaign {
     Scale(u64),
     Due(u64),
     Client,
+    Aged,
 }
 
 /// The programs and the directory of a run. The directory is deleted on drop.
@@ -149,6 +154,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         Some(Campaign::Backlog(workflows)) => backlog::run(&bench, &mut page, workflows),
         Some(Campaign::Scale(workflows)) => scale::run(&bench, &mut page, workflows),
         Some(Campaign::Due(timers)) => turnover::fall_due(&bench, &mut page, timers),
+        Some(Campaign::Aged) => aged::run(workspace, &bench, &mut page),
         Some(Campaign::Client) => client::run(workspace, &bench, &mut page),
     };
     page.save()?;
@@ -227,6 +233,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
         idle: 100_000,
         idle_peers: 2_000,
         campaign: None,
+        workflows: 500,
         payload: None,
         settings: Vec::new(),
         generators: None,
@@ -250,6 +257,8 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             "--scale" => options.campaign = Some(Campaign::Scale(value()?.parse::<NonZero<u64>>()?.get())),
             "--due" => options.campaign = Some(Campaign::Due(value()?.parse()?)),
             "--client" => options.campaign = Some(Campaign::Client),
+            "--aged" => options.campaign = Some(Campaign::Aged),
+            "--workflows" => options.workflows = value()?.parse::<NonZero<u64>>()?.get(),
             "--idle" => options.idle = value()?.parse()?,
             "--idle-peers" => options.idle_peers = value()?.parse()?,
             "--servers" => options.subjects = value()?.split(',').map(Kind::parse).collect::<Result<_>>()?,
@@ -264,6 +273,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
         options.subjects = match options.campaign {
             None => vec![everlog, Kind::Everlog { nodes: 3 }, Kind::Temporal, restate],
             Some(Campaign::Size(_)) => vec![everlog, restate],
+            Some(Campaign::Aged) => vec![everlog, Kind::Temporal],
             Some(_) => vec![everlog],
         };
     }

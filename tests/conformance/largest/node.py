@@ -131,11 +131,47 @@ class Node(Cluster):
         """The size of all rows, uncompressed, from the block headers of a backup. The quota's own count is not used."""
         chunks = self.channel("operator", self.node.peer).unary_stream("/everlog.cluster.v1.Operator/Backup")
         backup = b"".join(data for it in chunks(b"", WAIT_SECONDS_MAX) for data in api.values(it, 1))
-        block, at, total = struct.Struct("<IQI"), len("EVERBAK1"), 0
-        while at + block.size <= len(backup):
-            compressed, _, uncompressed = block.unpack_from(backup, at)
-            at, total = at + block.size - 4 + compressed, total + uncompressed
-        return total
+        frame = struct.Struct("<IQQ")
+        at = len("EVERBAK2")
+        contents = []
+        while at < len(backup):
+            size, _, _ = frame.unpack_from(backup, at)
+            at += frame.size + size
+            contents.append(backup[at - size : at])
+        # The first frame is the header, and the last is empty.
+        return sum(map(uncompressed_bytes, contents[1:-1]))
+
+
+def uncompressed_bytes(chunk):
+    """The size of the blocks and the records in a chunk of a backup."""
+    header = struct.Struct("<II")
+    at = header.size
+    records_at = at + header.unpack_from(chunk)[1]
+    total = int.from_bytes(chunk[records_at : records_at + 4], "little")
+    while at < records_at:
+        _, size = header.unpack_from(chunk, at)
+        at = end_of_lz4(chunk, at + header.size, size)
+        total += size
+    return total
+
+
+def end_of_lz4(data, at, size):
+    """The position after the LZ4 block that begins at `at` and decompresses to `size` bytes."""
+
+    def length(nibble, at):
+        if nibble < 15:
+            return nibble, at
+        last = re.compile(b"[^\xff]").search(data, at).start()
+        return nibble + 255 * (last - at) + data[last], last + 1
+
+    while True:
+        token = data[at]
+        literals, at = length(token >> 4, at + 1)
+        at += literals
+        if literals == size:
+            return at
+        match, at = length(token & 15, at + 2)
+        size -= literals + match + 4
 
 
 class Caller:

@@ -1,6 +1,7 @@
 //! A load generator built on the Rust client: clients and a worker in one process. It prints its result as one line of
 //! JSON.
 
+mod aged;
 mod bulk;
 mod closed_loop;
 mod scale;
@@ -52,6 +53,9 @@ struct Options {
     /// Activities of each workflow.
     #[arg(long, default_value_t = 10)]
     n: u32,
+    /// For `accounts`: the number of its `n` days that each workflow lives through before the next one has its turn.
+    #[arg(long, default_value_t = 1)]
+    days_at_once: u32,
     /// Sets the namespace's retention first, in seconds.
     #[arg(long)]
     retention: Option<u64>,
@@ -75,6 +79,8 @@ enum Scenario {
     Windowed,
     /// Timers that fire at the same time. The latencies are those of another client's starts meanwhile.
     Due,
+    /// Workflows with a signal and an activity on each of `n` days; with a retention, among short ones.
+    Accounts,
     // The phases of `scale.rs`, in their order.
     Fill,
     Drain,
@@ -139,6 +145,7 @@ async fn main() -> anyhow::Result<()> {
     }
     let worker = Worker::new(&client, client.queue())
         .workflow(bulk::accept)
+        .workflow(aged::account)
         .workflow(hello)
         .workflow(echoes)
         .workflow(sleeper)
@@ -153,6 +160,10 @@ async fn main() -> anyhow::Result<()> {
         Scenario::Joined => worker.run_during(complete(&client, &options, None)).await??,
         Scenario::Windowed => worker.run_during(complete(&client, &options, Some(100))).await??,
         Scenario::Due => fall_due(&client, &options, worker).await?,
+        Scenario::Accounts => {
+            let Options { plan, n, days_at_once, retention, .. } = options;
+            worker.run_during(aged::fill(&client, plan, n, days_at_once, retention.is_some())).await??
+        }
         Scenario::Fill => scale::fill(&client, options.plan).await?,
         Scenario::Drain => scale::drain(&client, options.plan).await?,
         Scenario::StartTimers => scale::start_timers(&client, options.plan).await?,

@@ -242,6 +242,7 @@ fn config(random: &mut StdRng, nodes: usize) -> Config {
         checkpoint_bytes: one_of(random, &[32 << 10, 256 << 10, 32 << 20]),
         checkpoint_seconds: one_of(random, &[1, 2, 4]),
         scrub_seconds: one_of(random, &[30, 86_400]),
+        erase_seconds: one_of(random, &[20, 86_400]),
         ..Store::default()
     };
     // All nodes share one process, so its size must not matter to any of them.

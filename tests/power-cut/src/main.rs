@@ -1,9 +1,9 @@
 //! Power-cut tests of the whole store on real files: the log, the SSTables and sled.
 //!
 //! Every write and sync of the process is recorded while a checkpoint writes half of its values to sled, the SSTables
-//! are compacted, and the garbage in sled is collected. The recording is then cut at many random points, also within a
-//! write, and unsynced data is kept, torn or lost. The store must open on the result with all acknowledged entries, and
-//! its rows must reflect exactly one applied index.
+//! are compacted, pieces of series are gathered, and the garbage in sled is collected. The recording is then cut at
+//! many random points, also within a write, and unsynced data is kept, torn or lost. The store must open on the result
+//! with all acknowledged entries, and its rows must reflect exactly one applied index.
 //!
 //! As a control, the same cuts are made on a disk that ignores the syncs of sled's files. Some of those
 //! must be fatal, or the test proves nothing, and the store must detect each loss instead of serving wrong rows.
@@ -57,6 +57,8 @@ const HARMLESS_MAX: usize = 300;
 const KEYS: u32 = 8_000;
 const ROWS_PER_ENTRY: u32 = 50;
 const ENTRIES_PER_CHECKPOINT: u64 = 120;
+/// A series gets one row in each checkpoint, and is deleted after this many.
+const SERIES_ROWS: u64 = 4;
 const VALUE_BYTES_MAX: usize = 900;
 const GET_EVERY_ROWS: usize = 8;
 const PREALLOCATION_PAUSE: Duration = Duration::from_millis(100);
@@ -67,13 +69,28 @@ type Rows = BTreeMap<Vec<u8>, Bytes>;
 /// The row changes of entry `index`: pseudo-random, seeded with the index.
 fn changes(index: u64) -> impl Iterator<Item = (Vec<u8>, Option<Bytes>)> {
     let mut random = StdRng::seed_from_u64(index);
-    (0..ROWS_PER_ENTRY).map(move |_| {
+    let scattered = (0..ROWS_PER_ENTRY).map(move |_| {
         let key = random.random_range(0..KEYS).wrapping_mul(2_654_435_761).to_be_bytes().to_vec();
         // Random bytes, or the blocks would compress to almost nothing.
         let mut value = vec![0; random.random_range(60..VALUE_BYTES_MAX)];
         random.fill(&mut value[..]);
         (key, random.random_ratio(4, 5).then(|| value.into()))
-    })
+    });
+
+    // Each entry begins a series and extends older ones, so from the fourth on, every compaction gathers some.
+    let series = (0..=SERIES_ROWS).flat_map(move |age| {
+        let first = index.checked_sub(age * ENTRIES_PER_CHECKPOINT);
+        let numbers = if age == SERIES_ROWS { 0..SERIES_ROWS } else { age..age + 1 };
+        numbers.filter_map(move |number| {
+            let key = [first?.to_be_bytes(), number.to_be_bytes()].concat();
+            Some((key.clone(), (age < SERIES_ROWS).then(|| key.repeat(20).into())))
+        })
+    });
+    scattered.chain(series)
+}
+
+fn is_boundary(key: &[u8], _value: &[u8]) -> bool {
+    key.last_chunk().is_none_or(|number| [0, SERIES_ROWS - 1].contains(&u64::from_be_bytes(*number)))
 }
 
 struct Changing;
@@ -100,7 +117,8 @@ fn open(dir: &Path) -> Result<(Store, LogStore, StateMachine), everlog_raft_stor
         every: Duration::from_secs(3600),
         compaction_fan_in: 2,
     };
-    let mut options = Options { checkpoint, is_separated: |key| key[0] % 2 == 0, ..Options::default() };
+    let mut options =
+        Options { checkpoint, is_separated: |key| key[0] % 2 == 0, is_boundary, ..Options::default() };
     options.wal.segment_bytes = 1 << 20;
     let store = Store::open(dir, options)?;
     let (log, state) = store.group(1, Arc::new(Changing))?;

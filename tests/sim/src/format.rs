@@ -14,6 +14,7 @@ use crate::{machine::text_of, sim::Sim};
 pub fn record(record: &Record) -> String {
     match record {
         Record::Event(event) => event_line(&event.event),
+        Record::Drafted { .. } => unreachable!("the simulation drafts no reset"),
         Record::Copied(events) => format!("{} copied events", events.len()),
         Record::Flushed(event) => format!("flushed {}", event_line(&event.event)),
         Record::Internal(InternalRecord::Buffered(event)) => format!("buffered {}", event_line(event)),

@@ -70,6 +70,15 @@ pub struct HistoryRead {
     /// if any exists.
     pub rows_max: usize,
     pub bytes_max: usize,
+    /// Whether a worker waits for the events. Such a read does not wait for bulk readers.
+    pub is_urgent: bool,
+}
+
+impl HistoryRead {
+    /// The read of the row with one event.
+    pub fn event(id: i64) -> HistoryRead {
+        HistoryRead { from: id, to: id, order: Order::Forward, rows_max: 1, bytes_max: 1, is_urgent: true }
+    }
 }
 
 /// The direction of a history read.

@@ -134,6 +134,7 @@ impl LogId {
                     let event = HistoryEvent::decode(&bytes[..]);
                     shown.history_event = Some(event.map_err(|error| Status::internal(error.to_string()))?);
                 }
+                Logged::Large { .. } => return Err(Status::internal("a large event was not read")),
                 Logged::ScheduleAction { schedule_id, action } => {
                     shown.schedule_action =
                         Some(ScheduleAction { schedule_id, result: Some(action_result(&action)) });

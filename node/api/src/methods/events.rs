@@ -72,16 +72,21 @@ impl Page {
     }
 }
 
-/// Reads up to one page of the events `from..=to`.
-pub(crate) async fn read_page(
-    shared: &Shared,
-    run: &RunKey,
-    from: i64,
-    to: i64,
-    order: Order,
-    rows_max: usize,
-) -> Result<Page, RouteError> {
-    let read = HistoryRead { from, to, order, rows_max, bytes_max: PAGE_BYTES_MAX };
+/// The bulk read of the first page of the events `from..=to`.
+pub(crate) fn first_page(from: i64, to: i64) -> HistoryRead {
+    HistoryRead {
+        from,
+        to,
+        order: Order::Forward,
+        rows_max: PAGE_ROWS_MAX,
+        bytes_max: PAGE_BYTES_MAX,
+        is_urgent: false,
+    }
+}
+
+/// Reads up to one page of events.
+pub(crate) async fn read_page(shared: &Shared, run: &RunKey, read: HistoryRead) -> Result<Page, RouteError> {
+    let HistoryRead { from, to, order, .. } = read;
     let rows = shared.backend.shards.history(run, read).await?;
     let mut page = Page { history: Vec::with_capacity(rows.iter().map(Bytes::len).sum()), span: None };
     for row in &rows {
@@ -118,7 +123,8 @@ pub(crate) async fn workflow_task(
     let mut page = Page::default();
     let mut next = span.from;
     if span.from <= span.to {
-        page = read_page(shared, &span.run, span.from, span.to, Order::Forward, PAGE_ROWS_MAX).await?;
+        let read = HistoryRead { is_urgent: !is_replay, ..first_page(span.from, span.to) };
+        page = read_page(shared, &span.run, read).await?;
         let Some((_, last)) = page.span else {
             return Err(Status::data_loss("no events in workflow history").into());
         };
@@ -127,7 +133,7 @@ pub(crate) async fn workflow_task(
     if next > span.to {
         span.suffix.iter().for_each(|event| page.push(event));
     } else {
-        let token = Token::forward(&span.run.run_id, next);
+        let token = Token::forward(&span.run.run_id, next).of_task(!is_replay);
         response.next_page_token = token.of_replay(is_replay.then_some(span.to)).encode();
     }
     Ok(with_message(response, POLL_HISTORY, Some(&page.history)))

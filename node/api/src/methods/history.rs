@@ -36,11 +36,11 @@ use tonic::Status;
 
 use crate::route::{Retry, RouteError, to_leader};
 use crate::{
-    backend::Order,
+    backend::{HistoryRead, Order},
     call::{CallResult, Scope},
     checks::validate,
     methods::{
-        events::{Page, read_page, with_message},
+        events::{Page, first_page, read_page, with_message},
         workflow::{call_local, call_local_within, unexpected},
     },
     replay::Technique,
@@ -59,6 +59,8 @@ pub(crate) struct Token {
     order: u8,
     /// In the history of a replay, the last event to return.
     replay_end: Option<i64>,
+    /// Whether the first page came with a workflow task.
+    is_of_task: bool,
 }
 
 const TOKEN_KIND: u8 = b'P';
@@ -68,15 +70,19 @@ const BACKWARD: u8 = 1;
 
 impl Token {
     pub(crate) fn forward(run_id: &str, next: i64) -> Token {
-        Token { run_id: run_id.to_owned(), next, order: FORWARD, replay_end: None }
+        Token { run_id: run_id.to_owned(), next, order: FORWARD, replay_end: None, is_of_task: false }
     }
 
     pub(crate) fn of_replay(self, replay_end: Option<i64>) -> Token {
         Token { replay_end, ..self }
     }
 
+    pub(crate) fn of_task(self, is_of_task: bool) -> Token {
+        Token { is_of_task, ..self }
+    }
+
     fn backward(run_id: &str, next: i64) -> Token {
-        Token { run_id: run_id.to_owned(), next, order: BACKWARD, replay_end: None }
+        Token { run_id: run_id.to_owned(), next, order: BACKWARD, replay_end: None, is_of_task: false }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -228,7 +234,8 @@ impl Read<'_> {
         if complete && !follows {
             self.unwritten(&state).iter().for_each(|event| page.push(event));
         }
-        let token = (!complete || follows).then(|| Token::forward(execution.run_id(), next));
+        let token = (!complete || follows)
+            .then(|| Token::forward(execution.run_id(), next).of_task(self.is_of_task()));
         Ok(self.response(execution, token, page))
     }
 
@@ -280,9 +287,16 @@ impl Read<'_> {
         with_message(&response, HISTORY, Some(&page.history))
     }
 
+    fn is_of_task(&self) -> bool {
+        self.token.as_ref().is_some_and(|token| token.is_of_task)
+    }
+
     async fn page(&self, state: &StateReply, from: i64, to: i64, order: Order) -> Result<Page, RouteError> {
         let run = state.execution.key();
-        let page = read_page(&self.scope.call.shared, run, from, to, order, self.rows_max).await?;
+        // A worker that gets a sticky task for a run that it has evicted reads the history like any client.
+        let is_urgent = self.is_of_task() || state.started.is_some() || from == to;
+        let read = HistoryRead { order, rows_max: self.rows_max, is_urgent, ..first_page(from, to) };
+        let page = read_page(&self.scope.call.shared, run, read).await?;
         if page.span.is_none() {
             return Err(Status::data_loss("no events in workflow history").into());
         }

@@ -33,7 +33,7 @@ use tonic::Status;
 
 use crate::route::{Retry, RouteError, to_leader};
 use crate::{
-    backend::{CallError, Order},
+    backend::{CallError, HistoryRead},
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
@@ -261,7 +261,7 @@ async fn outcome(
 }
 
 async fn written(scope: &Scope, run: &RunKey, event_id: i64) -> Result<Outcome, RouteError> {
-    let page = read_page(&scope.call.shared, run, event_id, event_id, Order::Forward, 1).await?;
+    let page = read_page(&scope.call.shared, run, HistoryRead::event(event_id)).await?;
     let history = History::decode(page.history.as_slice()).unwrap_or_default();
     match history.events.into_iter().next().and_then(|event| event.attributes) {
         Some(Attributes::WorkflowExecutionUpdateCompletedEventAttributes(a)) => {

@@ -10,7 +10,7 @@ use super::Metrics;
 /// The name, the help text and the accessor of a metric.
 type Metric = (&'static str, &'static str, fn(&StoreMetrics) -> u64);
 
-const COUNTERS: [Metric; 10] = [
+const COUNTERS: [Metric; 11] = [
     ("raft_log_syncs", "Times the log was synced to disk", |it| it.log_syncs),
     ("raft_log_bytes", "Bytes written to the log", |it| it.log_bytes),
     ("store_checkpoints", "Checkpoints made", |it| it.checkpoints),
@@ -19,6 +19,7 @@ const COUNTERS: [Metric; 10] = [
     ("store_checkpoint_bytes", "Bytes written by checkpoints", |it| it.checkpoint_bytes),
     ("store_compacted_bytes", "Bytes written by compaction", |it| it.compacted_bytes),
     ("store_history_copied_bytes", "Bytes of history copied to reclaim space", |it| it.history_copied_bytes),
+    ("store_history_opens", "Sled databases that were opened for reading", |it| it.history_opens),
     ("store_scrubbed_bytes", "Bytes that the scrub has verified", |it| it.scrubbed_bytes),
     ("store_scrub_passes", "Complete passes of the scrub", |it| it.scrub_passes),
 ];

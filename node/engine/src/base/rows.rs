@@ -8,6 +8,7 @@ use std::{fmt::Debug, sync::Arc};
 
 use crate::base::{
     codec::CodecError,
+    field::Visitor,
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -30,6 +31,14 @@ pub enum Kind {
     EventLog = b'E',
     /// The head of that event log: whether it is enabled, and its range of sequence numbers.
     EventLogHead = b'F',
+    /// The large events of that event log, by sequence number.
+    EventLogBody = b'e',
+    /// The [marks](super::backup_mark) of a shard's latest backups.
+    BackupMark = b'b',
+    /// The state of a run that a reset is still creating.
+    Draft = b'd',
+    /// The large fields of the states of all kinds.
+    Overflow = b'o',
     /// The state of a run.
     Execution = b'X',
     /// History events of a run, one row per change.
@@ -76,7 +85,9 @@ pub enum Kind {
 }
 
 /// A state that the memtable holds as a value. It is encoded only if it is still current at the next checkpoint.
-pub trait StoredState: Send + Sync + Sized + 'static {
+pub trait StoredState: Send + Sync + Clone + 'static {
+    /// Passes each field that may [overflow](super::overflow) to the visitor.
+    fn fields(visitor: &mut impl Visitor<Self>);
     fn encode(&self) -> Vec<u8>;
     fn decode(bytes: &[u8]) -> Result<Self, CodecError>;
     /// The memory that the decoded state takes, payloads included.
@@ -266,7 +277,7 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, RunKey)> {
     Some((time, parse_run(rest)?))
 }
 
-/// The run in the key of a [`Kind::PendingWork`] or [`Kind::Execution`] row.
+/// The run in the key of a [`Kind::PendingWork`], [`Kind::Draft`] or [`Kind::Execution`] row.
 pub fn parse_run_row(key: &[u8]) -> Option<RunKey> {
     parse_run(key.get(3..)?)
 }

@@ -124,6 +124,7 @@ struct Node<K, V> {
     content: Content<K, V>,
     summary: OnceLock<Summary>,
     digest: OnceLock<u64>,
+    encoded_bytes: OnceLock<u32>,
 }
 
 #[derive(Clone)]
@@ -144,7 +145,14 @@ fn side(bits: u128, width: u32) -> usize {
 
 impl<K: Key + Clone, V: Item> Node<K, V> {
     fn new(bits: u128, width: u32, content: Content<K, V>) -> Arc<Self> {
-        Arc::new(Node { bits, width, content, summary: OnceLock::new(), digest: OnceLock::new() })
+        Arc::new(Node {
+            bits,
+            width,
+            content,
+            summary: OnceLock::new(),
+            digest: OnceLock::new(),
+            encoded_bytes: OnceLock::new(),
+        })
     }
 
     fn covers(&self, bits: u128) -> bool {
@@ -154,7 +162,9 @@ impl<K: Key + Clone, V: Item> Node<K, V> {
     /// Copies a node if it is shared, and clears its caches.
     fn modify(node: &mut Arc<Self>) -> &mut Content<K, V> {
         let node = Arc::make_mut(node);
-        (node.summary, node.digest) = (OnceLock::new(), OnceLock::new());
+        node.summary.take();
+        node.digest.take();
+        node.encoded_bytes.take();
         &mut node.content
     }
 
@@ -195,6 +205,17 @@ impl<K: Key + Clone, V: Item> Node<K, V> {
         *self.digest.get_or_init(|| match &self.content {
             Content::Leaf(key, value) => xxh3_64(&codec::encode(0, 0, &(key, value))),
             Content::Branch([left, right]) => left.digest().wrapping_add(right.digest()),
+        })
+    }
+
+    fn encoded_bytes(&self) -> u32
+    where
+        K: Serialize,
+        V: Serialize,
+    {
+        *self.encoded_bytes.get_or_init(|| match &self.content {
+            Content::Leaf(key, value) => codec::size(&(key, value)).try_into().unwrap_or(u32::MAX),
+            Content::Branch([left, right]) => left.encoded_bytes().saturating_add(right.encoded_bytes()),
         })
     }
 
@@ -361,6 +382,15 @@ impl<K: Key + Clone, V: Item> Trie<K, V> {
 
     pub fn summary(&self) -> Summary {
         self.root.as_ref().map_or_else(Summary::default, |root| root.summary())
+    }
+
+    /// The size of the encoded items, up to 4 GiB.
+    pub fn encoded_bytes(&self) -> usize
+    where
+        K: Serialize,
+        V: Serialize,
+    {
+        self.root.as_ref().map_or(0, |root| root.encoded_bytes() as usize)
     }
 
     /// A hash of the encoded items.

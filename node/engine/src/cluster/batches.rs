@@ -66,6 +66,8 @@ pub struct Batch {
 pub struct Page {
     /// Execution ids and run ids.
     pub targets: Vec<(String, String)>,
+    /// For each id that a target names without a run: the run that was current before the page was committed.
+    pub current_runs: BTreeMap<String, String>,
     /// The cursor after these targets.
     pub to: Vec<u8>,
     /// Whether this is the last page.

@@ -1,5 +1,8 @@
 //! Translates a batch operation into a request to one of its targets.
 
+#[cfg(test)]
+mod scenarios;
+
 use everlog_proto::api::{
     batch::v1::{
         BatchOperationDeletion, BatchOperationReset, BatchOperationResetActivities,
@@ -17,16 +20,18 @@ use everlog_proto::api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::batches::{self, Batch};
+use super::batches::{self, Batch, Page};
 use crate::{
     base::{
         codec::Proto,
         key::{RunKey, WorkflowKey},
+        rows,
         shared::Shared,
+        time::Time,
     },
     entity::EntityRequest,
     standalone::{
-        Kind, StandaloneKey,
+        self, Kind, StandaloneKey,
         request::{StandaloneRequest, StopRequest},
     },
     workflow::{
@@ -40,6 +45,10 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Work {
     pub target: RunKey,
+    /// The start of the batch.
+    pub since: Time,
+    /// If the target has no run id: the run that was current before the first attempt.
+    pub since_run_id: String,
     /// The batch's request without its targets.
     pub request: Shared<Proto<StartBatchOperationRequest>>,
     /// Deterministic, so that retries are deduplicated.
@@ -47,43 +56,82 @@ pub struct Work {
 }
 
 impl Work {
-    /// The work for these execution ids and run ids. They share one copy of the request.
-    pub fn of_targets(batch: &Batch, targets: &[(String, String)]) -> Vec<Work> {
+    /// The work for the targets of a page. They share one copy of the request.
+    pub fn of_page(batch: &Batch, page: &Page) -> Vec<Work> {
         let mut request = batch.request.0.clone();
         #[allow(deprecated, reason = "clients name workflows so")]
         request.executions.clear();
         request.target_executions.clear();
-        let request: Shared<Proto<_>> = Proto(request).into();
+        let request: Shared<Proto<StartBatchOperationRequest>> = Proto(request).into();
+        let is_reset = matches!(request.operation, Some(Operation::ResetOperation(_)));
         let work = |(id, run_id): &(String, String)| {
-            let target = WorkflowKey::new(&batch.namespace_id, id).run(run_id);
-            let request_id = derived_id(&target, 0, &format!("batch\0{}", batch.run_id));
-            Work { target, request: request.clone(), request_id }
+            let workflow = WorkflowKey::new(&batch.namespace_id, id);
+            // The run that a reset creates must recognize the batch, whose query may find it.
+            let identified = workflow.run(if is_reset { "" } else { run_id });
+            let request_id = derived_id(&identified, 0, &format!("batch\0{}", batch.run_id));
+            let since_run_id =
+                page.current_runs.get(id).filter(|_| run_id.is_empty()).cloned().unwrap_or_default();
+            Work {
+                target: workflow.run(run_id),
+                since: batch.start_time,
+                since_run_id,
+                request: request.clone(),
+                request_id,
+            }
         };
-        targets.iter().map(work).collect()
+        page.targets.iter().map(work).collect()
+    }
+
+    /// Whether the target is an id that had no run when its page was committed.
+    pub fn has_no_run(&self) -> bool {
+        self.target.run_id.is_empty() && self.since_run_id.is_empty()
+    }
+
+    /// The slot of an id that a batch names, and the key of the row with the id of its current run.
+    pub fn current_row(batch: &Batch, id: &str) -> (u16, Vec<u8>) {
+        let named = WorkflowKey::new(&batch.namespace_id, id);
+        let slot = named.slot();
+        match standalone_kind(&batch.request) {
+            Some(kind) => (slot, standalone::rows::current_key(&StandaloneKey { kind, named })),
+            None => (slot, rows::current_key(&named)),
+        }
     }
 
     /// The deletion of a run whose namespace was deleted.
     pub fn deletion(target: RunKey) -> Work {
         let operation = Operation::DeletionOperation(BatchOperationDeletion::default());
         let request = StartBatchOperationRequest { operation: Some(operation), ..Default::default() };
-        Work { target, request: Proto(request).into(), request_id: String::new() }
+        Work {
+            target,
+            since: Time::default(),
+            since_run_id: String::new(),
+            request: Proto(request).into(),
+            request_id: String::new(),
+        }
     }
 
     /// The request to the target, or `None` if the batch has no operation.
     pub fn entity_request(&self) -> Option<EntityRequest> {
         let named = self.target.workflow.clone();
-        let kind = match batches::target_type(&self.request) {
-            ExecutionType::Activity => Kind::Activity,
-            ExecutionType::NexusOperation => Kind::Operation,
-            _ => return Some((named, self.workflow_request()?).into()),
+        let Some(kind) = standalone_kind(&self.request) else {
+            let request = Box::new(self.workflow_request()?);
+            return Some(
+                (
+                    named,
+                    Request::Batched { request, since: self.since, since_run_id: self.since_run_id.clone() },
+                )
+                    .into(),
+            );
         };
         Some((StandaloneKey { kind, named }, self.standalone_request()?).into())
     }
 
     fn standalone_request(&self) -> Option<StandaloneRequest> {
         let (identity, reason) = batches::standalone_stop(&self.request).unwrap_or_default();
+        // A standalone run never continues as new, so the one that was current stays the target.
+        let run_id = if self.target.run_id.is_empty() { &self.since_run_id } else { &*self.target.run_id };
         let stop = StopRequest {
-            run_id: self.target.run_id.to_string(),
+            run_id: run_id.to_owned(),
             request_id: self.request_id.clone(),
             identity: identity.to_owned(),
             reason: reason.to_owned(),
@@ -117,6 +165,7 @@ impl Work {
                     identity: operation.identity.clone(),
                     ..Default::default()
                 }))
+                .once("", &self.request_id)
             }
             Operation::CancellationOperation(operation) => {
                 Request::Cancel(Box::new(RequestCancelWorkflowExecutionRequest {
@@ -137,7 +186,9 @@ impl Work {
                     ..Default::default()
                 }))
             }
-            Operation::DeletionOperation(_) => Request::Delete { run_id: execution.run_id },
+            Operation::DeletionOperation(_) => {
+                Request::Delete { run_id: execution.run_id }.once("", &self.request_id)
+            }
             Operation::ResetOperation(operation) => self.reset(execution, operation),
             Operation::UpdateWorkflowOptionsOperation(operation) => {
                 let mut options = operation.workflow_execution_options.clone();
@@ -154,6 +205,7 @@ impl Work {
                     identity: operation.identity.clone(),
                     ..Default::default()
                 }))
+                .once("", &self.request_id)
             }
             Operation::UnpauseActivitiesOperation(operation) => {
                 unpause(execution, operation).once("", &self.request_id)
@@ -192,6 +244,14 @@ impl Work {
             ..Default::default()
         };
         Request::Reset { request: Box::new(request), to }
+    }
+}
+
+fn standalone_kind(request: &StartBatchOperationRequest) -> Option<Kind> {
+    match batches::target_type(request) {
+        ExecutionType::Activity => Some(Kind::Activity),
+        ExecutionType::NexusOperation => Some(Kind::Operation),
+        _ => None,
     }
 }
 
@@ -281,6 +341,8 @@ mod tests {
                 Proto(StartBatchOperationRequest { operation: Some(operation), ..Default::default() });
             let work = Work {
                 target: WorkflowKey::new("n", "id").run("run"),
+                since: Time::default(),
+                since_run_id: String::new(),
                 request: request.into(),
                 request_id: "r".into(),
             };

@@ -84,10 +84,6 @@ impl Part {
         /// The variant and the length of an event.
         const RECORD_HEADER_BYTES: usize = size_of::<u32>() + size_of::<u64>();
         let Part::Workflow(changes) = self else { return 0 };
-        if changes.iter().any(|change| matches!(change.records.first(), Some(Record::Copied(_)))) {
-            // If the estimate for a reset were too low, its buffer would double.
-            return OVERHEAD_BYTES + codec::size(self) + codec::size(&changes[0].run);
-        }
         let events = changes.iter().flat_map(|change| &change.records).flat_map(Record::events);
         OVERHEAD_BYTES + events.map(|event| event.bytes.len() + RECORD_HEADER_BYTES).sum::<usize>()
     }

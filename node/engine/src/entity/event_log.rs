@@ -39,13 +39,19 @@ use crate::{
         state::{Action, ScheduleState},
     },
     visibility::Row,
-    workflow::{execution::Execution, record::Change, run_rows},
+    workflow::{
+        execution::Execution,
+        history_rows,
+        record::{self, Change},
+    },
 };
 
 pub const COMMAND_KIND: u8 = b'L';
 const HEAD_KIND: u8 = b'h';
 const RECORD_KIND: u8 = b'e';
 const VERSION: u8 = 1;
+/// A larger event is [`Logged::Large`].
+const INLINE_BYTES_MAX: usize = 2 << 10;
 
 /// The log of one namespace in one block. `removed <= first <= next`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -86,6 +92,18 @@ pub enum Logged {
         schedule_id: String,
         action: Action,
     },
+    /// A history event whose copy has a row of its own, which is read only for the page that returns it.
+    Large {
+        event_type: i32,
+        bytes: u32,
+    },
+}
+
+impl Logged {
+    /// The size of the event's own row, or 0.
+    fn body_bytes(&self) -> usize {
+        if let Logged::Large { bytes, .. } = self { *bytes as usize } else { 0 }
+    }
 }
 
 /// A Raft log entry that configures or trims event logs.
@@ -158,7 +176,15 @@ impl EventLogCommand {
                 let mut head = Head::load(rows, *block, namespace_id)?;
                 for number in numbers {
                     let key = record_key(*block, namespace_id, *number);
-                    let bytes = rows.get(&key).map_or(0, |record| record.len());
+                    let record = rows.get(&key).unwrap_or_default();
+                    let mut bytes = record.len();
+                    let events = Record::decode(&record).map(|record| record.events).unwrap_or_default();
+                    for (number, event) in (0..=*number).rev().zip(events.iter().rev()) {
+                        if event.body_bytes() > 0 {
+                            bytes += event.body_bytes();
+                            rows.delete(body_key(*block, namespace_id, number));
+                        }
+                    }
                     usage::replace(
                         rows,
                         Some(Charge::of_bytes(*block, namespace_id, Account::EventLog, bytes)),
@@ -187,7 +213,18 @@ impl Head {
         }
     }
 
-    fn append(&mut self, rows: &mut impl Rows, block: u16, at: Time, run: Row, events: Vec<Logged>) {
+    fn append(&mut self, rows: &mut impl Rows, block: u16, at: Time, run: Row, mut events: Vec<Logged>) {
+        for (number, event) in (self.next..).zip(&mut events) {
+            if let Logged::History { event_type, bytes } = event
+                && bytes.len() > INLINE_BYTES_MAX
+            {
+                let body = std::mem::take(bytes).into_vec();
+                *event = Logged::Large { event_type: *event_type, bytes: body.len() as u32 };
+                rows.put_new(body_key(block, &self.namespace_id, number), body);
+            }
+        }
+        let body_bytes: usize = events.iter().map(Logged::body_bytes).sum();
+
         let previous_epoch = self.epoch;
         if !mutant::is(Mutant::CursorSurvivesRollback) {
             self.epoch = xxh3_64_with_seed(&at.0.to_be_bytes(), previous_epoch);
@@ -198,7 +235,7 @@ impl Head {
         usage::replace(
             rows,
             None,
-            Some(Charge::of_bytes(block, &self.namespace_id, Account::EventLog, record.len())),
+            Some(Charge::of_bytes(block, &self.namespace_id, Account::EventLog, record.len() + body_bytes)),
         );
         rows.put_new(record_key(block, &self.namespace_id, self.next - 1), record);
         rows.put(head_key(block, &self.namespace_id), self.encode());
@@ -212,7 +249,12 @@ pub(super) fn of_run(
     change: &Change,
     after: &Execution,
 ) -> Result<(), CodecError> {
-    let events = change.records.iter().flat_map(|record| record.events());
+    let drafted = match change.records.first() {
+        Some(record::Record::Drafted { logged, .. }) => &logged[..],
+        _ => &[],
+    };
+    let drafted = drafted.iter().map(|event| event.borrowed());
+    let events = drafted.chain(change.records.iter().flat_map(|record| record.events()));
     let events: Vec<_> = events.filter(|event| is_logged(event.event_type())).collect();
     if events.is_empty() {
         return Ok(());
@@ -224,7 +266,7 @@ pub(super) fn of_run(
     }
     // Filters cannot use the memo, which may be megabytes in size.
     let run = Row { memo: Default::default(), ..Row::of(after) };
-    for events in run_rows::in_rows(&events) {
+    for events in history_rows::in_rows(&events) {
         let events = events.iter().map(|event| Logged::History {
             event_type: event.event_type() as i32,
             bytes: event.bytes.to_vec().into(),
@@ -241,10 +283,11 @@ pub(super) fn of_schedule(rows: &mut impl Rows, at: Time, change: &ScheduleChang
     }
     let (key, block) = (&change.key, block(change.key.slot()));
     let mut head = Head::load(rows, block, key.namespace_id())?;
-    let Some(state) = rows.get(&schedule::rows::state_key(key)).filter(|_| head.is_on()) else {
+    let Some(state) = rows.state::<ScheduleState>(&schedule::rows::state_key(key))?.filter(|_| head.is_on())
+    else {
         return Ok(());
     };
-    let mut state = ScheduleState::decode(&state)?;
+    let mut state = ScheduleState::clone(&state);
     for record in &change.records {
         let taken = state.counts.actions;
         schedule::record::apply(&mut state, record);
@@ -285,7 +328,15 @@ fn head_key(block: u16, namespace_id: &str) -> Vec<u8> {
 }
 
 fn record_key(block: u16, namespace_id: &str, number: u64) -> Vec<u8> {
-    let mut key = rows::namespace_start(block, Kind::EventLog, namespace_id);
+    numbered_key(block, Kind::EventLog, namespace_id, number)
+}
+
+fn body_key(block: u16, namespace_id: &str, number: u64) -> Vec<u8> {
+    numbered_key(block, Kind::EventLogBody, namespace_id, number)
+}
+
+fn numbered_key(block: u16, kind: Kind, namespace_id: &str, number: u64) -> Vec<u8> {
+    let mut key = rows::namespace_start(block, kind, namespace_id);
     key.extend(number.to_be_bytes());
     key
 }

@@ -49,8 +49,7 @@ impl OpenEntities {
                     }
                 }
                 Part::Schedule(change) => {
-                    let bytes = rows.get(&schedule::rows::state_key(&change.key));
-                    let state = bytes.and_then(|bytes| ScheduleState::decode(&bytes).ok()).map(Arc::new);
+                    let state = state::<ScheduleState>(rows, &schedule::rows::state_key(&change.key));
                     put(&mut self.schedules, &change.key, state.filter(|it| it.is_open()));
                 }
                 _ => {}

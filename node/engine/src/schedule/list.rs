@@ -16,7 +16,7 @@ use super::{
     state::{Encoded, ScheduleState},
 };
 use crate::{
-    base::{payload, time::Time},
+    base::{field::overflows, payload, time::Time},
     visibility::{Row, SCHEDULE_ATTRIBUTES},
 };
 
@@ -27,7 +27,8 @@ const LISTED_ACTIONS_MAX: usize = 5;
 const LISTED_CALENDARS_MAX: usize = 10;
 
 pub(super) fn row(state: &ScheduleState) -> Row {
-    let mut memo = state.memo.clone();
+    let has_large_memo = overflows(&state.memo);
+    let mut memo = if has_large_memo { Default::default() } else { state.memo.clone() };
     memo.insert(INFO.to_owned(), Encoded::from(encode_ordered(&info(state))));
     let mut search_attributes = state.search_attributes.clone();
     let [paused, next_time, running, buffered] = SCHEDULE_ATTRIBUTES;
@@ -48,6 +49,7 @@ pub(super) fn row(state: &ScheduleState) -> Row {
         start_time: state.create_time.0,
         execution_time: state.create_time.0,
         memo,
+        has_large_memo,
         search_attributes,
         ..Row::default()
     }

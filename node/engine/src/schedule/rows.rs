@@ -10,6 +10,7 @@ use super::{
 use crate::base::{
     entity::EntityKey,
     key::block,
+    overflow,
     rows::{self, ApplyError, Kind, Rows},
     time::Time,
     usage::{self, Account, Charge},
@@ -18,27 +19,24 @@ use crate::base::{
 /// Applies one committed change to the rows, and returns the new state.
 pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Arc<ScheduleState>, ApplyError> {
     let key = state_key(&change.key);
-    let before = rows.get(&key).map(|bytes| ScheduleState::decode(&bytes)).transpose()?;
+    let before = rows.state::<ScheduleState>(&key)?;
     let found = before.as_ref().map_or(0, |state| state.version);
     rows::check_version(&change.key, change.version, found)?;
     let after = match &change.prepared {
         Some(prepared) => prepared.clone(),
         None => {
-            let mut state = before.clone().unwrap_or_else(|| ScheduleState::fresh(change.key.clone()));
+            let mut state =
+                before.as_deref().cloned().unwrap_or_else(|| ScheduleState::fresh(change.key.clone()));
             apply_change(&mut state, change);
             Arc::new(state)
         }
     };
-    let before = before.as_ref();
+    let before = before.as_deref();
     let wake = |state: &ScheduleState| Some((wake_row(state)?, Vec::new()));
     rows::replace(rows, before.and_then(wake), wake(&after));
     rows::replace(rows, before.and_then(list_row), list_row(&after));
     usage::replace(rows, before.and_then(charge), charge(&after));
-    if after.purged {
-        rows.delete(key);
-    } else {
-        rows.put(key, after.encode());
-    }
+    overflow::replace(rows, key, before, (!after.purged).then_some(&after));
     Ok(after)
 }
 
@@ -124,11 +122,11 @@ impl EntityKey for ScheduleKey {
     fn remove(&self, rows: &mut impl Rows) {
         let state = state(rows, self);
         usage::replace(rows, state.as_ref().and_then(charge), None);
-        let listed = state.as_ref().and_then(list_row).map(|(key, _)| key);
-        listed.into_iter().chain([state_key(self)]).for_each(|key| rows.delete(key));
+        rows::replace(rows, state.as_ref().and_then(list_row), None);
+        overflow::remove(rows, state_key(self));
     }
 }
 
 fn state(rows: &impl Rows, key: &ScheduleKey) -> Option<ScheduleState> {
-    ScheduleState::decode(&rows.get(&state_key(key))?).ok()
+    rows.state(&state_key(key)).ok()?.map(Arc::unwrap_or_clone)
 }

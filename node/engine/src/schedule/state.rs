@@ -12,10 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::{
     codec::{self, CodecError},
+    field::{Visitor, Whole, fields},
     key::WorkflowKey,
     mutant::{self, Mutant},
+    rows::StoredState,
     time::Time,
 };
+use crate::visibility::MEMO_TAG;
 
 pub const SCHEDULE_KIND: u8 = b'S';
 const SCHEDULE_VERSION: u8 = 1;
@@ -273,5 +276,29 @@ impl ScheduleState {
 
     pub fn decode(bytes: &[u8]) -> Result<ScheduleState, CodecError> {
         codec::decode(SCHEDULE_KIND, SCHEDULE_VERSION, bytes)
+    }
+}
+
+impl StoredState for ScheduleState {
+    fn fields(visitor: &mut impl Visitor<Self>) {
+        fields! { visitor;
+            b'S' => Whole: definition,
+            MEMO_TAG => Whole: memo,
+            b'm' => Whole: search_attributes,
+            b'R' => Whole: last_result,
+            b'F' => Whole: last_failure,
+        }
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        ScheduleState::encode(self)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<ScheduleState, CodecError> {
+        ScheduleState::decode(bytes)
+    }
+
+    fn heap_bytes(&self) -> usize {
+        size_of::<ScheduleState>() + codec::size(self)
     }
 }

@@ -103,7 +103,7 @@ impl Validate for Record {
             Record::Event(event) | Record::Flushed(event) => {
                 !is_deeper(&event.bytes, nesting::LEVELS_MAX, &nesting::Unknown)
             }
-            Record::Copied(_) => true,
+            Record::Copied(_) | Record::Drafted { .. } => true,
             // The most frequent internal record contains no API message.
             Record::Internal(record) => matches!(record, InternalRecord::ActivityStarted { .. }),
         }

@@ -7,13 +7,14 @@ use crate::{
         codec::CodecError,
         key::{RunKey, WorkflowKey},
         limits::Limits,
+        overflow,
         rows::{self, Row},
     },
     deployment::{self, DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
     schedule::{self, ScheduleKey, state::ScheduleState},
     standalone::{self, Standalone, StandaloneKey, StandaloneRun},
     task::Offer,
-    workflow::{execution::Execution, record::EncodedEvent, run_rows},
+    workflow::{execution::Execution, history_rows, record::EncodedEvent},
 };
 
 /// Read access to a shard's tables. The storage layer implements the row lookups; the provided methods decode them.
@@ -67,7 +68,7 @@ pub trait StateReader {
     /// The events of a run, starting at event id `from`.
     fn history(&self, run: &RunKey, from: i64) -> Vec<EncodedEvent> {
         let events = |row: Vec<u8>| {
-            run_rows::events_of(&row, from)
+            history_rows::events_of(&row, from)
                 .inspect_err(|error| self.unreadable(run, error))
                 .unwrap_or_default()
         };
@@ -79,7 +80,10 @@ pub trait StateReader {
     }
 
     fn schedule(&self, key: &ScheduleKey) -> Option<Arc<ScheduleState>> {
-        let state = ScheduleState::decode(&self.row(&schedule::rows::state_key(key))?);
+        let state_key = schedule::rows::state_key(key);
+        let state = overflow::decode(&state_key, &self.row(&state_key)?, |from, to| {
+            self.first_rows(from, to, usize::MAX)
+        });
         readable(self, key, state).map(Arc::new)
     }
 

@@ -609,14 +609,14 @@ fn rows_written_by_a_workflow() {
         before = now;
     }
     expect![[r#"
-        start order-1                    10 rows, 1684 bytes,  0 removed
-        signal order-1 name=paid          2 rows,  735 bytes,  0 removed
+        start order-1                    10 rows, 1689 bytes,  0 removed
+        signal order-1 name=paid          2 rows,  739 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    5 rows, 1673 bytes,  2 removed
+        finish order-1 activity=charge    5 rows, 1678 bytes,  2 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
-        complete-activity order-1 charge ok  4 rows, 1150 bytes,  2 removed
+        complete-activity order-1 charge ok  4 rows, 1154 bytes,  2 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      8 rows, 1594 bytes,  6 removed
+        finish order-1 complete=done      8 rows, 1599 bytes,  6 removed
         delete order-1                    0 rows,    0 bytes, 13 removed
     "#]]
     .assert_eq(&table);

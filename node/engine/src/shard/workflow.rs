@@ -2,6 +2,7 @@
 
 mod decide;
 mod dedup;
+pub(super) mod drafter;
 mod import;
 pub(super) mod prefetch;
 mod reset;
@@ -269,9 +270,11 @@ impl Actor for Workflow {
         batch: &mut Batch<RunChanges>,
         reader: &dyn StateReader,
     ) {
-        if let Request::Prefetched { request, histories } = request {
+        if let Request::Prefetched { request, histories, draft } = request {
             batch.changes.prefetched = histories;
+            batch.changes.draft = draft;
             batch.decide_request(self, call, &request, ctx, reader);
+            batch.changes.draft = None;
             return batch.changes.prefetched.clear();
         }
         batch.decide_request(self, call, &request, ctx, reader);

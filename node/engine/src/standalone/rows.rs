@@ -15,6 +15,7 @@ use crate::{
         entity::EntityKey,
         heap::encoded_bytes,
         key::{WorkflowKey, block},
+        overflow,
         rows::{self, ApplyError, Kind, Rows},
         time::Time,
         usage::{self, Account, Charge},
@@ -47,17 +48,10 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
     if !before.is_some_and(|before| list::is_same(before, &after)) {
         rows::replace(rows, before.and_then(list_row), list_row(&after));
     }
-    let key = state_key(&change.run);
-    if after.deleted {
-        if rows.get(&current).as_deref() == Some(change.run.run.run_id.as_bytes()) {
-            rows.delete(current);
-        }
-        rows.delete(key);
-    } else if before.is_none() {
-        rows.put_new_state(key, after.clone());
-    } else {
-        rows.put_state(key, after.clone());
+    if after.deleted && rows.get(&current).as_deref() == Some(change.run.run.run_id.as_bytes()) {
+        rows.delete(current);
     }
+    overflow::replace(rows, state_key(&change.run), before, (!after.deleted).then_some(&after));
     Ok(after)
 }
 
@@ -181,8 +175,8 @@ impl EntityKey for StandaloneKey {
     fn remove(&self, rows: &mut impl Rows) {
         for (row, state) in states(rows, self) {
             usage::replace(rows, state.as_ref().and_then(charge), None);
-            let listed = state.as_ref().and_then(list_row).map(|(key, _)| key);
-            listed.into_iter().chain([row]).for_each(|key| rows.delete(key));
+            rows::replace(rows, state.as_ref().and_then(list_row), None);
+            overflow::remove(rows, row);
         }
         rows.delete(current_key(self));
     }
@@ -199,6 +193,5 @@ pub(crate) fn tasks(rows: &impl Rows, key: &StandaloneKey) -> Option<Vec<Offer>>
 fn states(rows: &impl Rows, key: &StandaloneKey) -> Vec<(Vec<u8>, Option<Standalone>)> {
     let mut from = kind_start(key.slot(), Kind::Standalone, key.kind);
     push(&mut from, &key.named);
-    let found = rows.scan(from.clone(), rows::end_of(&from));
-    found.into_iter().map(|(key, bytes)| (key, Standalone::decode(&bytes).ok())).collect()
+    overflow::states(rows, from)
 }

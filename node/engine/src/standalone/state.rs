@@ -10,6 +10,7 @@ pub use crate::workflow::execution::standalone::{
 use crate::{
     base::{
         codec::{self, CodecError},
+        field::{Visitor, Whole, fields},
         heap,
         mutant::{self, Mutant},
         rows::StoredState,
@@ -25,6 +26,16 @@ pub const STANDALONE_KIND: u8 = b'x';
 const STANDALONE_VERSION: u8 = 1;
 
 impl StoredState for Standalone {
+    fn fields(visitor: &mut impl Visitor<Self>) {
+        fields! { visitor;
+            b'S' => Whole: args,
+            b'L' => Whole: links,
+            b'O' => Whole: outcome,
+            b'B' => Whole: body,
+            b'K' => Whole: callbacks,
+        }
+    }
+
     fn encode(&self) -> Vec<u8> {
         Standalone::encode(self)
     }

@@ -44,7 +44,7 @@ use crate::{
     base::{key::WorkflowKey, limits::Limits, reject::Reject, time::Time, token::TaskToken},
     entity::open::OpenEntities,
     schedule::outbound::OutboundRequest,
-    shard::{Call, Input, Output, Shard, prefetch},
+    shard::{Call, Input, Output, STEP_BYTES, Shard, prefetch},
     task::{Offer, OfferedTask},
     workflow::{
         execution::Execution,
@@ -60,9 +60,18 @@ pub fn check(scenario: &str, expect: Expect) {
 }
 
 pub fn check_with(scenario: &str, limits: Limits, expect: Expect) {
-    let mut runner = Scenario::new(limits);
-    for line in scenario.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        runner.step(line);
+    let run = |draft_step_bytes| {
+        let mut runner = Scenario { draft_step_bytes, ..Scenario::new(limits.clone()) };
+        for line in scenario.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'))
+        {
+            runner.step(line);
+        }
+        runner
+    };
+
+    let runner = run(STEP_BYTES);
+    if scenario.contains("reset ") {
+        assert_eq!(run(1).outlines(), runner.outlines(), "drafted resets lead to the same histories");
     }
     expect.assert_eq(&runner.end());
 }
@@ -105,6 +114,8 @@ pub struct Scenario {
     held: Vec<(u64, crate::entity::entry::Entry)>,
     output: String,
     pending: OpenEntities,
+    /// The size above which a reset is drafted.
+    pub draft_step_bytes: usize,
 }
 
 impl Scenario {
@@ -115,6 +126,7 @@ impl Scenario {
             tables,
             now: START,
             term: 1,
+            draft_step_bytes: STEP_BYTES,
             next_call: 1,
             replies: BTreeMap::new(),
             messages: BTreeMap::new(),
@@ -322,11 +334,17 @@ impl Scenario {
         self.replies.remove(&call).unwrap_or(Ok(Reply::Done))
     }
 
+    /// Runs lines that are separated by semicolons.
+    pub fn steps(&mut self, lines: &str) {
+        lines.split(';').for_each(|line| self.step(line.trim()));
+    }
+
     pub fn call(&mut self, id: &str, request: Request) -> Call {
         let call = self.next_call;
         self.next_call += 1;
         let workflow = WorkflowKey::new(NAMESPACE, id);
-        self.input(Input::request(call, prefetch((workflow, request).into(), &self.tables)));
+        let request = self.prepare((workflow, request).into());
+        self.input(Input::request(call, request));
         call
     }
 

@@ -23,6 +23,9 @@ use crate::base::{
     time::{Time, proto_duration},
 };
 
+/// The tag of the memo among the [overflow rows](crate::base::overflow) of a state.
+pub const MEMO_TAG: u8 = b'M';
+
 const ROW_KIND: u8 = b'V';
 const ROW_VERSION: u8 = 1;
 
@@ -49,6 +52,8 @@ pub struct Row {
     pub root_workflow_id: String,
     pub root_run_id: String,
     pub first_run_id: String,
+    /// `memo` lacks the memo of the user, which is in the overflow row [`MEMO_TAG`] of the state.
+    pub has_large_memo: bool,
 }
 
 pub(super) type Bytes = serde_bytes::ByteBuf;
@@ -94,6 +99,15 @@ impl Row {
             task_queue: self.task_queue.clone(),
             ..WorkflowExecutionInfo::default()
         }
+    }
+
+    /// Adds a large memo, given as the encoding of that field of the state.
+    pub fn add_memo(&mut self, encoded: &[u8]) -> Result<(), CodecError> {
+        let mut memo: BTreeMap<String, Bytes> = codec::decode_body(encoded)?;
+        memo.append(&mut self.memo);
+        self.memo = memo;
+        self.has_large_memo = false;
+        Ok(())
     }
 
     /// Sets the attributes of a priority. Each is absent if the priority leaves it at its default.
@@ -217,6 +231,7 @@ mod tests {
             root_workflow_id: "rw".to_owned(),
             root_run_id: "rr".to_owned(),
             first_run_id: "f".to_owned(),
+            has_large_memo: true,
         };
         let lines: Vec<String> = row
             .encode()
@@ -229,7 +244,7 @@ mod tests {
             000000000005000000000000000600000000000000010000000000000001000000000000006d0100
             00000000000037010000000000000001000000000000007301000000000000003801020000000000
             0000706e020000000000000070770200000000000000707202000000000000007277020000000000
-            00007272010000000000000066"#]]
+            0000727201000000000000006601"#]]
         .assert_eq(&lines.join("\n"));
         assert_eq!(Row::decode(&row.encode()).unwrap(), row);
     }

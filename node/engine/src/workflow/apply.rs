@@ -68,6 +68,8 @@ pub fn apply(execution: &mut Execution, record: &Record) {
             append(execution, event);
         }
         Record::Internal(record) => apply_internal(execution, record),
+        // The caller has loaded the draft as `execution`.
+        Record::Drafted { .. } => {}
     }
 }
 

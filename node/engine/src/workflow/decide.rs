@@ -161,6 +161,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         | Request::Reset { .. }
         | Request::Import(_)
         | Request::Prefetched { .. }
+        | Request::Batched { .. }
         | Request::Read { .. }
         | Request::Watch { .. } => {
             Err(Reject::Internal(format!("{} is not decided by a run", request.kind())))
@@ -240,7 +241,7 @@ pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static 
     let unseen = tx.records.iter().rev().map_while(|record| match record {
         Record::Event(record) => event::waits_for_task(event_type(&record.event)).then_some(1),
         Record::Internal(_) => Some(0),
-        Record::Flushed(_) | Record::Copied(_) => None,
+        Record::Flushed(_) | Record::Copied(_) | Record::Drafted { .. } => None,
     });
     let events = execution.history_length() + i64::from(started) - unseen.sum::<i64>();
     let grows_state = |record: &Record| {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use everlog_proto::api::common::v1::{Payload, WorkflowExecution};
 
 use crate::{
-    base::{codec::Proto, payload},
+    base::{codec::Proto, field::overflows, payload},
     visibility::{Closed, PROBLEM, Parent, Row, encode_payloads},
     workflow::{
         execution::Execution,
@@ -22,6 +22,7 @@ impl Row {
         let root = start.root_workflow_execution.as_ref().filter(|root| !root.workflow_id.is_empty());
         let (root_workflow_id, root_run_id) = root.map_or_else(own, named);
         let parent = start.parent_workflow_execution.as_ref().filter(|parent| !parent.workflow_id.is_empty());
+        let has_large_memo = overflows(&execution.visible.memo);
         Row {
             namespace_id: key.workflow.namespace_id.to_string(),
             workflow_id: key.workflow.workflow_id.to_string(),
@@ -37,7 +38,8 @@ impl Row {
                 history_size_bytes: execution.history_bytes,
                 state_transition_count: execution.state_transitions,
             }),
-            memo: encode_payloads(&execution.visible.memo),
+            memo: if has_large_memo { BTreeMap::new() } else { encode_payloads(&execution.visible.memo) },
+            has_large_memo,
             search_attributes: encode_payloads(&search_attributes(execution)),
             parent: parent.map(|parent| Parent {
                 namespace_id: start.parent_workflow_namespace_id.clone(),

@@ -33,6 +33,9 @@ pub enum Record {
     Flushed(Event),
     /// Events that a reset copies from another run. Each takes effect like a [`Record::Event`].
     Copied(Vec<EncodedEvent>),
+    /// The run begins with the state and the history of its [draft](super::draft), after this many commands.
+    /// `logged` repeats its first event and those that no earlier run has, for the event log.
+    Drafted { steps: u64, logged: Vec<EncodedEvent> },
 }
 
 impl Record {
@@ -40,12 +43,10 @@ impl Record {
     pub fn events(&self) -> impl Iterator<Item = EncodedEvent<&Bytes>> {
         let (own, copied) = match self {
             Record::Event(event) | Record::Flushed(event) => (Some(event.encoded()), &[][..]),
-            Record::Internal(_) => (None, &[][..]),
+            Record::Internal(_) | Record::Drafted { .. } => (None, &[][..]),
             Record::Copied(events) => (None, &events[..]),
         };
-        let copied =
-            copied.iter().map(|it| EncodedEvent { id: it.id, event_type: it.event_type, bytes: &it.bytes });
-        own.into_iter().chain(copied)
+        own.into_iter().chain(copied.iter().map(EncodedEvent::borrowed))
     }
 }
 
@@ -70,6 +71,10 @@ impl EncodedEvent<&Bytes> {
 }
 
 impl EncodedEvent {
+    pub fn borrowed(&self) -> EncodedEvent<&Bytes> {
+        EncodedEvent { id: self.id, event_type: self.event_type, bytes: &self.bytes }
+    }
+
     pub fn decode(&self) -> Event {
         Event::of_bytes(self.bytes.clone()).expect("it was made from a decoded event")
     }

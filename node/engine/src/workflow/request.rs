@@ -1,6 +1,9 @@
 //! Requests to a workflow. Client requests wrap the API's messages; the others are internal.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use everlog_proto::api::{
     enums::v1::{
@@ -22,8 +25,9 @@ use everlog_proto::api::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::{execution::Execution, record::EncodedEvent};
 use crate::{
-    base::{codec::Proto, dedup::CommandId, key::RunKey, token::TaskToken},
+    base::{codec::Proto, dedup::CommandId, key::RunKey, shared::Shared, time::Time, token::TaskToken},
     deployment::WorkerVersion,
     workflow::{
         decide::import::Import,
@@ -190,7 +194,49 @@ pub enum Request {
     Prefetched {
         request: Box<Request>,
         histories: Vec<HistoryPrefix>,
+        draft: Option<Box<ResetDraft>>,
     },
+    /// Another request, from a batch, which may repeat it at any later time.
+    Batched {
+        request: Box<Request>,
+        /// The start of the batch.
+        since: Time,
+        /// If the request names no run: the one that was current before its first attempt.
+        since_run_id: String,
+    },
+}
+
+/// The part of a reset's new run that has been decided so far.
+#[derive(Clone, Debug)]
+pub struct ResetDraft {
+    pub base: Arc<Execution>,
+    /// The id of the first event that is not copied.
+    pub point: i64,
+    pub execution: Shared<Execution>,
+    /// The number of commands that have stored it. See [`super::draft`].
+    pub steps: u64,
+    pub last_copied: Option<EncodedEvent>,
+    /// The events that the reset itself has written at the point.
+    pub own_events: Vec<EncodedEvent>,
+    /// The number of later events that were considered for reapplying, and the last of them.
+    pub considered: usize,
+    pub last_considered: Option<EncodedEvent>,
+}
+
+impl ResetDraft {
+    pub fn new(base: Arc<Execution>, point: i64, run_id: &str) -> ResetDraft {
+        let execution = Execution::fresh(base.key().workflow.run(run_id)).into();
+        ResetDraft {
+            base,
+            point,
+            execution,
+            steps: 0,
+            last_copied: None,
+            own_events: Vec::new(),
+            considered: 0,
+            last_considered: None,
+        }
+    }
 }
 
 /// The events `from..=to` of a run, whose history ended at `to` when they were read.
@@ -202,7 +248,7 @@ pub struct HistoryPrefix {
     /// The hash of the run's history up to `to`.
     pub hash: u64,
     /// The encoded events. For a run after the base of a reset, only those that may be reapplied.
-    pub events: Vec<super::record::EncodedEvent>,
+    pub events: Vec<EncodedEvent>,
     /// Whether `events` has all of them.
     pub is_whole: bool,
 }
@@ -300,9 +346,19 @@ pub enum TaskEnd {
 }
 
 impl Request {
+    /// The request without the variants that only wrap another.
+    pub fn inner(&self) -> &Request {
+        match self {
+            Request::Once { request, .. }
+            | Request::Prefetched { request, .. }
+            | Request::Batched { request, .. } => request.inner(),
+            request => request,
+        }
+    }
+
     /// The versioning overrides that this request sets.
     pub fn versioning_overrides(&self) -> Vec<&VersioningOverride> {
-        let options = match self {
+        let options = match self.inner() {
             Request::Start(start) | Request::UpdateWithStart { start, .. } => {
                 return Vec::from_iter(&start.versioning_override);
             }
@@ -379,7 +435,9 @@ impl Request {
             Request::Message(_) => "message",
             Request::Delivered { .. } => "delivered",
             Request::Wake => "wake",
-            Request::Once { request, .. } | Request::Prefetched { request, .. } => request.kind(),
+            Request::Once { .. } | Request::Prefetched { .. } | Request::Batched { .. } => {
+                self.inner().kind()
+            }
         }
     }
 }

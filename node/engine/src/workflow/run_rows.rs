@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bytes::Bytes;
 use everlog_proto::api::common::v1::Payload;
 use prost::Message;
 
@@ -12,19 +11,21 @@ use crate::{
         entity::{EntityKey, catch_panic},
         key::WorkflowKey,
         mutant::{self, Mutant},
+        overflow,
         rows::{
             self, ApplyError, Kind, Rows, StoredState, check_version, current_key, execution_key,
-            history_key, history_start, run_row, wake_key,
+            history_start, run_row, wake_key,
         },
     },
     task::{self, Offer},
     visibility::{Row as ListRow, index},
     workflow::{
         apply::apply_change,
+        draft,
         execution::Execution,
-        pending,
+        history_rows, pending,
         problem::{self, Problems},
-        record::{Change, EncodedEvent, Event, InternalRecord, Record},
+        record::{Change, InternalRecord, Record},
         size,
     },
 };
@@ -35,10 +36,14 @@ pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, Ap
     let before = rows.state::<Execution>(&key)?;
     let found = before.as_ref().map_or(0, |execution| execution.version);
     check_version(&change.run, change.version, found)?;
+    let drafted = match change.records.first() {
+        Some(Record::Drafted { steps, .. }) => Some(draft::adopt(rows, &change.run, *steps)?),
+        _ => None,
+    };
     let after = match &change.prepared {
         Some(prepared) => prepared.clone(),
         None => {
-            let mut execution = before.as_deref().cloned().unwrap_or_default();
+            let mut execution = drafted.or_else(|| before.as_deref().cloned()).unwrap_or_default();
             apply_change(&mut execution, change);
             if mutant::is(Mutant::ReplicaDiffers) {
                 execution.requests.signal_count = 0;
@@ -76,10 +81,7 @@ fn write(
     {
         rows.upsert(current_key(&run.workflow), run.run_id.as_bytes().to_vec());
     }
-    let events: Vec<_> = change.records.iter().flat_map(Record::events).collect();
-    for events in in_rows(&events) {
-        rows.put_new(history_key(run, events[0].id), history_bytes(events));
-    }
+    history_rows::append(rows, run, &change.records);
     match (before.is_some_and(pending::has_work), pending::has_work(after)) {
         (false, true) => rows.put_new(run_row(Kind::PendingWork, run), Vec::new()),
         (true, false) => rows.delete(run_row(Kind::PendingWork, run)),
@@ -107,10 +109,7 @@ fn write(
         let old = before.map(ListRow::of);
         index::replace(rows, run.workflow.slot(), old.as_ref(), Some(&ListRow::of(after)))?;
     }
-    match before {
-        None => rows.put_new_state(state_key, after.clone()),
-        Some(_) => rows.put_state(state_key, after.clone()),
-    }
+    overflow::replace(rows, state_key, before, Some(after));
     Ok(())
 }
 
@@ -151,7 +150,7 @@ pub(crate) fn delete(
     if rows.get(&current_key(&run.workflow)).as_deref() == Some(run.run_id.as_bytes()) {
         rows.delete(current_key(&run.workflow));
     }
-    rows.delete(run_row(Kind::Execution, run));
+    overflow::replace(rows, execution_key(run), before, None);
     rows.delete_numbered(history_start(run));
     // Deleting a missing row would leave a tombstone, which every new leader has to scan.
     if before.is_none_or(pending::has_work) {
@@ -166,59 +165,6 @@ pub(crate) fn delete(
         index::replace(rows, run.workflow.slot(), Some(&ListRow::of(before)), None)?;
     }
     Ok(())
-}
-
-/// A history row is read whole, even for one event, so it ends with the event that exceeds this size.
-const HISTORY_ROW_BYTES_MAX: usize = 64 << 10;
-
-/// Splits the events of one change into rows.
-pub(crate) fn in_rows<'a>(
-    events: &'a [EncodedEvent<&'a Bytes>],
-) -> impl Iterator<Item = &'a [EncodedEvent<&'a Bytes>]> {
-    let mut bytes = 0;
-    events.chunk_by(move |before, _| {
-        bytes += before.bytes.len();
-        let fits = bytes < HISTORY_ROW_BYTES_MAX;
-        bytes = if fits { bytes } else { 0 };
-        fits
-    })
-}
-
-/// Encodes events as the API's `History` message. Concatenated rows are again a valid `History`.
-fn history_bytes(events: &[EncodedEvent<&Bytes>]) -> Vec<u8> {
-    const EVENTS_FIELD: u8 = 1 << 3 | 2;
-    let mut bytes = Vec::with_capacity(events.iter().map(|event| event.bytes.len() + 6).sum());
-    for event in events {
-        bytes.push(EVENTS_FIELD);
-        prost::encoding::encode_varint(event.bytes.len() as u64, &mut bytes);
-        bytes.extend_from_slice(event.bytes);
-    }
-    bytes
-}
-
-/// Decodes concatenated history rows.
-pub fn decode_history(bytes: &[u8]) -> Result<everlog_proto::api::history::v1::History, prost::DecodeError> {
-    everlog_proto::api::history::v1::History::decode(bytes)
-}
-
-/// Decodes the events of a history row from id `from` on, keeping their original bytes.
-pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeError> {
-    let mut events = Vec::new();
-    while !row.is_empty() {
-        let whole = row;
-        prost::encoding::decode_key(&mut row)?;
-        let length = prost::encoding::decode_varint(&mut row)? as usize;
-        let Some((bytes, rest)) = row.split_at_checked(length) else {
-            // The row is truncated; let the protobuf decoder produce the error.
-            return decode_history(whole).map(|_| events);
-        };
-        row = rest;
-        let event = Event::of_bytes(Bytes::copy_from_slice(bytes))?;
-        if event.event.event_id >= from {
-            events.push(event);
-        }
-    }
-    Ok(events)
 }
 
 /// The value of a wake-up row: the wall-clock time of the run's latest activity, to detect a clock rollback.
@@ -254,10 +200,11 @@ impl EntityKey for WorkflowKey {
             if let Some(run) = run {
                 let _ = rows.attempt(|rows| catch_panic(|| delete(rows, Some(&run), &run)));
             }
-            rows.delete(key);
+            overflow::remove(rows, key);
         }
         let (from, to) = rows::histories_of(self);
         rows.delete_range(from, to);
+        rows.delete_range(draft::start(self), rows::end_of(&draft::start(self)));
         rows.delete(current_key(self));
     }
 }
@@ -271,7 +218,5 @@ pub(crate) fn tasks(rows: &impl Rows, workflow: &WorkflowKey) -> Option<Vec<Offe
 
 /// The runs of a workflow: the row key of each, and its state if that can be decoded.
 fn executions(rows: &impl Rows, workflow: &WorkflowKey) -> Vec<(Vec<u8>, Option<Execution>)> {
-    let from = rows::executions_start(workflow);
-    let found = rows.scan(from.clone(), rows::end_of(&from));
-    found.into_iter().map(|(key, bytes)| (key, Execution::decode(&bytes).ok())).collect()
+    overflow::states(rows, rows::executions_start(workflow))
 }

@@ -22,7 +22,6 @@ use openraft::{Instant as _, ReadPolicy, ServerState};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::watch;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::propose::{Applied, Pending, Proposal, ProposeError};
 use super::recovery::Trust;
@@ -640,15 +639,9 @@ impl Group {
     }
 }
 
-/// The sum of the hashes of all rows, which does not depend on their order. `None` if a row is unreadable.
+/// `None` if a row is unreadable.
 fn hash_rows(view: &View, ranges: Vec<KeyRange>) -> Option<Bytes> {
-    const WINDOW_BYTES: usize = 16 << 20;
-    let mut sum = 0_u128;
-    for row in view.rows(ranges, WINDOW_BYTES) {
-        let (key, value) = row.ok()?;
-        sum = sum.wrapping_add(xxh3_128_with_seed(&key, xxh3_64(&value)));
-    }
-    Some(Bytes::copy_from_slice(&sum.to_be_bytes()))
+    Some(Bytes::copy_from_slice(&view.hash(ranges).ok()?.to_be_bytes()))
 }
 
 /// Disables openraft's heartbeat timer while the leader is the only member, so that an idle node does not wake up.

@@ -1,32 +1,39 @@
-//! A backup file: a header and records, stored in [blocks](super::blocks).
+//! A backup file: a header, and the chunks of one stream of rows from each source node.
 //!
 //! ```text
-//! header as JSON | key | value | key | value | ... | an empty key
+//! "EVERBAK2" | header frame | chunk frame* | empty frame
+//! frame      bytes u32 | stream u64 | checksum u64 | content
 //! ```
 //!
-//! Each part is prefixed with its length as a little-endian `u32`. In a full backup, the records are rows, in any
-//! order. In an incremental backup they are the positions and payloads of log entries.
+//! The header is JSON. A checksum is the XXH3 of the content, seeded with the stream and the checksum of the frame
+//! before it. So a frame is verified before it is used, and cannot be moved or left out.
 
-use std::io::{self, Read, Write};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read, Write},
+};
 
 use anyhow::{Context, Result, ensure};
-use everlog_engine::{base::time::Time, cluster::FEATURE_LEVEL};
+use everlog_engine::{
+    base::{backup_mark::BackupMark, time::Time},
+    cluster::FEATURE_LEVEL,
+};
 use everlog_raft::data_dir::FORMAT_VERSION;
+use everlog_raft_store::{ChunkReader, Verifier};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::blocks::{BlockReader, BlockWriter};
-
+/// The start of a file, which the version of this container follows.
+const MAGIC: &[u8; 7] = b"EVERBAK";
+const VERSION: u8 = b'2';
 pub(super) const PREFIX: &str = "everlog-";
 pub(super) const SUFFIX: &str = ".backup";
 const FOREIGN: &str = "not an Everlog backup";
-/// Memory for a part is reserved up to this size before it is read.
-const RESERVED_BYTES_MAX: u64 = 4 << 20;
 const DAMAGED: &str = "the backup is damaged or incomplete";
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Header {
     /// The format version of the rows, which is that of the data directory.
-    #[serde(rename = "form")]
     pub format_version: u32,
     pub release: String,
     pub cluster_id: String,
@@ -37,21 +44,28 @@ pub struct Header {
     pub ends: Vec<End>,
     /// The name of the base backup, if this one is incremental.
     pub base: Option<String>,
+    /// Why this backup is full, although an incremental one was wanted.
+    pub full_because: Option<String>,
+    /// A random number, which is part of the backup's [mark](BackupMark).
+    pub id: u64,
+    /// An estimate of the size of a full backup at this time.
+    pub stored_bytes: u64,
 }
 
-/// The last log entry of a shard that a backup includes.
+/// The last log entry and the last sequence number of a shard that a backup includes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct End {
     pub index: u64,
-    /// `None` if the entry had been purged from the log.
-    pub hash: Option<u64>,
+    pub sequence: u64,
 }
 
-#[derive(Serialize, Deserialize)]
-pub(super) struct EntryKey {
-    pub(super) shard: u16,
-    pub(super) index: u64,
-    pub(super) term: u64,
+/// The start of an incremental backup.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Base {
+    Backup(Box<Header>),
+    /// There is none, for this reason.
+    Missing(String),
 }
 
 impl Header {
@@ -67,6 +81,10 @@ impl Header {
         Ok(())
     }
 
+    pub(super) fn mark(&self) -> BackupMark {
+        BackupMark { time: self.time, id: self.id }
+    }
+
     /// Returns the backup's file name.
     pub fn name(&self) -> String {
         format!("{PREFIX}{}{SUFFIX}", self.time.proto().to_string().replace([':', '-'], ""))
@@ -77,83 +95,110 @@ impl Header {
 #[derive(Debug)]
 pub struct Summary {
     pub header: Header,
-    /// The number of rows or log entries.
-    pub records: u64,
+    pub rows: u64,
 }
 
-pub(super) struct Writer<W: Write>(BlockWriter<W>);
+pub(super) struct Writer<W> {
+    to: W,
+    checksum: u64,
+}
 
 impl<W: Write> Writer<W> {
-    pub(super) fn new(to: W, header: &Header) -> io::Result<Self> {
-        let mut writer = Writer(BlockWriter::new(to)?);
-        writer.part(&serde_json::to_vec(header)?)?;
+    pub(super) fn new(mut to: W, header: &Header) -> io::Result<Self> {
+        to.write_all(&[&MAGIC[..], &[VERSION]].concat())?;
+        let mut writer = Writer { to, checksum: 0 };
+        writer.frame(0, &serde_json::to_vec(header)?)?;
         Ok(writer)
     }
 
-    pub(super) fn record(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        self.part(key)?;
-        self.part(value)
+    pub(super) fn chunk(&mut self, stream: u64, chunk: &[u8]) -> io::Result<()> {
+        assert!(!chunk.is_empty(), "an empty frame ends the file");
+        self.frame(stream, chunk)
     }
 
     pub(super) fn finish(mut self) -> io::Result<()> {
-        self.part(&[])?;
-        self.0.finish()
+        self.frame(0, &[])?;
+        self.to.flush()
     }
 
-    fn part(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.append(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
-        self.0.append(bytes)
+    fn frame(&mut self, stream: u64, content: &[u8]) -> io::Result<()> {
+        let bytes = u32::try_from(content.len()).map_err(io::Error::other)?;
+        self.checksum = xxh3_64_with_seed(content, self.checksum ^ stream);
+        self.to.write_all(
+            &[&bytes.to_le_bytes()[..], &stream.to_le_bytes(), &self.checksum.to_le_bytes()].concat(),
+        )?;
+        self.to.write_all(content)
     }
 }
 
-pub(super) struct Reader<R>(BlockReader<R>);
+pub(super) struct Reader<R> {
+    from: R,
+    checksum: u64,
+    /// The content of the last frame.
+    content: Vec<u8>,
+}
 
 impl<R: Read> Reader<R> {
     pub(super) fn new(from: R) -> Result<(Header, Self)> {
-        let mut reader = Reader(BlockReader::new(from).context(FOREIGN)?);
-        Ok((serde_json::from_slice(&reader.part()?).context(DAMAGED)?, reader))
+        let mut reader = Reader { from, checksum: 0, content: Vec::new() };
+        ensure!(reader.array().context(FOREIGN)? == *MAGIC, FOREIGN);
+        ensure!(
+            reader.array().context(DAMAGED)? == [VERSION],
+            "the backup has another format version than this build reads; use the build of Everlog that wrote it"
+        );
+
+        reader.frame().context(DAMAGED)?;
+        Ok((serde_json::from_slice(&reader.content).context(DAMAGED)?, reader))
     }
 
-    /// Reads the next record. The file is known to be complete only once this returns `None`.
-    pub(super) fn record(&mut self) -> Result<Option<(Vec<u8>, Vec<u8>)>> {
-        let key = self.part()?;
-        if key.is_empty() {
-            ensure!(self.0.read(&mut [0]).context(DAMAGED)? == 0, DAMAGED);
+    /// Reads the next chunk, with its stream. The file is known to be complete only once this returns `None`.
+    pub(super) fn chunk(&mut self) -> Result<Option<(u64, &[u8])>> {
+        let stream = self.frame().context(DAMAGED)?;
+        if self.content.is_empty() {
+            ensure!(self.from.read(&mut [0]).context(DAMAGED)? == 0, DAMAGED);
             return Ok(None);
         }
-        Ok(Some((key, self.part()?)))
+        Ok(Some((stream, &self.content)))
     }
 
-    fn part(&mut self) -> Result<Vec<u8>> {
-        let mut length = [0; 4];
-        self.0.read_exact(&mut length).context(DAMAGED)?;
-        let length = u64::from(u32::from_le_bytes(length));
-        let mut bytes = Vec::with_capacity(length.min(RESERVED_BYTES_MAX) as usize);
-        let read = self.0.by_ref().take(length).read_to_end(&mut bytes).context(DAMAGED)?;
-        ensure!(read as u64 == length, DAMAGED);
+    /// Reads and verifies a frame, and returns its stream.
+    fn frame(&mut self) -> Result<u64> {
+        let bytes = u64::from(u32::from_le_bytes(self.array()?));
+        let stream = u64::from_le_bytes(self.array()?);
+        let checksum = u64::from_le_bytes(self.array()?);
+
+        // The buffer grows with the bytes that exist, since their number is not yet verified.
+        self.content.clear();
+        let read = self.from.by_ref().take(bytes).read_to_end(&mut self.content)?;
+        self.checksum = xxh3_64_with_seed(&self.content, self.checksum ^ stream);
+        ensure!(read as u64 == bytes && self.checksum == checksum, "a frame is invalid");
+        Ok(stream)
+    }
+
+    fn array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
+        self.from.read_exact(&mut bytes)?;
         Ok(bytes)
     }
 }
 
-/// Verifies only the checksums of a whole backup, which is about as fast as reading it.
-pub(super) fn verify_checksums(from: impl Read) -> Result<()> {
-    BlockReader::new(from).context(FOREIGN)?.skip_to_end().context(DAMAGED)
-}
-
-/// Reads all records of a backup, and verifies them.
-pub fn verify(from: impl Read) -> Result<Summary> {
-    let ((header, mut reader), mut records) = (Reader::new(from)?, 0);
-    while reader.record()?.is_some() {
-        records += 1;
+/// Reads a whole backup, verifies its checksums, and passes its rows to the verifier of its chain.
+pub(super) fn verify(from: impl Read, verifier: &mut Verifier) -> Result<Summary> {
+    let (header, mut reader) = Reader::new(from)?;
+    let mut streams = BTreeMap::<u64, ChunkReader>::new();
+    let mut rows = 0;
+    while let Some((stream, chunk)) = reader.chunk()? {
+        rows += verifier.read(streams.entry(stream).or_default(), chunk).context(DAMAGED)?;
     }
-    Ok(Summary { header, records })
+    streams.into_values().try_for_each(ChunkReader::finish).context(DAMAGED)?;
+    Ok(Summary { header, rows })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    type Content = (Header, Vec<(Vec<u8>, Vec<u8>)>);
+    type Content = (Header, Vec<(u64, Vec<u8>)>);
 
     fn content() -> Content {
         let header = Header {
@@ -161,33 +206,38 @@ mod tests {
             release: "1.2.3".into(),
             cluster_id: "id".into(),
             feature_level: 1,
-            ends: vec![End { index: 3, hash: Some(9) }],
+            ends: vec![End { index: 3, sequence: 9 }],
             base: None,
+            full_because: None,
+            id: 4,
+            stored_bytes: 8,
             time: Time(7),
         };
-        (header, vec![(b"empty".into(), Vec::new()), (b"key".into(), b"value".into())])
+        (header, vec![(1, b"first".into()), (3, b"second".into())])
     }
 
     fn written(is_finished: bool) -> Vec<u8> {
-        let ((header, rows), mut bytes) = (content(), Vec::new());
+        let ((header, chunks), mut bytes) = (content(), Vec::new());
         let mut writer = Writer::new(&mut bytes, &header).unwrap();
-        rows.iter().for_each(|(key, value)| writer.record(key, value).unwrap());
+        chunks.iter().for_each(|(stream, chunk)| writer.chunk(*stream, chunk).unwrap());
         if is_finished {
-            writer.finish().unwrap()
-        } else {
-            drop(writer)
+            writer.finish().unwrap();
         }
         bytes
     }
 
     fn read(bytes: &[u8]) -> Result<Content> {
         let (header, mut reader) = Reader::new(bytes)?;
-        Ok((header, std::iter::from_fn(|| reader.record().transpose()).collect::<Result<_>>()?))
+        let mut chunks = Vec::new();
+        while let Some((stream, chunk)) = reader.chunk()? {
+            chunks.push((stream, chunk.to_vec()));
+        }
+        Ok((header, chunks))
     }
 
     #[test]
     fn a_backup_round_trips() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-1.bin");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-2.bin");
         for bytes in [everlog_engine::testing::golden_file(path, || written(true)), written(true)] {
             assert_eq!(read(&bytes).unwrap(), content());
         }
@@ -202,21 +252,15 @@ mod tests {
     }
 
     #[test]
-    fn the_entry_key_format_is_stable() {
-        let key = bincode::serialize(&EntryKey { shard: 1, index: 2, term: 3 }).unwrap();
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-entry-key-1.bin");
-        assert_eq!(everlog_engine::testing::golden_file(path, || key.clone()), key);
-    }
-
-    #[test]
     fn corruption_is_always_detected() {
         assert!(read(&written(false)).is_err());
         let bytes = written(true);
         assert!((0..bytes.len()).all(|end| read(&bytes[..end]).is_err()));
+        assert!(read(&[&bytes[..], &[0]].concat()).is_err());
         for bit in 0..bytes.len() * 8 {
             let mut flipped = bytes.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            assert!(read(&flipped).is_err() && verify_checksums(&flipped[..]).is_err(), "bit {bit}");
+            assert!(read(&flipped).is_err(), "bit {bit}");
         }
     }
 }

@@ -8,12 +8,12 @@ use std::{path::Path, sync::Arc};
 use anyhow::{Context as _, Result, bail, ensure};
 use everlog_engine::cluster::{self, ApiKey, Member, MemberState, Record};
 use everlog_raft_store::{
-    Batch, Machine as _, Payload, Salvaged, Store, Value,
+    Machine as _, Payload, Restore, Salvaged, Store,
     threads::{block_on, spawn_blocking},
 };
 
 use super::{
-    file::{self, EntryKey, Reader, Summary},
+    file::{Reader, Summary},
     target::Target,
 };
 use crate::{admin::membership, runtime::state_machine::StateMachine, storage};
@@ -25,35 +25,25 @@ use everlog_raft::data_dir::{DataDir, Origin};
 pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<(Vec<Summary>, Vec<Arc<ApiKey>>)> {
     let data = &config.data_dir;
     ensure!(DataDir::origin(data)? == Origin::None, "the data directory {} is not empty", data.display());
-    let chain = target.chain(name)?;
-    for name in &chain {
-        target.header(name)?.check_readable().with_context(|| name.clone())?;
-    }
     // A damaged backup must leave the directory empty.
-    for name in &chain {
-        file::verify_checksums(target.open_for("verifying", name)?).with_context(|| name.clone())?;
-    }
+    let (summaries, inventory) = target.verify(name)?;
+
     let dir = DataDir::open(data, config.node_id, config.raft.shards)?;
     ensure!(dir.shards() == config.raft.shards, "the data directory {} is not empty", data.display());
     let mut opened = block_on(Opened::new(config, &dir, dir.path(), false))?;
     dir.begin_force_new_cluster()?;
-    let mut import = |write: &dyn Fn(&mut Batch)| block_on(opened.groups[0].import(write));
-    let mut summaries = Vec::new();
-    for name in &chain {
-        let ((header, mut reader), mut records) = (Reader::new(target.open_for("restoring", name)?)?, 0);
-        let machine = StateMachine::new(header.ends.len() as u16, None);
-        while let Some((key, value)) = reader.record()? {
-            let payload = Payload::new(value);
-            if header.base.is_some() {
-                let EntryKey { shard, index, term } = bincode::deserialize(&key)?;
-                import(&|batch| drop(machine.apply(shard.into(), index, term, &payload, batch)))?;
-            } else {
-                import(&|batch| batch.put(key.clone(), Value::Bytes(payload.bytes.clone())))?;
-            }
-            records += 1;
+
+    let mut restore = Restore::new(&mut opened.groups, inventory);
+    for name in target.chain(name)? {
+        let (_, mut reader) = Reader::new(target.open_for("restoring", &name)?)?;
+        while let Some((stream, chunk)) = reader.chunk()? {
+            restore.write(stream, chunk)?;
         }
-        summaries.push(Summary { header, records });
+        restore.end_backup()?;
     }
+
+    // The full backup has brought back the bytes of everything that was deleted after it.
+    dir.save_erased_seconds(summaries[0].header.time.proto().seconds)?;
     Ok((summaries, block_on(opened.force_new_cluster(config, &dir))?))
 }
 

@@ -70,18 +70,16 @@ fn create_backup(backups: &Backups, target: &mut Target, is_forced: bool) -> Res
     let now = context.clock.time();
     // Ignore backups from the future, taken with a wrong clock: they must neither delay nor expire the others.
     ours.retain(|header| header.time <= now + Duration::from_secs(1));
-    let newest = ours.iter().rev().find_map(|it| Some((it, target.chain(&it.name()).ok()?.len())));
-    backups.set_newest(newest.map(|(header, _)| header));
-    let is_due = newest.is_none_or(|(header, _)| now.since(header.time).as_secs() >= config.every_seconds);
+    let newest = ours.iter().rev().find(|it| target.chain(&it.name()).is_ok());
+    backups.set_newest(newest);
+    let is_due = newest.is_none_or(|header| now.since(header.time).as_secs() >= config.every_seconds);
     if !(is_forced || (is_due && context.router.is_leader(CLUSTER_SHARD))) {
         return Ok(());
     }
     // Also expire before the backup, since the target may be full.
     expire(target, &ours, config.keep)?;
-    let base = newest
-        .filter(|(header, chain)| *chain <= config.increments_max && target.can_build_on(header))
-        .map(|(header, _)| header);
-    let (cut, _guard) = block_on(Cut::find(backups, base))?;
+    let base = target.base(newest, config.increments_max);
+    let (cut, _guard) = block_on(Cut::find(backups, Some(&base)))?;
     let header = target.save(|file| Ok(cut.write(file, &target.encryption)?))?.header;
     tracing::info!(name = header.name(), base = header.base, "backup completed");
     backups.set_newest(Some(&header));

@@ -1,30 +1,35 @@
-//! A node as the source of some shards of a backup: it pins its tables, and serves rows or log entries page by page.
+//! A node as the source of some shards of a backup: it pins its tables, and serves their rows page by page.
 
 use std::{
     collections::BTreeMap,
+    io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use everlog_engine::base::reject::Reject;
-use everlog_raft_store::{KeyRange, View, ViewRows, threads::spawn_blocking};
-use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use super::{
-    READER_TIMEOUT,
-    file::{End, EntryKey},
+use everlog_engine::base::{backup_mark::BackupMark, reject::Reject};
+use everlog_raft_store::{
+    Export, View,
+    threads::{block_on, spawn_blocking},
 };
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::mpsc,
+    task::JoinHandle,
+    time::{Instant, timeout_at},
+};
+
+use super::{CHUNKS_AHEAD, READER_TIMEOUT, file::End};
 use crate::runtime::{
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
 
-/// A page ends with the record that exceeds this size.
+/// A page ends with the chunk that exceeds this size, or after this time: an increment may scan for long between two.
 const PAGE_BYTES: usize = 1 << 20;
+const PAGE_WAIT: Duration = Duration::from_secs(1);
 
 /// Suspends a shard's proposals, replacing any earlier hold. Zero releases it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -33,41 +38,51 @@ pub(super) struct HoldProposals {
     pub millis: u16,
 }
 
-/// Pins a snapshot of the node's tables under `id`. `since` has the ends of an earlier backup, or is empty.
+/// Pins a snapshot of the node's tables under `id`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PinTables {
     pub id: u64,
-    pub since: Vec<End>,
+    /// The mark of an earlier backup.
+    pub base: Option<BackupMark>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PinnedShards {
-    /// For each shard of the node: its last applied entry, and whether the log has all entries after `since`.
-    pub shards: BTreeMap<u16, (End, bool)>,
+    /// The shards of which the node has a replica.
+    pub shards: BTreeMap<u16, PinnedShard>,
     pub feature_level: u32,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PinnedShard {
+    pub end: End,
+    /// Whether the shard has the mark of the earlier backup.
+    pub continues_base: bool,
+    pub stored_bytes: u64,
+}
+
+/// Commits the mark of a backup whose cut has been found. Idempotent.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct MarkBackup {
+    pub shard: u16,
+    pub mark: BackupMark,
+}
+
+/// Requests the next page of a node's stream. Pages must be read in order, each once.
+///
+/// All shards of a node form one stream, because each generation of the value log has rows of all of them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ReadBackupPage {
     pub id: u64,
-    pub from: Cursor,
+    /// The shards, each with the last sequence number that the base has, or 0.
+    pub shards: BTreeMap<u16, u64>,
+    pub page: u64,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Page {
-    pub records: Vec<(Bytes, Bytes)>,
-    /// `None` on the last page of the stream.
-    pub next: Option<Cursor>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Cursor {
-    /// The rows of some shards after the first `read`, in a full backup. Pages must be read in order, each once.
-    ///
-    /// All shards of a node form one stream, because each generation of the value log has rows of all of them.
-    Rows { shards: Vec<u16>, read: u64 },
-    /// The log of a shard from an index on, in an incremental backup.
-    Entries { shard: u16, index: u64 },
+    pub chunks: Vec<Bytes>,
+    pub is_last: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -78,16 +93,22 @@ pub(super) struct UnpinTables {
 rpcs! {
     HoldProposals => ();
     PinTables => PinnedShards;
+    MarkBackup => ();
     ReadBackupPage => Page;
     UnpinTables => ();
 }
 
 struct Pinned {
     view: View,
-    /// Memory for sorting rows by address; see [`View::rows`].
-    window_bytes: usize,
-    /// Between two pages of rows: the number that were read, and the rest.
-    reader: Mutex<Option<(u64, ViewRows)>>,
+    /// Present between two pages.
+    stream: Mutex<Option<Stream>>,
+}
+
+/// The thread that exports the rows, and its output. The thread ends when this is dropped.
+struct Stream {
+    exporting: JoinHandle<io::Result<()>>,
+    chunks: mpsc::Receiver<Bytes>,
+    next_page: u64,
 }
 
 /// Pinned snapshots by id, each with the time of its last use.
@@ -100,7 +121,7 @@ impl Pins {
     }
 }
 
-pub(super) fn register(handlers: &mut Handlers, context: &NodeContext, window_bytes: usize) {
+pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
     let state = (context.clone(), Pins::default());
     handlers.add(context, async |context, HoldProposals { shard, millis }| {
         if let Some(shard) = context.shard(shard) {
@@ -108,11 +129,12 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext, window_by
         }
         Ok(())
     });
-    handlers.add(&state, move |(context, pins), PinTables { id, since }| async move {
-        pin(&context, pins, id, &since, window_bytes).await
+    handlers.add(&state, async |(context, pins), PinTables { id, base }| Ok(pin(&context, pins, id, base)));
+    handlers.add(context, async |context, MarkBackup { shard, mark }| {
+        context.propose(shard, mark.encode()).await
     });
-    handlers.add(&state, async |(context, pins), ReadBackupPage { id, from }| {
-        read(&context, &pins, id, from).await.map_err(|error| Reject::Unavailable(format!("{error:#}")))
+    handlers.add(&state, async |(context, pins), request: ReadBackupPage| {
+        read(&context, &pins, request).await.map_err(|error| Reject::Unavailable(format!("{error:#}")))
     });
     handlers.add(&state.1, async |pins, UnpinTables { id }| {
         pins.lock().remove(&id);
@@ -120,39 +142,23 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext, window_by
     });
 }
 
-async fn pin(
-    context: &NodeContext,
-    pins: Pins,
-    id: u64,
-    since: &[End],
-    window_bytes: usize,
-) -> Result<PinnedShards, Reject> {
-    let (view, mut shards) = (context.tables.pin(), BTreeMap::new());
-    for (shard, index) in
-        context.router.shards().filter_map(|shard| Some((shard, view.applied(shard.into())?)))
-    {
-        let mut continues = false;
-        if let Some(since) = since.get(usize::from(shard)) {
-            // A single node that was restored from an old copy of its directory has other entries at the same indexes.
-            // Without a hash, only a shard that has not moved is known to be the same.
-            let is_same = since.index == index && since.hash.is_none()
-                || hash(context, shard, since.index)
-                    .await
-                    .map_or(since.index == index, |is| since.hash == Some(is));
-            continues =
-                is_same && (context.group(shard)?.status().purged_index..=index).contains(&since.index);
-        }
-        shards.insert(shard, (End { index, hash: hash(context, shard, index).await }, continues));
+fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> PinnedShards {
+    let view = context.tables.pin();
+    let mut shards = BTreeMap::new();
+    for shard in context.router.shards() {
+        let Some(index) = view.applied(shard.into()) else { continue };
+        let slot = context.slots().of(shard).first().copied().unwrap_or_default();
+        let pinned = PinnedShard {
+            end: End { index, sequence: view.sequence(shard.into()) },
+            continues_base: base.is_some_and(|mark| context.tables.get(&mark.key(slot)).is_some()),
+            stored_bytes: context.tables.estimated_bytes(&context.slots().ranges(shard)),
+        };
+        shards.insert(shard, pinned);
     }
-    pins.lock()
-        .insert(id, (Arc::new(Pinned { view, window_bytes, reader: Mutex::default() }), Instant::now()));
-    tokio::spawn(unpin_when_idle(pins, id));
-    Ok(PinnedShards { shards, feature_level: context.cluster.borrow().feature_level })
-}
 
-async fn hash(context: &NodeContext, shard: u16, index: u64) -> Option<u64> {
-    let (term, bytes) = context.groups.store().entry(shard.into(), index).await.ok()?;
-    Some(xxh3_64_with_seed(&bytes.unwrap_or_default(), term))
+    pins.lock().insert(id, (Arc::new(Pinned { view, stream: Mutex::default() }), Instant::now()));
+    tokio::spawn(unpin_when_idle(pins, id));
+    PinnedShards { shards, feature_level: context.cluster.borrow().feature_level }
 }
 
 async fn unpin_when_idle(pins: Pins, id: u64) {
@@ -162,55 +168,53 @@ async fn unpin_when_idle(pins: Pins, id: u64) {
     pins.lock().remove(&id);
 }
 
-async fn read(context: &NodeContext, pins: &Pins, id: u64, from: Cursor) -> anyhow::Result<Page> {
-    let pinned = pins.lock().get_mut(&id).map(|(pinned, used)| {
+async fn read(context: &NodeContext, pins: &Pins, request: ReadBackupPage) -> anyhow::Result<Page> {
+    let pinned = pins.lock().get_mut(&request.id).map(|(pinned, used)| {
         *used = Instant::now();
         pinned.clone()
     });
     let pinned = pinned.context("the node has restarted, or the backup is read too slowly")?;
-    match from {
-        Cursor::Entries { shard, index } => {
-            entries(context, shard, index, pinned.view.applied(shard.into()).unwrap_or_default()).await
-        }
-        Cursor::Rows { shards, read } => {
-            let ranges = shards.iter().flat_map(|shard| context.slots().ranges(*shard)).collect();
-            spawn_blocking(move || pinned.rows(shards, ranges, read)).await?
-        }
+    let idle_stream = || pinned.stream.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut stream =
+        idle_stream().take().unwrap_or_else(|| Stream::start(context, &pinned.view, &request.shards));
+    ensure!(stream.next_page == request.page, "a page of the backup was requested out of order; try again");
+
+    let page = stream.next_page().await?;
+    if !page.is_last {
+        *idle_stream() = Some(stream);
     }
+    Ok(page)
 }
 
-async fn entries(context: &NodeContext, shard: u16, first: u64, last: u64) -> anyhow::Result<Page> {
-    let (mut records, mut bytes) = (Vec::new(), 0);
-    for index in first..=last {
-        if bytes >= PAGE_BYTES {
-            return Ok(Page { records, next: Some(Cursor::Entries { shard, index }) });
-        }
-        let entry = context.groups.store().entry(shard.into(), index).await;
-        if let (term, Some(entry)) = entry.context("the log was truncated during the backup; try again")? {
-            bytes += entry.len();
-            records.push((bincode::serialize(&EntryKey { shard, index, term })?.into(), entry));
-        }
+impl Stream {
+    fn start(context: &NodeContext, view: &View, shards: &BTreeMap<u16, u64>) -> Stream {
+        let export = |(&shard, &after): (&u16, &u64)| Export {
+            group: shard.into(),
+            ranges: context.slots().ranges(shard),
+            after,
+        };
+        let exports: Vec<Export> = shards.iter().map(export).collect();
+        let view = view.clone();
+        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let exporting = spawn_blocking(move || {
+            view.back_up(&exports, |chunk| block_on(sender.send(chunk)).map_err(io::Error::other))
+        });
+        Stream { exporting, chunks, next_page: 0 }
     }
-    Ok(Page { records, next: None })
-}
 
-impl Pinned {
-    /// The page that follows the first `read` rows. Rows come in no particular order.
-    fn rows(&self, shards: Vec<u16>, ranges: Vec<KeyRange>, read: u64) -> anyhow::Result<Page> {
-        let reader = || self.reader.lock().unwrap_or_else(PoisonError::into_inner);
-        let continued = reader().take().filter(|(before, _)| *before == read).map(|(_, rows)| rows);
-        let rows = continued.or_else(|| (read == 0).then(|| self.view.rows(ranges, self.window_bytes)));
-        let mut rows = rows.context("a page of the backup was requested out of order; try again")?;
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        while bytes < PAGE_BYTES {
-            let Some((key, value)) = rows.next().transpose()? else {
-                return Ok(Page { records, next: None });
+    async fn next_page(&mut self) -> anyhow::Result<Page> {
+        self.next_page += 1;
+        let deadline = Instant::now() + PAGE_WAIT;
+        let mut page = Page::default();
+        while page.chunks.iter().map(Bytes::len).sum::<usize>() < PAGE_BYTES
+            && let Ok(received) = timeout_at(deadline, self.chunks.recv()).await
+        {
+            let Some(chunk) = received else {
+                (&mut self.exporting).await??;
+                return Ok(Page { is_last: true, ..page });
             };
-            bytes += key.len() + value.len();
-            records.push((key.into(), value));
+            page.chunks.push(chunk);
         }
-        let read = read + records.len() as u64;
-        *reader() = Some((read, rows));
-        Ok(Page { records, next: Some(Cursor::Rows { shards, read }) })
+        Ok(page)
     }
 }

@@ -14,16 +14,23 @@ use std::{
 use anyhow::{Context, Result, ensure};
 
 use super::{
-    file::{self, Header, PREFIX, Reader, SUFFIX, Summary},
+    file::{self, Base, Header, PREFIX, Reader, SUFFIX, Summary},
     sealed,
 };
 use everlog_common::encryption::Encryption;
+use everlog_raft_store::{Inventory, Verifier};
 
 #[cfg(feature = "object-store")]
 use super::bucket::Bucket;
 #[cfg(not(feature = "object-store"))]
 use super::no_bucket::Bucket;
 
+/// A chain ends once it is this many times larger than the stored data, unless it is small. That limits the time of a
+/// restore and the size of the target, and adds at most half to the bytes that are uploaded.
+const CHAIN_FACTOR_MAX: u64 = 3;
+const SMALL_CHAIN_BYTES: u64 = 256 << 20;
+/// A whole chain is verified whenever it has grown by this many files, so that no long chain rests on a damaged one.
+const VERIFY_EVERY_FILES: usize = 12;
 const PARTIAL: &str = ".partial";
 /// A partial file that has not been modified for this long was left by a crashed process.
 const ABANDONED_AFTER: Duration = Duration::from_secs(6 * 3_600);
@@ -95,7 +102,13 @@ impl Target {
                 "the node's master keys do not match those of --key-file or --key-command"
             );
             let file = self.reread("verifying", file)?;
-            file::verify(sealed::reader(file, &self.encryption).context("cannot verify the backup")?)
+            let file = sealed::reader(file, &self.encryption).context("cannot verify the backup")?;
+            let mut verifier = Verifier::default();
+            let summary = file::verify(file, &mut verifier)?;
+            if summary.header.base.is_none() {
+                verifier.finish(0..summary.header.ends.len() as u64)?;
+            }
+            Ok(summary)
         };
         match &self.medium {
             Medium::Directory(dir) => {
@@ -176,28 +189,42 @@ impl Target {
         }
     }
 
-    /// Whether an incremental backup can be based on this one: its chain must be complete, and use the current master
-    /// key.
-    pub fn can_build_on(&mut self, base: &Header) -> bool {
-        let checked = self.check_base(base);
-        checked
-            .inspect_err(|why| {
-                tracing::warn!(
-                    base = base.name(),
-                    "taking a full backup instead of an incremental one: {why:#}"
-                )
-            })
-            .is_ok()
+    /// Decides whether the next backup can build on the `newest` one. Its chain must be complete, use the current
+    /// master key, have fewer than `increments_max` increments, and not be mostly obsolete.
+    pub fn base(&mut self, newest: Option<&Header>, increments_max: usize) -> Base {
+        let Some(newest) = newest else {
+            return Base::Missing("the target has no readable backup of this cluster".to_owned());
+        };
+        match self.check_base(newest, increments_max) {
+            Ok(()) => Base::Backup(Box::new(newest.clone())),
+            Err(why) => Base::Missing(format!("{why:#}")),
+        }
     }
 
-    fn check_base(&mut self, base: &Header) -> Result<()> {
+    fn check_base(&mut self, base: &Header, increments_max: usize) -> Result<()> {
+        let chain = self.chain(&base.name())?;
+        ensure!(
+            chain.len() <= increments_max,
+            "the last full backup has its maximum of {increments_max} increments"
+        );
+
+        let sizes = self.names()?;
+        let bytes: u64 = chain.iter().filter_map(|name| sizes.get(name)).sum();
+        ensure!(
+            bytes <= base.stored_bytes.saturating_mul(CHAIN_FACTOR_MAX).max(SMALL_CHAIN_BYTES),
+            "most rows of the earlier backups are obsolete: they take {bytes} bytes, and the cluster stores {}",
+            base.stored_bytes
+        );
+
+        // A change of the key ends a chain, so its two ends stand for all its files.
         let mut keys = self.encryption.keys()?;
         keys.truncate(1);
-        for name in self.chain(&base.name())? {
-            ensure!(
-                sealed::is_wrapped_by(self.stored(&name)?.0, &keys)?,
-                "{name} has a different master key"
-            );
+        for name in [&chain[0], &base.name()] {
+            ensure!(sealed::is_wrapped_by(self.stored(name)?.0, &keys)?, "{name} has a different master key");
+        }
+
+        if chain.len().is_multiple_of(VERIFY_EVERY_FILES) {
+            self.verify(&base.name()).context("the earlier backups fail verification")?;
         }
         Ok(())
     }
@@ -233,14 +260,19 @@ impl Target {
         Ok(chain)
     }
 
-    /// Verifies a backup and its whole chain.
-    pub fn verify(&mut self, name: &str) -> Result<Vec<Summary>> {
+    /// Verifies a backup and its whole chain, which must have each of its rows exactly once. Returns the files, oldest
+    /// first, and the rows to restore from them.
+    pub fn verify(&mut self, name: &str) -> Result<(Vec<Summary>, Inventory)> {
+        let mut verifier = Verifier::default();
         let mut summaries = Vec::new();
-        for name in self.chain(name)? {
+        for name in self.chain(name)?.into_iter().rev() {
             self.header(&name)?.check_readable().with_context(|| name.clone())?;
-            summaries.push(file::verify(self.open_for("verifying", &name)?).context(name)?);
+            summaries.push(file::verify(self.open_for("verifying", &name)?, &mut verifier).context(name)?);
         }
-        Ok(summaries)
+
+        let shards = 0..self.header(name)?.ends.len() as u64;
+        summaries.reverse();
+        Ok((summaries, verifier.finish(shards).with_context(|| format!("cannot restore {name}"))?))
     }
 
     pub(super) fn remove(&self, name: &str) -> Result<()> {

@@ -18,7 +18,7 @@ use everlog_engine::{
 use everlog_raft_store::Tables;
 
 use crate::runtime::{
-    decoded::state_of, limits::NamespaceLimits, router::Router, state_machine::StateMachine,
+    decoded::read_state, limits::NamespaceLimits, router::Router, state_machine::StateMachine,
 };
 
 #[derive(Clone)]
@@ -49,13 +49,13 @@ impl StateReader for NodeWorld {
     }
 
     fn execution(&self, run: &RunKey) -> Option<Arc<Execution>> {
-        let state = state_of(self.tables.get(&rows::execution_key(run))?);
-        state.inspect_err(|error| self.unreadable(run, error)).ok()
+        let state = read_state(&self.tables, &rows::execution_key(run));
+        state.inspect_err(|error| self.unreadable(run, error)).ok()?
     }
 
     fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>> {
-        let state = state_of(self.tables.get(&standalone::rows::state_key(run))?);
-        state.inspect_err(|error| self.unreadable(run, error)).ok()
+        let state = read_state(&self.tables, &standalone::rows::state_key(run));
+        state.inspect_err(|error| self.unreadable(run, error)).ok()?
     }
 
     fn ramp(&self, task: &Offer) -> f32 {

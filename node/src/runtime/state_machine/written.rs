@@ -7,7 +7,17 @@ use everlog_common::metrics::{KindLabel, Metrics};
 
 /// The last label counts all other rows.
 const KINDS: [(&str, &[Kind]); 7] = [
-    ("state", &[Kind::Execution, Kind::Standalone, Kind::Schedule, Kind::Deployment, Kind::Semaphore]),
+    (
+        "state",
+        &[
+            Kind::Execution,
+            Kind::Standalone,
+            Kind::Schedule,
+            Kind::Deployment,
+            Kind::Semaphore,
+            Kind::Overflow,
+        ],
+    ),
     ("history", &[Kind::History]),
     (
         "list",
@@ -25,7 +35,7 @@ const KINDS: [(&str, &[Kind]); 7] = [
     ),
     ("wake", &[Kind::Wake, Kind::PendingWork, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake]),
     ("task", &[Kind::Task, Kind::TaskCount]),
-    ("event_log", &[Kind::EventLog, Kind::EventLogHead]),
+    ("event_log", &[Kind::EventLog, Kind::EventLogHead, Kind::EventLogBody]),
     ("other", &[]),
 ];
 

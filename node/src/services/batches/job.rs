@@ -3,9 +3,13 @@
 //! A batch alternates between two commits: it lists a page of targets and commits the page, then operates on them and
 //! commits the counts. A new leader resumes with the committed page, so every target is operated on at least once, even
 //! if the operation has meanwhile removed it from the query's result.
+//!
+//! For a target without a run id, the page also has the run that was current. A repeated operation searches the runs
+//! since that one for its request id, and so has its effect at most once.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use everlog_api::backend::ListKind;
 use everlog_engine::{
     base::reject::Reject,
@@ -58,6 +62,8 @@ pub(super) enum Input {
     Ready,
     Counted(i64),
     Listed(Part),
+    /// The value of each row.
+    Read(Vec<Option<Bytes>>),
     QueryFailed(Reject),
     /// Whether each operation succeeded, in the order of the page.
     Operated(Vec<bool>),
@@ -71,6 +77,11 @@ pub(super) enum Action {
         query: ListQuery,
         after: Vec<u8>,
         limit: usize,
+    },
+    /// Read these rows, given by slot and key.
+    Read {
+        namespace_id: String,
+        rows: Vec<(u16, Vec<u8>)>,
     },
     Operate {
         operations: Vec<Work>,
@@ -111,6 +122,14 @@ impl Job {
                 self.next_page(&batch)
             }
             Input::Listed(part) => self.commit_page(&batch, listed_page(&batch, part)),
+            Input::Read(run_ids) => {
+                let mut page = explicit_page(&batch);
+                let found = ids_without_run(&page).zip(run_ids);
+                page.current_runs = found
+                    .filter_map(|(id, run_id)| Some((id.clone(), String::from_utf8(run_id?.into()).ok()?)))
+                    .collect();
+                self.commit_page(&batch, page)
+            }
             Input::Operated(results) => self.commit_results(&batch, &results),
             // The query is invalid, and no retry will change that.
             Input::QueryFailed(Reject::InvalidArgument(_)) => {
@@ -132,7 +151,7 @@ impl Job {
         let Some(batch) = self.batch.clone() else { return Action::Stop };
         match &batch.page {
             Some(page) => {
-                let operations = Work::of_targets(&batch, &page.targets);
+                let operations = Work::of_page(&batch, page);
                 Action::Operate { operations, interval: interval(&batch) }
             }
             None if batch.total.is_none() => Action::Count(query(&batch)),
@@ -141,19 +160,20 @@ impl Job {
     }
 
     fn next_page(&mut self, batch: &Batch) -> Action {
-        let explicit = batches::targets_of(&batch.request);
-        if explicit.is_empty() {
+        if batches::targets_of(&batch.request).is_empty() {
             return Action::List {
                 query: query(batch),
                 after: batch.cursor.clone(),
                 limit: PAGE_TARGETS_MAX,
             };
         }
-        let done = batch.cursor.clone().try_into().map_or(0, u64::from_be_bytes) as usize;
-        let page = explicit.into_iter().skip(done).take(PAGE_TARGETS_MAX);
-        let targets: Vec<_> = page.map(|target| (target.business_id, target.run_id)).collect();
-        let to = ((done + targets.len()) as u64).to_be_bytes().to_vec();
-        self.commit_page(batch, Page { ends: targets.len() < PAGE_TARGETS_MAX, targets, to })
+
+        let page = explicit_page(batch);
+        let rows: Vec<_> = ids_without_run(&page).map(|id| Work::current_row(batch, id)).collect();
+        if rows.is_empty() {
+            return self.commit_page(batch, page);
+        }
+        Action::Read { namespace_id: batch.namespace_id.clone(), rows }
     }
 
     fn commit_page(&self, batch: &Batch, page: Page) -> Action {
@@ -194,10 +214,28 @@ fn query(batch: &Batch) -> ListQuery {
     ListQuery::new(kind, &batch.namespace_id, &batch.filter()).with(Purpose::Match, batch.start_time)
 }
 
+/// The next of the targets that the request names.
+fn explicit_page(batch: &Batch) -> Page {
+    let done = batch.cursor.clone().try_into().map_or(0, u64::from_be_bytes) as usize;
+    let page = batches::targets_of(&batch.request).into_iter().skip(done).take(PAGE_TARGETS_MAX);
+    let targets: Vec<_> = page.map(|target| (target.business_id, target.run_id)).collect();
+    let to = ((done + targets.len()) as u64).to_be_bytes().to_vec();
+    Page { ends: targets.len() < PAGE_TARGETS_MAX, targets, to, ..Page::default() }
+}
+
+fn ids_without_run(page: &Page) -> impl Iterator<Item = &String> {
+    page.targets.iter().filter(|(_, run_id)| run_id.is_empty()).map(|(id, _)| id)
+}
+
 fn listed_page(batch: &Batch, part: Part) -> Page {
     let executions = part.rows.iter().filter_map(|found| Row::decode(&found.row).ok()?.info().execution);
     let targets = executions.map(|execution| (execution.workflow_id, execution.run_id)).collect();
-    Page { targets, ends: part.read_to.is_none(), to: part.read_to.unwrap_or_else(|| batch.cursor.clone()) }
+    Page {
+        targets,
+        ends: part.read_to.is_none(),
+        to: part.read_to.unwrap_or_else(|| batch.cursor.clone()),
+        ..Page::default()
+    }
 }
 
 fn interval(batch: &Batch) -> Duration {
@@ -221,7 +259,11 @@ mod tests {
 
     /// A cluster with one running batch, on these workflows or else on a query.
     fn cluster_with_batch(workflows: impl IntoIterator<Item = usize>) -> Cluster {
-        let target = |number| Execution { business_id: format!("w{number}"), ..Default::default() };
+        let target = |number| Execution {
+            business_id: format!("w{number}"),
+            run_id: "r".into(),
+            ..Default::default()
+        };
         let target_executions: Vec<_> = workflows.into_iter().map(target).collect();
         let batch = Batch {
             request_bytes: 0,

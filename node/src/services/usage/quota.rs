@@ -5,6 +5,7 @@ use std::time::Duration;
 use everlog_engine::{
     base::{
         key::SLOTS_PER_BLOCK,
+        overflow,
         reject::Reject,
         rows::{self, Kind},
     },
@@ -73,7 +74,8 @@ struct Scanner<'a> {
 
 impl Scanner<'_> {
     fn block_bytes(&self, block: u16) -> u64 {
-        let shared = [Kind::Index, Kind::Tally, Kind::Task, Kind::EventLog, Kind::Deployment];
+        let shared =
+            [Kind::Index, Kind::Tally, Kind::Task, Kind::EventLog, Kind::EventLogBody, Kind::Deployment];
         let mut bytes: u64 = shared.into_iter().map(|kind| self.bytes(block, kind)).sum();
         for (list, kinds) in LISTED {
             let listed = self.bytes(block, list);
@@ -85,6 +87,11 @@ impl Scanner<'_> {
             }
         }
         bytes
+    }
+
+    fn overflow_bytes(&self, state_key: &[u8]) -> usize {
+        let (from, to) = overflow::range(state_key);
+        self.tables.scan(from, to).map(|(key, value)| key.len() + value.to_bytes().len()).sum()
     }
 
     fn bytes(&self, slot: u16, kind: Kind) -> u64 {
@@ -104,7 +111,9 @@ impl Scanner<'_> {
         let size = |key: &[u8], value: &[u8]| {
             let run = (kind == Kind::Execution).then(|| Execution::decode_core(value).ok()).flatten();
             let keys = if is_state { KEY_COPIES } else { 1 };
-            (keys * key.len() + value.len()) as u64 + run.map_or(0, |run| run.history_bytes.unsigned_abs())
+            let overflow = if is_state && overflow::count(value) > 0 { self.overflow_bytes(key) } else { 0 };
+            (keys * key.len() + value.len() + overflow) as u64
+                + run.map_or(0, |run| run.history_bytes.unsigned_abs())
         };
         scans.flatten().map(|(key, value)| size(&key, &value.to_bytes())).sum()
     }

@@ -4,7 +4,7 @@
 //! ( key u64 | bytes u32 | block )*
 //! ```
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
@@ -18,12 +18,14 @@ const HEADER_BYTES: usize = 12;
 
 pub(crate) struct FileDatabases {
     disk: Arc<dyn Disk>,
+    /// The database that was read last, and how often that has changed.
+    opened: Mutex<(String, u64)>,
 }
 
 impl FileDatabases {
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<FileDatabases, Error> {
         disk.create_dir(DIR).map_err(Error::io(DIR))?;
-        Ok(FileDatabases { disk })
+        Ok(FileDatabases { disk, opened: Mutex::default() })
     }
 
     fn file(&self, name: &str) -> Result<Arc<dyn DiskFile>, Error> {
@@ -45,6 +47,11 @@ impl Databases for FileDatabases {
     }
 
     fn block_after(&self, name: &str, after: u64) -> Result<Option<(u64, Bytes)>, Error> {
+        {
+            let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+            *opened = (name.to_owned(), opened.1 + u64::from(opened.0 != name));
+        }
+
         let mut content = vec![0; self.bytes(name)? as usize];
         self.file(name)?.read_at(0, &mut content).map_err(Error::io(path(name)))?;
         let mut rest = &content[..];
@@ -63,6 +70,10 @@ impl Databases for FileDatabases {
 
     fn bytes(&self, name: &str) -> Result<u64, Error> {
         self.file(name)?.bytes().map_err(Error::io(path(name)))
+    }
+
+    fn opens(&self) -> u64 {
+        self.opened.lock().unwrap_or_else(PoisonError::into_inner).1
     }
 
     fn remove(&self, name: &str) -> Result<(), Error> {

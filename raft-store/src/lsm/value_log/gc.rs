@@ -6,6 +6,7 @@
 //! as those of a lightly loaded node, are merged in the same way.
 
 use std::{
+    collections::BTreeSet,
     ops::Range,
     sync::{Arc, atomic::Ordering},
 };
@@ -31,11 +32,12 @@ struct Usage {
     is_readable: bool,
     /// Addresses between it and the previous generation are reserved.
     follows_reservation: bool,
+    must_be_rewritten: bool,
 }
 
 impl Usage {
     fn is_wasteful(&self) -> bool {
-        self.dead >= self.live
+        self.dead >= self.live || self.must_be_rewritten
     }
 }
 
@@ -43,11 +45,7 @@ impl Usage {
 /// `bytes_max`. Returns whether anything has changed.
 pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<bool, Error> {
     let log = tables.value_log();
-    // Under the lock, each generation that is not in the version has a reservation.
-    let (version, reserved) = {
-        let allocation = log.allocation();
-        (tables.version(), allocation.reserved.clone())
-    };
+    let (version, reserved) = version_and_reservations(tables);
     let (mut usages, mut dead, mut previous_end) = (Vec::new(), Vec::new(), 0);
     for generation in &version.generations {
         let live = count(generation.live(&version.sstables));
@@ -60,6 +58,7 @@ pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<boo
             dead: generation.value_bytes.saturating_sub(live),
             is_readable: !generation.is_damaged.load(Ordering::Relaxed),
             follows_reservation: !gap.is_empty() && reserved.overlaps(&gap),
+            must_be_rewritten: generation.must_be_rewritten.load(Ordering::Relaxed),
         });
     }
     if !dead.is_empty() {
@@ -80,6 +79,40 @@ pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<boo
     Ok(true)
 }
 
+/// Each generation that has yet to join the returned version lies within the returned addresses.
+fn version_and_reservations(tables: &Tables) -> (Arc<Version>, Addresses) {
+    let allocation = tables.value_log().allocation();
+    (tables.version(), allocation.reserved.clone())
+}
+
+/// The databases that an erasure waits for: those with a dead byte, and obsolete ones that are still being read.
+pub(crate) struct Garbage(BTreeSet<String>);
+
+impl Garbage {
+    /// Makes the following steps rewrite every generation that has a dead byte now.
+    pub(crate) fn mark(tables: &Tables) -> Result<Garbage, Error> {
+        let mut names = BTreeSet::from_iter(tables.value_log().databases.list()?);
+        let (version, reserved) = version_and_reservations(tables);
+        names.retain(|name| {
+            Generation::parse(name).is_some_and(|(addresses, _)| !reserved.overlaps(&addresses))
+        });
+
+        for generation in &version.generations {
+            if count(generation.live(&version.sstables)) < generation.value_bytes {
+                generation.must_be_rewritten.store(true, Ordering::Relaxed);
+                names.insert(generation.database.name.clone());
+            } else {
+                names.remove(&generation.database.name);
+            }
+        }
+        Ok(Garbage(names))
+    }
+
+    pub(crate) fn is_deleted(&self, log: &ValueLog) -> Result<bool, Error> {
+        Ok(log.databases.list()?.iter().all(|name| !self.0.contains(name)))
+    }
+}
+
 /// Copies the live values of adjacent generations into a new one that covers them.
 pub(crate) fn rewrite(
     log: &Arc<ValueLog>,
@@ -90,7 +123,12 @@ pub(crate) fn rewrite(
     let mut reader = Reader::new(log.clone(), version.clone());
     let mut writer = Writer::new(log, old[0].addresses.start)?;
     for range in live {
-        reader.read(range, |address, piece| writer.write(address, piece))?;
+        let mut address = range.start;
+        while address < range.end {
+            let (addresses, extent) = reader.extent(address, &range)?;
+            writer.write(address, extent)?;
+            address = addresses.end;
+        }
     }
     let new = writer.finish(old[old.len() - 1].addresses.end)?;
     new.set_kept(true);
@@ -125,6 +163,7 @@ mod tests {
             dead: dead << 20,
             is_readable: true,
             follows_reservation: false,
+            must_be_rewritten: false,
         };
         megabytes.iter().map(usage).collect()
     }

@@ -5,9 +5,7 @@
 
 use std::{collections::VecDeque, ops::Range, panic::resume_unwind};
 
-use bytes::Bytes;
-
-use super::{Addresses, DIR, Pointer, Reader};
+use super::{Addresses, DIR, Extent, Reader};
 use crate::{
     Error,
     threads::{self, JoinHandle},
@@ -17,56 +15,36 @@ const BATCH_BYTES: u64 = 1 << 20;
 /// The batches in flight. Each keeps a generation open, and the smallest default cache holds this many.
 const BATCHES_AHEAD: usize = 4;
 
-/// The bytes at a set of addresses, in ascending order. After an error, it must not be used again.
+/// The extents of a set of addresses, in ascending order. After an error, it must not be used again.
 pub(crate) struct ReadAhead {
     reader: Reader,
-    batches: Box<dyn Iterator<Item = Vec<Range<u64>>> + Send>,
-    in_flight: VecDeque<JoinHandle<Result<Vec<u8>, Error>>>,
-    /// The unconsumed part of the current batch.
-    batch: Bytes,
+    batches: Box<dyn Iterator<Item = Vec<Share>> + Send>,
+    in_flight: VecDeque<JoinHandle<Result<Vec<Extent>, Error>>>,
+}
+
+/// A batch's share of a range: the extents of `range` that begin within `starts`. So batches divide no block.
+struct Share {
+    range: Range<u64>,
+    starts: Range<u64>,
 }
 
 impl ReadAhead {
     pub(crate) fn new(reader: Reader, addresses: Addresses) -> ReadAhead {
-        let batches = Box::new(batches(addresses));
-        ReadAhead { reader, batches, in_flight: VecDeque::new(), batch: Bytes::new() }
+        ReadAhead { reader, batches: Box::new(batches(addresses).fuse()), in_flight: VecDeque::new() }
     }
 
-    /// Returns the next bytes, at most `limit` of them, or `None` at the end.
-    pub(crate) fn next(&mut self, limit: usize) -> Result<Option<Bytes>, Error> {
-        if self.batch.is_empty() {
-            self.spawn_readers()?;
-            let Some(reader) = self.in_flight.pop_front() else { return Ok(None) };
-            self.batch = reader.join().unwrap_or_else(|panic| resume_unwind(panic))?.into();
-            self.spawn_readers()?;
-        }
-        Ok(Some(self.batch.split_to(limit.min(self.batch.len()))))
-    }
-
-    /// Reads and verifies the value of a pointer, which must point to the next bytes.
-    pub(crate) fn value(&mut self, pointer: Pointer) -> Result<Bytes, Error> {
-        let bytes = pointer.bytes as usize;
-        let mut value = Vec::with_capacity(bytes);
-        while value.len() < bytes
-            && let Some(piece) = self.next(bytes - value.len())?
-        {
-            value.extend_from_slice(&piece);
-        }
-        self.reader.verified(pointer, value)
-    }
-
-    fn spawn_readers(&mut self) -> Result<(), Error> {
+    /// Returns the next batch, or `None` at the end.
+    pub(crate) fn next(&mut self) -> Result<Option<Vec<Extent>>, Error> {
         while self.in_flight.len() < BATCHES_AHEAD
             && let Some(batch) = self.batches.next()
         {
-            let mut reader = Reader::new(self.reader.log.clone(), self.reader.version.clone());
-            let read = move || {
-                let mut bytes = Vec::with_capacity(BATCH_BYTES as usize);
-                batch.into_iter().try_for_each(|range| reader.append_to(&mut bytes, range)).map(|()| bytes)
-            };
-            self.in_flight.push_back(threads::spawn("read-ahead", read).map_err(Error::io(DIR))?);
+            let reader = Reader::new(self.reader.log.clone(), self.reader.version.clone());
+            let thread = threads::spawn("read-ahead", move || read(reader, batch));
+            self.in_flight.push_back(thread.map_err(Error::io(DIR))?);
         }
-        Ok(())
+
+        let Some(thread) = self.in_flight.pop_front() else { return Ok(None) };
+        thread.join().unwrap_or_else(|panic| resume_unwind(panic)).map(Some)
     }
 }
 
@@ -79,19 +57,36 @@ impl Drop for ReadAhead {
     }
 }
 
+fn read(mut reader: Reader, batch: Vec<Share>) -> Result<Vec<Extent>, Error> {
+    let mut extents = Vec::new();
+    for Share { range, starts } in batch {
+        let mut address = starts.start;
+        while address < starts.end {
+            let (addresses, extent) = reader.extent(address, &range)?;
+            if starts.contains(&addresses.start) {
+                extents.push(extent);
+            }
+            address = addresses.end;
+        }
+    }
+    Ok(extents)
+}
+
 /// Divides the addresses into batches of [`BATCH_BYTES`]; the last may be smaller.
-fn batches(addresses: Addresses) -> impl Iterator<Item = Vec<Range<u64>>> {
+fn batches(addresses: Addresses) -> impl Iterator<Item = Vec<Share>> {
     let mut ranges = addresses.into_iter().peekable();
+    let mut reached = 0;
     std::iter::from_fn(move || {
-        let (mut batch, mut left) = (Vec::new(), BATCH_BYTES);
+        let mut batch = Vec::new();
+        let mut left = BATCH_BYTES;
         while left > 0
-            && let Some(range) = ranges.peek_mut()
+            && let Some(range) = ranges.peek()
         {
-            let bytes = left.min(range.end - range.start);
-            batch.push(range.start..range.start + bytes);
-            range.start += bytes;
-            left -= bytes;
-            ranges.next_if(Range::is_empty);
+            let start = range.start.max(reached);
+            reached = range.end.min(start + left);
+            left -= reached - start;
+            batch.push(Share { range: range.clone(), starts: start..reached });
+            ranges.next_if(|range| range.end == reached);
         }
         (!batch.is_empty()).then_some(batch)
     })
@@ -105,7 +100,8 @@ mod tests {
     #[test]
     fn batches_are_full_and_cover_the_addresses_in_order() {
         let addresses = Addresses::from_iter([5..15, 20..2 * BATCH_BYTES + 20, 1 << 40..(1 << 40) + 7]);
-        let batches: Vec<_> = batches(addresses.clone()).collect();
+        let starts = |batch: Vec<Share>| Vec::from_iter(batch.into_iter().map(|share| share.starts));
+        let batches: Vec<_> = batches(addresses.clone()).map(starts).collect();
         assert!(batches.iter().cloned().map(count).eq([BATCH_BYTES, BATCH_BYTES, 17]));
         assert!(batches.concat().is_sorted_by_key(|range| range.start));
         assert_eq!(Addresses::from_iter(batches.concat()), addresses);

@@ -56,7 +56,10 @@ const SLACK_BYTES: u64 = 2 << 10;
 const DATABASE_BYTES: u64 = 1 << 20;
 const LEAF_BYTES: u64 = 128 << 10;
 /// Each open database takes a file descriptor. A node with the usual limit of 1,024 reserves 256 for its store.
+/// Each read in flight may hold one more database.
 const OPEN_DATABASES_MAX: usize = 128;
+/// A call of sled also computes, and waits for sled's own threads. On a busy cpu that can take seconds.
+const CALL_GRACE: Duration = Duration::from_secs(25);
 /// Writing fails with less free space, because sled's errors on a full disk come from its background threads.
 const FREE_BYTES_MIN: u64 = 4 << 20;
 /// Maximum wait for a dropped database of this process to release its file lock.
@@ -87,6 +90,7 @@ struct OpenDatabases {
     bytes: u64,
     bytes_max: u64,
     reads: u64,
+    opens: u64,
     is_closed: bool,
 }
 
@@ -107,6 +111,7 @@ impl OpenDatabases {
     fn was_read(&mut self, name: &str, key: u64) -> Vec<Slot> {
         let usage = self.usage.entry(name.to_owned()).or_insert_with(|| {
             self.bytes += DATABASE_BYTES;
+            self.opens += 1;
             Usage::default()
         });
         self.reads += 1;
@@ -151,13 +156,8 @@ impl SledDatabases {
     }
 
     /// Runs an operation on a database. It may block, is watched for a hung disk, and may panic.
-    fn run<T>(
-        &self,
-        kind: &'static str,
-        name: &str,
-        work: impl FnOnce() -> sled::Result<T>,
-    ) -> Result<T, Error> {
-        let _guard = self.shared.waits.track(kind, &self.shared.label);
+    fn run<T>(&self, name: &str, work: impl FnOnce() -> sled::Result<T>) -> Result<T, Error> {
+        let _guard = self.shared.waits.track_after(CALL_GRACE, "a call of sled", &self.shared.label);
         let damaged = |what: &dyn std::fmt::Display| Error::Tables(format!("{DIR}/{name}: {what}"));
         match blocking(|| catch_unwind(AssertUnwindSafe(work))) {
             Ok(Ok(done)) => Ok(done),
@@ -167,6 +167,19 @@ impl SledDatabases {
             Ok(Err(error)) => Err(damaged(&error)),
             Err(_) => Err(damaged(&"sled cannot parse its files")),
         }
+    }
+
+    fn sync(&self, path: &Path) -> io::Result<()> {
+        let _guard = self.shared.waits.track("a sync", &self.shared.label);
+        File::open(path)?.sync_all()
+    }
+
+    /// Syncs a directory and everything in it.
+    fn sync_all(&self, path: &Path) -> io::Result<()> {
+        if path.is_dir() {
+            fs::read_dir(path)?.try_for_each(|entry| self.sync_all(&entry?.path()))?;
+        }
+        self.sync(path)
     }
 
     fn close_database(&self, name: &str) {
@@ -228,22 +241,14 @@ fn pad(tree: &sled::Tree, dir: &Path) -> sled::Result<()> {
     Ok(())
 }
 
-/// Syncs a directory and everything in it.
-fn sync_all(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| sync_all(&entry?.path()))?;
-    }
-    File::open(path)?.sync_all()
-}
-
 impl Databases for SledDatabases {
     fn list(&self) -> Result<Vec<String>, Error> {
         let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
-        self.run("a listing", "", || fs::read_dir(&self.shared.dir)?.map(name).collect())
+        self.run("", || fs::read_dir(&self.shared.dir)?.map(name).collect())
     }
 
     fn create(&self, name: &str) -> Result<Box<dyn NewDatabase>, Error> {
-        let (db, padding) = self.run("a creation", name, || {
+        let (db, padding) = self.run(name, || {
             check_space(&self.shared.dir)?;
             let db = open(&self.path(name))?;
             let padding = PADDING_TREES.iter().map(|name| db.open_tree(name)).collect::<sled::Result<_>>()?;
@@ -260,7 +265,7 @@ impl Databases for SledDatabases {
 
     fn block_after(&self, name: &str, key: u64) -> Result<Option<(u64, Bytes)>, Error> {
         let slot = self.lock().slot(name);
-        let found = self.run("a read", name, || {
+        let found = self.run(name, || {
             if let Some(db) = &*slot.read().unwrap_or_else(PoisonError::into_inner) {
                 return first_after(db, key);
             }
@@ -271,7 +276,15 @@ impl Databases for SledDatabases {
         });
         let evicted = self.lock().was_read(name, key);
         evicted.into_iter().for_each(close);
+        if found.is_err() {
+            // sled may remember an error, and repeat it for every later read.
+            self.close_database(name);
+        }
         found
+    }
+
+    fn opens(&self) -> u64 {
+        self.lock().opens
     }
 
     fn bytes(&self, name: &str) -> Result<u64, Error> {
@@ -282,7 +295,7 @@ impl Databases for SledDatabases {
         if self.lock().is_closed {
             return Ok(());
         }
-        self.run("a removal", name, || {
+        self.run(name, || {
             self.close_database(name);
             self.lock().slots.remove(name);
             match fs::remove_dir_all(self.path(name)) {
@@ -304,7 +317,7 @@ impl Databases for SledDatabases {
     fn repair(&self, name: &str) {
         self.close_database(name);
         let dir = self.path(name);
-        if self.run("an open", name, || reopen(&dir).map(drop)).is_err_and(|error| error.is_damage()) {
+        if self.run(name, || reopen(&dir).map(drop)).is_err_and(|error| error.is_damage()) {
             for file in fs::read_dir(&dir).into_iter().flatten().flatten() {
                 if DERIVED_FILES.iter().any(|prefix| file.file_name().to_string_lossy().starts_with(prefix)) {
                     // If this fails, the database stays unreadable.
@@ -342,7 +355,7 @@ struct NewSled {
 
 impl NewDatabase for NewSled {
     fn put(&mut self, key: u64, block: Vec<u8>) -> Result<(), Error> {
-        self.databases.run("a write", &self.name, || {
+        self.databases.run(&self.name, || {
             check_space(&self.databases.shared.dir)?;
             self.db.insert(key.to_be_bytes(), &[])?;
             self.waiting.push_back((key, block));
@@ -358,7 +371,7 @@ impl NewDatabase for NewSled {
     fn commit(self: Box<Self>, name: &str) -> Result<(), Error> {
         let NewSled { databases, name: temporary, db, padding, waiting } = *self;
         let dir = databases.path(&temporary);
-        databases.run("a sync", &temporary, || {
+        databases.run(&temporary, || {
             let last = waiting.back().map(|(key, _)| *key);
             for key in u64::MAX - KEYS_AHEAD as u64..=u64::MAX {
                 db.insert(key.to_be_bytes(), &[])?;
@@ -373,9 +386,9 @@ impl NewDatabase for NewSled {
             if found.map(|(key, _)| key) != last {
                 return Err(io::Error::other("sled has lost the end of a new database").into());
             }
-            sync_all(&dir)?;
+            databases.sync_all(&dir)?;
             fs::rename(&dir, databases.path(name))?;
-            Ok(File::open(&databases.shared.dir)?.sync_all()?)
+            Ok(databases.sync(&databases.shared.dir)?)
         })
     }
 }

@@ -7,19 +7,18 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{DIR, Generation, NEW, NewDatabase, Owned, Pointer, ValueLog};
-use crate::{
-    Error,
-    lsm::{Stored, Value},
-};
+use super::{Extent, Generation, NEW, NewDatabase, Owned, Pointer, ValueLog};
+use crate::{Error, lsm::block};
 
 /// A block ends with the value that crosses this size, so the adjacent rows of a run are compressed together.
 const BLOCK_BYTES: usize = 16 << 10;
 /// Values are split to keep a block below this size. sled reads eight blocks at a time, so a huge one would make its
 /// neighbours slow.
-const BLOCK_BYTES_MAX: usize = 32 << 10;
+pub(super) const BLOCK_BYTES_MAX: usize = 32 << 10;
 /// A generation ends with the value that crosses this size. sled keeps all of it in memory while it is written.
 pub(super) const GENERATION_BYTES: u64 = 32 << 20;
+/// Addresses are reserved in advance of their use, because the size of a compaction's output is not known.
+const SPARE_ADDRESSES: u64 = 1 << 30;
 
 /// Writes one generation.
 pub(super) struct Writer {
@@ -42,8 +41,21 @@ impl Writer {
         Ok(Writer { log: log.clone(), database, temporary, start, block, end: start, value_bytes: 0 })
     }
 
-    /// Writes bytes at an address after all earlier ones.
-    pub(super) fn write(&mut self, mut address: u64, bytes: &[u8]) -> Result<(), Error> {
+    /// Writes an extent at an address after all earlier ones.
+    pub(super) fn write(&mut self, address: u64, extent: Extent) -> Result<(), Error> {
+        assert!(address >= self.end, "addresses ascend");
+        self.value_bytes += extent.value_bytes();
+        match extent {
+            Extent::Plain(bytes) => self.write_plain(address, &bytes),
+            Extent::Block { encoded, value_bytes } => {
+                self.end_block()?;
+                self.end = address + value_bytes;
+                self.database.put(self.end, self.log.seal(self.end, encoded.into())?)
+            }
+        }
+    }
+
+    fn write_plain(&mut self, mut address: u64, bytes: &[u8]) -> Result<(), Error> {
         for piece in bytes.chunks(BLOCK_BYTES_MAX) {
             let is_full = self.block.len() >= BLOCK_BYTES || self.block.len() + piece.len() > BLOCK_BYTES_MAX;
             if is_full || address != self.end {
@@ -53,13 +65,14 @@ impl Writer {
             address += piece.len() as u64;
             self.end = address;
         }
-        self.value_bytes += bytes.len() as u64;
         Ok(())
     }
 
     fn end_block(&mut self) -> Result<(), Error> {
         if !self.block.is_empty() {
-            self.database.put(self.end, self.log.encode(self.end, &self.block)?)?;
+            let mut encoded = Vec::new();
+            block::encode(&self.block, &mut encoded);
+            self.database.put(self.end, self.log.seal(self.end, encoded)?)?;
             self.block.clear();
         }
         Ok(())
@@ -74,81 +87,76 @@ impl Writer {
     }
 }
 
-/// Appends the values of a checkpoint or a snapshot to the log.
+/// Appends the values of a checkpoint, a compaction or a snapshot to the log.
 pub(crate) struct Appender {
     writer: Option<Writer>,
     appended: Appended,
-    next: u64,
+    /// The reserved addresses that are not yet used.
+    free: Range<u64>,
 }
 
 /// Durable generations that are not yet in a version. Their addresses stay reserved until this value is dropped, so
 /// that no rewritten generation spans them.
 pub(crate) struct Appended {
     log: Arc<ValueLog>,
-    reserved: Range<u64>,
+    reserved: Vec<Range<u64>>,
     pub(crate) generations: Vec<Arc<Generation>>,
 }
 
 impl Drop for Appended {
     fn drop(&mut self) {
-        if !self.reserved.is_empty() {
-            self.log.allocation().reserved.remove(self.reserved.clone());
+        for reserved in self.reserved.drain(..) {
+            self.log.allocation().reserved.remove(reserved);
         }
     }
 }
 
 impl Appender {
-    /// Reserves the addresses for this many bytes.
-    pub(crate) fn new(log: &Arc<ValueLog>, bytes: u64) -> Appender {
-        let mut allocation = log.allocation();
-        let reserved = allocation.next..allocation.next + bytes;
-        allocation.next = reserved.end;
-        if !reserved.is_empty() {
-            allocation.reserved.insert(reserved.clone());
-        }
-        let next = reserved.start;
-        Appender {
-            writer: None,
-            appended: Appended { log: log.clone(), reserved, generations: Vec::new() },
-            next,
-        }
+    pub(crate) fn new(log: &Arc<ValueLog>) -> Appender {
+        let appended = Appended { log: log.clone(), reserved: Vec::new(), generations: Vec::new() };
+        Appender { writer: None, appended, free: 0..0 }
     }
 
-    /// The addresses of the bytes that were appended.
-    pub(crate) fn addresses(&self) -> Range<u64> {
-        self.appended.reserved.start..self.next
+    /// Ensures that the next `bytes` get consecutive addresses, and returns the first.
+    pub(crate) fn reserve(&mut self, bytes: u64) -> Result<u64, Error> {
+        if self.free.end - self.free.start < bytes {
+            self.end_generation()?;
+            let mut allocation = self.appended.log.allocation();
+            self.free = allocation.next..allocation.next + bytes + SPARE_ADDRESSES;
+            allocation.next = self.free.end;
+            allocation.reserved.insert(self.free.clone());
+            self.appended.reserved.push(self.free.clone());
+        }
+        Ok(self.free.start)
     }
 
-    /// Returns the form in which an SSTable stores the value of a row, and appends the value if it is separated.
-    pub(crate) fn store(&mut self, key: &[u8], value: Bytes) -> Result<Stored, Error> {
-        if value.is_empty() || !self.appended.log.is_separated(key) {
-            return Ok(Stored::Inline(Value::Bytes(value)));
-        }
-        let pointer = Pointer { address: self.next, bytes: value.len() as u32, crc: crc32c::crc32c(&value) };
-        self.append(&value)?;
-        Ok(Stored::Separated(pointer))
+    pub(crate) fn append_value(&mut self, value: &Bytes) -> Result<Pointer, Error> {
+        let address = self.append(Extent::Plain(value.clone()))?;
+        Ok(Pointer { address, bytes: value.len() as u32, crc: crc32c::crc32c(value) })
     }
 
-    pub(crate) fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let end = self.next + bytes.len() as u64;
-        if end > self.appended.reserved.end {
-            return Err(Error::io(DIR)(std::io::Error::other("more values than were announced")));
+    /// Appends an extent, and returns its address.
+    pub(crate) fn append(&mut self, extent: Extent) -> Result<u64, Error> {
+        let address = self.reserve(extent.value_bytes())?;
+        if extent.value_bytes() == 0 {
+            return Ok(address);
         }
-        if bytes.is_empty() {
-            return Ok(());
-        }
+
         let writer = match &mut self.writer {
             Some(writer) => writer,
-            none => none.insert(Writer::new(&self.appended.log, self.next)?),
+            none => none.insert(Writer::new(&self.appended.log, address)?),
         };
-        writer.write(self.next, bytes)?;
-        self.next = end;
-        if writer.value_bytes >= GENERATION_BYTES { self.end_generation() } else { Ok(()) }
+        self.free.start += extent.value_bytes();
+        writer.write(address, extent)?;
+        if writer.value_bytes >= GENERATION_BYTES {
+            self.end_generation()?;
+        }
+        Ok(address)
     }
 
     fn end_generation(&mut self) -> Result<(), Error> {
         if let Some(writer) = self.writer.take() {
-            self.appended.generations.push(writer.finish(self.next)?);
+            self.appended.generations.push(writer.finish(self.free.start)?);
         }
         Ok(())
     }

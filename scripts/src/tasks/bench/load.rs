@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::{
-    MEGABYTE, run_timeout,
+    COMMAND_TIMEOUT, MEGABYTE, run_timeout,
     scenario::Scenario,
     subject::{Kind, Subject},
     usage::{cpu_seconds, resident_bytes},
@@ -162,6 +162,21 @@ impl Load {
         ensure!(measured.workflows > 0, "no workflow succeeded in {seconds} s");
         let cpu_s_per_1000 = (subject.sum(cpu_seconds)? - before) / measured.workflows as f64 * 1e3;
         Ok(Measurement { cpu_s_per_1000, rss_mb: subject.sum(resident_bytes)? as f64 / MEGABYTE, ..measured })
+    }
+
+    /// Writes histories with a signal and an activity for each day. On Everlog, short workflows expire among them.
+    pub fn accounts(&self, subject: &Subject, workflows: u64, days: u32, days_at_once: u32) -> Result<()> {
+        let mut command = self.our_command(subject);
+        command.args(["--scenario=accounts", "--queue=accounts", "--concurrency=32"]);
+        command.args([
+            format!("--workflows={workflows}"),
+            format!("--n={days}"),
+            format!("--days-at-once={days_at_once}"),
+        ]);
+        command.args(subject.kind.is_ours().then_some("--retention=20"));
+        let errors = measurement(&mut command, COMMAND_TIMEOUT.as_secs_f64(), 0.0)?.errors;
+        ensure!(errors == 0, "{errors} calls failed");
+        Ok(())
     }
 
     pub fn live_calls(&self, subject: &Subject) -> Result<LiveCalls> {

@@ -115,9 +115,7 @@ pub fn start(
     fs::create_dir_all(data)?;
     match kind {
         Kind::Everlog { nodes } => start_everlog(everlog.context("no server")?, nodes, settings, data),
-        Kind::Temporal => {
-            start_temporal(peers.temporal.as_deref().context("no program")?, free_ports()?, data)
-        }
+        Kind::Temporal => start_temporal(peers, data),
         Kind::Restate { nodes } => {
             start_restate(peers.restate.as_deref().context("no program")?, nodes, free_ports()?, data)
         }
@@ -144,8 +142,10 @@ pub fn start_everlog(program: &Path, nodes: u16, settings: &[String], data: &Pat
     })
 }
 
-fn start_temporal(program: &Path, port: u16, data: &Path) -> Result<Subject> {
-    let mut command = Command::new(program);
+/// Starts Temporal on the data that the directory has.
+pub fn start_temporal(peers: &Peers, data: &Path) -> Result<Subject> {
+    let port = free_ports()?;
+    let mut command = Command::new(peers.temporal.as_deref().context("no program")?);
     command.args(["server", "start-dev", "--ip", "127.0.0.1", "--headless", "--log-level", "error"]);
     command.args(["--port", &port.to_string(), "--db-filename"]).arg(data.join("temporal.db"));
     command.args(["--sqlite-pragma", "journal_mode=WAL", "--sqlite-pragma", "synchronous=FULL"]);
@@ -264,15 +264,42 @@ impl Subject {
             .with_context(|| fs::read_to_string(data.join(log)).unwrap_or_default())
     }
 
+    /// Adds a second node to one of Everlog, with its data and its log in `data`.
+    pub fn join(&mut self, program: &Path, data: &Path) -> Result<()> {
+        self.addresses.push(format!("127.0.0.1:{}", self.port(0, 1)?));
+        let mut command = Command::new(program);
+        command.args(["server", "--name=joined", "--join", &self.peer_address(0)?]);
+        command.arg("--data-dir").arg(data.join("joined"));
+        for (name, offset) in [("api", 0), ("peer", PEER_PORT_OFFSET), ("metrics", METRICS_PORT_OFFSET)] {
+            command.arg(format!("--set={name}.listen='127.0.0.1:{}'", self.port(1, offset)?));
+        }
+
+        let mut started = spawn(self.kind, command, data, "log-joined")?;
+        self.pids.append(&mut started.pids);
+        self.processes.append(&mut started.processes);
+        wait_open(self.port(1, METRICS_PORT_OFFSET)?)
+    }
+
+    /// The value of one of the first node's metrics that has no labels.
+    pub fn metric(&self, name: &str) -> Result<f64> {
+        let text = self.get(0, "metrics")?;
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        value.with_context(|| format!("there is no metric {name}"))
+    }
+
     /// Fails with the node's reasons unless its `/readyz` succeeds.
     pub fn check_ready(&self, node: usize) -> Result<()> {
+        self.get(node, "readyz").map(drop)
+    }
+
+    fn get(&self, node: usize, path: &str) -> Result<String> {
         let mut connection = TcpStream::connect(("127.0.0.1", self.port(node, METRICS_PORT_OFFSET)?))?;
         connection.set_read_timeout(Some(START_TIMEOUT))?;
-        connection.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        write!(connection, "GET /{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
         let response = io::read_to_string(connection)?;
         let (head, body) = response.split_once("\r\n\r\n").context("the response is incomplete")?;
         ensure!(head.starts_with("HTTP/1.1 200"), "{}", body.trim().replace('\n', "; "));
-        Ok(())
+        Ok(body.to_owned())
     }
 }
 

@@ -64,6 +64,11 @@ pub fn dirtied_bytes(pid: u32) -> Result<u64> {
     counter(pid, "io", "write_bytes:")
 }
 
+/// Bytes that a process has read from files, cached or not.
+pub fn read_bytes(pid: u32) -> Result<u64> {
+    counter(pid, "io", "rchar:")
+}
+
 fn counter(pid: u32, file: &str, name: &str) -> Result<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name)).context("the server has exited")?;

@@ -54,7 +54,7 @@ async fn a_backup_under_load_is_causally_consistent() -> Result<()> {
         let before = acknowledged.each_ref().map(|count| count.load(Ordering::SeqCst));
         let dir = cluster.node(1).dir.join("backups");
         let output = back_up(&cluster, through, &dir).await?;
-        ensure!(output.contains("log entries") == (through > 1), "{output}");
+        ensure!(output.contains("changed rows") == (through > 1), "{output}");
         backups.push((dir.join(output.split(' ').next().unwrap_or_default()), before));
     }
     ensure!(chains.try_join_next().is_none(), "a client has given up");

@@ -21,7 +21,15 @@ const DEFAULT_CHECKPOINT: &str = "store.checkpoint_bytes=33554432";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plain_sled_finds_the_events_on_every_member() -> Result<()> {
     let mut cluster = Cluster::start_with(&[DEFAULT_CHECKPOINT]).await?;
-    let (_, events) = run_and_stop(&mut cluster).await?;
+    let (ids, _) = run_and_stop(&mut cluster).await?;
+
+    // An open run gets older: its next piece also has a copy in an SSTable.
+    (1..=NODES).try_for_each(|id| cluster.node(id).start())?;
+    cluster.wait_ready().await?;
+    Client::new(cluster.api()?, "aged", 1).signal(&ids[1], 2).await?;
+    let events = histories(&cluster, &ids).await?;
+    stop(&mut cluster).await?;
+
     for node in &cluster.nodes {
         let blocks = stored::blocks(&node.data_dir())?;
         let content = blocks.iter().map(|block| stored::decompress(block)).collect::<Option<Vec<_>>>();
@@ -74,11 +82,16 @@ async fn run_and_stop(cluster: &mut Cluster) -> Result<(Vec<String>, History)> {
     }
     let events = histories(cluster, &ids).await?;
     ensure!(events.events.len() == WORKFLOWS * 3 + WORKFLOWS / 2, "{} events", events.events.len());
+    stop(cluster).await?;
+    Ok((ids, events))
+}
+
+async fn stop(cluster: &mut Cluster) -> Result<()> {
     admin::compare_replicas(cluster).await?;
     for id in 1..=NODES {
         cluster.node(id).terminate(STOP_TIMEOUT)?;
     }
-    Ok((ids, events))
+    Ok(())
 }
 
 async fn histories(cluster: &Cluster, ids: &[String]) -> Result<History> {

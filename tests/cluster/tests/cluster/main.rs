@@ -12,6 +12,8 @@ mod why;
 
 // These need an optimized server, so only `cargo x cluster` compiles them.
 #[cfg(feature = "full")]
+mod aged;
+#[cfg(feature = "full")]
 mod backup;
 #[cfg(feature = "full")]
 mod baseline;

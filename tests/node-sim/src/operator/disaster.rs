@@ -39,8 +39,8 @@ impl Operator {
     /// Takes a backup, which is incremental if possible. The cluster may fail to deliver one, but not a bad one.
     pub(super) async fn back_up(&self) -> Result<Result<(), Status>> {
         let (began, mut target) = (trace::now(), self.target()?);
-        let base = self.last_backup().map(|it| it.header).filter(|base| target.can_build_on(base));
-        let base = base.map(|header| serde_json::to_string(&header)).transpose()?.unwrap_or_default();
+        let base = self.last_backup().map(|it| it.header);
+        let base = serde_json::to_string(&target.base(base.as_ref(), usize::MAX))?;
         let keys = self.world.base_config(0).encryption.keys()?.len();
         let download = async {
             self.call(self.contact().await?, async |mut it| {
@@ -57,6 +57,7 @@ impl Operator {
             return Ok(Err(Status::aborted("the master key has changed meanwhile")));
         }
         let saved = target.save(|file| Ok(file.write_all(&bytes)?)).context("a backup is invalid")?;
+        target.verify(&saved.header.name()).context("the chain of a backup is invalid")?;
         self.notes().last_backup = Some(Backup { header: saved.header, began });
         Ok(Ok(()))
     }

@@ -3,18 +3,21 @@
 
 use everlog_engine::{
     base::{
-        rows::{self, Kind},
+        overflow,
+        rows::{self, Kind, StoredState},
         usage::{Amount, Charge},
     },
     deployment, schedule,
     shard::StateReader,
     standalone,
     task::rows::Position,
+    testing::MemoryTables,
     visibility::{
         Row,
         index::{self, Tally},
     },
     workflow::{
+        execution::Execution,
         pending,
         problem::{self, rows::GroupCount},
         size::{self, Measure},
@@ -38,7 +41,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         };
         for run in evidence.runs.iter().filter(|run| run.shard == shard) {
             let (key, execution) = (run.execution.key(), &run.execution);
-            expected.insert(rows::execution_key(key), Some(execution.encode()));
+            expected.extend(state_rows::<Execution>(rows::execution_key(key), execution));
             if let Some(wake) = pending::wake_at(execution) {
                 // The value holds the time of the write, which the state does not have.
                 expected.insert(rows::wake_key(wake, key), None);
@@ -69,7 +72,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         for wanted in &evidence.sim.schedules {
             if let Some(state) = StateReader::schedule(&log.reference, &wanted.key) {
                 count(schedule::rows::charge(&state));
-                expected.insert(schedule::rows::state_key(&wanted.key), Some(state.encode()));
+                expected.extend(state_rows(schedule::rows::state_key(&wanted.key), &*state));
                 expected.extend(schedule::rows::wake_row(&state).map(|key| (key, Some(Vec::new()))));
                 expected.extend(schedule::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
@@ -86,7 +89,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 count(standalone::rows::charge(&state));
                 let run_id = state.run_id().as_bytes().to_vec();
                 expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
-                expected.insert(standalone::rows::state_key(&state.run), Some(state.encode()));
+                expected.extend(state_rows(standalone::rows::state_key(&state.run), &*state));
                 expected.extend(standalone::rows::wake_row(&state).map(|(key, row)| (key, Some(row))));
                 expected.extend(standalone::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
@@ -99,7 +102,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 count(standalone::rows::charge(&state));
                 let run_id = state.run_id().as_bytes().to_vec();
                 expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
-                expected.insert(standalone::rows::state_key(&state.run), Some(state.encode()));
+                expected.extend(state_rows(standalone::rows::state_key(&state.run), &*state));
                 expected.extend(standalone::rows::wake_row(&state).map(|(key, row)| (key, Some(row))));
                 expected.extend(standalone::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
@@ -127,6 +130,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         }
     }
     Ok(())
+}
+
+/// The rows of a state that is written for the first time.
+fn state_rows<S: StoredState>(key: Vec<u8>, state: &S) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
+    let mut tables = MemoryTables::default();
+    overflow::replace::<S>(&mut tables, key, None, Some(&state.clone().into()));
+    tables.rows().iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect()
 }
 
 fn is_here(evidence: &Evidence<'_>, wanted: &SimActivity, shard: usize) -> bool {

@@ -82,7 +82,7 @@ fn count(sim: &mut Sim, change: &Change) {
                 sim.coverage.hit("a closed run sent a signal")
             }
             Record::Internal(InternalRecord::Deleted) => sim.coverage.hit("a run was deleted"),
-            Record::Internal(_) | Record::Copied(_) => {}
+            Record::Internal(_) | Record::Copied(_) | Record::Drafted { .. } => {}
         }
     }
 }

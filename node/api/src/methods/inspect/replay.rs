@@ -31,12 +31,12 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::{
-    backend::{CallError, Order},
+    backend::CallError,
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
         deployment::check_name,
-        events::{PAGE_ROWS_MAX, read_page},
+        events::{first_page, read_page},
         history::LONG_POLL_MARGIN,
         workflow::{call_local, unexpected},
     },
@@ -208,8 +208,7 @@ impl Check<'_> {
     }
 
     async fn page(&self, from: i64, to: i64) -> Result<Vec<HistoryEvent>, RouteError> {
-        let page =
-            read_page(&self.scope.call.shared, self.run, from, to, Order::Forward, PAGE_ROWS_MAX).await?;
+        let page = read_page(&self.scope.call.shared, self.run, first_page(from, to)).await?;
         let history = History::decode(page.history.as_slice());
         Ok(history.map_err(|error| Status::data_loss(format!("cannot decode the history: {error}")))?.events)
     }

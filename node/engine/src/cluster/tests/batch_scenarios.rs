@@ -40,7 +40,7 @@ fn step(run_id: &str, from: u8, what: Progress) -> Request {
 
 fn page(to: u8, ends: bool) -> Progress {
     let targets = vec![(format!("w{to}"), String::new())];
-    Progress::Page { page: Page { targets, to: vec![to], ends }, total: None }
+    Progress::Page { page: Page { targets, to: vec![to], ends, ..Page::default() }, total: None }
 }
 
 fn done(completed: i64) -> Progress {
@@ -76,23 +76,23 @@ fn one_batch_runs_at_a_time_and_resumes_at_its_cursor() {
               batch one SignalWorkflow, of Some(10)
             start two in ns
               ConcurrentBatches("Max concurrent batch operations is reached")
-            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "another", from: [], what: Page { page: Page { targets: [("w5", "")], to: [5], ends: false }, total: None } })
+            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "another", from: [], what: Page { page: Page { targets: [("w5", "")], current_runs: {}, to: [5], ends: false }, total: None } })
               NotFound("workflow execution already completed")
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Done { completed: 4, failed: 1 } })
               NotFound("workflow execution already completed")
-            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Page { page: Page { targets: [("w5", "")], to: [5], ends: false }, total: None } })
-              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [], page: Some(Page { targets: [("w5", "")], to: [5], ends: false }), total: Some(10), completed: 0, failed: 0, state: 1, close_time: None, keep_until: None })
-            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Page { page: Page { targets: [("w6", "")], to: [6], ends: false }, total: None } })
+            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Page { page: Page { targets: [("w5", "")], current_runs: {}, to: [5], ends: false }, total: None } })
+              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [], page: Some(Page { targets: [("w5", "")], current_runs: {}, to: [5], ends: false }), total: Some(10), completed: 0, failed: 0, state: 1, close_time: None, keep_until: None })
+            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Page { page: Page { targets: [("w6", "")], current_runs: {}, to: [6], ends: false }, total: None } })
               NotFound("workflow execution already completed")
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Done { completed: 4, failed: 1 } })
               BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [5], page: None, total: Some(10), completed: 4, failed: 1, state: 1, close_time: None, keep_until: None })
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [], what: Done { completed: 4, failed: 1 } })
               NotFound("workflow execution already completed")
-            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [5], what: Page { page: Page { targets: [("w10", "")], to: [10], ends: true }, total: None } })
-              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [5], page: Some(Page { targets: [("w10", "")], to: [10], ends: true }), total: Some(10), completed: 4, failed: 1, state: 1, close_time: None, keep_until: None })
+            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [5], what: Page { page: Page { targets: [("w10", "")], current_runs: {}, to: [10], ends: true }, total: None } })
+              BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [5], page: Some(Page { targets: [("w10", "")], current_runs: {}, to: [10], ends: true }), total: Some(10), completed: 4, failed: 1, state: 1, close_time: None, keep_until: None })
             StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [5], what: Done { completed: 40, failed: 1 } })
               BatchUpdated(BatchUpdate { namespace_id: "ns", job_id: "one", cursor: [10], page: None, total: Some(10), completed: 8, failed: 2, state: 2, close_time: Some(Time(9000000000)), keep_until: Some(Time(9000000000)) })
-            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [10], what: Page { page: Page { targets: [("w12", "")], to: [12], ends: true }, total: None } })
+            StepBatch(Step { namespace_id: "ns", job_id: "one", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", from: [10], what: Page { page: Page { targets: [("w12", "")], current_runs: {}, to: [12], ends: true }, total: None } })
               NotFound("workflow execution already completed")
             start one in ns
               AlreadyStarted { message: "Workflow execution already finished. WorkflowId: one, RunId: e220a839-7b1d-4daf-8d73-fe3de975ac26. Workflow Id reuse policy: reject duplicate workflow Id.", start_request_id: "06c45d18-8009-454f-b959-8f1a5f539b75", run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26", first_run_id: "e220a839-7b1d-4daf-8d73-fe3de975ac26" }

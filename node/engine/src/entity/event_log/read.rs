@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{EventLogCommand, Head, Logged, Record, head_key, record_key};
+use super::{EventLogCommand, Head, Logged, Record, body_key, head_key, record_key};
 use crate::{
     base::{
         codec::{self, CodecError},
@@ -21,8 +22,6 @@ pub const PAGE_EVENTS_MAX: usize = 2_048;
 const PAGE_BYTES_MAX: usize = 2 << 20;
 /// Maximum bytes that a shard scans per call, whether or not they match the filter.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// Larger rows are not buffered during the merge but read again, since a shard buffers one row per block.
-const HELD_ROW_BYTES_MAX: usize = 64 << 10;
 /// Maximum rows deleted by one command.
 const EXPIRED_ROWS_MAX: usize = 4_096;
 
@@ -86,6 +85,10 @@ pub struct Found {
 }
 
 impl Found {
+    fn bytes(&self) -> usize {
+        codec::size(self) + self.event.body_bytes()
+    }
+
     fn before(&self) -> Position {
         Position { next: self.number, epoch: self.previous_epoch }
     }
@@ -139,9 +142,7 @@ impl Query {
             };
             page.from.insert(block, Position { next: position, epoch: epoch.ok_or_else(|| self.missed())? });
             ends.insert(block, Position { next: head.next, epoch: head.epoch });
-            let first = first.map(|(last, record)| Ok(Waiting::of(last, record)));
-            let waiting = waiting.map(|row| row.map(|(last, record)| Waiting::of(last, record)));
-            sources.push((block, first.into_iter().chain(waiting).peekable()));
+            sources.push((block, first.map(Ok).into_iter().chain(waiting).peekable()));
         }
         page.to = page.from.clone();
         let (mut read_bytes, mut found_bytes) = (0, 0);
@@ -151,7 +152,7 @@ impl Query {
         let read_bytes_max = filter.scale_reads(READ_BYTES_MAX);
         while read_bytes < read_bytes_max && !is_full(&page, found_bytes) {
             let times = sources.iter_mut().enumerate().filter_map(|(index, (_, records))| {
-                Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |row| row.at), index))
+                Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |(_, record)| record.at), index))
             });
             let Some((_, oldest)) = times.min() else {
                 // If the heads promised more rows, those have expired since.
@@ -162,16 +163,7 @@ impl Query {
                 };
             };
             let (block, records) = &mut sources[oldest];
-            let Some(Waiting { last, held, .. }) = records.next().transpose().map_err(unreadable)? else {
-                continue;
-            };
-            let record = match held {
-                Some(record) => record,
-                None => {
-                    let bytes = tables.get(&record_key(*block, &self.namespace_id, last));
-                    Record::decode(&bytes.ok_or_else(|| self.missed())?).map_err(unreadable)?
-                }
-            };
+            let Some((last, record)) = records.next().transpose().map_err(unreadable)? else { continue };
             read_bytes += codec::size(&record);
             let (first, position) = (last + 1 - record.events.len() as u64, page.to[&*block].next);
             if first > position {
@@ -188,7 +180,7 @@ impl Query {
                 if passes && self.wants(&event) {
                     let (at, run) = (record.at, record.run.clone());
                     let found = Found { block, number, epoch, previous_epoch, at, run, event };
-                    found_bytes += codec::size(&found);
+                    found_bytes += found.bytes();
                     page.events.push(found);
                 }
             }
@@ -197,8 +189,13 @@ impl Query {
     }
 
     fn wants(&self, event: &Logged) -> bool {
-        self.event_types.is_empty()
-            || matches!(event, Logged::History { event_type, .. } if self.event_types.contains(event_type))
+        match event {
+            _ if self.event_types.is_empty() => true,
+            Logged::History { event_type, .. } | Logged::Large { event_type, .. } => {
+                self.event_types.contains(event_type)
+            }
+            _ => false,
+        }
     }
 
     fn missed(&self) -> Reject {
@@ -227,7 +224,7 @@ impl Query {
         page.events.sort_by_key(|found| (found.at, found.block, found.number));
         let mut bytes = 0;
         let fitting = page.events.iter().take(self.events_max).take_while(|found| {
-            bytes += codec::size(found);
+            bytes += found.bytes();
             bytes <= PAGE_BYTES_MAX
         });
         let kept = fitting.count().max(1).min(page.events.len());
@@ -237,19 +234,23 @@ impl Query {
         }
         Ok(page)
     }
-}
 
-/// The next record of a block in the merge.
-struct Waiting {
-    /// The number of its last event.
-    last: u64,
-    at: Time,
-    held: Option<Record>,
-}
+    /// The block and the key of the row of each [large](Logged::Large) event of a merged page.
+    pub fn body_rows(&self, page: &Page) -> Vec<(u16, Vec<u8>)> {
+        let large = page.events.iter().filter(|found| found.event.body_bytes() > 0);
+        large.map(|found| (found.block, body_key(found.block, &self.namespace_id, found.number))).collect()
+    }
 
-impl Waiting {
-    fn of(last: u64, record: Record) -> Waiting {
-        Waiting { last, at: record.at, held: (codec::size(&record) <= HELD_ROW_BYTES_MAX).then_some(record) }
+    /// Replaces the large events of a page with the values of its [`body_rows`](Self::body_rows).
+    pub fn add_bodies(&self, page: &mut Page, bodies: Vec<Option<Bytes>>) -> Result<(), Reject> {
+        let mut bodies = bodies.into_iter();
+        for found in &mut page.events {
+            if let Logged::Large { event_type, .. } = found.event {
+                let body = bodies.next().flatten().ok_or_else(|| self.missed())?;
+                found.event = Logged::History { event_type, bytes: Vec::from(body).into() };
+            }
+        }
+        Ok(())
     }
 }
 

@@ -97,11 +97,19 @@ impl Replica {
         let (filter, blocks) = (Filter::parse(filter, &BTreeMap::new()).unwrap(), blocks());
         let parts =
             blocks.chunks(blocks.len() / SHARDS).map(|of| query.read(&self.tables, of, SHARDS, &filter));
-        query.merge(parts.collect::<Result<_, _>>()?)
+        let mut page = query.merge(parts.collect::<Result<_, _>>()?)?;
+        let body = |(_, key): (u16, Vec<u8>)| self.tables.rows().get(&key).cloned().map(Into::into);
+        let bodies = query.body_rows(&page).into_iter().map(body).collect();
+        query.add_bodies(&mut page, bodies)?;
+        Ok(page)
     }
 
     fn rows(&self) -> usize {
-        self.tables.rows().keys().filter(|key| key[2] == Kind::EventLog as u8).count()
+        self.tables
+            .rows()
+            .keys()
+            .filter(|key| [Kind::EventLog as u8, Kind::EventLogBody as u8].contains(&key[2]))
+            .count()
     }
 }
 
@@ -111,6 +119,7 @@ fn after(page: &Page) -> Start {
 
 fn shown(events: &[Found]) -> String {
     let line = |found: &Found| match &found.event {
+        Logged::Large { .. } => unreachable!("the page has its bodies"),
         Logged::History { event_type, .. } => {
             format!("{} {:?}\n", found.run.workflow_id, EventType::try_from(*event_type).unwrap())
         }

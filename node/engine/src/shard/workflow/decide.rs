@@ -34,7 +34,7 @@ use crate::{
         message::{self, Body, Message, MessageKey, Outcome},
         record::{Change, InternalRecord, Record},
         reply::Reply,
-        request::{ActivityRef, HistoryPrefix, Request},
+        request::{ActivityRef, HistoryPrefix, Request, ResetDraft},
         run_rows,
         transaction::{NewRun, Transaction},
         versioning::validate::{check_fields, check_queue, pins_current_version},
@@ -50,6 +50,7 @@ pub(in super::super) struct RunChanges {
     bases: BTreeMap<Arc<str>, Base>,
     /// The histories that came with the latest [`Request::Prefetched`].
     pub(super) prefetched: Vec<HistoryPrefix>,
+    pub(super) draft: Option<Box<ResetDraft>>,
 }
 
 impl RunChanges {
@@ -122,6 +123,13 @@ impl Batch<RunChanges> {
         reader: &dyn StateReader,
     ) -> Result<Option<Reply>, Reject> {
         self.recover(workflow, ctx);
+        if let Request::Batched { request, since, since_run_id } = request {
+            let run_id = find_run(workflow, named_run(request), reader)?;
+            if dedup::is_done_by_batch(workflow, &run_id, request, (*since, since_run_id), reader)? {
+                return Ok(Some(Reply::Done));
+            }
+            return self.decide(workflow, call, request, ctx, reader);
+        }
         if let Some(reply) = dedup::answer(workflow, request, named_run(request), ctx.now, reader) {
             return Ok(Some(reply));
         }
@@ -471,7 +479,7 @@ fn check_overrides(
 ) -> Result<(), Reject> {
     for given in request.versioning_overrides() {
         let of_new_run = |queue: Option<&TaskQueue>| check_new_override(workflow, given, queue, reader);
-        let (execution, is_reset) = match request {
+        let (execution, is_reset) = match request.inner() {
             Request::Start(start) => return of_new_run(start.task_queue.as_ref()),
             Request::SignalWithStart(start) => return of_new_run(start.task_queue.as_ref()),
             Request::UpdateWithStart { start, .. } => {

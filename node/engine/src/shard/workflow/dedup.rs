@@ -8,11 +8,12 @@
 
 use std::sync::Arc;
 
-use super::{super::StateReader, Workflow};
+use super::{super::StateReader, Workflow, prefetch::HOPS_MAX};
 use crate::{
     base::{
         dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX},
         mutant::{self, Mutant},
+        reject::Reject,
         time::Time,
     },
     workflow::{
@@ -100,6 +101,50 @@ pub(super) fn answer(
             Some(Reply::Update(Box::new(reply)))
         }
         _ => None,
+    }
+}
+
+/// Whether a request from a batch has already had its effect. `run_id` is the run that it would change now.
+///
+/// A batch repeats requests after an outage of any length, so the search goes back to `since_run_id`, or without
+/// one to the start of the batch.
+pub(super) fn is_done_by_batch(
+    workflow: &Workflow,
+    run_id: &str,
+    request: &Request,
+    (since, since_run_id): (Time, &str),
+    reader: &dyn StateReader,
+) -> Result<bool, Reject> {
+    // A run deduplicates the requests that name it. But a query also finds the runs that the batch's own resets have
+    // created, and their successors.
+    let names_run = since_run_id.is_empty();
+    let is_done: &dyn Fn(&Execution) -> bool = match request {
+        Request::Reset { request, .. } if names_run => &|run| run.resets.request_id == request.request_id,
+        _ if names_run => return Ok(false),
+        _ => &|run| knows(run, request),
+    };
+
+    let since = if names_run { since } else { Time(i64::MIN) };
+    let target = workflow.runs.get(run_id).map(|run| run.execution.arc());
+    for (hops, run) in target.into_iter().chain(earlier_runs(workflow, run_id, since, reader)).enumerate() {
+        if is_done(&run) {
+            return Ok(true);
+        }
+        if run.run_id() == since_run_id {
+            return Ok(false);
+        }
+        if hops == HOPS_MAX {
+            let why = format!("the workflow has had more than {HOPS_MAX} runs since the batch reached it");
+            return Err(Reject::FailedPrecondition(why));
+        }
+    }
+
+    match request.inner() {
+        _ if names_run => Ok(false),
+        Request::Delete { .. } => Err(Reject::execution_not_found()),
+        _ => {
+            Err(Reject::FailedPrecondition("a run that may have had this operation has been deleted".into()))
+        }
     }
 }
 

@@ -26,35 +26,49 @@ use crate::{
         apply::hash_event,
         decide::reset,
         execution::Execution,
+        history_rows,
         message::Body,
         record::{EncodedEvent, Event},
         request::{HistoryPrefix, Request, ResetTo},
-        run_rows,
     },
 };
 
 /// Maximum reset or continue-as-new links that are followed.
 pub(super) const HOPS_MAX: usize = 1_000;
-/// Maximum events of later runs that a reset examines for reapplying. The shard is blocked meanwhile.
+/// Maximum events of later runs that a reset examines for reapplying.
 pub(super) const LATER_EVENTS_MAX: usize = 100_000;
 /// Maximum size of those among them that may be reapplied. It exceeds the default limit of a history, 50 MiB.
 pub(super) const LATER_BYTES_MAX: usize = 64 << 20;
 
 /// Whether deciding the request may need history, so that it should pass through [`prefetch`].
 pub fn needs_history(request: &EntityRequest) -> bool {
-    match request {
-        EntityRequest::Workflow(_, Request::Reset { .. } | Request::Import(_)) => true,
-        EntityRequest::Workflow(_, Request::Message(message)) => {
-            matches!(message.body, Body::HasChildClosed { .. })
-        }
+    let EntityRequest::Workflow(_, request) = request else { return false };
+    match request.inner() {
+        Request::Reset { .. } | Request::Import(_) => true,
+        Request::Message(message) => matches!(message.body, Body::HasChildClosed { .. }),
         _ => false,
+    }
+}
+
+/// Estimates the size of the histories that [`prefetch`] reads, on the high side. A single event counts as nothing.
+pub fn prefetched_bytes(request: &EntityRequest, reader: &dyn StateReader) -> usize {
+    let EntityRequest::Workflow(key, request) = request else { return 0 };
+    let bytes = |run: Arc<Execution>| run.history_bytes as usize;
+    match request.inner() {
+        Request::Reset { request, to } => {
+            let Some((base, _)) = base_of_reset(key, request, to.as_ref(), reader) else { return 0 };
+            let later: usize = later_runs(&base, request, reader).map(bytes).sum();
+            bytes(base) + later.min(2 * LATER_BYTES_MAX)
+        }
+        Request::Import(import) => reader.execution(&key.run(&import.run_id)).map_or(0, bytes),
+        _ => 0,
     }
 }
 
 /// Wraps a request in [`Request::Prefetched`] if it needs stored history. May block on the disk.
 pub fn prefetch(request: EntityRequest, reader: &dyn StateReader) -> EntityRequest {
     let EntityRequest::Workflow(key, request) = request else { return request };
-    let histories: Vec<HistoryPrefix> = match &request {
+    let histories: Vec<HistoryPrefix> = match request.inner() {
         Request::Reset { request, to } => {
             histories_of_reset(&key, request, to.as_ref(), reader).unwrap_or_default()
         }
@@ -76,7 +90,7 @@ pub fn prefetch(request: EntityRequest, reader: &dyn StateReader) -> EntityReque
     if histories.is_empty() {
         return (key, request).into();
     }
-    (key, Request::Prefetched { request: Box::new(request), histories }).into()
+    (key, Request::Prefetched { request: Box::new(request), histories, draft: None }).into()
 }
 
 /// Reads the wanted events of a run from id `from` on. `None` if events are missing, as after a deletion.
@@ -88,7 +102,7 @@ fn read(
 ) -> Option<HistoryPrefix> {
     let (to, mut found, mut events) = (run.history_length(), 0, Vec::new());
     for row in reader.history_rows(run.key(), from) {
-        let mut stored = run_rows::events_of(&row, from).ok()?;
+        let mut stored = history_rows::events_of(&row, from).ok()?;
         // The rows are read after the state, so they may be ahead of it.
         stored.retain(|event| event.event.event_id <= to);
         found += stored.len();
@@ -99,6 +113,39 @@ fn read(
     (found as i64 == to - from + 1).then_some(prefix)
 }
 
+/// The base run of a reset, and the point unless that is a first or last task. `None` if the shard will answer without
+/// any history, because the request is wrong or repeated.
+pub(super) fn base_of_reset(
+    key: &WorkflowKey,
+    request: &ResetWorkflowExecutionRequest,
+    to: Option<&ResetTo>,
+    reader: &dyn StateReader,
+) -> Option<(Arc<Execution>, i64)> {
+    let run = |run_id: &str| {
+        reader.execution(&key.run(run_id)).filter(|run| reset::repeated(run, request).is_none())
+    };
+    let named = match request.workflow_execution.as_ref().map_or("", |execution| &execution.run_id) {
+        "" => run(&reader.current(key)?)?,
+        named => run(named)?,
+    };
+    let Some(ResetTo::Build { id, current_run_only }) = to else {
+        return Some((named, request.workflow_task_finish_event_id));
+    };
+    let (run_id, point) = reset::point_of_build(&named, id, *current_run_only).ok()?;
+    Some((run(&run_id)?, point))
+}
+
+/// The runs that have continued the base of a reset, unless it reapplies nothing.
+fn later_runs<'a>(
+    base: &Execution,
+    request: &ResetWorkflowExecutionRequest,
+    reader: &'a dyn StateReader,
+) -> impl Iterator<Item = Arc<Execution>> + use<'a> {
+    let hops = if reset::excludes_all(&reset::exclusions(request)) { 0 } else { HOPS_MAX };
+    let next = move |last: &Execution| reader.execution(&last.key().workflow.run(continued_by(last)?));
+    successors(next(base), move |last| next(last)).take(hops)
+}
+
 /// The history of the base run of a reset, and the reappliable events of the runs that continued it.
 fn histories_of_reset(
     key: &WorkflowKey,
@@ -106,19 +153,12 @@ fn histories_of_reset(
     to: Option<&ResetTo>,
     reader: &dyn StateReader,
 ) -> Option<Vec<HistoryPrefix>> {
-    let run = |run_id: &str| reader.execution(&key.run(run_id));
-    let mut base = match request.workflow_execution.as_ref().map_or("", |execution| &execution.run_id) {
-        "" => run(&reader.current(key)?)?,
-        named => run(named)?,
-    };
-    if let Some(ResetTo::Build { id, current_run_only }) = to {
-        base = run(&reset::point_of_build(&base, id, *current_run_only).ok()?.0)?;
-    }
+    let (base, _) = base_of_reset(key, request, to, reader)?;
     let excluded = reset::exclusions(request);
-    let hops = if reset::excludes_all(&excluded) { 0 } else { HOPS_MAX };
-    let next = |last: &Execution| run(continued_by(last)?);
-    let (mut histories, mut events, mut bytes) = (vec![read(&base, 1, |_| true, reader)?], 0, 0);
-    for later in successors(next(&base), |last| next(last)).take(hops) {
+    let mut histories = vec![read(&base, 1, |_| true, reader)?];
+    let mut events = 0;
+    let mut bytes = 0;
+    for later in later_runs(&base, request, reader) {
         let history = read(&later, 1, |event| reset::is_reappliable(event, &excluded), reader)?;
         events += later.history_length() as usize;
         bytes += history.events.iter().map(|event| event.bytes.len()).sum::<usize>();
@@ -155,9 +195,9 @@ pub(super) fn reappliable(
     reader: &dyn StateReader,
 ) -> Vec<EncodedEvent> {
     let prefix = prefetched.iter().find(|prefix| prefix.run == *run);
-    let mut events =
-        prefix.and_then(|prefix| complete(prefix, reader)).unwrap_or_else(|| reader.history(run, 1));
-    events.retain(|event| reset::is_reappliable(&event.decode(), excluded));
+    let completed = prefix.and_then(|prefix| Some((complete(prefix, reader)?, prefix.to)));
+    let (mut events, filtered_to) = completed.unwrap_or_else(|| (reader.history(run, 1), 0));
+    events.retain(|event| event.id <= filtered_to || reset::is_reappliable(&event.decode(), excluded));
     events
 }
 

@@ -17,10 +17,11 @@ use crate::{
             self,
             reset::{self, Base, Reapplied},
         },
+        draft,
         message::{self, Outcome},
         record::{EncodedEvent, Record},
         reply::Reply,
-        request::{HistoryPrefix, ResetTo},
+        request::{HistoryPrefix, ResetDraft, ResetTo},
         transaction::Transaction,
     },
 };
@@ -36,6 +37,13 @@ impl Batch<RunChanges> {
     ) -> Result<Option<Reply>, Reject> {
         let named = request.workflow_execution.as_ref().map_or("", |execution| &execution.run_id);
         let base_id = find_run(workflow, named, reader)?;
+        // Before the point is resolved: a retry would resolve it in the run that the first attempt has created.
+        if let Some(run_id) =
+            workflow.runs.get(&base_id).and_then(|run| reset::repeated(&run.execution, request))
+        {
+            return Ok(Some(Reply::Reset { run_id }));
+        }
+
         let found;
         let (base_id, request) = match to {
             Some(to) => {
@@ -56,7 +64,13 @@ impl Batch<RunChanges> {
         let mut current = current_transaction(workflow, ctx);
         let is_current = current.as_ref().is_some_and(|current| current.execution.key() == base_state.key());
         let was_running = current.as_ref().is_some_and(|current| current.execution.is_running());
-        let new_run_id = ctx.run_id();
+        let point = request.workflow_task_finish_event_id;
+        let draft = match self.changes.draft.take() {
+            None => ResetDraft::new(base_state.arc(), point, &ctx.run_id()),
+            Some(draft) if is_stored(&draft, reader) => *draft,
+            Some(_) => return Err(reset::outdated_draft()),
+        };
+        let new_run_id = draft.execution.run_id().to_owned();
         // This precedes the termination, which triggers the callbacks of any run but the base.
         if let Some(current) = current.as_mut().filter(|_| is_current) {
             reset::record_in_base(current, &request.request_id, &new_run_id);
@@ -64,15 +78,13 @@ impl Batch<RunChanges> {
         if let Some(current) = current.as_mut().filter(|_| was_running) {
             reset::end_current(current, &request.reason);
         }
-        let mut base = Base {
-            execution: &base_state,
-            next_event_id: base_state.next_event_id + i64::from(is_due),
-            events: self.events(base_state.key(), reader),
-        };
-        let before_termination = base.events.len();
+        let mut events = self.events(base_state.key(), reader);
+        let before_termination = events.len();
         if let Some(current) = current.as_ref().filter(|_| is_current) {
-            base.events.extend(events_of(&current.records));
+            events.extend(events_of(&current.records));
         }
+        let next_event_id = base_state.next_event_id + i64::from(is_due);
+        let base = Base { execution: &base_state, next_event_id, events: &events };
         reset::check(&base, request)?;
         if let Some(current) =
             current.as_ref().filter(|it| it.execution.origin.request_id == request.request_id)
@@ -81,7 +93,6 @@ impl Batch<RunChanges> {
         }
         let excluded = reset::exclusions(request);
         let chain = self.later_events(workflow, &base, current.as_ref(), &excluded, reader)?;
-        let point = request.workflow_task_finish_event_id;
         let mut later_events: Vec<&EncodedEvent> = Vec::new();
         if !reset::excludes_all(&excluded) {
             later_events.extend(base.events.iter().filter(|event| event.id >= point));
@@ -91,7 +102,7 @@ impl Batch<RunChanges> {
             later_events.extend(&base.events[before_termination..]);
         }
         let later_events = Reapplied { events: later_events, excluded: &excluded };
-        let new = reset::begin(ctx, &base, request, &new_run_id, later_events)?;
+        let new = reset::begin(ctx, &base, request, draft, &later_events)?;
         validate(&new.records)?;
         if let Some(mut current) = current.filter(|_| was_running || is_current) {
             if was_running {
@@ -123,6 +134,8 @@ impl Batch<RunChanges> {
             ResetTo::Build { id, current_run_only } => {
                 reset::point_of_build(&run.execution, id, *current_run_only)?
             }
+            // A workflow that keeps running would otherwise outdate every draft.
+            _ if let Some(draft) = &self.changes.draft => (draft.base.run_id().to_owned(), draft.point),
             ResetTo::FirstTask | ResetTo::LastTask => {
                 let events = self.events(run.execution.key(), reader);
                 (run_id.to_string(), reset::point_of_task(&events, *to == ResetTo::LastTask)?)
@@ -201,6 +214,12 @@ pub(super) fn end_of_chain(
     });
     let child = Proto(message::execution_of(&last));
     event.map_or(Outcome::Unknown, |event| Outcome::Closed { child, event: Box::new(Proto(event)) })
+}
+
+/// Whether the tables have the whole draft. Another leader may have discarded it.
+fn is_stored(draft: &ResetDraft, reader: &dyn StateReader) -> bool {
+    let row = reader.row(&draft::key(draft.execution.key()));
+    row.and_then(|row| draft::steps(&row)) == Some(draft.steps)
 }
 
 fn events_of(records: &[Record]) -> impl Iterator<Item = EncodedEvent> {

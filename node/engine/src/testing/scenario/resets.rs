@@ -12,11 +12,51 @@ use everlog_proto::api::{
     },
     workflowservice::v1::{ResetWorkflowExecutionRequest, UpdateWorkflowExecutionOptionsRequest},
 };
+use prost::Message as _;
 use prost_types::FieldMask;
 
 use super::{Scenario, word};
+use crate::{
+    base::context::DecisionContext,
+    entity::EntityRequest,
+    shard::{draft_step, prefetch},
+    workflow::{draft::DraftCommand, execution::Execution, request::Request},
+};
 
 impl Scenario {
+    /// Prefetches and drafts a request, as a node does before it passes it to the shard.
+    pub fn prepare(&mut self, request: EntityRequest) -> EntityRequest {
+        if matches!(request, EntityRequest::Workflow(_, Request::Prefetched { .. })) {
+            return request;
+        }
+
+        let mut request = prefetch(request, &self.tables);
+        let limits = self.tables.limits.clone();
+        let ctx = DecisionContext::new(self.now, self.next_call, &limits);
+        while let Some(command) =
+            draft_step(&mut request, self.draft_step_bytes, &ctx, &self.tables).expect("a step")
+        {
+            DraftCommand::decode(&command.encode())
+                .and_then(|it| it.apply(&mut self.tables))
+                .expect("it applies");
+        }
+        request
+    }
+
+    /// The type and the size of each event of each run, which do not depend on the run ids.
+    pub fn outlines(&self) -> Vec<Vec<(i32, usize)>> {
+        let outline = |run: &Execution| {
+            self.tables
+                .history(run.key())
+                .iter()
+                .map(|event| (event.event_type, event.encoded_len()))
+                .collect()
+        };
+        let mut outlines: Vec<_> = self.tables.executions().iter().map(outline).collect();
+        outlines.sort();
+        outlines
+    }
+
     pub(super) fn reset_request(&self, id: &str, words: &[&str]) -> ResetWorkflowExecutionRequest {
         let point = words.get(1).and_then(|point| point.parse().ok()).unwrap_or_default();
         let run_id = word(words, "run").map(|number| self.nth_run(id, number)).unwrap_or_default();

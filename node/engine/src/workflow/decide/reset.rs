@@ -34,7 +34,8 @@ use crate::{
         },
         execution::{Copied, Execution, MadeByReset},
         leader_state::LeaderState,
-        record::{EncodedEvent, InternalRecord},
+        record::{EncodedEvent, InternalRecord, Record},
+        request::ResetDraft,
         transaction::{NewRun, Transaction},
     },
 };
@@ -48,7 +49,7 @@ pub struct Base<'a> {
     /// Its next event id when the reset was requested.
     pub next_event_id: i64,
     /// All its events, including those added if the reset terminated it.
-    pub events: Vec<EncodedEvent>,
+    pub events: &'a [EncodedEvent],
 }
 
 /// Deduplicates a reset by request id: returns the id of the run that an earlier attempt created.
@@ -77,7 +78,7 @@ pub fn check(base: &Base<'_>, request: &ResetWorkflowExecutionRequest) -> Result
     for operation in &request.post_reset_operations {
         reapply::check_operation(operation)?;
     }
-    point::check(&base.events, point)
+    point::check(base.events, point)
 }
 
 /// Terminates the run that the reset replaces.
@@ -92,40 +93,125 @@ pub fn record_in_base(base: &mut Transaction<'_>, request_id: &str, new_run_id: 
     base.record(InternalRecord::Reset(made));
 }
 
-/// Creates the new run. `later` has the events after the reset point, from the base run and its successors.
+/// Whether [`check`] may accept a point, given the events that are stored. Terminating the base adds some more.
+pub fn may_be_point(stored: &[EncodedEvent], point: i64) -> bool {
+    point > 1 && (point == stored.len() as i64 + 1 || point::check(stored, point).is_ok())
+}
+
+/// Creates the new run, by completing its draft. `later` has the events after the reset point, from the base run and
+/// its successors.
 pub fn begin(
     ctx: &DecisionContext<'_>,
     base: &Base<'_>,
     request: &ResetWorkflowExecutionRequest,
-    new_run_id: &str,
-    later: Reapplied<'_>,
+    mut draft: ResetDraft,
+    later: &Reapplied<'_>,
 ) -> Result<NewRun, Reject> {
-    let key = base.execution.key().workflow.run(new_run_id);
-    let mut tx = Transaction::new(ctx, Execution::fresh(key), LeaderState::default());
-    let last_event_id = request.workflow_task_finish_event_id - 1;
-    tx.copy_all(base.events.iter().take_while(|event| event.id <= last_event_id).cloned().collect());
-    tx.record(InternalRecord::Created {
-        request_id: base.execution.origin.request_id.clone(),
-        user_metadata: base.events.first().and_then(|event| event.decode().event.user_metadata).map(Proto),
-    });
-    tx.record(InternalRecord::MadeByReset {
-        copied: copied_from(base.execution, last_event_id),
-        request_id: request.request_id.clone(),
-        time: ctx.now,
-    });
-    tx.execution.task_id_offset = base.execution.next_task_id_offset();
-    fail_task(&mut tx, base, request);
-    fail_started_activities(&mut tx, base, request);
-    // Keep deduplicating the signals that the base run acknowledged.
-    for id in base.execution.requests.signal_ids.keys() {
-        tx.record(InternalRecord::SignalRequest(id.clone()));
+    let last_copied =
+        base.events.iter().take(draft.last_copied.as_ref().map_or(0, |it| it.id as usize)).next_back();
+    let last_considered = draft.considered.checked_sub(1).and_then(|index| later.events.get(index));
+    if draft.base.key() != base.execution.key()
+        || draft.point != request.workflow_task_finish_event_id
+        || draft.last_copied.as_ref() != last_copied
+        || draft.last_considered.as_ref() != last_considered.copied()
+    {
+        return Err(outdated_draft());
     }
-    reapply::reapply(&mut tx, later);
+
+    let mut records = Vec::new();
+    if draft.steps > 0 {
+        let logged = [&base.events[..1], &draft.own_events].concat();
+        records.push(Record::Drafted { steps: draft.steps, logged });
+    }
+    records.extend(extend(&mut draft, ctx, base, request, later, usize::MAX));
+
+    let mut tx = Transaction::new(ctx, draft.execution, LeaderState::default());
+    tx.records = records;
     for operation in &request.post_reset_operations {
         reapply::execute(&mut tx, operation, &request.identity)?;
     }
     workflow_task::schedule_even_backing_off(&mut tx);
     Ok(NewRun { execution: tx.execution, leader_state: tx.leader_state, records: tx.records })
+}
+
+pub fn outdated_draft() -> Reject {
+    Reject::Unavailable("the workflow or its leader has changed during the reset, please retry".into())
+}
+
+/// Continues a draft until about `bytes_max` are added, or as far as the events reach. Returns the new records.
+pub fn extend(
+    draft: &mut ResetDraft,
+    ctx: &DecisionContext<'_>,
+    base: &Base<'_>,
+    request: &ResetWorkflowExecutionRequest,
+    later: &Reapplied<'_>,
+    bytes_max: usize,
+) -> Vec<Record> {
+    let mut tx = Transaction::new(ctx, draft.execution.clone(), LeaderState::default());
+    let mut bytes = 0;
+
+    let mut copied = Vec::new();
+    let wanted = base.events.iter().take(draft.point as usize - 1);
+    for event in wanted.skip(tx.execution.history_length() as usize) {
+        if bytes >= bytes_max {
+            break;
+        }
+        bytes += event.bytes.len();
+        copied.push(event.clone());
+    }
+    if let Some(last) = copied.last() {
+        draft.last_copied = Some(last.clone());
+        tx.copy_all(copied);
+    }
+
+    // The point is known to be valid only once its own event exists.
+    if bytes < bytes_max && draft.point <= base.events.len() as i64 {
+        if tx.execution.resets.copied.is_empty() {
+            let before = tx.records.len();
+            diverge(&mut tx, base, draft.point, request);
+            draft.own_events = tx.records[before..]
+                .iter()
+                .flat_map(Record::events)
+                .map(|event| event.into_owned())
+                .collect();
+        }
+        // Keep deduplicating the signals that the base run acknowledged.
+        for id in base.execution.requests.signal_ids.keys() {
+            if bytes < bytes_max && !tx.execution.requests.signal_ids.contains_key(id) {
+                bytes += id.len();
+                tx.record(InternalRecord::SignalRequest(id.clone()));
+            }
+        }
+        while bytes < bytes_max
+            && let Some(&event) = later.events.get(draft.considered)
+        {
+            let before = tx.execution.history_bytes;
+            reapply::reapply(&mut tx, event, later.excluded);
+            bytes += (tx.execution.history_bytes - before) as usize;
+            draft.considered += 1;
+            draft.last_considered = Some(event.clone());
+        }
+    }
+
+    draft.execution = tx.execution;
+    tx.records
+}
+
+/// Turns the copied events into a run of its own.
+fn diverge(tx: &mut Transaction<'_>, base: &Base<'_>, point: i64, request: &ResetWorkflowExecutionRequest) {
+    assert_eq!(tx.execution.next_event_id, point, "all events before the point are copied");
+    tx.record(InternalRecord::Created {
+        request_id: base.execution.origin.request_id.clone(),
+        user_metadata: base.events.first().and_then(|event| event.decode().event.user_metadata).map(Proto),
+    });
+    tx.record(InternalRecord::MadeByReset {
+        copied: copied_from(base.execution, point - 1),
+        request_id: request.request_id.clone(),
+        time: tx.ctx.now,
+    });
+    tx.execution.task_id_offset = base.execution.next_task_id_offset();
+    fail_task(tx, base, point, &request.reason);
+    fail_started_activities(tx, base, point, &request.reason);
 }
 
 fn copied_from(base: &Execution, last_event_id: i64) -> Vec<Copied> {
@@ -137,9 +223,9 @@ fn copied_from(base: &Execution, last_event_id: i64) -> Vec<Copied> {
 }
 
 /// Fails the workflow task that contains the reset point, so that the worker replays from before it.
-fn fail_task(tx: &mut Transaction<'_>, base: &Base<'_>, request: &ResetWorkflowExecutionRequest) {
+fn fail_task(tx: &mut Transaction<'_>, base: &Base<'_>, point: i64, reason: &str) {
     let scheduled_event_id = tx.execution.tasks.pending.as_ref().map_or(0, |task| task.scheduled_event_id);
-    let started = point::started_event_id(&base.events, request.workflow_task_finish_event_id);
+    let started = point::started_event_id(base.events, point);
     let started_event_id = started.unwrap_or_else(|| {
         let history_bytes = tx.execution.history_bytes;
         workflow_task::write_synthetic_started(tx, scheduled_event_id, history_bytes)
@@ -148,7 +234,7 @@ fn fail_task(tx: &mut Transaction<'_>, base: &Base<'_>, request: &ResetWorkflowE
         scheduled_event_id,
         started_event_id,
         cause: WorkflowTaskFailedCause::ResetWorkflow as i32,
-        failure: Some(failure(&request.reason)),
+        failure: Some(failure(reason)),
         identity: SERVER_IDENTITY.into(),
         base_run_id: base.execution.run_id().to_owned(),
         new_run_id: tx.execution.run_id().to_owned(),
@@ -158,19 +244,15 @@ fn fail_task(tx: &mut Transaction<'_>, base: &Base<'_>, request: &ResetWorkflowE
 
 /// Fails the activities that have a Started event, because their workers cannot respond to the new run. The others stay
 /// pending.
-fn fail_started_activities(
-    tx: &mut Transaction<'_>,
-    base: &Base<'_>,
-    request: &ResetWorkflowExecutionRequest,
-) {
-    let copied = base.events.iter().take_while(|event| event.id < request.workflow_task_finish_event_id);
+fn fail_started_activities(tx: &mut Transaction<'_>, base: &Base<'_>, point: i64, reason: &str) {
+    let copied = base.events.iter().take_while(|event| event.id < point);
     for event in copied.filter(|event| event.event_type() == EventType::ActivityTaskStarted) {
         let started_event_id = event.id;
         if let Some(Attributes::ActivityTaskStartedEventAttributes(start)) = event.decode().event.attributes
             && tx.execution.activities.contains_key(&start.scheduled_event_id)
         {
             tx.event(Attributes::ActivityTaskFailedEventAttributes(ActivityTaskFailedEventAttributes {
-                failure: Some(failure(&request.reason)),
+                failure: Some(failure(reason)),
                 scheduled_event_id: start.scheduled_event_id,
                 started_event_id,
                 identity: start.identity,

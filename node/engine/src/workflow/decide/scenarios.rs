@@ -4,6 +4,7 @@ use expect_test::expect;
 
 use crate::testing::{check, check_with};
 
+mod aged;
 mod chains;
 mod child_chains;
 mod children;

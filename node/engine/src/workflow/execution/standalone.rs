@@ -59,9 +59,10 @@ pub struct StartArgs {
 }
 
 /// The kind-specific state. Stored: append variants, never reorder them.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub enum Body {
     /// Before the first record.
+    #[default]
     None,
     Activity(Shared<ActivityBody>),
     Operation(Shared<OperationBody>),

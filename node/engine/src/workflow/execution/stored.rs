@@ -12,11 +12,13 @@ use super::Execution;
 use crate::{
     base::{
         codec::{self, CodecError},
+        field::{PerItem, Visitor, Whole, fields},
         heap,
         key::RunKey,
+        overflow::{self, StateRow},
         rows::{StoredState, execution_key},
     },
-    visibility::{RunState, Stored},
+    visibility::{MEMO_TAG, RunState, Stored},
 };
 
 const KIND: u8 = b'X';
@@ -26,6 +28,36 @@ const VERSION: u8 = 1;
 const EMPTY_PARTS_BYTES: usize = 1_500;
 
 impl StoredState for Execution {
+    fn fields(visitor: &mut impl Visitor<Self>) {
+        fields! { visitor;
+            b'S' => Whole: start,
+            b'O' => Whole: origin,
+            MEMO_TAG => Whole: visible.memo,
+            b'm' => Whole: visible.search_attributes,
+            b'W' => PerItem: tasks.buffered,
+            b'w' => Whole: tasks.problems,
+            b'A' => PerItem: activities,
+            b'T' => PerItem: timers,
+            b'C' => PerItem: children,
+            b'E' => PerItem: externals.signals,
+            b'e' => PerItem: externals.cancels,
+            b'P' => Whole: parent.report,
+            b'R' => PerItem: requests.signal_ids,
+            b'r' => PerItem: requests.attached,
+            b'H' => Whole: pauses,
+            b'B' => Whole: builds,
+            b'U' => Whole: updates.admitted,
+            b'u' => PerItem: updates.completed,
+            b'x' => PerItem: updates.contexts,
+            b'Z' => Whole: resets,
+            b'N' => Whole: nexus.operations,
+            b'n' => Whole: nexus.ended,
+            b'K' => Whole: nexus.callbacks,
+            b'k' => Whole: nexus.end,
+            b'y' => Whole: nexus.update_ends,
+        }
+    }
+
     fn encode(&self) -> Vec<u8> {
         Execution::encode(self)
     }
@@ -94,15 +126,24 @@ impl Execution {
             + self.nexus.callback_bytes()
     }
 
-    /// Reads the state of a run. One in the memtable is shared; any other is passed to `decode`.
-    pub fn read(
-        stored: &dyn Stored,
-        run: &RunKey,
-        decode: fn(&[u8]) -> Result<Execution, CodecError>,
-    ) -> Option<Arc<Execution>> {
-        match stored.run_state(&execution_key(run))? {
-            RunState::Decoded(state) => state.downcast().ok(),
-            RunState::Encoded(bytes) => decode(&bytes).ok().map(Arc::new),
+    /// Reads the state of a run. One in the memtable is shared.
+    pub fn read(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
+        let key = execution_key(run);
+        overflow::read(&key, || Self::row(stored, &key), |from, to| stored.scan(from, to).collect()).ok()?
+    }
+
+    /// Like [`read`](Self::read), but the result may have only the [core](Self::decode_core).
+    pub fn read_core(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
+        match Self::row(stored, &execution_key(run))? {
+            StateRow::Decoded(state) => Some(state),
+            StateRow::Encoded(bytes) => Self::decode_core(&bytes).ok().map(Arc::new),
+        }
+    }
+
+    fn row(stored: &dyn Stored, key: &[u8]) -> Option<StateRow<Execution>> {
+        match stored.run_state(key)? {
+            RunState::Decoded(state) => state.downcast().ok().map(StateRow::Decoded),
+            RunState::Encoded(bytes) => Some(StateRow::Encoded(bytes.into())),
         }
     }
 

@@ -63,13 +63,9 @@ impl StateReader for Counting<'_> {
     }
 }
 
-fn run_lines(scenario: &mut Scenario, lines: &str) {
-    lines.split(';').for_each(|line| scenario.step(line.trim()));
-}
-
 fn scenario(lines: &str) -> Scenario {
     let mut scenario = Scenario::new(Limits::default());
-    run_lines(&mut scenario, lines);
+    scenario.steps(lines);
     scenario
 }
 
@@ -119,7 +115,7 @@ fn reset(run_id: &str) -> EntityRequest {
 fn a_prefetched_reset_reads_no_history_of_the_chain() {
     let mut scenario = scenario("start order; take order; finish order; signal order one");
     let first = scenario.tables.executions()[0].run_id().to_owned();
-    run_lines(&mut scenario, "take order; finish order again; wait 2s; signal order two");
+    scenario.steps("take order; finish order again; wait 2s; signal order two");
     assert_eq!(scenario.tables.executions().len(), 2);
     assert_eq!(rows_read(&scenario.tables, &scenario.tables, &reset(&first), "entry"), 0);
 }
@@ -128,8 +124,7 @@ fn a_prefetched_reset_reads_no_history_of_the_chain() {
 fn a_reset_holds_only_the_reappliable_events_of_later_runs() {
     let mut scenario = scenario("start order; take order; finish order; signal order one");
     let first = scenario.tables.executions()[0].run_id().to_owned();
-    (0..5)
-        .for_each(|_| run_lines(&mut scenario, "take order; finish order again; wait 2s; signal order two"));
+    (0..5).for_each(|_| scenario.steps("take order; finish order again; wait 2s; signal order two"));
     let EntityRequest::Workflow(_, Request::Prefetched { histories, .. }) =
         prefetch(reset(&first), &scenario.tables)
     else {

@@ -421,7 +421,7 @@ fn line(record: &Record) -> Option<String> {
             let details = details.as_ref().map_or("none".into(), |details| text(Some(details)));
             format!("* heartbeat {scheduled_event_id} at={} {details}", since(*time))
         }
-        Record::Internal(_) | Record::Copied(_) => return None,
+        Record::Internal(_) | Record::Copied(_) | Record::Drafted { .. } => return None,
     })
 }
 

@@ -68,10 +68,9 @@ fn operation_of(attributes: &Attributes) -> Option<(i64, &String)> {
     }
 }
 
-pub(super) fn reapply(tx: &mut Transaction<'_>, later: Reapplied<'_>) {
-    for event in
-        later.events.iter().map(|event| event.decode()).filter(|event| is_reappliable(event, later.excluded))
-    {
+pub(super) fn reapply(tx: &mut Transaction<'_>, event: &EncodedEvent, excluded: &[Exclude]) {
+    let event = event.decode();
+    if is_reappliable(&event, excluded) {
         reapply_event(tx, &event.event);
     }
 }

@@ -1,0 +1,199 @@
+//! Prepares the requests that need history, outside their shard's task: reads the histories within a memory budget,
+//! and commits the [draft](everlog_engine::workflow::draft) of a long reset.
+//!
+//! Invariant: a workflow is locked from the first entry of its draft until the shard has replied, and whenever a draft
+//! is discarded. So this node never discards a draft that it is about to adopt.
+
+use std::{sync::Arc, time::Duration};
+
+use everlog_common::random;
+use everlog_engine::{
+    base::{
+        access::Principal,
+        context::DecisionContext,
+        key::RunKey,
+        reject::Reject,
+        rows::{self, Kind},
+    },
+    entity::{Entity, EntityRequest},
+    shard::{STEP_BYTES, StateReader as _, draft_step, prefetch, prefetched_bytes},
+    workflow::{draft::DraftCommand, reply::Reply},
+};
+use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit, oneshot};
+
+use super::world::NodeWorld;
+use crate::runtime::{context::NodeContext, mailbox::Submission, permits::WeakMap, readers::Class};
+
+/// Interval of the search for drafts that a former leader has left.
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
+const SHORT_BUDGET_BYTES: usize = 16 * STEP_BYTES;
+/// The budget is counted in these units.
+const PERMIT_BYTES: usize = 1 << 10;
+
+/// Shared by all shards of a node.
+pub struct Prefetcher {
+    context: NodeContext,
+    world: NodeWorld,
+    budget: Semaphore,
+    budget_bytes: usize,
+    /// Short histories have a budget of their own, so that they do not wait for long ones.
+    short_budget: Semaphore,
+    /// One request of each namespace waits for `budget`, so namespaces take turns.
+    turns: WeakMap<Mutex<()>>,
+    workflows: WeakMap<Mutex<()>>,
+}
+
+impl Prefetcher {
+    /// The long histories in memory take at most `budget_bytes`, unless those of a single request are larger.
+    pub fn new(context: NodeContext, world: NodeWorld, budget_bytes: usize) -> Prefetcher {
+        let budget = Semaphore::new(budget_bytes / PERMIT_BYTES);
+        let short_budget = Semaphore::new(SHORT_BUDGET_BYTES / PERMIT_BYTES);
+        Prefetcher {
+            context,
+            world,
+            budget,
+            budget_bytes,
+            short_budget,
+            turns: WeakMap::default(),
+            workflows: WeakMap::default(),
+        }
+    }
+
+    /// Prepares a request and passes it to its shard. Once it is admitted, it completes even without its caller,
+    /// whose retry would otherwise never get further than the first attempt.
+    pub(super) async fn run(
+        self: Arc<Self>,
+        shard: u16,
+        submission: Submission,
+        mut reply: oneshot::Sender<Result<Reply, Reject>>,
+    ) {
+        let admitted = tokio::select! {
+            biased;
+            () = reply.closed() => return,
+            admitted = self.admit(submission) => admitted,
+        };
+        let (submission, _lock, _memory) = match admitted {
+            Ok(admitted) => admitted,
+            Err(reject) => return drop(reply.send(Err(reject))),
+        };
+
+        let mut drafted = None;
+        let result = self.submit(shard, submission, &mut drafted).await;
+        drafted.take_if(|run| matches!(&result, Ok(Reply::Reset { run_id }) if **run_id == *run.run_id));
+        let _ = reply.send(result);
+        if let Some(run) = drafted {
+            self.discard(shard, run).await;
+        }
+    }
+
+    async fn admit(
+        &self,
+        submission: Submission,
+    ) -> Result<(Submission, OwnedMutexGuard<()>, SemaphorePermit<'_>), Reject> {
+        let entity = submission.request.entity();
+        let lock = self.lock(&entity).await;
+
+        let measure = |world: &NodeWorld| (prefetched_bytes(&submission.request, world), submission);
+        let (bytes, submission) = self.read(Class::Scan, &entity, measure).await?;
+        let permits = (bytes.min(self.budget_bytes) / PERMIT_BYTES) as u32;
+        let memory = if bytes <= STEP_BYTES {
+            self.short_budget.acquire_many(permits).await
+        } else {
+            let _turn = self.turns.get_or_create(entity.namespace_id(), Mutex::default).lock_owned().await;
+            self.budget.acquire_many(permits).await
+        };
+        Ok((submission, lock, memory.expect("the semaphores are never closed")))
+    }
+
+    /// Sets `drafted` as soon as a draft may exist.
+    async fn submit(
+        &self,
+        shard: u16,
+        submission: Submission,
+        drafted: &mut Option<RunKey>,
+    ) -> Result<Reply, Reject> {
+        let Submission { request, span, audited } = submission;
+        let handle = &self.context.shards[usize::from(shard)];
+        let principal = audited.as_ref().map(|audited| &audited.event.principal);
+
+        let mut request = self.read(Class::Bulk, &request.entity(), |world| prefetch(request, world)).await?;
+        loop {
+            let command;
+            (request, command) = self.draft_step(request, principal.cloned()).await?;
+            let Some(command) = command else { break };
+
+            *drafted = Some(command.run().clone());
+            handle.released().await;
+            self.context.propose(shard, command.encode()).await?;
+        }
+        handle.submit(Submission { request, span, audited }).await
+    }
+
+    async fn draft_step(
+        &self,
+        mut request: EntityRequest,
+        principal: Option<Principal>,
+    ) -> Result<(EntityRequest, Option<DraftCommand>), Reject> {
+        let entity = request.entity();
+        let limits = self.world.limits(entity.namespace_id());
+        let now = self.context.clock.time();
+        let seed = random::seed();
+        let step = move |world: &NodeWorld| {
+            let mut ctx = DecisionContext::new(now, seed, &limits);
+            ctx.principal = principal.as_ref();
+            draft_step(&mut request, STEP_BYTES, &ctx, world).map(|command| (request, command))
+        };
+        self.read(Class::Scan, &entity, step).await?
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        class: Class,
+        entity: &Entity,
+        read: impl FnOnce(&NodeWorld) -> T + Send + 'static,
+    ) -> Result<T, Reject> {
+        let world = self.world.clone();
+        let readers = &self.context.readers;
+        readers
+            .run(class, entity.namespace_id(), move |tables, _| {
+                read(&NodeWorld { tables: tables.clone(), ..world })
+            })
+            .await
+    }
+
+    async fn lock(&self, entity: &Entity) -> OwnedMutexGuard<()> {
+        let (_, namespace_id, id) = entity.named();
+        self.workflows.get_or_create(&format!("{namespace_id}/{id}"), Mutex::default).lock_owned().await
+    }
+
+    async fn discard(&self, shard: u16, run: RunKey) {
+        if let Err(reject) = self.context.propose(shard, DraftCommand::Discard { run }.encode()).await {
+            tracing::debug!(
+                shard,
+                ?reject,
+                "cannot discard the draft of a reset; the leader's next sweep does"
+            );
+        }
+    }
+
+    /// Periodically discards the abandoned drafts of the shards led by this node.
+    pub async fn sweep(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(SWEEP_EVERY).await;
+            let blocks = self.context.led_blocks();
+            let drafts = self.context.readers.run(Class::Scan, "", |tables, _| {
+                let keys = |block| {
+                    tables
+                        .scan(rows::kind_start(block, Kind::Draft), rows::kind_end(block, Kind::Draft))
+                        .keys()
+                };
+                Vec::from_iter(blocks.into_iter().flat_map(keys).filter_map(|key| rows::parse_run_row(&key)))
+            });
+
+            for run in drafts.await.unwrap_or_default() {
+                let _lock = self.lock(&Entity::Workflow(run.workflow.clone())).await;
+                self.discard(self.context.router.shard_of_slot(run.workflow.slot()), run).await;
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Erasure: removes deleted and expired data from all files of this node, periodically and on request.
+//!
+//! With a period of a day, the tables are erased within twelve hours of the last erasure, and the log at least six
+//! hours later. A follower that is away for less than those six hours therefore needs no snapshot.
+
+use std::{sync::Arc, time::Duration};
+
+use anyhow::{Context as _, Result, ensure};
+use everlog_common::metrics::Metrics;
+use everlog_engine::{base::time::Time, cluster::Cluster};
+use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Operation;
+use everlog_raft::data_dir::DataDir;
+use everlog_raft_store::threads::spawn_blocking;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::time::{Instant, sleep};
+
+use crate::runtime::{barrier, cluster::CLUSTER_SHARD, context::NodeContext, retry::Retry};
+
+/// The least time that followers get to receive the entries that an erasure purges.
+const LOG_GRACE_MIN: Duration = Duration::from_secs(2);
+/// The longest sleep, after which the clock is read again. Also the delay after a failure.
+const CHECK_EVERY: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Clone)]
+pub struct Eraser {
+    context: NodeContext,
+    dir: Arc<DataDir>,
+    /// The time at which the last complete erasure began, in seconds since the Unix epoch.
+    erased: Gauge,
+}
+
+impl Eraser {
+    pub fn new(context: NodeContext, dir: Arc<DataDir>, metrics: &Metrics) -> Eraser {
+        let help = "Data that was deleted before this time is in no file of the store; in seconds since the Unix epoch";
+        let erased = metrics.add("store_erased_timestamp_seconds", help, <Gauge>::default());
+        erased.set(dir.erased_seconds().unwrap_or_default());
+        Eraser { context, dir, erased }
+    }
+
+    /// Erases data within `period` of its deletion. Runs forever.
+    pub async fn run(self, period: Duration) {
+        loop {
+            let pause = self.erase_if_due(period).await.unwrap_or_else(|error| {
+                tracing::warn!("cannot erase deleted data; will retry: {error:#}");
+                CHECK_EVERY
+            });
+            sleep(pause.min(CHECK_EVERY)).await;
+        }
+    }
+
+    /// Returns the time until the next erasure may be due.
+    async fn erase_if_due(&self, period: Duration) -> Result<Duration> {
+        let now = self.context.clock.time();
+        if self.erased.get() == 0 {
+            // The data directory is new.
+            self.record(now).await?;
+        }
+
+        // If the clock was set back, the last erasure lies in the future.
+        let elapsed = Duration::from_secs(now.proto().seconds.abs_diff(self.erased.get()));
+        // Each node has its own interval, so that the replicas do not all compact at once.
+        let interval = period / 2 - period / 64 * (self.context.me() % 8) as u32;
+        if elapsed >= interval {
+            self.erase((period * 3 / 4).saturating_sub(elapsed)).await?;
+        }
+        Ok(interval.saturating_sub(elapsed))
+    }
+
+    /// Erases everything whose deletion was acknowledged before this call, by any node. Fails if such a deletion is
+    /// still running.
+    pub async fn erase_now(&self) -> Result<()> {
+        self.catch_up(CLUSTER_SHARD).await?;
+        let is_deleting = is_deleting(&self.context.cluster.borrow(), self.context.clock.time());
+        ensure!(!is_deleting, "a deleted namespace or a batch is still deleting workflows");
+        self.erase(Duration::ZERO).await
+    }
+
+    async fn catch_up(&self, shard: u16) -> Result<()> {
+        let tables = &self.context.tables;
+        let committed = Retry::LEADER_CHANGE.run(|| barrier::commit_index(&self.context, shard)).await;
+        let committed = committed.ok().with_context(|| format!("shard {shard} has no leader"))?;
+
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        while !tables.is_metadata_only(shard.into()) && tables.applied(shard.into()) < Some(committed) {
+            ensure!(Instant::now() < deadline, "the node lags in shard {shard}");
+            sleep(CATCH_UP_POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn erase(&self, log_grace: Duration) -> Result<()> {
+        let began = self.context.clock.time();
+        for shard in self.context.router.shards() {
+            self.catch_up(shard).await?;
+        }
+
+        let grace = sleep(log_grace.max(LOG_GRACE_MIN));
+        let store = self.context.groups.store();
+
+        let tables = store.erase_tables().await?;
+        grace.await;
+        store.erase_log(tables).await?;
+
+        tracing::info!(deleted_before = %began.proto(), "erased deleted data");
+        self.record(began).await
+    }
+
+    async fn record(&self, began: Time) -> Result<()> {
+        let seconds = began.proto().seconds;
+        let dir = self.dir.clone();
+        spawn_blocking(move || dir.save_erased_seconds(seconds)).await??;
+        self.erased.set(seconds);
+        Ok(())
+    }
+}
+
+/// Whether a deletion was acknowledged, and continues in the background.
+fn is_deleting(cluster: &Cluster, now: Time) -> bool {
+    use Operation::{DeleteActivitiesOperation, DeleteNexusOperationsOperation, DeletionOperation};
+
+    let is_purging = cluster.purges.values().any(|due| *due <= now);
+    let mut running = cluster.batches.values().filter(|batch| batch.is_running());
+    is_purging
+        || running.any(|batch| {
+            matches!(
+                batch.request.operation,
+                Some(DeletionOperation(_) | DeleteActivitiesOperation(_) | DeleteNexusOperationsOperation(_))
+            )
+        })
+}

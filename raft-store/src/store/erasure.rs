@@ -1,0 +1,68 @@
+//! Erasure: removes the bytes of deleted and overwritten rows from every file.
+//!
+//! Ordinary garbage collection runs only where it frees enough space. An erasure merges all SSTables, rewrites each
+//! generation that has a dead byte, purges the log, and replaces all log segments with files that were never used. The
+//! background threads do the work; the functions here request it and wait.
+
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+
+use super::Store;
+use crate::Error;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The applied index of each group when an erasure began. The entries up to it may have erased payloads.
+#[must_use = "the log still has the payloads"]
+pub struct ErasedTables(BTreeMap<u64, u64>);
+
+impl Store {
+    /// Erases everything that was deleted before this call from the SSTables and the value log. Waits for free disk
+    /// space, and for snapshots and backups that still read an old generation.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the store is damaged, has failed or is closing.
+    pub async fn erase_tables(&self) -> Result<ErasedTables, Error> {
+        let tables = &self.inner.tables;
+        let applied = tables.all_applied();
+
+        let checkpoint = tables.request_checkpoint();
+        self.wait_until(|| tables.has_checkpoint(checkpoint)).await?;
+
+        let erasure = self.inner.erasures.request();
+        self.wait_until(|| self.inner.erasures.is_done(erasure)).await?;
+        Ok(ErasedTables(applied))
+    }
+
+    /// Completes an erasure. Its entries become [excess](Self::log_excess), which the caller's Raft groups must purge.
+    /// A member that lacks one of them then needs a snapshot. Fails like [`erase_tables`](Self::erase_tables).
+    pub async fn erase_log(&self, ErasedTables(applied): ErasedTables) -> Result<(), Error> {
+        let inner = &self.inner;
+        for (group, index) in &applied {
+            let mut erased = inner.erased_entries();
+            let last = erased.entry(*group).or_default();
+            *last = (*last).max(*index);
+        }
+        self.wait_until(|| {
+            let is_purged = |group, purged: Option<u64>| applied.get(group) <= Some(&purged.unwrap_or(0));
+            inner.groups().iter().all(|(group, log)| is_purged(group, log.extent().0))
+        })
+        .await?;
+
+        inner.should_retire_log.store(true, Ordering::Release);
+        self.wait_until(|| !inner.should_retire_log.load(Ordering::Acquire) && !inner.wal.has_retired()).await
+    }
+
+    async fn wait_until(&self, is_done: impl Fn() -> bool) -> Result<(), Error> {
+        while !is_done() {
+            if let Some(why) = self.damage() {
+                return Err(Error::Recorded(why));
+            }
+            if self.inner.tables.has_failed() || self.inner.tables.is_closing() {
+                return Err(Error::Closed);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}

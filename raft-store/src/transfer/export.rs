@@ -1,0 +1,142 @@
+//! The sending side of a stream.
+
+use std::{collections::BTreeMap, io};
+
+use bytes::Bytes;
+
+use super::{
+    chunk::{ChunkWriter, Record},
+    inventory::LiveRows,
+};
+use crate::lsm::{
+    KeyRange, Stored, View,
+    value_log::{self, Addresses, Extent},
+};
+
+/// The rows of one group that a stream contains.
+#[derive(Clone, Debug)]
+pub struct Export {
+    pub group: u64,
+    pub ranges: Vec<KeyRange>,
+    /// Only the rows that were written after this [sequence number](View::sequence). 0 selects all.
+    pub after: u64,
+}
+
+impl View {
+    /// Passes the chunks of a backup to `send`: the selected rows, and the [inventory](super::Inventory) of their
+    /// groups. Scans the SSTables twice, and reads only the selected values from sled. Blocks.
+    pub fn back_up(
+        &self,
+        exports: &[Export],
+        mut send: impl FnMut(Bytes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        export(self, exports, true, &mut send).map(drop)
+    }
+}
+
+/// Sends a whole stream, and returns the number of its rows.
+pub(crate) fn export(
+    view: &View,
+    exports: &[Export],
+    has_inventory: bool,
+    send: &mut dyn FnMut(Bytes) -> io::Result<()>,
+) -> io::Result<u64> {
+    let mut out = ChunkWriter::new(send);
+
+    let mut addresses = Addresses::new();
+    for export in exports {
+        let mut live = has_inventory.then(LiveRows::default);
+        let mut rows = view.rows(export.ranges.clone());
+        while let Some(row) = rows.next()? {
+            if let Some(live) = &mut live {
+                live.insert(&row.key, row.sequence)?;
+            }
+            if let Stored::Separated(pointer) = row.value
+                && row.sequence > export.after
+            {
+                addresses.insert(pointer.addresses());
+            }
+        }
+        if let Some(live) = live {
+            live.write(export.group, &mut out)?;
+        }
+    }
+
+    let offsets = Offsets::new(&addresses);
+    send_values(view, addresses, &mut out)?;
+    let rows = send_rows(view, exports, &offsets, &mut out)?;
+    out.finish()?;
+    Ok(rows)
+}
+
+fn send_values(view: &View, addresses: Addresses, out: &mut ChunkWriter<'_>) -> io::Result<()> {
+    out.put(&Record::Size(value_log::count(addresses.iter().cloned())))?;
+    let mut values = view.values(addresses);
+    while let Some(batch) = values.next()? {
+        view.check_open()?;
+        for extent in &batch {
+            out.put(&match extent {
+                Extent::Block { encoded, .. } => Record::Block { bytes: encoded.len() as u32, encoded },
+                Extent::Plain(bytes) => Record::Values(bytes),
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn send_rows(
+    view: &View,
+    exports: &[Export],
+    offsets: &Offsets,
+    out: &mut ChunkWriter<'_>,
+) -> io::Result<u64> {
+    let mut in_key_order = BTreeMap::new();
+    for export in exports {
+        in_key_order.extend(export.ranges.iter().map(|range| (&range.from, (range, export))));
+    }
+
+    let mut count = 0;
+    for (range, export) in in_key_order.into_values() {
+        out.put(&Record::Group { group: export.group, sequence: view.sequence(export.group) })?;
+        let mut rows = view.rows(vec![range.clone()]);
+        while let Some(row) = rows.next()? {
+            if row.sequence <= export.after {
+                continue;
+            }
+            let mut put = |is_pointer, value: &[u8]| {
+                out.put(&Record::Row { key: &row.key, sequence: row.sequence, is_pointer, value })
+            };
+            match row.value {
+                Stored::Inline(value) => put(false, &value.to_bytes())?,
+                // The receiver appends it to its own value log, next to the other copies of its series.
+                Stored::Copied(_, value) => put(false, &value)?,
+                Stored::Separated(mut pointer) => {
+                    pointer.address = offsets.of(pointer.address);
+                    put(true, &pointer.encode())?;
+                }
+            }
+            count += 1;
+        }
+    }
+    Ok(count)
+}
+
+/// The first address of each range that is sent, and its offset among all values.
+struct Offsets(Vec<(u64, u64)>);
+
+impl Offsets {
+    fn new(addresses: &Addresses) -> Offsets {
+        let mut offsets = Vec::with_capacity(addresses.len());
+        let mut offset = 0;
+        for range in addresses.iter() {
+            offsets.push((range.start, offset));
+            offset += range.end - range.start;
+        }
+        Offsets(offsets)
+    }
+
+    fn of(&self, address: u64) -> u64 {
+        let (start, offset) = self.0[self.0.partition_point(|(start, _)| *start <= address) - 1];
+        offset + (address - start)
+    }
+}
