@@ -36,6 +36,13 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has damaged data that is not repaired yet. See `everlog cluster status`."
+      - alert: EverlogErasureOverdue
+        # The default of `store.erase_seconds`.
+        expr: time() - store_erased_timestamp_seconds > 86400
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} may still have payloads that were deleted a day ago. Check its free disk space and its log."
       - alert: EverlogNodeRecovering
         expr: everlog_check_failing{check="recovered"} == 1
         for: 1m

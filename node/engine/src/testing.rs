@@ -207,6 +207,10 @@ impl StateReader for MemoryTables {
         self.state(&rows::execution_key(run)).ok().flatten()
     }
 
+    fn execution_row(&self, run: &RunKey) -> Option<overflow::StateRow<Execution>> {
+        self.row(&rows::execution_key(run)).map(|row| overflow::StateRow::Encoded(row.into()))
+    }
+
     fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>> {
         self.state(&standalone::rows::state_key(run)).ok().flatten()
     }

@@ -212,7 +212,7 @@ impl Load {
         let (now, mut sketches) = (at - self.origin, self.lock(shard.into()));
         for change in entry.of_runs() {
             let mut work = Work::default();
-            for event in change.records.iter().flat_map(Record::events) {
+            for event in change.records.iter().flat_map(Record::counted_events) {
                 work.events += 1.0;
                 work.history_bytes += event.bytes.len() as f64;
                 match event.event_type() {

@@ -246,7 +246,7 @@ impl WorkMetrics {
                 self.timeouts[timeout].inc();
             }
         }
-        for event in change.records.iter().flat_map(Record::events) {
+        for event in change.records.iter().flat_map(Record::counted_events) {
             match event.event_type() {
                 EventType::WorkflowExecutionStarted => self.api.sample().workflows_started += 1,
                 EventType::WorkflowExecutionCompleted => self.api.sample().workflows_completed += 1,

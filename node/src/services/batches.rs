@@ -12,6 +12,7 @@ use everlog_engine::{
     cluster::{batches, work::Work},
     workflow::reply::Reply,
 };
+use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Operation;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -31,6 +32,8 @@ use crate::runtime::{
 
 /// Maximum number of operations of one batch in flight. A client call waits for no more than these.
 pub(super) const CONCURRENCY_MAX: usize = 16;
+/// The same for resets. Long ones wait for memory one after the other, and more of them would time out meanwhile.
+const RESET_CONCURRENCY_MAX: usize = 4;
 /// Timeout of one attempt of an operation.
 pub(super) const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
 const OPERATION_RETRY: Retry =
@@ -114,6 +117,9 @@ fn query_failed(reject: Reject) -> Input {
 
 /// Starts one operation per `interval`. Returns whether each succeeded, in their order.
 async fn operate_all(context: &NodeContext, operations: Vec<Work>, interval: Duration) -> Vec<bool> {
+    let is_reset = |work: &Work| matches!(work.request.operation, Some(Operation::ResetOperation(_)));
+    let concurrency = if operations.iter().any(is_reset) { RESET_CONCURRENCY_MAX } else { CONCURRENCY_MAX };
+
     let started = Instant::now();
     let operations = operations.into_iter().enumerate().map(|(index, work)| async move {
         sleep_until(started + interval * index as u32).await;
@@ -126,7 +132,7 @@ async fn operate_all(context: &NodeContext, operations: Vec<Work>, interval: Dur
         (index, result.inspect_err(|reject| tracing::debug!(?reject, "a batch operation failed")).is_ok())
     });
     let results: BTreeMap<usize, bool> =
-        stream::iter(operations).buffer_unordered(CONCURRENCY_MAX).collect().await;
+        stream::iter(operations).buffer_unordered(concurrency).collect().await;
     results.into_values().collect()
 }
 

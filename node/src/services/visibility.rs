@@ -197,12 +197,17 @@ pub async fn page(
     if limit == 0 {
         return Ok(ListPage::default());
     }
-    let listed = list(context, &query, token.after.clone(), limit).await?;
-    let next_page_token =
-        token.next(filter, page_size, &listed).map(|next| next.encode()).unwrap_or_default();
+    let mut listed = list(context, &query, token.after.clone(), limit).await?;
     let rows: Result<Vec<Row>, _> = listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
     let rows = rows.map_err(|error| Reject::Internal(error.to_string()))?;
-    Ok(ListPage { rows: memos::add(context, query.kind, rows).await?, next_page_token })
+
+    let (rows, consumed) = memos::add(context, query.kind, rows).await?;
+    if consumed < listed.rows.len() {
+        listed = merge(vec![listed], consumed);
+    }
+    let next_page_token =
+        token.next(filter, page_size, &listed).map(|next| next.encode()).unwrap_or_default();
+    Ok(ListPage { rows, next_page_token })
 }
 
 /// Lists up to `limit` matches after the sort key `after`, in order. Returns fewer if matches are so sparse that the

@@ -85,7 +85,8 @@ impl Api {
 
     /// The client of one node. The index wraps around.
     pub fn node(&self, index: usize) -> Client {
-        WorkflowServiceClient::new(self.channel(index))
+        // The limit of the official SDKs.
+        WorkflowServiceClient::new(self.channel(index)).max_decoding_message_size(128 << 20)
     }
 
     pub fn operator(&self, index: usize) -> Operator {

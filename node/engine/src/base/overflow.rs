@@ -14,7 +14,7 @@ use std::{borrow::Cow, sync::Arc};
 use bytes::Bytes;
 
 use super::{
-    codec::CodecError,
+    codec::{self, CodecError},
     field::{Change, Changes, Parts, Visitor},
     rows::{self, Kind, Row, Rows, StoredState},
 };
@@ -36,6 +36,13 @@ pub fn range(state_key: &[u8]) -> (Vec<u8>, Vec<u8>) {
 pub fn field_key(state_key: &[u8], tag: u8) -> Vec<u8> {
     let mut key = prefix(state_key);
     key.push(tag);
+    key
+}
+
+/// The key of the row of one item of a map.
+pub fn item_key(state_key: &[u8], tag: u8, item: &str) -> Vec<u8> {
+    let mut key = field_key(state_key, tag);
+    codec::append(&mut key, &item);
     key
 }
 
@@ -134,12 +141,9 @@ impl<S> Visitor<S> for Restore<'_, S> {
     }
 }
 
-fn decode_rows<S: StoredState>(key: &[u8], row: &[u8], overflow: Vec<Row>) -> Result<S, CodecError> {
+/// Decodes a state row with some of its overflow rows. The content of the others is missing from the result.
+pub fn decode_rows<S: StoredState>(key: &[u8], row: &[u8], overflow: Vec<Row>) -> Result<S, CodecError> {
     let (inline, _) = row.split_last_chunk::<{ size_of::<u32>() }>().ok_or(CodecError::Short)?;
-    if overflow.len() != count(row) {
-        return Err(CodecError::Short);
-    }
-
     let mut state = S::decode(inline)?;
     for (overflow_key, value) in overflow {
         let (&tag, item_key) =
@@ -162,7 +166,11 @@ pub fn decode<S: StoredState>(
         return decode_rows(key, row, Vec::new());
     }
     let (from, to) = range(key);
-    decode_rows(key, row, scan(from, to))
+    let overflow = scan(from, to);
+    if overflow.len() != count(row) {
+        return Err(CodecError::Short);
+    }
+    decode_rows(key, row, overflow)
 }
 
 /// The states whose keys have a prefix, as they were before this entry: each key, and its state if that is readable.

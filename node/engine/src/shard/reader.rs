@@ -7,7 +7,7 @@ use crate::{
         codec::CodecError,
         key::{RunKey, WorkflowKey},
         limits::Limits,
-        overflow,
+        overflow::{self, StateRow},
         rows::{self, Row},
     },
     deployment::{self, DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
@@ -27,6 +27,16 @@ pub trait StateReader {
     /// The state of a run, which the memtable may hold in decoded form.
     fn execution(&self, run: &RunKey) -> Option<Arc<Execution>>;
     fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>>;
+
+    /// The state row of a run, without reading its overflow rows.
+    fn execution_row(&self, run: &RunKey) -> Option<StateRow<Execution>> {
+        self.execution(run).map(StateRow::Decoded)
+    }
+
+    /// All rows in `from..to`, which need not be in memory at once.
+    fn stream_rows(&self, from: Vec<u8>, to: Vec<u8>) -> Box<dyn Iterator<Item = Row> + '_> {
+        Box::new(self.first_rows(from, to, usize::MAX).into_iter())
+    }
 
     /// The percentage of workflows for which a ramp routes the queue of this task to another version.
     fn ramp(&self, _task: &Offer) -> f32 {
@@ -55,28 +65,33 @@ pub trait StateReader {
         text(self.row(&rows::current_key(workflow)))
     }
 
+    /// Enough of a run's state to tell whether it has accepted a request. Its other overflowing fields may be empty.
+    fn execution_for_request(&self, run: &RunKey, request_id: &str) -> Option<Arc<Execution>> {
+        let row = match self.execution_row(run)? {
+            StateRow::Decoded(state) => return Some(state),
+            StateRow::Encoded(row) => row,
+        };
+        readable(self, run, Execution::decode_for_request(run, &row, request_id, |key| self.row(key)))
+            .map(Arc::new)
+    }
+
     /// The history rows of a run, starting with the one that holds event `from`. They may be on disk: see
     /// [`prefetch`](super::prefetch).
-    fn history_rows(&self, run: &RunKey, from: i64) -> Vec<Vec<u8>> {
+    fn history_rows(&self, run: &RunKey, from: i64) -> Box<dyn Iterator<Item = Row> + '_> {
         // The row that holds the first event may begin before it.
         let (first, after) = (rows::history_key(run, 0), rows::history_key(run, from.saturating_add(1)));
         let begin = self.last_row(first, after).map_or_else(|| rows::history_key(run, from), |(key, _)| key);
-        let found = self.first_rows(begin, rows::history_key(run, i64::MAX), usize::MAX);
-        found.into_iter().map(|(_, row)| row).collect()
+        self.stream_rows(begin, rows::history_key(run, i64::MAX))
     }
 
     /// The events of a run, starting at event id `from`.
     fn history(&self, run: &RunKey, from: i64) -> Vec<EncodedEvent> {
-        let events = |row: Vec<u8>| {
+        let events = |(_, row): Row| {
             history_rows::events_of(&row, from)
                 .inspect_err(|error| self.unreadable(run, error))
                 .unwrap_or_default()
         };
-        self.history_rows(run, from)
-            .into_iter()
-            .flat_map(events)
-            .map(|event| event.encoded().into_owned())
-            .collect()
+        self.history_rows(run, from).flat_map(events).map(|event| event.encoded().into_owned()).collect()
     }
 
     fn schedule(&self, key: &ScheduleKey) -> Option<Arc<ScheduleState>> {

@@ -48,6 +48,12 @@ impl Record {
         };
         own.into_iter().chain(copied.iter().map(EncodedEvent::borrowed))
     }
+
+    /// The [events](Self::events) to count in metrics. For a draft these are the logged ones, which include the start.
+    pub fn counted_events(&self) -> impl Iterator<Item = EncodedEvent<&Bytes>> {
+        let logged = if let Record::Drafted { logged, .. } = self { &logged[..] } else { &[] };
+        logged.iter().map(EncodedEvent::borrowed).chain(self.events())
+    }
 }
 
 /// A valid event that is decoded only on demand. A whole history of [`Event`]s would take several times its size.

@@ -6,6 +6,7 @@ use everlog_engine::{
     base::{
         key::RunKey,
         limits::Limits,
+        overflow::StateRow,
         rows::{self, Row},
     },
     deployment::{DeploymentState, WorkerVersion, state::PolledQueue},
@@ -18,7 +19,10 @@ use everlog_engine::{
 use everlog_raft_store::Tables;
 
 use crate::runtime::{
-    decoded::read_state, limits::NamespaceLimits, router::Router, state_machine::StateMachine,
+    decoded::{read_state, state_row},
+    limits::NamespaceLimits,
+    router::Router,
+    state_machine::StateMachine,
 };
 
 #[derive(Clone)]
@@ -51,6 +55,14 @@ impl StateReader for NodeWorld {
     fn execution(&self, run: &RunKey) -> Option<Arc<Execution>> {
         let state = read_state(&self.tables, &rows::execution_key(run));
         state.inspect_err(|error| self.unreadable(run, error)).ok()?
+    }
+
+    fn execution_row(&self, run: &RunKey) -> Option<StateRow<Execution>> {
+        self.tables.get(&rows::execution_key(run)).map(state_row)
+    }
+
+    fn stream_rows(&self, from: Vec<u8>, to: Vec<u8>) -> Box<dyn Iterator<Item = Row> + '_> {
+        Box::new(self.tables.scan(from, to).map(|(key, value)| (key, value.to_bytes().to_vec())))
     }
 
     fn standalone(&self, run: &StandaloneRun) -> Option<Arc<Standalone>> {

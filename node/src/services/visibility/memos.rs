@@ -27,7 +27,9 @@ use crate::runtime::{
 };
 
 /// Maximum number of memos that one page reads at a time.
-const CONCURRENCY_MAX: usize = 32;
+const CONCURRENCY_MAX: usize = 16;
+/// A page ends with the memo that reaches this total. The official SDKs accept replies of 128 MiB.
+const PAGE_BYTES_MAX: usize = 96 << 20;
 
 /// Requests an encoded memo. The reply is `None` if its entity has been deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -80,18 +82,42 @@ fn read<S: StoredState, M: Serialize>(
     Ok(Some(encoded.into()))
 }
 
-/// Completes the rows of a page, and drops those that turn out to be deleted.
-pub(super) async fn add(context: &NodeContext, kind: ListKind, rows: Vec<Row>) -> Result<Vec<Row>, Reject> {
+/// Completes the rows of a page until it is full, and drops those that turn out to be deleted. Also returns how many
+/// of `rows` that has consumed.
+pub(super) async fn add(
+    context: &NodeContext,
+    kind: ListKind,
+    rows: Vec<Row>,
+) -> Result<(Vec<Row>, usize), Reject> {
     if !rows.iter().any(|row| row.has_large_memo) {
-        return Ok(rows);
+        let consumed = rows.len();
+        return Ok((rows, consumed));
     }
-    let completed = stream::iter(rows).map(|row| complete(context, kind, row)).buffered(CONCURRENCY_MAX);
-    Ok(completed.try_collect::<Vec<_>>().await?.into_iter().flatten().collect())
+
+    let mut completed = stream::iter(rows).map(|row| complete(context, kind, row)).buffered(CONCURRENCY_MAX);
+    let mut page = Vec::new();
+    let mut consumed = 0;
+    let mut page_bytes = 0;
+    while page_bytes < PAGE_BYTES_MAX
+        && let Some(found) = completed.try_next().await?
+    {
+        consumed += 1;
+        if let Some((row, memo_bytes)) = found {
+            page.push(row);
+            page_bytes += memo_bytes;
+        }
+    }
+    Ok((page, consumed))
 }
 
-async fn complete(context: &NodeContext, kind: ListKind, mut row: Row) -> Result<Option<Row>, Reject> {
+/// Returns the row with its memo, and the bytes that were added.
+async fn complete(
+    context: &NodeContext,
+    kind: ListKind,
+    mut row: Row,
+) -> Result<Option<(Row, usize)>, Reject> {
     if !row.has_large_memo {
-        return Ok(Some(row));
+        return Ok(Some((row, 0)));
     }
 
     let request = match kind {
@@ -103,7 +129,7 @@ async fn complete(context: &NodeContext, kind: ListKind, mut row: Row) -> Result
 
     let Some(memo) = memo else { return Ok(None) };
     row.add_memo(&memo).map_err(unreadable)?;
-    Ok(Some(row))
+    Ok(Some((row, memo.len())))
 }
 
 fn unreadable(error: CodecError) -> Reject {

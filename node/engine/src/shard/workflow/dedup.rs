@@ -41,7 +41,7 @@ pub(super) fn is_duplicate(
     if message.to_run == run_id || mutant::is(Mutant::MessageDedupeLost) {
         return false;
     }
-    earlier_runs(workflow, run_id, since, reader)
+    earlier_runs(workflow, run_id, since, request_id, reader)
         .any(|run| run.requests.signal_ids.contains_key(request_id) || run.requests.cancel_id == *request_id)
 }
 
@@ -63,7 +63,12 @@ pub(super) fn answer(
     if workflow.runs.get(current).is_some_and(|run| knows(&run.execution, request)) {
         return None;
     }
-    let mut earlier = earlier_runs(workflow, current, now - CLIENT_RETRY_MAX, reader).take(RUNS_CHECKED_MAX);
+
+    let whole = |run: Arc<Execution>| loaded(workflow, run.run_id()).or_else(|| reader.execution(run.key()));
+    let mut earlier = earlier_runs(workflow, current, now - CLIENT_RETRY_MAX, id_in_maps(request), reader)
+        .take(RUNS_CHECKED_MAX)
+        .filter(|run| knows(run, request))
+        .filter_map(whole);
     match request {
         Request::Start(request) => earlier.find_map(|run| start::repeated_of(&run, &request.request_id)),
         Request::SignalWithStart(request) if !request.request_id.is_empty() => {
@@ -125,8 +130,8 @@ pub(super) fn is_done_by_batch(
     };
 
     let since = if names_run { since } else { Time(i64::MIN) };
-    let target = workflow.runs.get(run_id).map(|run| run.execution.arc());
-    for (hops, run) in target.into_iter().chain(earlier_runs(workflow, run_id, since, reader)).enumerate() {
+    let earlier = earlier_runs(workflow, run_id, since, id_in_maps(request), reader);
+    for (hops, run) in loaded(workflow, run_id).into_iter().chain(earlier).enumerate() {
         if is_done(&run) {
             return Ok(true);
         }
@@ -168,22 +173,39 @@ fn knows(run: &Execution, request: &Request) -> bool {
     }
 }
 
-/// The runs before this one that were open at `since` or later, the latest first.
+/// The request id that [`knows`] looks up in the maps of a run.
+fn id_in_maps(request: &Request) -> &str {
+    match request {
+        Request::Start(request) => &request.request_id,
+        Request::SignalWithStart(request) => &request.request_id,
+        Request::Signal(request) => &request.request_id,
+        Request::Update { request, .. } => request.request.as_ref().map_or("", |body| &body.request_id),
+        _ => "",
+    }
+}
+
+fn loaded(workflow: &Workflow, run_id: &str) -> Option<Arc<Execution>> {
+    workflow.runs.get(run_id).map(|run| run.execution.arc())
+}
+
+/// The runs before this one that were open at `since` or later, the latest first. They may be
+/// [partial](StateReader::execution_for_request), so that a request does not pay for all that they carry.
 fn earlier_runs<'a>(
     workflow: &'a Workflow,
     run_id: &str,
     since: Time,
+    request_id: &'a str,
     reader: &'a dyn StateReader,
 ) -> impl Iterator<Item = Arc<Execution>> + 'a {
-    let known = |run_id: &str| workflow.runs.get(run_id).map(|run| run.execution.arc());
-    let mut next = known(run_id);
+    let mut next = loaded(workflow, run_id);
     std::iter::from_fn(move || {
         let run = next.take()?;
         if run.start_time + CLOCK_SKEW_MAX < since || run.origin.previous_run_id.is_empty() {
             return None;
         }
         let previous = &run.origin.previous_run_id;
-        next = known(previous).or_else(|| reader.execution(&workflow.key.run(previous)));
+        next = loaded(workflow, previous)
+            .or_else(|| reader.execution_for_request(&workflow.key.run(previous), request_id));
         next.clone()
     })
 }

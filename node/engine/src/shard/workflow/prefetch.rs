@@ -10,6 +10,7 @@ mod tests;
 
 use std::{iter::successors, sync::Arc};
 
+use bytes::BytesMut;
 use everlog_proto::api::{
     enums::v1::{ResetReapplyExcludeType, WorkflowExecutionStatus as Status},
     workflowservice::v1::ResetWorkflowExecutionRequest,
@@ -40,6 +41,12 @@ pub(super) const LATER_EVENTS_MAX: usize = 100_000;
 /// Maximum size of those among them that may be reapplied. It exceeds the default limit of a history, 50 MiB.
 pub(super) const LATER_BYTES_MAX: usize = 64 << 20;
 
+/// From this size on, the buffer of the events reserves at least [`MAPPED_BYTES`].
+const LARGE_BUFFER_BYTES: usize = 2 << 20;
+/// glibc maps an allocation of this size by itself, and unmaps it when it is freed. A smaller one would stay in the
+/// arena of each thread that has ever read a history. The unused part takes only address space.
+const MAPPED_BYTES: usize = 64 << 20;
+
 /// Whether deciding the request may need history, so that it should pass through [`prefetch`].
 pub fn needs_history(request: &EntityRequest) -> bool {
     let EntityRequest::Workflow(_, request) = request else { return false };
@@ -67,21 +74,28 @@ pub fn prefetched_bytes(request: &EntityRequest, reader: &dyn StateReader) -> us
 
 /// Wraps a request in [`Request::Prefetched`] if it needs stored history. May block on the disk.
 pub fn prefetch(request: EntityRequest, reader: &dyn StateReader) -> EntityRequest {
+    let bytes = prefetched_bytes(&request, reader);
+    let capacity = if bytes < LARGE_BUFFER_BYTES { bytes } else { bytes.max(MAPPED_BYTES) };
+    let buffer = &mut BytesMut::with_capacity(capacity);
+
     let EntityRequest::Workflow(key, request) = request else { return request };
     let histories: Vec<HistoryPrefix> = match request.inner() {
         Request::Reset { request, to } => {
-            histories_of_reset(&key, request, to.as_ref(), reader).unwrap_or_default()
+            histories_of_reset(&key, request, to.as_ref(), buffer, reader).unwrap_or_default()
         }
         Request::Import(import) => reader
             .execution(&key.run(&import.run_id))
-            .and_then(|run| read(&run, 1, |_| true, reader))
+            .and_then(|run| read(&run, 1, |_| true, buffer, reader))
             .into_iter()
             .collect(),
         Request::Message(message) => match &message.body {
             Body::HasChildClosed { first_run_id } => {
                 let last = last_of_chain(&<Workflow as Actor>::load(&key, reader), first_run_id, reader);
                 let closed = last.filter(|run| !run.is_running() && run.parent.report.is_none());
-                closed.and_then(|run| read(&run, run.close_event_id, |_| true, reader)).into_iter().collect()
+                closed
+                    .and_then(|run| read(&run, run.close_event_id, |_| true, buffer, reader))
+                    .into_iter()
+                    .collect()
             }
             _ => Vec::new(),
         },
@@ -98,15 +112,20 @@ fn read(
     run: &Execution,
     from: i64,
     is_wanted: impl Fn(&Event) -> bool,
+    buffer: &mut BytesMut,
     reader: &dyn StateReader,
 ) -> Option<HistoryPrefix> {
     let (to, mut found, mut events) = (run.history_length(), 0, Vec::new());
-    for row in reader.history_rows(run.key(), from) {
+    for (_, row) in reader.history_rows(run.key(), from) {
         let mut stored = history_rows::events_of(&row, from).ok()?;
         // The rows are read after the state, so they may be ahead of it.
         stored.retain(|event| event.event.event_id <= to);
         found += stored.len();
-        events.extend(stored.into_iter().filter(&is_wanted).map(|event| event.encoded().into_owned()));
+        for mut event in stored.into_iter().filter(&is_wanted) {
+            buffer.extend_from_slice(&event.bytes);
+            event.bytes = buffer.split().freeze();
+            events.push(event.encoded().into_owned());
+        }
     }
     let is_whole = events.len() == found;
     let prefix = HistoryPrefix { run: run.key().clone(), from, to, hash: run.history_hash, events, is_whole };
@@ -151,15 +170,16 @@ fn histories_of_reset(
     key: &WorkflowKey,
     request: &ResetWorkflowExecutionRequest,
     to: Option<&ResetTo>,
+    buffer: &mut BytesMut,
     reader: &dyn StateReader,
 ) -> Option<Vec<HistoryPrefix>> {
     let (base, _) = base_of_reset(key, request, to, reader)?;
     let excluded = reset::exclusions(request);
-    let mut histories = vec![read(&base, 1, |_| true, reader)?];
+    let mut histories = vec![read(&base, 1, |_| true, buffer, reader)?];
     let mut events = 0;
     let mut bytes = 0;
     for later in later_runs(&base, request, reader) {
-        let history = read(&later, 1, |event| reset::is_reappliable(event, &excluded), reader)?;
+        let history = read(&later, 1, |event| reset::is_reappliable(event, &excluded), buffer, reader)?;
         events += later.history_length() as usize;
         bytes += history.events.iter().map(|event| event.bytes.len()).sum::<usize>();
         histories.push(history);

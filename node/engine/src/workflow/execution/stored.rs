@@ -27,11 +27,16 @@ const VERSION: u8 = 1;
 /// The memory of the parts of a state while they are empty.
 const EMPTY_PARTS_BYTES: usize = 1_500;
 
+const ORIGIN_TAG: u8 = b'O';
+const RESETS_TAG: u8 = b'Z';
+const SIGNAL_IDS_TAG: u8 = b'R';
+const ATTACHED_TAG: u8 = b'r';
+
 impl StoredState for Execution {
     fn fields(visitor: &mut impl Visitor<Self>) {
         fields! { visitor;
             b'S' => Whole: start,
-            b'O' => Whole: origin,
+            ORIGIN_TAG => Whole: origin,
             MEMO_TAG => Whole: visible.memo,
             b'm' => Whole: visible.search_attributes,
             b'W' => PerItem: tasks.buffered,
@@ -42,14 +47,14 @@ impl StoredState for Execution {
             b'E' => PerItem: externals.signals,
             b'e' => PerItem: externals.cancels,
             b'P' => Whole: parent.report,
-            b'R' => PerItem: requests.signal_ids,
-            b'r' => PerItem: requests.attached,
+            SIGNAL_IDS_TAG => PerItem: requests.signal_ids,
+            ATTACHED_TAG => PerItem: requests.attached,
             b'H' => Whole: pauses,
             b'B' => Whole: builds,
             b'U' => Whole: updates.admitted,
             b'u' => PerItem: updates.completed,
             b'x' => PerItem: updates.contexts,
-            b'Z' => Whole: resets,
+            RESETS_TAG => Whole: resets,
             b'N' => Whole: nexus.operations,
             b'n' => Whole: nexus.ended,
             b'K' => Whole: nexus.callbacks,
@@ -145,6 +150,25 @@ impl Execution {
             RunState::Decoded(state) => state.downcast().ok().map(StateRow::Decoded),
             RunState::Encoded(bytes) => Some(StateRow::Encoded(bytes.into())),
         }
+    }
+
+    /// Decodes a state row with only those overflow rows that may have a request id. `get` reads a row.
+    pub(crate) fn decode_for_request(
+        run: &RunKey,
+        row: &[u8],
+        request_id: &str,
+        get: impl Fn(&[u8]) -> Option<Vec<u8>>,
+    ) -> Result<Execution, CodecError> {
+        let key = execution_key(run);
+        let mut wanted = Vec::new();
+        if overflow::count(row) > 0 {
+            wanted.extend([ORIGIN_TAG, RESETS_TAG].map(|tag| overflow::field_key(&key, tag)));
+            wanted
+                .extend([SIGNAL_IDS_TAG, ATTACHED_TAG].map(|tag| overflow::item_key(&key, tag, request_id)));
+        }
+
+        let found = wanted.into_iter().filter_map(|key| get(&key).map(|value| (key, value)));
+        overflow::decode_rows(&key, row, found.collect())
     }
 
     /// Decodes only the fields that are in no part, such as the length of the history.

@@ -16,6 +16,7 @@ use crate::{
         rows::{self, Kind},
     },
     entity::EntityRequest,
+    shard::StateReader as _,
     testing::Scenario,
     workflow::{
         draft::DraftCommand,
@@ -84,6 +85,25 @@ fn an_empty_signal_writes_little_whatever_the_run_carries() {
 
     scenario.steps("deliver-messages; delete order; wait 600s");
     assert_eq!(keys(&scenario, Kind::Overflow).len(), 0);
+}
+
+#[test]
+fn a_repeated_signal_is_found_in_one_overflow_row_of_an_earlier_run() {
+    let mut scenario = Scenario::new(Limits::default());
+    scenario.steps("start order");
+    for number in 0..150 {
+        signal(&mut scenario, &number.to_string(), None);
+    }
+    scenario.steps("take order; finish order continue; new-leader");
+
+    signal(&mut scenario, "7", None);
+    signal(&mut scenario, "new", None);
+    let (new, old): (Vec<_>, Vec<_>) =
+        scenario.tables.executions().into_iter().partition(|run| run.is_running());
+    assert_eq!(new[0].requests.signal_count, 1);
+
+    let partial = scenario.tables.execution_for_request(old[0].key(), "7").unwrap();
+    assert_eq!(partial.requests.signal_ids.len(), 1);
 }
 
 /// A workflow with ten large signals after its first task, and the request of a reset whose draft is stored.
