@@ -13,6 +13,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Layers, reload::Hangups, start_log};
 use everlog_common::config::Config;
+use everlog_common::memory::MemoryBudget;
 use everlog_common::net::OsNetwork;
 use everlog_common::tls::Tls;
 use everlog_node::server::application::Everlog;
@@ -23,6 +24,11 @@ use everlog_raft::groups;
 const RESTART_AFTER: Duration = Duration::from_millis(500);
 /// Timeout for exporting the last spans.
 const TRACES_TIMEOUT: Duration = Duration::from_millis(500);
+/// glibc's limit on the arenas of its allocator.
+const ARENAS_VARIABLE: &str = "MALLOC_ARENA_MAX";
+const BYTES_PER_ARENA: u64 = 256 << 20;
+/// A node with memory for more arenas keeps glibc's default.
+const LIMITED_ARENAS_MAX: u64 = 16;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -95,6 +101,10 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     let hangups = Hangups::catch(&runtime)?;
     let config = node.load()?;
     start_log(&config.log)?;
+    // A pipe cannot be read again.
+    if node.layers.config.as_ref().is_none_or(|path| path.is_file()) {
+        limit_arenas(&config);
+    }
     hangups.reload(&runtime, config.clone(), move || node.load());
     let outcome = runtime.block_on(async move {
         let stop = async move {
@@ -133,11 +143,32 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
 fn restart(error: anyhow::Error) -> anyhow::Error {
     tracing::warn!("{error:#}");
     std::thread::sleep(RESTART_AFTER);
-    let mut arguments = std::env::args_os();
-    let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let name = arguments.next().unwrap_or_default();
-    let failed = Command::new(program.map_or(name, PathBuf::into_os_string)).args(arguments).exec();
+    let failed = this_command().exec();
     error.context(format!("cannot restart the process ({failed}); start the node again"))
+}
+
+/// Re-executes this process with fewer arenas of glibc's allocator, if it has little memory.
+///
+/// Work moves between threads, and each of glibc's eight arenas per core keeps the memory of its own peak. Only the
+/// environment can change their number without `unsafe` code.
+fn limit_arenas(config: &Config) {
+    let uses_glibc = cfg!(all(target_os = "linux", target_env = "gnu", not(feature = "jemalloc")));
+    let arenas = MemoryBudget::new(config.memory_limit).limit_bytes.div_ceil(BYTES_PER_ARENA);
+    if uses_glibc && arenas <= LIMITED_ARENAS_MAX && std::env::var_os(ARENAS_VARIABLE).is_none() {
+        let error = this_command().env(ARENAS_VARIABLE, arenas.to_string()).exec();
+        tracing::warn!(%error, "cannot restart the process with {ARENAS_VARIABLE}; it may exceed `memory_limit`");
+    }
+}
+
+/// The command that has started this process.
+fn this_command() -> Command {
+    let mut arguments = std::env::args_os();
+    let name = arguments.next().unwrap_or_default();
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+
+    let mut command = Command::new(program.map_or(name, PathBuf::into_os_string));
+    command.args(arguments);
+    command
 }
 
 /// Runs a node until `stop` resolves, and logs its addresses.

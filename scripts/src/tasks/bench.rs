@@ -63,7 +63,7 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --due        only: fire N timers that are due at the same time, on one node
   --client     only: compare the Rust crate with the official SDK: crates, build, processor time
   --aged       only: resume, back up and copy workflows that are 365 checkpoints old, and young ones
-  --workflows  for --aged (default 500)
+  --workflows  for --aged (default 200)
   --payload    of each workflow, for --size and --replace (default 8192), --turnover (4096), --backlog (128)
   --set        a configuration key of Everlog; can be repeated
   --generators a directory with built load generators (default: build them)
@@ -233,7 +233,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
         idle: 100_000,
         idle_peers: 2_000,
         campaign: None,
-        workflows: 500,
+        workflows: 200,
         payload: None,
         settings: Vec::new(),
         generators: None,

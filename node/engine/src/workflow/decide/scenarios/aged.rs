@@ -94,7 +94,7 @@ fn a_repeated_signal_is_found_in_one_overflow_row_of_an_earlier_run() {
     for number in 0..150 {
         signal(&mut scenario, &number.to_string(), None);
     }
-    scenario.steps("take order; finish order continue; new-leader");
+    scenario.steps("take order; finish order again; new-leader");
 
     signal(&mut scenario, "7", None);
     signal(&mut scenario, "new", None);
