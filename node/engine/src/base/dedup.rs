@@ -4,14 +4,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::time::Time;
+
 /// The longest time for which clients are assumed to retry a request. The official SDKs give up sooner.
 pub const CLIENT_RETRY_MAX: Duration = Duration::from_secs(5 * 60);
-/// Maximum earlier runs that are checked for a client request.
+/// Maximum earlier runs that are checked for a client request, not counting those since its [`creation_time`].
 pub const RUNS_CHECKED_MAX: usize = 16;
 /// The clock skew between nodes that deduplication tolerates.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of operator commands that a run keeps for deduplication; the oldest are dropped.
 const COMMANDS_REMEMBERED_MAX: usize = 64;
+
+/// The time in a request id of Everlog's Rust SDK: a UUID that begins with Unix milliseconds, followed by `8e10`.
+pub fn creation_time(request_id: &str) -> Option<Time> {
+    let (high, low) = request_id.get(.."00000000-0000-8e10".len())?.strip_suffix("-8e10")?.split_once('-')?;
+    let high = u32::from_str_radix(high, 16).ok()?;
+    let low = u16::from_str_radix(low, 16).ok()?;
+    Some(Time::default() + Duration::from_millis(u64::from(high) << 16 | u64::from(low)))
+}
 
 /// The hash of the kind and the request id of an operator command: a pause, an unpause, or a reset or option update of
 /// an activity.

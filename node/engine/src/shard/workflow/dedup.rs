@@ -4,14 +4,16 @@
 //! accepted. But by the time of the retry it may have continued as new, or closed and been followed by another run,
 //! which would treat the retry as new: a duplicate signal, or a second chain of runs. So earlier runs are checked as
 //! well, as far back as a retry can reach. Their number is capped, so that requests to a heavily reused workflow id
-//! stay cheap.
+//! stay cheap. An id that tells its creation time is also searched in the runs since then, which only a retry has.
 
 use std::sync::Arc;
+
+use everlog_proto::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
 
 use super::{super::StateReader, Workflow, prefetch::HOPS_MAX};
 use crate::{
     base::{
-        dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX},
+        dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX, creation_time},
         mutant::{self, Mutant},
         reject::Reject,
         time::Time,
@@ -60,15 +62,25 @@ pub(super) fn answer(
     let means_current = |execution: &Option<everlog_proto::api::common::v1::WorkflowExecution>| {
         execution.as_ref().is_none_or(|execution| execution.run_id.is_empty())
     };
+    match request {
+        Request::Update { request, .. } if named_run.is_empty() => {
+            let reply = repeated_update(workflow, request, now, reader)?;
+            return Some(Reply::Update(Box::new(UpdateReply { started: None, is_linked: true, ..reply })));
+        }
+        Request::UpdateWithStart { update, .. }
+            if let Some(reply) = repeated_update(workflow, update, now, reader) =>
+        {
+            return Some(Reply::Update(Box::new(reply)));
+        }
+        _ => {}
+    }
     if workflow.runs.get(current).is_some_and(|run| knows(&run.execution, request)) {
         return None;
     }
 
-    let whole = |run: Arc<Execution>| loaded(workflow, run.run_id()).or_else(|| reader.execution(run.key()));
-    let mut earlier = earlier_runs(workflow, current, now - CLIENT_RETRY_MAX, id_in_maps(request), reader)
-        .take(RUNS_CHECKED_MAX)
+    let mut earlier = reachable_runs(workflow, current, request_id(request), now, reader)
         .filter(|run| knows(run, request))
-        .filter_map(whole);
+        .filter_map(|run| whole(workflow, &run, reader));
     match request {
         Request::Start(request) => earlier.find_map(|run| start::repeated_of(&run, &request.request_id)),
         Request::SignalWithStart(request) if !request.request_id.is_empty() => {
@@ -99,14 +111,40 @@ pub(super) fn answer(
             let run = earlier.find(|run| run.origin.request_id == start.request_id)?;
             Some(Reply::Update(Box::new(update::completed(&run, update)?)))
         }
-        Request::Update { request, .. } if named_run.is_empty() => {
-            let request_id = &request.request.as_ref().filter(|body| !body.request_id.is_empty())?.request_id;
-            let run = earlier.find(|run| run.requests.attached.contains_key(request_id))?;
-            let reply = UpdateReply { started: None, is_linked: true, ..update::completed(&run, request)? };
-            Some(Reply::Update(Box::new(reply)))
-        }
         _ => None,
     }
+}
+
+/// The outcome of an update whose request a closed run has accepted. `None` if the current run is to handle it.
+fn repeated_update(
+    workflow: &Workflow,
+    request: &UpdateWorkflowExecutionRequest,
+    now: Time,
+    reader: &dyn StateReader,
+) -> Option<UpdateReply> {
+    let body = request.request.as_ref().filter(|body| !body.request_id.is_empty())?;
+    let current = loaded(workflow, workflow.current.as_deref()?)?;
+    let runs = || {
+        let earlier = reachable_runs(workflow, current.run_id(), &body.request_id, now, reader);
+        std::iter::once(current.clone()).chain(earlier)
+    };
+
+    let (later_runs, accepter) =
+        runs().enumerate().find(|(_, run)| run.requests.attached.contains_key(&body.request_id))?;
+    let accepter = whole(workflow, &accepter, reader).filter(|run| !run.is_running())?;
+    if let Some(reply) = update::completed(&accepter, request) {
+        return Some(reply);
+    }
+
+    // It may have had some of its effect. Only a reset carries it into a later run.
+    let update_id = &body.meta.as_ref()?.update_id;
+    let latest = runs().take(later_runs + 1).filter_map(|run| whole(workflow, &run, reader)).find(|run| {
+        let updates = &run.updates;
+        updates.admitted.contains_key(update_id)
+            || updates.accepted.contains_key(update_id)
+            || updates.completed.contains_key(update_id)
+    })?;
+    (!latest.is_running()).then(|| update::final_reply(&latest, update_id))
 }
 
 /// Whether a request from a batch has already had its effect. `run_id` is the run that it would change now.
@@ -130,7 +168,7 @@ pub(super) fn is_done_by_batch(
     };
 
     let since = if names_run { since } else { Time(i64::MIN) };
-    let earlier = earlier_runs(workflow, run_id, since, id_in_maps(request), reader);
+    let earlier = earlier_runs(workflow, run_id, since, request_id(request), reader);
     for (hops, run) in loaded(workflow, run_id).into_iter().chain(earlier).enumerate() {
         if is_done(&run) {
             return Ok(true);
@@ -166,26 +204,45 @@ fn knows(run: &Execution, request: &Request) -> bool {
         Request::Once { id, .. } => run.requests.commands.contains(*id),
         Request::Reset { request, .. } => reset::repeated(run, request).is_some(),
         Request::UpdateWithStart { start, .. } => run.origin.request_id == start.request_id,
-        Request::Update { request, .. } => request.request.as_ref().is_none_or(|body| {
-            body.request_id.is_empty() || run.requests.attached.contains_key(&body.request_id)
-        }),
         _ => true,
     }
 }
 
-/// The request id that [`knows`] looks up in the maps of a run.
-fn id_in_maps(request: &Request) -> &str {
+/// The id of a start, a signal or a cancellation.
+fn request_id(request: &Request) -> &str {
     match request {
         Request::Start(request) => &request.request_id,
         Request::SignalWithStart(request) => &request.request_id,
         Request::Signal(request) => &request.request_id,
-        Request::Update { request, .. } => request.request.as_ref().map_or("", |body| &body.request_id),
+        Request::Cancel(request) => &request.request_id,
         _ => "",
     }
 }
 
 fn loaded(workflow: &Workflow, run_id: &str) -> Option<Arc<Execution>> {
     workflow.runs.get(run_id).map(|run| run.execution.arc())
+}
+
+fn whole(workflow: &Workflow, partial: &Execution, reader: &dyn StateReader) -> Option<Arc<Execution>> {
+    loaded(workflow, partial.run_id()).or_else(|| reader.execution(partial.key()))
+}
+
+/// The [earlier runs](earlier_runs) that the first attempt of a client's request may have reached.
+fn reachable_runs<'a>(
+    workflow: &'a Workflow,
+    current: &str,
+    request_id: &'a str,
+    now: Time,
+    reader: &'a dyn StateReader,
+) -> impl Iterator<Item = Arc<Execution>> + 'a {
+    let created = creation_time(request_id);
+    let mut older = 0;
+    earlier_runs(workflow, current, now - CLIENT_RETRY_MAX, request_id, reader).take(HOPS_MAX).take_while(
+        move |run| {
+            older += usize::from(created.is_none_or(|created| run.start_time < created));
+            older <= RUNS_CHECKED_MAX
+        },
+    )
 }
 
 /// The runs before this one that were open at `since` or later, the latest first. They may be

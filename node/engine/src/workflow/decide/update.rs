@@ -23,7 +23,7 @@ use everlog_proto::api::{
 pub use messages::{MessageKind, Messages, outgoing, reject_unanswered};
 use prost::Message as _;
 pub use wait::finish_transaction;
-pub use with_start::{WithStart, completed, with_start};
+pub use with_start::{WithStart, completed, final_reply, with_start};
 
 use crate::{
     base::{

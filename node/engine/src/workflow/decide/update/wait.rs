@@ -59,7 +59,7 @@ fn reached(tx: &Transaction<'_>, id: &str) -> Option<(Stage, Option<UpdateOutcom
     (tx.execution.is_running() && waiting(tx, id).is_some()).then_some((Stage::Admitted, None))
 }
 
-fn failed() -> (Stage, Option<UpdateOutcome>) {
+pub(super) fn failed() -> (Stage, Option<UpdateOutcome>) {
     let outcome = Outcome { value: Some(outcome::Value::Failure(abandoned())), ..Default::default() };
     (Stage::Completed, Some(UpdateOutcome::Value(Box::new(outcome))))
 }

@@ -94,15 +94,23 @@ fn uses_existing(
 /// The reply to an update-with-start whose update this run has completed.
 pub fn completed(execution: &Execution, update: &UpdateWorkflowExecutionRequest) -> Option<UpdateReply> {
     let id = id_of(update.request.as_ref()?);
-    let event_id = execution.updates.completed.get(id)?;
-    Some(UpdateReply {
+    execution.updates.completed.contains_key(id).then(|| final_reply(execution, id))
+}
+
+/// The reply for an update that this run has completed, or has abandoned by closing.
+pub fn final_reply(execution: &Execution, id: &str) -> UpdateReply {
+    let (stage, outcome) = match execution.updates.completed.get(id) {
+        Some(event_id) => (Stage::Completed, Some(UpdateOutcome::Event(*event_id))),
+        None => wait::failed(),
+    };
+    UpdateReply {
         run_id: execution.run_id().to_owned(),
-        stage: Stage::Completed,
-        outcome: Some(UpdateOutcome::Event(*event_id)),
+        stage,
+        outcome,
         started: Some(Box::new(existing(execution, execution.status()))),
         is_linked: false,
         context: execution.updates.context(id),
-    })
+    }
 }
 
 fn existing(execution: &Execution, status: WorkflowExecutionStatus) -> Started {
