@@ -13,6 +13,7 @@ pub mod event_log;
 mod gather;
 pub mod history_limit;
 pub mod limit_metrics;
+pub mod orphans;
 pub mod retention;
 pub mod settings;
 pub mod time_series;

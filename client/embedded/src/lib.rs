@@ -142,7 +142,8 @@ impl Open {
         let address = tcp.as_ref().map(TcpListener::local_addr).transpose().map_err(Error::of)?;
         let (network, api) = (MemoryNetwork::default(), config.api.listen);
         let bridge = Bridge { host: network.host(IP), api, tcp: tcp.into() };
-        let node = Node::spawn(config, application::Everlog::default().with_network(Arc::new(bridge)))?;
+        let application = application::Everlog::default().with_only_own_workers(address.is_none());
+        let node = Node::spawn(config, application.with_network(Arc::new(bridge)))?;
         // The log may know of a voter that the identity file does not list yet.
         node.until(|node| match node.groups.voters().len() {
             ..=1 => node.health.ready().0.then_some(Ok(())),

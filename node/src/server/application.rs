@@ -54,7 +54,7 @@ use crate::{
     },
     services::{
         audit, batches, deletion, deployments, drainage, erasure::Eraser, event_log, history_limit,
-        limit_metrics, retention, settings, time_series, top, usage, visibility, waits, workers,
+        limit_metrics, orphans, retention, settings, time_series, top, usage, visibility, waits, workers,
     },
     storage::data_key,
 };
@@ -72,6 +72,7 @@ pub struct Everlog {
     bootstrap: Bootstrap,
     /// Set on an embedded node.
     network: Option<Arc<dyn Network>>,
+    has_only_own_workers: bool,
     /// Set in a simulation.
     clock: Option<Clock>,
 }
@@ -89,6 +90,11 @@ impl Everlog {
     /// Replaces TCP for all ports and peers.
     pub fn with_network(self, network: Arc<dyn Network>) -> Everlog {
         Everlog { network: Some(network), ..self }
+    }
+
+    /// Declares whether all workers are in this process, so that no earlier activity attempt can still finish.
+    pub fn with_only_own_workers(self, has_only_own_workers: bool) -> Everlog {
+        Everlog { has_only_own_workers, ..self }
     }
 
     /// Replaces the system clock.
@@ -147,6 +153,9 @@ impl Everlog {
                 None => ("retention", retention::enforce(context()).boxed()),
             },
         ];
+        if self.has_only_own_workers {
+            tasks.push(("orphaned activity", orphans::time_out(context(), context().clock.time()).boxed()));
+        }
         for group in node.groups.iter() {
             let follow = follow_leader(context(), matching.clone(), group.id() as u16, group.leadership());
             tasks.push(("queue ownership", follow.boxed()));
