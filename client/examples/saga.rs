@@ -1,8 +1,9 @@
-//! A saga: an order has three steps. If one fails, the earlier ones are compensated in reverse order.
+//! A saga: an order has three steps. If one fails, it and the earlier ones are compensated in reverse order.
 //!
+//! Prints: `undone: courier`
 //! Prints: `undone: payment`
 //! Prints: `undone: stock`
-//! Prints: `NoCourier("Atlantis")`
+//! Prints: `NoCourier: no courier goes to Atlantis`
 
 use everlog_client::prelude::*;
 
@@ -19,29 +20,22 @@ async fn reserve(step: String, town: String) -> Result<String, NoCourier> {
     }
 }
 
+/// Succeeds also if the step had no effect.
 #[activity(start_to_close = "5s")]
-async fn undo(step: String) -> Result<(), NoCourier> {
+async fn undo(step: String) -> Result<()> {
     println!("undone: {step}");
     Ok(())
 }
 
 #[workflow]
-async fn order(cx: &Cx, town: String) -> Result<usize, CallError<NoCourier>> {
-    let mut done = Vec::new();
-    for step in ["stock", "payment", "courier"] {
-        let call = cx.call(reserve, (step.to_owned(), town.clone()));
-        match call.wait_cancelled().await {
-            Ok(step) => done.push(step),
-            Err(error) => {
-                // Shielded, so that a cancelled order is compensated too.
-                for step in done.iter().rev() {
-                    cx.shielded(cx.call(undo, step)).await?;
-                }
-                return Err(error);
-            }
+async fn order(cx: &Cx, town: String) -> Result<()> {
+    cx.saga(async |saga| {
+        for step in ["stock", "payment", "courier"] {
+            saga.step(cx.call(reserve, (step, &town)), cx.call(undo, step)).await?;
         }
-    }
-    Ok(done.len())
+        Ok(())
+    })
+    .await
 }
 
 #[tokio::main]

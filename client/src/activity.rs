@@ -91,7 +91,7 @@ where
                     Ok(output) => match codec::encode_one(&output) {
                         Ok(output) => Outcome::Completed(output),
                         Err(error) => {
-                            Outcome::Failed(Box::new(failure::plain(error.to_string(), "Codec", false)))
+                            Outcome::Failed(Box::new(failure::plain(error.to_string(), "Codec", true)))
                         }
                     },
                     Err(error) if error.is_cancelled() && acx.is_cancel_requested() => Outcome::Cancelled,

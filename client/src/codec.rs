@@ -13,7 +13,9 @@ mod chain;
 mod compression;
 #[cfg(feature = "encryption")]
 mod encryption;
+mod lossless;
 pub(crate) mod protobuf;
+pub(crate) mod renames;
 mod shape;
 
 use std::borrow::Cow;
@@ -38,6 +40,10 @@ const BYTES: &[u8] = b"binary/plain";
 const NULL: &[u8] = b"binary/null";
 /// Metadata key that exempts a payload from codecs.
 const CLEAR: &str = "everlog-clear";
+/// Metadata key of a value whose type the compiler has checked. It names the workflow of a signal, or an error type.
+const CHECKED_FOR: &str = "everlog-type";
+/// Metadata key in the heartbeat details of an attempt that awaits asynchronous completion. An embedded node reads it.
+const LEFT_OPEN: &str = "everlog-left-open";
 
 /// An error converting between a value and a payload.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -98,6 +104,9 @@ pub fn from_bytes<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, CodecE
 }
 
 /// Encodes one value.
+///
+/// # Errors
+/// Also for a value that JSON cannot preserve: `NaN`, an infinity, `Some(())` or `Some(None)`, at any depth.
 #[doc = example!(r#"assert_eq!(codec::encode(&[1, 2])?.data, b"[1,2]");"#)]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     if let Some(bytes) = shape::bytes(value) {
@@ -106,6 +115,10 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     let type_name = std::any::type_name::<T>();
     let data = serde_json::to_vec(value)
         .map_err(|error| CodecError::Encode { type_name, reason: error.to_string() })?;
+    if str::from_utf8(&data).is_ok_and(|json| json.contains("null")) {
+        lossless::check(value).map_err(|reason| CodecError::Encode { type_name, reason })?;
+    }
+
     if let Some(payload) = protobuf::to_payload(&data) {
         return Ok(payload);
     }
@@ -121,6 +134,35 @@ pub(crate) fn encode_clear(value: &impl Serialize) -> Result<Payloads, CodecErro
     let mut payload = encode(value)?;
     payload.metadata.insert(CLEAR.to_owned(), b"true".to_vec());
     Ok(Payloads { payloads: vec![payload], ..Default::default() })
+}
+
+/// Encodes a signal that the compiler has checked against a workflow type.
+pub(crate) fn encode_signal<T: Serialize>(
+    workflow: &str,
+    input: impl Argument<T>,
+) -> Result<Payloads, CodecError> {
+    let mut input = input.with(encode_args)?;
+    if let Some(first) = input.payloads.first_mut() {
+        mark_checked(first, workflow);
+    }
+    Ok(input)
+}
+
+pub(crate) fn mark_checked(payload: &mut Payload, name: &str) {
+    payload.metadata.insert(CHECKED_FOR.to_owned(), name.into());
+}
+
+pub(crate) fn checked_for(payload: &Payload) -> Option<&[u8]> {
+    payload.metadata.get(CHECKED_FOR).map(Vec::as_slice)
+}
+
+/// Appends a `null` with the mark [`LEFT_OPEN`] to heartbeat details.
+pub(crate) fn mark_left_open(mut details: Payloads) -> Payloads {
+    let mut mark = payload(NULL, Vec::new());
+    mark.metadata.extend([CLEAR, LEFT_OPEN].map(|key| (key.to_owned(), b"true".to_vec())));
+    details.payloads.retain(|payload| !payload.metadata.contains_key(LEFT_OPEN));
+    details.payloads.push(mark);
+    details
 }
 
 /// Whether a payload is `()` or `None`.
@@ -145,7 +187,17 @@ pub(crate) fn encode_attribute<T: Serialize + ?Sized>(value: &T) -> Result<Paylo
 /// Decodes one value.
 #[doc = example!("let number: u32 = codec::decode(&codec::encode(&7)?)?;")]
 pub fn decode<T: DeserializeOwned>(payload: &Payload) -> Result<T, CodecError> {
-    serde_json::from_slice(&to_json(payload)?).map_err(CodecError::decoding::<T>)
+    let json = to_json(payload)?;
+    let value = serde_json::from_slice(&json).map_err(|error| {
+        // Tracking the path of the field is slower, so only an error pays for it.
+        match serde_path_to_error::deserialize::<_, T>(&mut serde_json::Deserializer::from_slice(&json)) {
+            Err(with_path) => CodecError::decoding::<T>(with_path),
+            Ok(_) => CodecError::decoding::<T>(error),
+        }
+    })?;
+
+    renames::inspect::<T>(|| json.contains(&b'{').then(|| serde_json::from_slice(&json).ok())?);
+    Ok(value)
 }
 
 /// The JSON that the value of a payload has inside another value.

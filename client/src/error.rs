@@ -7,7 +7,7 @@
 //! Cancellation is an ordinary error value, [`Cancelled`]: a workflow receives it, cleans up, and propagates it. The
 //! engine detects it anywhere in the source chain, and then closes the workflow as cancelled rather than failed.
 
-mod app;
+pub(crate) mod app;
 mod call;
 mod client;
 mod convert;

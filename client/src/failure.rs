@@ -7,6 +7,7 @@ use everlog_proto::api::failure::v1::{
     ApplicationFailureInfo, CanceledFailureInfo, Failure, TimeoutFailureInfo,
 };
 
+use crate::codec::{CodecError, renames};
 use crate::error::{AppError, CallError, RemoteError, TimeoutKind};
 
 /// The `source` field of failures created by this crate.
@@ -15,6 +16,8 @@ const SOURCE: &str = "everlog-rust";
 const CAUSES_MAX: usize = 20;
 /// The failure type of a panic.
 pub(crate) const PANIC: &str = "Panic";
+/// The failure type of a call to an unregistered activity.
+pub(crate) const UNKNOWN_ACTIVITY: &str = "UnknownActivity";
 /// The failure type of an update that must be sent again, because its run is about to continue as new.
 pub(crate) const DEFERRED: &str = "EverlogUpdateDeferred";
 
@@ -93,20 +96,35 @@ pub(crate) fn panic_message(payload: &(dyn std::any::Any + Send)) -> String {
     }
 }
 
-/// Converts the failure of a call into the error that the workflow sees.
+/// Converts a failure for a client. An error that does not decode is untyped.
 pub(crate) fn to_call_error<E: AppError>(failure: Option<&Failure>) -> CallError<E> {
+    decode(failure).unwrap_or_else(|_| CallError::Other(remote(failure.unwrap_or(&Failure::default()))))
+}
+
+/// Converts the failure of a call into the error that the workflow sees.
+pub(crate) fn decode<E: AppError>(failure: Option<&Failure>) -> Result<CallError<E>, CodecError> {
     let Some(failure) = failure else {
-        return CallError::Other(remote(&Failure::default()));
+        return Ok(CallError::Other(remote(&Failure::default())));
     };
-    match &failure.failure_info {
+    Ok(match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) if info.r#type == PANIC => {
             CallError::Panicked(failure.message.clone())
         }
         Some(FailureInfo::ApplicationFailureInfo(info)) => {
             let remote = remote(failure);
-            match E::restore(&remote, first(info.details.as_ref())) {
+            match E::restore(&remote, first(info.details.as_ref()))? {
                 Some(error) => CallError::App(error),
-                None => CallError::Other(remote),
+                None => {
+                    if failure.source == SOURCE
+                        && !["Codec", UNKNOWN_ACTIVITY].contains(&remote.kind.as_str())
+                    {
+                        let expected = std::any::type_name::<E>();
+                        renames::suspect(|| {
+                            format!("its error is no {expected}, and so is now a `CallError::Other`")
+                        });
+                    }
+                    CallError::Other(remote)
+                }
             }
         }
         Some(FailureInfo::CanceledFailureInfo(_)) => CallError::Cancelled,
@@ -123,9 +141,9 @@ pub(crate) fn to_call_error<E: AppError>(failure: Option<&Failure>) -> CallError
             FailureInfo::ActivityFailureInfo(_)
             | FailureInfo::ChildWorkflowExecutionFailureInfo(_)
             | FailureInfo::NexusOperationExecutionFailureInfo(_),
-        ) => to_call_error(failure.cause.as_deref()),
+        ) => decode(failure.cause.as_deref())?,
         _ => CallError::Other(remote(failure)),
-    }
+    })
 }
 
 /// Converts a failure into an untyped error.

@@ -33,8 +33,9 @@
 //! Workflow code must be deterministic: it may compute, branch, loop and call functions, but it interacts with the
 //! outside only through [`Cx`]. `#[workflow]` rejects clocks, random numbers, hash maps, files, threads and async
 //! runtimes at compile time where it can see them. The engine catches the rest during replay, by comparing each command
-//! and each activity input with the history. Adding a field to an input is compatible; for any other change use
-//! [`Cx::patched`]. [`Replayer`] tests recorded histories against the current code.
+//! with the history. Recorded data that no longer decodes fails the task, and the run waits for a release that reads
+//! it. For a change of the steps use [`Cx::patched`].
+//! [`Replayer`] tests recorded histories against the current code.
 //!
 //! A workflow may compute for up to two seconds between awaits (deadlock detection). If it blocks its thread for
 //! longer, its task fails and a new thread takes over the other workflows. When more than 16 threads are blocked, the
@@ -140,6 +141,18 @@ pub fn new_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
+/// Generates the id by which the server recognises the retries of a request.
+pub(crate) fn new_request_id() -> String {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let millis = now.as_millis() as u64 & 0xffff_ffff_ffff;
+    let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
+    uuid::Uuid::from_u64_pair(millis << 16 | TIMED_ID_TAG, random).to_string()
+}
+
+/// The third group of a UUID of version 8 that begins with its Unix time in milliseconds. Everlog searches all runs
+/// since that time for the id, and not only the last few.
+const TIMED_ID_TAG: u64 = 0x8e10;
+
 /// The name of this crate in histories and in the headers of its calls.
 pub(crate) const SDK_NAME: &str = "everlog-rust";
 pub(crate) const SDK_VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -150,6 +163,8 @@ pub mod __private {
 
     pub use inventory::submit;
 
+    pub use crate::codec::renames::expect_arguments;
+    pub use crate::error::app::{decode_details, encode_details};
     pub use crate::error::registry::ErrorType;
 
     /// Converts the error of a call into the workflow's error type.

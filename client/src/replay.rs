@@ -85,9 +85,37 @@ pub enum TaskError {
     /// The task's commands exceed the server's message size limit.
     #[error("the commands of one workflow task exceed the message size limit: {0}")]
     TooLarge(String),
-    /// The workflow's input does not match its signature.
-    #[error("the workflow's input does not match its signature: {0}")]
-    Input(#[from] crate::codec::CodecError),
+    /// Recorded data does not decode as the type that the code expects.
+    #[error(
+        "event {event_id} has {what}, which this code cannot read: {error}. Roll the worker back, or make the type \
+         accept the recorded value: `#[serde(default)]` for a new field, `#[serde(alias = \"old\")]` for a renamed \
+         field or variant. If the value is from a newer release, deploy that"
+    )]
+    Undecodable {
+        /// The event that has the data.
+        event_id: i64,
+        /// A description of the data, such as `the signal "deposit"`.
+        what: String,
+        /// The type, the field and the reason.
+        error: crate::codec::CodecError,
+    },
+    /// Another release declares a signal that this code does not.
+    #[error(
+        "event {event_id} has the signal {name:?}, which this code does not declare. Roll the worker back, keep the \
+         parameter, or give a renamed one `#[name = {name:?}]`. If the signal is from a newer release, deploy that"
+    )]
+    UndeclaredSignal {
+        /// The event of the signal.
+        event_id: i64,
+        /// Its name.
+        name: String,
+    },
+    /// A change that is only a warning without `strict_inputs`.
+    #[error("{0}")]
+    Suspect(String),
+    /// The workflow's result or one of its commands cannot be encoded.
+    #[error(transparent)]
+    Encode(#[from] crate::codec::CodecError),
     /// No workflow of this name is registered.
     #[error("no workflow named {0:?} is registered with this worker")]
     UnknownWorkflow(String),

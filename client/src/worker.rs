@@ -17,15 +17,17 @@ mod problems;
 mod registry;
 mod scaling;
 mod shared;
+mod status;
 mod threads;
 mod workflows;
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use everlog_proto::api::deployment::v1::WorkerDeploymentOptions;
-use everlog_proto::api::enums::v1::{TaskQueueType, VersioningBehavior, WorkerVersioningMode};
+use everlog_proto::api::enums::v1::{TaskQueueType, VersioningBehavior, WorkerStatus, WorkerVersioningMode};
+use everlog_proto::api::namespace::v1::namespace_info::Capabilities;
 use everlog_proto::api::workflowservice::v1::{DescribeNamespaceRequest, ShutdownWorkerRequest};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -108,8 +110,13 @@ impl Version {
         }
     }
 
-    fn behavior(&self) -> VersioningBehavior {
-        if self.is_pinned { VersioningBehavior::Pinned } else { VersioningBehavior::AutoUpgrade }
+    /// `is_pinned` is the choice of the workflow type, if it has made one.
+    fn behavior(&self, is_pinned: Option<bool>) -> VersioningBehavior {
+        if is_pinned.unwrap_or(self.is_pinned) {
+            VersioningBehavior::Pinned
+        } else {
+            VersioningBehavior::AutoUpgrade
+        }
     }
 }
 
@@ -278,6 +285,7 @@ impl Worker {
     }
 
     /// Pins workflows to the version they started on. Call it after [`Worker::version`].
+    /// `#[workflow(pinned)]` and `#[workflow(auto_upgrade)]` decide that for one workflow type instead.
     #[doc = example!(r#"worker.version("billing", "1.4.0").pinned().run().await?;"#)]
     pub fn pinned(mut self) -> Self {
         if let Some(version) = &mut self.version {
@@ -341,9 +349,8 @@ impl Worker {
         self
     }
 
-    /// Fails a workflow task if a replayed call has another input than the history records, as a
-    /// [`Replayer`](crate::Replayer) does. By default the worker logs a warning and uses the recorded result, because
-    /// equal values may be encoded differently, for example a `HashSet`.
+    /// Fails a workflow task if a replayed call has another input than the history records, or if a field
+    /// seems to have been renamed. By default the worker logs a warning, because such changes are often safe.
     #[doc = example!("worker.strict_inputs().run().await?;")]
     pub fn strict_inputs(mut self) -> Self {
         self.strict_inputs = true;
@@ -404,13 +411,13 @@ impl Worker {
             return Err(WorkerError::Duplicate(duplicate));
         }
         let mut stop = std::pin::pin!(stop.into_future());
-        let completes_polls = tokio::select! {
+        let capabilities = tokio::select! {
             checked = self.check_namespace() => checked?,
             value = &mut stop => return Ok(value),
         };
         let grace = self.grace;
         let (workflow_pollers, activity_pollers) = (self.workflow_pollers, self.activity_pollers);
-        let shared = self.into_shared(completes_polls)?;
+        let shared = self.into_shared(&capabilities)?;
         let _guard = AbortOnDrop(Arc::clone(&shared));
         let mut pollers = spawn_pollers(&shared, &kinds, workflow_pollers, activity_pollers);
         tracing::info!(queue = shared.queue, identity = shared.client.pool.identity, "worker started");
@@ -425,9 +432,8 @@ impl Worker {
         outcome
     }
 
-    /// Waits for the cluster and checks that the namespace exists. Returns whether the server completes a worker's
-    /// outstanding polls when it shuts down.
-    async fn check_namespace(&self) -> Result<bool, WorkerError> {
+    /// Waits for the cluster and checks that the namespace exists. Returns its capabilities.
+    async fn check_namespace(&self) -> Result<Capabilities, WorkerError> {
         let mut backoff = Backoff::new(START_WAIT, START_WAIT_MAX);
         loop {
             let request = DescribeNamespaceRequest {
@@ -437,12 +443,12 @@ impl Worker {
             let error = match rpc!(self.client.pool, Plan::quick(), describe_namespace, request) {
                 Ok(response) => {
                     let capabilities = response.namespace_info.and_then(|info| info.capabilities);
-                    return Ok(capabilities.is_some_and(|can| can.worker_poll_complete_on_shutdown));
+                    return Ok(capabilities.unwrap_or_default());
                 }
                 Err(error) => error,
             };
             match error.code() {
-                Some(Code::Unimplemented) => return Ok(false),
+                Some(Code::Unimplemented) => return Ok(Capabilities::default()),
                 Some(
                     Code::NotFound | Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument,
                 ) => return Err(WorkerError::Start(error)),
@@ -452,7 +458,7 @@ impl Worker {
         }
     }
 
-    fn into_shared(self, completes_polls: bool) -> Result<Arc<Shared>, WorkerError> {
+    fn into_shared(self, capabilities: &Capabilities) -> Result<Arc<Shared>, WorkerError> {
         let threads = ThreadPool::start(
             self.registry.clone(),
             self.problems.clone(),
@@ -469,7 +475,9 @@ impl Worker {
             sticky_queue,
             sticky_timeout: self.sticky_timeout,
             instance,
-            completes_polls,
+            completes_polls: capabilities.worker_poll_complete_on_shutdown,
+            // A simulation must not depend on the host or the process.
+            heartbeats_since: (capabilities.worker_heartbeats && !self.is_lockstep).then(SystemTime::now),
             threads,
             registry: self.registry,
             version: self.version,
@@ -493,6 +501,7 @@ fn spawn_pollers(
     activity_pollers: Option<usize>,
 ) -> JoinSet<()> {
     let mut pollers = JoinSet::new();
+    pollers.spawn(status::report(Arc::clone(shared)));
     let each = |min, fixed, slots: &Slots| {
         let scaling = Arc::new(Scaling::new(min, fixed, slots.count));
         std::iter::repeat_n((Arc::clone(shared), Arc::clone(&scaling)), scaling.max).enumerate()
@@ -548,10 +557,10 @@ impl Shared {
             sticky_task_queue: self.sticky_queue.clone().unwrap_or_default(),
             identity: self.client.pool.identity.clone(),
             reason: "graceful shutdown".into(),
+            worker_heartbeat: status::heartbeat(self, WorkerStatus::Shutdown),
             worker_instance_key: self.instance.clone(),
             task_queue: self.queue.clone(),
             task_queue_types: kinds.iter().map(|kind| *kind as i32).collect(),
-            ..Default::default()
         };
         let plan = Plan::slow(SHUTDOWN_CALL_MAX, SHUTDOWN_CALL_MAX);
         if let Err(error) = rpc!(self.client.pool, plan, shutdown_worker, request) {

@@ -5,6 +5,7 @@
 //! after the other run concurrently. A future that is dropped unfinished is **cancelled**, unless it is detached.
 
 mod awaited;
+mod branch;
 mod call;
 mod child;
 mod condition;
@@ -17,12 +18,14 @@ mod local;
 pub mod message;
 mod next_run;
 mod operation;
+mod saga;
 mod shield;
 mod signal;
 mod state;
 mod timer;
 mod update;
 
+pub use branch::Branch;
 pub use call::Call;
 pub use child::{Child, ParentClosePolicy};
 pub use condition::WaitUntil;
@@ -34,6 +37,7 @@ pub use join::{JoinAll, MaybeDone, SelectAll};
 pub use local::Local;
 pub use next_run::NextRun;
 pub use operation::Operation;
+pub use saga::Saga;
 pub use shield::Shielded;
 pub use signal::{INBOX_SIGNAL, Receive, Signals};
 pub use state::{Queries, State};
@@ -41,6 +45,7 @@ pub use timer::{Sleep, Timeout, WaitCancelled};
 pub use update::{ReceiveUpdate, Reply, Updates};
 
 use std::future::Future;
+use std::rc::Rc;
 
 use everlog_proto::api::common::v1::Payloads;
 use serde::Serialize;
@@ -61,6 +66,8 @@ pub trait Workflow: Copy + 'static {
     type Error: AppError;
     /// The workflow type name.
     const NAME: &'static str;
+    /// Whether its runs stay on the worker version that they started on. `None` leaves that to the worker.
+    const PINNED: Option<bool> = None;
 
     /// Encodes the arguments, one payload each.
     fn encode(input: &Self::Input) -> Result<Payloads, CodecError>;
@@ -96,15 +103,17 @@ impl Returns for Untyped {
 pub(crate) fn definition<W: Workflow>() -> Definition {
     Definition {
         name: W::NAME,
+        is_pinned: W::PINNED,
         start: Box::new(|cx, input| {
             let input = W::decode(input)?;
+            let state = Rc::clone(&cx.state);
             let future = W::run(cx, input);
             Ok(Box::pin(async move {
                 match future.await {
-                    Ok(output) => codec::encode_one(&output).map_err(|error| RunFailure {
-                        failure: failure::plain(error.to_string(), "Codec", false),
-                        cancelled: false,
-                    }),
+                    Ok(output) => Ok(codec::encode_one(&output).unwrap_or_else(|error| {
+                        state.fail_task(error.into());
+                        Payloads::default()
+                    })),
                     Err(error) => Err(RunFailure {
                         failure: failure::of_error(&error),
                         cancelled: error.is_cancelled(),

@@ -47,16 +47,13 @@ pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
                 ::everlog_client::is_cancelled(self)
             }
             fn details(&self) -> ::core::option::Option<::everlog_client::codec::Payload> {
-                ::everlog_client::codec::encode(self).ok()
+                #private::encode_details(#kind, self)
             }
             fn restore(
                 remote: &::everlog_client::RemoteError,
                 details: ::core::option::Option<&::everlog_client::codec::Payload>,
-            ) -> ::core::option::Option<Self> {
-                if remote.kind != #kind {
-                    return ::core::option::Option::None;
-                }
-                ::everlog_client::codec::decode(details?).ok()
+            ) -> ::core::result::Result<::core::option::Option<Self>, ::everlog_client::codec::CodecError> {
+                #private::decode_details(#kind, remote, details)
             }
         }
     })

@@ -64,21 +64,28 @@ pub(crate) fn select(input: TokenStream) -> syn::Result<TokenStream> {
     let variants: Vec<_> = (0..count).map(|n| format_ident!("Branch{n}")).collect();
     let futures: Vec<_> = (0..count).map(|n| format_ident!("__future{n}")).collect();
     let sources = branches.iter().map(|branch| &branch.future);
+    let in_drop_order = futures.iter().rev();
     let patterns = branches.iter().map(|branch| &branch.pattern);
     let bodies = branches.iter().map(|branch| &branch.body);
     Ok(quote! {{
         enum __Winner<#(#variants),*> { #(#variants(#variants)),* }
         let __winner = {
-            #(let mut #futures = ::core::pin::pin!(::core::future::IntoFuture::into_future(#sources));)*
+            #(let mut #futures = ::everlog_client::workflow::Branch::new(#sources);)*
             let __first = ::core::future::poll_fn(|__context| {
                 #(
                     if let ::core::task::Poll::Ready(__output) =
-                        ::core::future::Future::poll(#futures.as_mut(), __context)
+                        ::core::future::Future::poll(::core::pin::Pin::new(&mut #futures), __context)
                     {
                         return ::core::task::Poll::Ready(__Winner::#variants(__output));
                     }
                 )*
                 ::core::task::Poll::Pending
+            })
+            .await;
+            ::core::future::poll_fn(|__context| {
+                let mut __done = true;
+                #(__done &= #in_drop_order.poll_stop(__context);)*
+                if __done { ::core::task::Poll::Ready(()) } else { ::core::task::Poll::Pending }
             })
             .await;
             __first

@@ -6,7 +6,9 @@ use syn::{Expr, spanned::Spanned as _};
 use crate::tail;
 
 /// The methods, other than calls, whose futures have an effect or contain one.
-const REQUESTS: [&str; 9] = [
+const REQUESTS: [&str; 11] = [
+    "saga",
+    "cancellable",
     "signal",
     "signal_named",
     "cancel",

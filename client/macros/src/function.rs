@@ -19,6 +19,7 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
     let mut function: ItemFn = syn::parse2(item)?;
     let mut name = None;
     let mut unchecked = false;
+    let mut pinned = None;
     let parser = syn::meta::parser(|meta| {
         if meta.path.is_ident("name") {
             name = Some(meta.value()?.parse::<LitStr>()?);
@@ -26,8 +27,14 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
         } else if meta.path.is_ident("unchecked") {
             unchecked = true;
             Ok(())
+        } else if meta.path.is_ident("pinned") || meta.path.is_ident("auto_upgrade") {
+            match pinned.replace(meta.path.is_ident("pinned")) {
+                Some(_) => Err(meta.error("a workflow is either `pinned` or `auto_upgrade`")),
+                None => Ok(()),
+            }
         } else {
-            Err(meta.error("unknown option; expected `name = \"..\"` or `unchecked`"))
+            Err(meta
+                .error("unknown option; expected `name = \"..\"`, `pinned`, `auto_upgrade` or `unchecked`"))
         }
     });
     parser.parse2(options)?;
@@ -50,7 +57,15 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
     }
     let name =
         name.unwrap_or_else(|| LitStr::new(&function.sig.ident.to_string(), function.sig.ident.span()));
-    Ok(parts.expand(&quote!(::everlog_client::workflow::Workflow), &name, &quote!(Cx), quote!('static), None))
+    let option = quote!(::core::option::Option);
+    let pinned = pinned.map(|pinned| quote!(const PINNED: #option<bool> = #option::Some(#pinned);));
+    Ok(parts.expand(
+        &quote!(::everlog_client::workflow::Workflow),
+        &name,
+        &quote!(Cx),
+        quote!('static),
+        pinned,
+    ))
 }
 
 pub(crate) fn activity(options: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
@@ -192,7 +207,8 @@ impl<'a> Parts<'a> {
         let decoded = arguments.iter().enumerate().map(|(position, argument)| {
             quote_spanned!(argument.span()=> ::everlog_client::codec::decode_at::<#argument>(__payloads, #position)?)
         });
-        let decoded = match arguments.len() {
+        let count = arguments.len();
+        let decoded = match count {
             0 => quote!(()),
             1 => quote!(#(#decoded)*),
             _ => quote!((#(#decoded),*)),
@@ -250,6 +266,7 @@ impl<'a> Parts<'a> {
                 fn decode(
                     __payloads: ::core::option::Option<&::everlog_client::codec::Payloads>,
                 ) -> ::core::result::Result<Self::Input, ::everlog_client::codec::CodecError> {
+                    __payloads.inspect(|__list| ::everlog_client::__private::expect_arguments(#count, &__list.payloads));
                     ::core::result::Result::Ok(#decoded)
                 }
 

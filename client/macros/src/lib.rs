@@ -16,7 +16,8 @@ use proc_macro::TokenStream;
 ///
 /// The function's name becomes a value and a type that identify the workflow: `worker.workflow(name)`,
 /// `client.start(name, input)`, `client.handle::<name>(id)`. Options: `name = "..."` sets the workflow type name;
-/// `unchecked` disables the compile-time determinism lint.
+/// `unchecked` disables the compile-time determinism lint. On a worker with a version, `pinned` keeps each run on the
+/// version that it started on, and `auto_upgrade` moves it to the current one.
 ///
 /// Parameters of the types `Signals<_>`, `Updates<_, _>`, `Queries<_, _>` and `State<_>` declare messages, as the
 /// module `workflow::message` describes. The other parameters are the input.

@@ -73,7 +73,7 @@ impl OpenActivity {
     pub async fn heartbeat(&self, details: impl Serialize) -> Result<bool, ClientError> {
         let request = RecordActivityTaskHeartbeatRequest {
             task_token: self.task_token()?,
-            details: Some(codec::encode_one(&details)?),
+            details: Some(codec::mark_left_open(codec::encode_one(&details)?)),
             identity: self.client.pool.identity.clone(),
             namespace: self.client.namespace().to_owned(),
             ..Default::default()

@@ -64,6 +64,12 @@ impl Chain {
         self.runs.first.get_or_try_init(look_up).await.cloned()
     }
 
+    /// Like [`first_run`](Self::first_run), but for an unbound chain that of the workflow which has the id now.
+    pub(super) async fn resolve_first_run(&self) -> Result<String, ClientError> {
+        let first = self.first_run().await?;
+        if first.is_empty() { Ok(first_run_of(&self.describe("").await?).to_owned()) } else { Ok(first) }
+    }
+
     /// Describes the current run of the workflow id, if it belongs to this chain. No other run can be open.
     pub(super) async fn current(&self) -> Result<Option<Description>, ClientError> {
         let first = self.first_run().await?;

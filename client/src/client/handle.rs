@@ -89,13 +89,13 @@ impl<W> Handle<W> {
     where
         W: HasInbox<M>,
     {
-        self.build_signal(INBOX_SIGNAL, message.with(codec::encode_args))
+        self.build_signal(INBOX_SIGNAL, codec::encode_signal(W::NAME, message))
     }
 
     /// Sends a signal; `.await` returns once the server has stored it.
     #[doc = example!("handle.signal(order::discount, 10).await?;")]
     pub fn signal<S: SignalOf<W>>(&self, signal: S, input: impl Argument<S::Input>) -> Signal {
-        self.build_signal(signal.name(), input.with(codec::encode_args))
+        self.build_signal(signal.name(), codec::encode_signal(S::WORKFLOW, input))
     }
 
     /// Sends a signal by its name, without checks at compile time. `()` is no argument, and a tuple is several.
@@ -113,7 +113,7 @@ impl<W> Handle<W> {
                 signal_name: name.to_owned(),
                 input: Some(input),
                 identity: self.chain.client.pool.identity.clone(),
-                request_id: uuid::Uuid::new_v4().to_string(),
+                request_id: crate::new_request_id(),
                 ..Default::default()
             }),
         }
@@ -182,7 +182,7 @@ impl<W> Handle<W> {
             namespace: self.chain.client.namespace().to_owned(),
             workflow_execution: Some(self.current()),
             identity: self.chain.client.pool.identity.clone(),
-            request_id: uuid::Uuid::new_v4().to_string(),
+            request_id: crate::new_request_id(),
             ..Default::default()
         };
         rpc!(self.chain.client.pool, Plan::quick(), request_cancel_workflow_execution, request)?;
@@ -193,7 +193,8 @@ impl<W> Handle<W> {
     #[doc = example!(r#"handle.terminate("started by mistake").await?;"#)]
     pub async fn terminate(&self, reason: &str) -> Result<(), ClientError> {
         let request = TerminateWorkflowExecutionRequest {
-            first_execution_run_id: self.chain.first_run().await?,
+            // This request has no id, and its retry must not reach the next workflow with this workflow id.
+            first_execution_run_id: self.chain.resolve_first_run().await?,
             namespace: self.chain.client.namespace().to_owned(),
             workflow_execution: Some(self.current()),
             reason: reason.to_owned(),

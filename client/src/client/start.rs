@@ -78,7 +78,7 @@ impl<W> Start<W> {
             task_queue: Some(to_queue(client.queue().to_owned())),
             input: Some(input),
             identity: client.pool.identity.clone(),
-            request_id: uuid::Uuid::new_v4().to_string(),
+            request_id: crate::new_request_id(),
             ..Default::default()
         });
         Self { client: client.clone(), request, signal: None, types: PhantomData }
@@ -218,13 +218,17 @@ impl<W> Start<W> {
     /// Signal-with-start: starts the workflow unless it is running, and signals it atomically.
     #[doc = example!(r#"client.start(order, 500).signal_with(order::discount, 10).id("order-7").await?;"#)]
     pub fn signal_with<S: SignalOf<W>>(self, signal: S, input: impl Argument<S::Input>) -> Self {
-        input.with(|input| self.signal_with_named(signal.name(), input))
+        self.with_signal(signal.name(), codec::encode_signal(S::WORKFLOW, input))
     }
 
     /// [`Start::signal_with`] by name, without checks at compile time.
     #[doc = example!(r#"client.start(order, 500).signal_with_named("discount", 10).id("order-7").await?;"#)]
-    pub fn signal_with_named(mut self, name: &str, message: impl Serialize) -> Self {
-        match codec::encode_args(&message) {
+    pub fn signal_with_named(self, name: &str, message: impl Serialize) -> Self {
+        self.with_signal(name, codec::encode_args(&message))
+    }
+
+    fn with_signal(mut self, name: &str, input: Result<Payloads, CodecError>) -> Self {
+        match input {
             Ok(input) => self.signal = Some((name.to_owned(), input)),
             Err(error) => self.request = Err(error),
         }

@@ -23,7 +23,7 @@ use super::chain::Chain;
 use super::pool::{Plan, rpc};
 use super::start::{detail, name_conflict};
 use crate::codec::{self, CodecError};
-use crate::error::{AppError as _, ClientError, Error, UpdateError};
+use crate::error::{ClientError, Error, UpdateError};
 use crate::{failure, interceptor};
 
 /// The delay before a deferred update is sent again. Everlog's server waits instead of the client.
@@ -31,8 +31,10 @@ const DEFERRAL_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of times an update is sent again because the server rejected the workflow task that carried it.
 const LOST_TASKS_MAX: u32 = 20;
 
-/// An update request; `.await` sends it and waits for its result. The update id is generated with the builder, so
-/// retries are idempotent.
+/// An update request; `.await` sends it and waits for its result.
+///
+/// The client's own retries apply it at most once, also across continue-as-new, a retry or a reset of the workflow.
+/// Temporal's server guarantees that only within one run.
 #[derive(Clone)]
 #[must_use = "nothing is sent until it is awaited"]
 pub struct Update<T> {
@@ -58,6 +60,7 @@ impl<T> Update<T> {
                     ..Default::default()
                 }),
                 input: Some(Input { name: name.to_owned(), args: Some(args), ..Input::default() }),
+                request_id: crate::new_request_id(),
                 ..Request::default()
             }),
             ..Default::default()
@@ -85,8 +88,10 @@ impl<T> Update<T> {
     #[doc = example!(r#"let total = handle.update(order::add, 250).id("click-31").await?;"#)]
     pub fn id(mut self, id: impl Into<String>) -> Self {
         if let Ok(request) = &mut self.request {
-            let meta = request.request.get_or_insert_default().meta.get_or_insert_default();
-            meta.update_id = id.into();
+            let body = request.request.get_or_insert_default();
+            body.meta.get_or_insert_default().update_id = id.into();
+            // This builder may be a clone.
+            body.request_id = crate::new_request_id();
         }
         self
     }
@@ -225,10 +230,7 @@ fn was_lost_with_task(error: &ClientError) -> bool {
 fn result_of(outcome: Outcome) -> Result<Payloads, UpdateError> {
     match outcome.value {
         Some(outcome::Value::Failure(failure)) => {
-            let failure = failure::remote(&failure);
-            Err(UpdateError::Failed(
-                Error::restore(&failure, None).unwrap_or_else(|| Error::new(failure.message)),
-            ))
+            Err(UpdateError::Failed(Error::of_remote(&failure::remote(&failure))))
         }
         Some(outcome::Value::Success(value)) => Ok(value),
         None => Ok(Payloads::default()),

@@ -6,7 +6,7 @@ use serde::de::{DeserializeOwned, DeserializeSeed, Error as _, SeqAccess, Visito
 use serde::{Deserializer, Serialize};
 use serde_json::Value;
 
-use super::{CodecError, Payload, Payloads, decode_one, encode_one, shape, to_json};
+use super::{CodecError, Payload, Payloads, decode_one, encode_one, renames, shape, to_json};
 
 /// A value accepted where a workflow or activity takes a `T`: a `T`, a `&T`, or a `&str` for a `String`. The same holds
 /// for each element of a tuple of up to four arguments; borrowed elements are cloned.
@@ -78,11 +78,19 @@ pub fn encode_args<T: Serialize + ?Sized>(arguments: &T) -> Result<Payloads, Cod
     r#"let (item, count): (String, Option<u32>) = codec::decode_args(Some(&codec::encode_args("tea")?))?;"#
 )]
 pub fn decode_args<T: DeserializeOwned>(payloads: Option<&Payloads>) -> Result<T, CodecError> {
+    let list = payloads;
+    let payloads = list.map_or(&[][..], |list| &list.payloads);
     if !shape::is_tuple::<T>() {
-        return decode_one(payloads);
+        renames::expect_arguments(1, payloads);
+        return decode_one(list);
     }
-    let payloads = payloads.map_or(&[][..], |list| &list.payloads);
-    T::deserialize(Tuple { payloads, positions: 0..0 }).map_err(CodecError::decoding::<T>)
+
+    let arguments = serde_path_to_error::deserialize(Tuple { payloads, positions: 0..0 })
+        .map_err(CodecError::decoding::<T>)?;
+
+    let to_value = |payload| serde_json::from_slice::<Value>(&to_json(payload).ok()?).ok();
+    renames::inspect::<T>(|| payloads.iter().map(to_value).collect());
+    Ok(arguments)
 }
 
 /// Deserializes a tuple, or `()`, from one payload per element.
@@ -100,6 +108,7 @@ impl<'de> Deserializer<'de> for Tuple<'_> {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> serde_json::Result<V::Value> {
+        renames::expect_arguments(length, self.payloads);
         visitor.visit_seq(Self { positions: 0..length, ..self })
     }
 

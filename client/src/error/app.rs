@@ -3,11 +3,13 @@
 use std::fmt;
 
 use everlog_proto::api::common::v1::Payload;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::call::failed_call;
 use super::registry::classify;
 use super::{RemoteError, is_cancelled};
+use crate::codec::{self, CodecError};
 
 /// An error that a workflow or activity may return; it is transmitted as an application failure.
 ///
@@ -44,7 +46,34 @@ pub trait AppError: fmt::Debug + fmt::Display + Sized + 'static {
     /// The encoded value, sent as the failure's details.
     fn details(&self) -> Option<Payload>;
     /// Restores the value from a received failure, if it is of this type.
-    fn restore(remote: &RemoteError, details: Option<&Payload>) -> Option<Self>;
+    ///
+    /// # Errors
+    /// If it is of this type, but its details do not decode.
+    fn restore(remote: &RemoteError, details: Option<&Payload>) -> Result<Option<Self>, CodecError>;
+}
+
+/// The derived [`AppError::details`].
+#[doc(hidden)]
+pub fn encode_details(kind: &str, error: &impl Serialize) -> Option<Payload> {
+    let encoded = codec::encode(error);
+    let mut details = encoded
+        .inspect_err(|error| tracing::error!(kind, %error, "an error is sent without its value"))
+        .ok()?;
+    codec::mark_checked(&mut details, kind);
+    Some(details)
+}
+
+/// The derived [`AppError::restore`]. The details of another derived error count too: its type may have been renamed.
+#[doc(hidden)]
+pub fn decode_details<E: DeserializeOwned>(
+    kind: &str,
+    remote: &RemoteError,
+    details: Option<&Payload>,
+) -> Result<Option<E>, CodecError> {
+    details
+        .filter(|details| remote.kind == kind || codec::checked_for(details).is_some())
+        .map(codec::decode)
+        .transpose()
 }
 
 /// A general-purpose application failure.
@@ -152,14 +181,20 @@ impl AppError for Error {
         None
     }
 
-    fn restore(remote: &RemoteError, _: Option<&Payload>) -> Option<Self> {
-        Some(Self {
+    fn restore(remote: &RemoteError, _: Option<&Payload>) -> Result<Option<Self>, CodecError> {
+        Ok(Some(Self::of_remote(remote)))
+    }
+}
+
+impl Error {
+    pub(crate) fn of_remote(remote: &RemoteError) -> Self {
+        Self {
             kind: remote.kind.clone(),
             message: remote.message.clone(),
             retryable: remote.retryable,
             cancelled: false,
             cause: remote.cause.clone(),
-        })
+        }
     }
 }
 
@@ -176,8 +211,8 @@ impl AppError for super::Cancelled {
         None
     }
 
-    fn restore(_: &RemoteError, _: Option<&Payload>) -> Option<Self> {
-        None
+    fn restore(_: &RemoteError, _: Option<&Payload>) -> Result<Option<Self>, CodecError> {
+        Ok(None)
     }
 }
 

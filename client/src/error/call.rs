@@ -157,11 +157,10 @@ impl<E: AppError> AppError for CallError<E> {
     fn restore(
         remote: &RemoteError,
         details: Option<&everlog_proto::api::common::v1::Payload>,
-    ) -> Option<Self> {
-        match E::restore(remote, details) {
-            Some(error) => Some(CallError::App(error)),
-            None => Some(CallError::Other(remote.clone())),
-        }
+    ) -> Result<Option<Self>, crate::codec::CodecError> {
+        Ok(Some(
+            E::restore(remote, details)?.map_or_else(|| CallError::Other(remote.clone()), CallError::App),
+        ))
     }
 }
 

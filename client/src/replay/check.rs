@@ -27,11 +27,14 @@ const TIMER_COMPARED_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 6
 const VALUE_ADVICE: &str = "Replace a `HashSet` or `HashMap` with a `BTreeSet` or `BTreeMap`, take time and \
     randomness from `cx`, and guard a change of the code with `cx.patched`";
 
+const OUTCOME_ADVICE: &str =
+    "Its sender has that answer. Roll the worker back, or guard the change with `cx.patched`";
+
 /// The parts of a replay that must match the history.
 pub(crate) enum Strictness {
-    /// The order, types, names and ids of commands. The callback receives a description of each input that differs.
+    /// The order, types, names and ids of commands, and whether updates succeed. The callback receives the warnings.
     Commands(Box<dyn Fn(&str)>),
-    /// Also the inputs of calls.
+    /// Also the inputs of calls, and suspected changes of types.
     Inputs,
     /// Also timer durations and results, which a new version of the code may change.
     Values,
@@ -118,8 +121,24 @@ fn check_values(
     strictness: &Strictness,
     after: &str,
 ) -> Result<(), Box<Divergence>> {
-    let difference = other_input(command, event).or_else(|| match strictness {
-        Strictness::Values => other_value(command, event),
+    let diverge = |(recorded, produced), advice| {
+        let after = after.to_owned();
+        Err(Box::new(Divergence {
+            event_id: event.event_id,
+            recorded,
+            produced,
+            after,
+            advice: Some(advice),
+        }))
+    };
+    if let Some(difference) = other_outcome(command, event) {
+        return diverge(difference, OUTCOME_ADVICE);
+    }
+
+    let difference = other_input(command, event).or_else(|| match (strictness, command) {
+        (Strictness::Values, _) | (Strictness::Commands(_), Command::AnswerUpdate { .. }) => {
+            other_value(command, event)
+        }
         _ => None,
     });
     let Some((recorded, produced)) = difference else { return Ok(()) };
@@ -127,8 +146,26 @@ fn check_values(
         warn(&format!("the history has {recorded} and the code now produces {produced}. {VALUE_ADVICE}"));
         return Ok(());
     }
-    let (event_id, after) = (event.event_id, after.to_owned());
-    Err(Box::new(Divergence { event_id, recorded, produced, after, advice: Some(VALUE_ADVICE) }))
+    diverge((recorded, produced), VALUE_ADVICE)
+}
+
+/// Describes the recorded and the produced outcome of an update if only one of them is a success.
+fn other_outcome(command: &Command, event: &HistoryEvent) -> Option<(String, String)> {
+    let Command::AnswerUpdate { outcome: produced, .. } = command else { return None };
+    let Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed) = event.attributes.as_ref()?
+    else {
+        return None;
+    };
+    let (recorded, produced) = match (completed.outcome.as_ref()?.value.as_ref()?, produced) {
+        (outcome::Value::Success(_), Err(failure)) => {
+            ("a success".into(), format!("the failure {:?}", failure.message))
+        }
+        (outcome::Value::Failure(failure), Ok(_)) => {
+            (format!("the failure {:?}", failure.message), "a success".into())
+        }
+        _ => return None,
+    };
+    Some((format!("{} with {recorded}", describe(event)), produced))
 }
 
 /// A short description of an event, for error messages.
@@ -174,13 +211,16 @@ pub(crate) fn describe(event: &HistoryEvent) -> String {
     if detail.is_empty() { kind } else { format!("{kind}({detail})") }
 }
 
-/// Whether the event is a deprecated patch, or the patch list that official SDKs upsert after each patch marker.
+/// Whether the event is a deprecated patch, a skipped signal, or the patch list that official SDKs upsert.
 fn needs_no_command(event: &HistoryEvent) -> bool {
     match &event.attributes {
         Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(a)) => {
             a.search_attributes.as_ref().is_some_and(|set| set.indexed_fields.keys().eq([PATCHES_ATTRIBUTE]))
         }
-        _ => matches!(marker::read(event), Some(Marker::Patch { deprecated: true, .. })),
+        _ => matches!(
+            marker::read(event),
+            Some(Marker::Patch { deprecated: true, .. } | Marker::SkippedSignal { .. })
+        ),
     }
 }
 
@@ -321,6 +361,9 @@ fn is_event_of(command: &Command, event: &HistoryEvent) -> bool {
             (Command::Patch { id, .. }, Some(Marker::Patch { id: recorded, .. })) => id == recorded,
             (Command::Value { seq, name, .. }, Some(Marker::Value { seq: at, name: recorded, .. })) => {
                 (seq, name) == (at, recorded)
+            }
+            (Command::SkipSignal { number, .. }, Some(Marker::SkippedSignal { number: recorded, .. })) => {
+                number == recorded
             }
             (Command::LocalResult { seq, call, .. }, Some(Marker::Local { seq: at, name, .. })) => {
                 (seq, &call.name) == (at, name)

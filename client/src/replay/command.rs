@@ -68,6 +68,11 @@ pub(crate) enum Command {
         name: String,
         data: Payload,
     },
+    /// Records that a signal was malformed. `number` is its position among all signals of the run.
+    SkipSignal {
+        name: String,
+        number: u64,
+    },
     LocalResult {
         seq: Seq,
         call: Box<LocalCall>,
@@ -139,6 +144,8 @@ pub(crate) struct ContinueAsNew {
     pub(crate) memo: BTreeMap<String, Payload>,
     pub(crate) search_attributes: BTreeMap<String, Payload>,
     pub(crate) retry: Option<RetryPolicy>,
+    /// The next run starts on the current version, even if this one is pinned.
+    pub(crate) upgrades: bool,
 }
 
 impl Command {
@@ -211,6 +218,7 @@ impl std::fmt::Display for Command {
             Command::LocalResult { seq, call, .. } => {
                 write!(f, "RecordMarker(local activity {}, id {seq})", call.name)
             }
+            Command::SkipSignal { name, .. } => write!(f, "RecordMarker(skipped signal {name:?})"),
             Command::SearchAttributes(fields) => write!(f, "UpsertSearchAttributes({})", names(fields)),
             Command::Memo(fields) => write!(f, "UpsertMemo({})", names(fields)),
             Command::Complete(_) => f.write_str("CompleteWorkflow"),

@@ -63,6 +63,8 @@ pub(crate) struct Opening {
     /// The workflow's "now" during this step.
     pub(crate) now: SystemTime,
     pub(crate) suggest_continue_as_new: bool,
+    /// The run is pinned, and its deployment has another current version.
+    pub(crate) has_new_version: bool,
     pub(crate) history_size_bytes: i64,
     /// The new run id, if this is the first task after a reset.
     pub(crate) reset_run_id: Option<String>,
@@ -116,6 +118,7 @@ pub(crate) fn steps(
                         started_event_id: event.event_id,
                         now: timestamp_to_system(event.event_time.as_ref()),
                         suggest_continue_as_new: started.suggest_continue_as_new,
+                        has_new_version: started.target_worker_deployment_version_changed,
                         history_size_bytes: started.history_size_bytes,
                         reset_run_id: reset_run_id.take(),
                     }));

@@ -16,6 +16,7 @@ use crate::codec::{self, CodecError};
 const PATCH: &str = "core_patch";
 const LOCAL: &str = "core_local_activity";
 const VALUE: &str = "everlog_value";
+const SKIPPED_SIGNAL: &str = "everlog_skipped_signal";
 
 const PATCH_DETAIL: &str = "patch-data";
 /// The details key of the metadata that identifies the call.
@@ -35,6 +36,10 @@ pub(super) enum Marker<'a> {
         seq: Seq,
         name: String,
         value: &'a Payload,
+    },
+    SkippedSignal {
+        name: String,
+        number: u64,
     },
     Local {
         seq: Seq,
@@ -86,6 +91,10 @@ pub(super) fn read(event: &HistoryEvent) -> Option<Marker<'_>> {
             let value = detail(RESULT_DETAIL)?.payloads.first()?;
             Some(Marker::Value { seq: Series::Value.at(seq), name, value })
         }
+        SKIPPED_SIGNAL => {
+            let ValueData { seq, name } = codec::decode_one(detail(DATA_DETAIL)).ok()?;
+            Some(Marker::SkippedSignal { name, number: seq })
+        }
         LOCAL => {
             let data: LocalData = codec::decode_one(detail(DATA_DETAIL)).ok()?;
             Some(Marker::Local {
@@ -112,6 +121,10 @@ pub(super) fn value(seq: Seq, name: String, value: Payload) -> Written {
         VALUE,
         [(DATA_DETAIL, data), (RESULT_DETAIL, Payloads { payloads: vec![value], ..Default::default() })],
     ))
+}
+
+pub(super) fn skipped_signal(name: String, number: u64) -> Written {
+    Ok(write(SKIPPED_SIGNAL, [(DATA_DETAIL, codec::encode_clear(&ValueData { seq: number, name })?)]))
 }
 
 pub(super) fn local(
@@ -148,6 +161,7 @@ impl std::fmt::Display for Marker<'_> {
         match self {
             Marker::Patch { id, .. } => write!(f, "patch {id:?}"),
             Marker::Value { seq, name, .. } => write!(f, "value {name:?}, id {seq}"),
+            Marker::SkippedSignal { name, .. } => write!(f, "skipped signal {name:?}"),
             Marker::Local { seq, name, .. } => write!(f, "local activity {name}, id {seq}"),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 #[cfg(feature = "json-history")]
 use std::path::Path;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 
 use everlog_proto::api::history::v1::History;
 use everlog_proto::api::history::v1::history_event::Attributes;
@@ -20,7 +20,7 @@ use crate::workflow::{self, Workflow};
 /// Approximate budget of events replayed over all prefixes of one history.
 const PREFIX_EVENTS_MAX: usize = 100_000;
 
-/// Replays recorded histories against workflow code to detect non-determinism.
+/// Replays recorded histories against workflow code. It fails exactly where a worker would.
 ///
 /// Reading the JSON that the `temporal` CLI and the Web UI export requires the `json-history` feature, which is best
 /// enabled in the dev-dependencies.
@@ -35,6 +35,7 @@ const PREFIX_EVENTS_MAX: usize = 100_000;
 pub struct Replayer {
     workflows: HashMap<&'static str, Arc<Definition>>,
     codecs: Codecs,
+    strict_inputs: bool,
     /// The namespace in which this very code has produced the histories, if it has.
     produced_in: Option<String>,
 }
@@ -49,6 +50,8 @@ pub struct Report {
     pub tasks: usize,
     /// The number of history events.
     pub events: usize,
+    /// The differences about which a worker would warn; see [`Replayer::strict_inputs`].
+    pub warnings: Vec<String>,
 }
 
 /// A failed replay.
@@ -122,6 +125,14 @@ impl Replayer {
         self
     }
 
+    /// Fails where a worker with [`strict_inputs`](crate::Worker::strict_inputs) would, instead of adding a warning to
+    /// the [`Report`].
+    #[doc = example!(r#"Replayer::new().workflow(order).strict_inputs().check_dir("histories")?;"#)]
+    pub fn strict_inputs(mut self) -> Self {
+        self.strict_inputs = true;
+        self
+    }
+
     /// For `everlog-testing`: the code has not changed since it ran in `namespace`, so timer durations and results
     /// must match too.
     #[doc(hidden)]
@@ -140,7 +151,8 @@ impl Replayer {
     }
 
     /// Replays the history from the beginning up to each of its workflow tasks, as a worker does after a cache miss.
-    /// The repetition exposes non-determinism such as hash map iteration order. For long histories the prefixes are
+    /// The repetition exposes non-determinism, with `strict_inputs` also that of hash map iteration order.
+    /// For long histories the prefixes are
     /// sampled, to about 100,000 events in total.
     #[doc = example!("Replayer::new().workflow(order).check_prefixes(&handle.history().await?)?;")]
     pub fn check_prefixes(&self, history: &History) -> Result<Report, ReplayError> {
@@ -212,9 +224,13 @@ impl Replayer {
         let first = events.first().ok_or(HistoryError::Empty).map_err(TaskError::from)?.clone();
         let definition = self.workflows.get(name.as_str());
         let definition = definition.ok_or_else(|| TaskError::UnknownWorkflow(name.clone()))?;
+
+        let (warn, warnings) = mpsc::channel();
+        let warn = Box::new(move |warning: &str| drop(warn.send(warning.to_owned())));
         let (namespace, strictness) = match &self.produced_in {
             Some(namespace) => (namespace.clone(), Strictness::Values),
-            None => ("replay".into(), Strictness::Inputs),
+            None if self.strict_inputs => ("replay".into(), Strictness::Inputs),
+            None => ("replay".into(), Strictness::Commands(warn)),
         };
         let mut identity = Identity { namespace, ..identity_of(&first) };
         if identity.workflow_id.is_empty() {
@@ -224,7 +240,7 @@ impl Replayer {
         let steps = steps(events, 0, 0).map_err(TaskError::from)?;
         let tasks = steps.iter().filter(|step| matches!(step, Step::Opening(_))).count();
         run.advance(steps)?;
-        Ok(Report { workflow: name, tasks, events: count })
+        Ok(Report { workflow: name, tasks, events: count, warnings: warnings.try_iter().collect() })
     }
 }
 

@@ -26,7 +26,7 @@ use super::history::{Closing, HistoryError, Opening, Step, unsupported};
 use super::marker::{self, Marker};
 use super::outcome::outcome;
 use super::seq::{Seq, Series};
-use super::state::{LocalTask, LookAhead, Resolution, RunState};
+use super::state::{FIRST_EVENT_ID, LocalTask, LookAhead, Resolution, RunState};
 use super::timers::Timers;
 use super::update::Update;
 use super::waker::WakeTracker;
@@ -64,6 +64,7 @@ pub(crate) struct RunFailure {
 /// A type-erased workflow definition.
 pub(crate) struct Definition {
     pub(crate) name: &'static str,
+    pub(crate) is_pinned: Option<bool>,
     pub(crate) start: Box<Start>,
 }
 
@@ -102,6 +103,8 @@ pub(crate) struct Run {
     strictness: Strictness,
     /// Whether the history already records this crate's SDK name.
     pub(crate) sdk_recorded: bool,
+    /// The last SDK that the history names is another one.
+    is_of_other_sdk: bool,
 }
 
 #[derive(Debug)]
@@ -171,6 +174,7 @@ impl Run {
             timers: Timers::default(),
             strictness: Strictness::Inputs,
             sdk_recorded: false,
+            is_of_other_sdk: false,
         })
     }
 
@@ -237,10 +241,14 @@ impl Run {
                     Step::Closing(closing) => self.close(&closing)?,
                 }
             }
-            Ok(())
+            self.report_suspects()
         })();
         self.wakes.set_inside(false);
         result
+    }
+
+    pub(crate) fn is_pinned(&self) -> Option<bool> {
+        self.definition.is_pinned
     }
 
     /// The workflow task timeout.
@@ -287,6 +295,7 @@ impl Run {
         result: Result<Option<Payloads>, Box<Failure>>,
     ) -> Result<(), TaskError> {
         self.wakes.set_inside(true);
+        self.state.event_id.set(self.last_started_id);
         let result = self.apply_local(seq, attempt, result);
         self.wakes.set_inside(false);
         result
@@ -335,7 +344,13 @@ impl Run {
         self.rewind = rewind::Rewind::Possible(self.position());
         self.timers.track(&opening.events);
         let replaying = closing.is_some();
-        self.state.open(&opening, replaying, closing.map(look_ahead).unwrap_or_default());
+        let mut ahead = LookAhead::default();
+        if let Some(closing) = closing {
+            self.note_sdk(closing);
+            ahead = LookAhead { is_of_other_sdk: self.is_of_other_sdk, ..look_ahead(closing) };
+        }
+        self.state.open(&opening, replaying, ahead);
+
         self.inherited_cancel &= self.last_started_id == 0;
         self.last_started_id = opening.started_event_id;
         self.last_event_id = opening.started_event_id;
@@ -376,12 +391,44 @@ impl Run {
         self.state.record_event_ids(begun);
         self.timers.track(&closing.commands);
         self.last_event_id = closing.last_event_id();
-        self.sdk_recorded |= closing.sdk_name == crate::SDK_NAME;
+        self.note_sdk(closing);
+        Ok(())
+    }
+
+    /// A task names its SDK only if that differs from the previous task's.
+    fn note_sdk(&mut self, closing: &Closing) {
+        if !closing.sdk_name.is_empty() {
+            self.sdk_recorded = closing.sdk_name == crate::SDK_NAME;
+            self.is_of_other_sdk = !self.sdk_recorded;
+        }
+    }
+
+    fn report_suspects(&self) -> Result<(), TaskError> {
+        // Never an error, or a sender's typo would block the run.
+        if let Strictness::Commands(warn) = &self.strictness
+            && self.state.is_replaying()
+        {
+            for name in self.state.unknown_signals() {
+                warn(&format!(
+                    "the signal {name:?} has no receiver yet. If its parameter was renamed, give that `#[name = {name:?}]`"
+                ));
+            }
+        }
+
+        for change in self.state.take_suspects() {
+            match &self.strictness {
+                Strictness::Commands(warn) => warn(&change),
+                Strictness::Inputs => return Err(TaskError::Suspect(change)),
+                // The code is known to be unchanged.
+                Strictness::Values => {}
+            }
+        }
         Ok(())
     }
 
     /// Applies one event. Returns whether it is visible to workflow code.
     fn apply(&mut self, event: &HistoryEvent) -> Result<bool, TaskError> {
+        self.state.event_id.set(event.event_id);
         let known = match &event.attributes {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => {
                 self.begin(started.input.as_ref())?;
@@ -462,6 +509,11 @@ impl Run {
         let has_sender = reapplied.is_none();
         update.request = update.request.or(reapplied);
         let (name, input) = update.input();
+        if !has_sender {
+            // An earlier run has accepted it.
+            self.state.check_accepted_update(update.event_id, &name, &input)?;
+        }
+
         let failure = if has_sender && self.state.defers_update(&name) {
             failure::deferred()
         } else if let Err(reason) = self.state.validate_update(&name, &input) {
@@ -481,6 +533,8 @@ impl Run {
         };
         let mut update = Update::from_history(accepted);
         update.request = update.request.or_else(|| self.admitted.remove(&update.id));
+        let (name, input) = update.input();
+        self.state.check_accepted_update(event.event_id, &name, &input)?;
         if self.closed { Ok(()) } else { self.accept(update) }
     }
 
@@ -493,6 +547,7 @@ impl Run {
     /// events, as they did when the step was live.
     fn apply_local_marker(&mut self, event: &HistoryEvent) -> Result<(), TaskError> {
         let Some(Marker::Local { seq, attempt, result, .. }) = marker::read(event) else { return Ok(()) };
+        self.state.event_id.set(event.event_id);
         let result = result.map(Option::<&_>::cloned).map_err(|failure| Box::new(failure.clone()));
         self.apply_local(seq, attempt, result)
     }
@@ -520,7 +575,7 @@ impl Run {
         let replaying = self.state.is_replaying();
         let span = tracing::info_span!("workflow", workflow = info.workflow_id, run = info.run_id, replaying)
             .entered();
-        let polled = self.poll_until_idle();
+        let polled = Rc::clone(&self.state).enter(|| self.poll_until_idle());
         drop(span);
         polled
     }
@@ -541,11 +596,10 @@ impl Run {
             self.wakes.take_woken();
             self.state.shields.set(0);
             let mut context = Context::from_waker(&self.waker);
-            let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut context)))
-                .map_err(|panic| TaskError::Panicked(failure::panic_message(&*panic)))?;
-            if let Some(divergence) = self.state.take_divergence() {
-                return Err(TaskError::Divergence(divergence));
-            }
+            let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut context)));
+            // First, because a panic may be its consequence.
+            self.state.check_task()?;
+            let polled = polled.map_err(|panic| TaskError::Panicked(failure::panic_message(&*panic)))?;
             if let Poll::Ready(result) = polled {
                 self.outcome = Some(Outcome::Returned(result));
                 self.state.take_next_run();
@@ -560,7 +614,10 @@ impl Run {
                 continue;
             }
             self.state.wake_conditions();
-            if !self.wakes.take_woken() {
+            if self.wakes.take_woken() {
+                continue;
+            }
+            if !self.state.resume_receivers() {
                 return self.check_waits();
             }
         }
@@ -605,10 +662,11 @@ impl Run {
     /// Creates the workflow's future. Decoding the input runs user code, which may panic.
     fn begin(&mut self, input: Option<&Payloads>) -> Result<(), TaskError> {
         let cx = Cx::new(Rc::clone(&self.state));
-        let begun = catch_unwind(AssertUnwindSafe(|| (self.definition.start)(cx, input)))
+        let what = || "the workflow's input".to_owned();
+        let start = || self.state.decode(FIRST_EVENT_ID, what, || (self.definition.start)(cx, input));
+        self.future = catch_unwind(AssertUnwindSafe(start))
             .map_err(|panic| TaskError::Panicked(failure::panic_message(&*panic)))?;
-        self.future = Some(begun?);
-        Ok(())
+        self.state.check_task()
     }
 
     /// Finishes the step and records the commands that the history must match.
@@ -680,10 +738,14 @@ fn inherited(started: &WorkflowExecutionStartedEventAttributes) -> ContinueAsNew
 
 fn look_ahead(closing: &Closing) -> LookAhead {
     let mut ahead = LookAhead { closing_event_id: closing.completed_event_id, ..LookAhead::default() };
-    for marker in closing.commands.iter().filter_map(marker::read) {
+    for event in &closing.commands {
+        let Some(marker) = marker::read(event) else { continue };
         match marker {
             Marker::Patch { id, .. } => ahead.patches.extend([id]),
-            Marker::Value { seq, name, value } => ahead.values.extend([(seq, (name, value.clone()))]),
+            Marker::Value { seq, name, value } => {
+                ahead.values.extend([(seq, (name, event.event_id, value.clone()))])
+            }
+            Marker::SkippedSignal { number, .. } => ahead.skipped_signals.extend([number]),
             Marker::Local { .. } => {}
         }
     }

@@ -2,12 +2,20 @@
 //!
 //! Workflow code accesses it through `Cx` and its futures; the engine changes it when it applies an event. It is
 //! confined to one thread and needs no lock: each side borrows it for one short operation, and never while user code
-//! runs. `code` has the operations of workflow code, `engine` those of the engine, and `updates` both for updates.
+//! runs. `code` has the operations of workflow code, `engine` those of the engine, and each other module both for
+//! its subject.
 
+mod branches;
 mod code;
+mod decode;
+mod dropped;
 mod engine;
+mod sagas;
 mod updates;
 
+pub(crate) use branches::{BranchId, BranchOptions};
+pub(crate) use decode::FIRST_EVENT_ID;
+pub(crate) use dropped::DropReason;
 pub(crate) use updates::Validator;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -20,8 +28,11 @@ use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use everlog_proto::api::failure::v1::Failure;
 use prost::Message as _;
 
+use self::branches::{Branches, Handled};
+use self::dropped::Dropped;
+use self::sagas::Saga;
 use self::updates::Updates;
-use super::check::Divergence;
+use super::TaskError;
 use super::command::{CallSite, Command, ContinueAsNew};
 use super::seq::{Counters, Seq};
 use crate::activity::ActivityOptions;
@@ -48,6 +59,10 @@ pub(crate) struct RunState {
     clock: Cell<u64>,
     /// The logical time of the last change to any `State`.
     pub(crate) state_changed: Cell<u64>,
+    /// Counts the polls of calls.
+    pub(crate) calls_polled: Cell<u64>,
+    /// The event that is being applied.
+    pub(super) event_id: Cell<i64>,
     pub(super) on_problem: OnceCell<Box<dyn Fn(Severity, &str)>>,
     inner: RefCell<Inner>,
 }
@@ -61,6 +76,7 @@ struct Inner {
     history_length: i64,
     history_size_bytes: i64,
     suggest_continue_as_new: bool,
+    has_new_version: bool,
     counters: Counters,
     /// Commands of the current step, in the order in which their futures were built.
     commands: Vec<Command>,
@@ -69,27 +85,37 @@ struct Inner {
     slots: BTreeMap<Seq, Slot>,
     /// Sequence numbers by initiating event id.
     initiated: BTreeMap<i64, Seq>,
-    channels: BTreeMap<String, Channel<Payloads>>,
-    /// Signals of the current step whose events are not applied yet, with their event ids, by name.
-    upcoming: BTreeMap<String, VecDeque<(i64, Payloads)>>,
+    channels: BTreeMap<String, Channel<Signal>>,
+    /// The names for which the code has created a receiver.
+    signal_names: BTreeSet<String>,
+    signal_count: u64,
+    /// Signals of the current step whose events are not applied yet, by name.
+    upcoming: BTreeMap<String, VecDeque<Signal>>,
     updates: BTreeMap<String, Updates>,
     /// The number of reasons to defer new updates.
     drains: u64,
-    /// The input of the next run is fixed, so signals are kept for that run.
-    holds_signals: bool,
+    /// The number of reasons to give signals only to running handlers.
+    signal_holds: u32,
     /// The time at which draining began, or an update was last answered.
     drain_progressed: SystemTime,
     /// The detached calls that keep the run open.
     detached: BTreeMap<Seq, Until>,
-    conditions: BTreeMap<u64, (CallSite, Waker)>,
+    conditions: BTreeMap<u64, Wait>,
+    /// Those on which a handler waits. Any signal may make them true, so none is held back meanwhile.
+    handler_conditions: BTreeSet<u64>,
     /// Workflow code has run since the conditions were last evaluated.
     conditions_stale: bool,
     /// Total size of the unread signals.
     unread_bytes: usize,
-    cancel_waits: BTreeMap<u64, Waker>,
+    cancel_waits: BTreeMap<u64, Wait>,
     patches: BTreeMap<String, bool>,
     ahead: LookAhead,
-    divergence: Option<Box<Divergence>>,
+    task_error: Option<TaskError>,
+    /// Changes of the code that may be unsafe, each with the first event that shows it.
+    suspects: BTreeMap<String, i64>,
+    branches: Branches,
+    dropped: Dropped,
+    sagas: BTreeMap<u64, Saga>,
     next_run: Option<ContinueAsNew>,
     /// The attributes that the next run inherits by default.
     inherited: ContinueAsNew,
@@ -105,7 +131,11 @@ struct Inner {
 #[derive(Debug, Default)]
 pub(crate) struct LookAhead {
     pub(crate) patches: BTreeSet<String>,
-    pub(crate) values: BTreeMap<Seq, (String, Payload)>,
+    /// The name, event id and value of each side effect.
+    pub(crate) values: BTreeMap<Seq, (String, i64, Payload)>,
+    pub(crate) skipped_signals: BTreeSet<u64>,
+    /// A worker of another SDK has completed the step.
+    pub(crate) is_of_other_sdk: bool,
     /// The id of the event that completes the current step, for error messages.
     pub(crate) closing_event_id: i64,
 }
@@ -114,7 +144,15 @@ pub(crate) struct LookAhead {
 #[derive(Debug)]
 struct Slot {
     what: String,
+    at: CallSite,
+    input_hash: u64,
     phase: Phase,
+    /// The event that has resolved it.
+    resolved_by: i64,
+    /// The branch that has polled it last.
+    awaited_by: Option<BranchId>,
+    /// The signal whose handler is suspended at this future.
+    handles: Option<Handled>,
     /// The future was dropped or detached, but the server may still resolve it.
     abandoned: bool,
     /// Cancellation was requested, or is about to be.
@@ -148,6 +186,8 @@ enum Kind {
     Activity {
         /// Cancellation waits until the activity has stopped.
         is_awaited: bool,
+        /// So does a race that drops it.
+        is_awaited_on_drop: bool,
     },
     Child {
         id: String,
@@ -162,7 +202,7 @@ enum Kind {
 impl Kind {
     /// Whether a cancelled workflow waits for this future to confirm the cancellation.
     fn awaits_cancellation(&self) -> bool {
-        matches!(self, Kind::Activity { is_awaited: true } | Kind::Child { .. } | Kind::Operation)
+        matches!(self, Kind::Activity { is_awaited: true, .. } | Kind::Child { .. } | Kind::Operation)
     }
 }
 
@@ -199,6 +239,29 @@ pub(crate) enum Resolution {
     Rejected(Box<RemoteError>),
 }
 
+/// The outcome of a future, with its origin for error messages.
+pub(crate) struct Resolved {
+    pub(crate) resolution: Resolution,
+    pub(crate) event_id: i64,
+    pub(crate) what: String,
+    pub(crate) at: CallSite,
+}
+
+/// An unread signal.
+pub(crate) struct Signal {
+    event_id: i64,
+    /// Its position among all signals of the run.
+    number: u64,
+    input: Payloads,
+}
+
+/// A pending wait for a message, a condition or a cancellation.
+struct Wait {
+    waker: Waker,
+    at: CallSite,
+    branch: BranchId,
+}
+
 /// A local activity, to be run by the worker that runs the workflow.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalTask {
@@ -229,7 +292,7 @@ fn carried_size(message: &Payloads) -> usize {
 /// The queued messages of one name, and their waiters.
 struct Channel<T> {
     queue: VecDeque<T>,
-    waits: BTreeMap<u64, Waker>,
+    waits: BTreeMap<u64, Wait>,
 }
 
 impl<T> Default for Channel<T> {
@@ -245,7 +308,7 @@ impl<T> Channel<T> {
     }
 
     fn wake_all(&mut self) {
-        std::mem::take(&mut self.waits).into_values().for_each(Waker::wake);
+        std::mem::take(&mut self.waits).into_values().for_each(|wait| wait.waker.wake());
     }
 }
 
@@ -267,7 +330,7 @@ pub(crate) struct Ticket {
 
 /// The recorded result of a side effect, or the instruction to compute it.
 pub(crate) enum Recorded {
-    Known(Payload),
+    Known { event_id: i64, data: Payload },
     Compute,
 }
 
@@ -282,25 +345,33 @@ impl RunState {
             history_length: 0,
             history_size_bytes: 0,
             suggest_continue_as_new: false,
+            has_new_version: false,
             counters: Counters::default(),
             commands: Vec::new(),
             pending_cancels: BTreeSet::new(),
             slots: BTreeMap::new(),
             initiated: BTreeMap::new(),
             channels: BTreeMap::new(),
+            signal_names: BTreeSet::new(),
+            signal_count: 0,
             upcoming: BTreeMap::new(),
             updates: BTreeMap::new(),
             drains: 0,
-            holds_signals: false,
+            signal_holds: 0,
             drain_progressed: UNIX_EPOCH,
             detached: BTreeMap::new(),
             conditions: BTreeMap::new(),
+            handler_conditions: BTreeSet::new(),
             conditions_stale: false,
             unread_bytes: 0,
             cancel_waits: BTreeMap::new(),
             patches: BTreeMap::new(),
             ahead: LookAhead::default(),
-            divergence: None,
+            task_error: None,
+            suspects: BTreeMap::new(),
+            branches: Branches::default(),
+            dropped: Dropped::default(),
+            sagas: BTreeMap::new(),
             next_run: None,
             inherited: ContinueAsNew { queue: info.task_queue.clone(), ..inherited },
             queries: BTreeMap::new(),
@@ -313,6 +384,8 @@ impl RunState {
             shields: Cell::new(0),
             clock: Cell::new(0),
             state_changed: Cell::new(0),
+            calls_polled: Cell::new(0),
+            event_id: Cell::new(0),
             on_problem: OnceCell::new(),
             in_handler: Cell::new(false),
             inner: RefCell::new(inner),
@@ -330,10 +403,14 @@ impl RunState {
 }
 
 impl Inner {
-    fn take_message(&mut self, name: &str) -> Option<Payloads> {
-        let input = self.channels.get_mut(name)?.queue.pop_front()?;
-        self.unread_bytes -= carried_size(&input);
-        Some(input)
+    fn new_signal(&mut self, event_id: i64, input: Payloads) -> Signal {
+        self.signal_count += 1;
+        self.unread_bytes += carried_size(&input);
+        Signal { event_id, number: self.signal_count, input }
+    }
+
+    fn new_wait(&self, at: CallSite, waker: &Waker) -> Wait {
+        Wait { waker: waker.clone(), at, branch: self.branches.current }
     }
 
     /// Appends a command, after the cancel commands of all futures dropped so far.
@@ -342,11 +419,21 @@ impl Inner {
         self.commands.push(command);
     }
 
-    fn add_slot(&mut self, seq: Seq, what: String, phase: Phase) {
-        self.slots.insert(
-            seq,
-            Slot { what, phase, abandoned: false, stopping: false, is_shielded: false, waker: None },
-        );
+    fn add_slot(&mut self, seq: Seq, what: String, at: CallSite, input_hash: u64, phase: Phase) {
+        let slot = Slot {
+            what,
+            at,
+            input_hash,
+            phase,
+            resolved_by: 0,
+            awaited_by: None,
+            handles: None,
+            abandoned: false,
+            stopping: false,
+            is_shielded: false,
+            waker: None,
+        };
+        self.slots.insert(seq, slot);
     }
 
     /// Starts a future if it is withheld.
@@ -366,7 +453,10 @@ impl Inner {
                 self.commands.retain(|command| command.begins() != Some(seq));
                 self.slots.remove(&seq);
             }
-            Phase::Issued { .. } => {
+            Phase::Issued { ref kind, .. } => {
+                if matches!(kind, Kind::Activity { is_awaited_on_drop: true, .. }) {
+                    self.dropped.wait_for(&[seq]);
+                }
                 slot.abandoned = true;
                 slot.waker = None;
                 if !std::mem::replace(&mut slot.stopping, true) {

@@ -4,9 +4,12 @@
 //! fresh run, with different hash seeds, and requires the same commands. Every scenario therefore also tests
 //! determinism.
 
+mod changes;
 mod cleanup;
 mod divergence;
 mod guards;
+mod sagas;
 mod scenarios;
 mod sim;
+mod unfinished;
 mod updates;

@@ -19,7 +19,7 @@ pub(crate) struct Update {
     /// The update id, unique within the run.
     pub(crate) id: String,
     message_id: String,
-    event_id: i64,
+    pub(super) event_id: i64,
     /// `None` if the request is stored in the admitted event.
     pub(crate) request: Option<Request>,
 }

@@ -127,7 +127,7 @@ async fn run(
         .instrument(span),
     );
     let aborts = Abort(running.abort_handle());
-    let reports = tokio::spawn(reporter.run());
+    let reports = tokio::spawn(reporter.clone().run());
     let reports = Abort(reports.abort_handle());
     let outcome = tokio::select! {
         joined = &mut running => Some(match joined {
@@ -145,7 +145,11 @@ async fn run(
             shared.problems.attempt_failed(task, &failure::timed_out("it exceeded its start-to-close timeout"));
             None
         }
-        () = heartbeats.wait_for_async_completion() => None,
+        () = heartbeats.wait_for_async_completion() => {
+            reports.0.abort();
+            reporter.leave_open(task.last_details.clone()).await;
+            None
+        }
     };
     drop((aborts, reports));
     outcome

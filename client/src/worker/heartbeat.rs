@@ -20,6 +20,7 @@ const INTERVAL_FRACTION: f64 = 0.4;
 const INTERVAL_MAX: Duration = Duration::from_secs(30);
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 
+#[derive(Clone)]
 pub(super) struct Reporter {
     pub(super) shared: Arc<Shared>,
     pub(super) heartbeats: Arc<HeartbeatState>,
@@ -36,6 +37,12 @@ impl Reporter {
             self.heartbeats.set_stop(Stop::Gone);
         };
         tokio::join!(self.report(), shutdown);
+    }
+
+    /// Records that the attempt no longer depends on this process. `earlier` are the previous attempt's details.
+    pub(super) async fn leave_open(&self, earlier: Option<Payloads>) {
+        let details = self.heartbeats.details.borrow().clone().or(earlier).unwrap_or_default();
+        let _ = self.send(Some(crate::codec::mark_left_open(details)), Duration::ZERO).await;
     }
 
     /// Sends heartbeats until the server reports that the attempt no longer exists.

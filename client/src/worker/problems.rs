@@ -11,13 +11,11 @@ use tonic::Code;
 
 use crate::activity::Task;
 use crate::error::{ClientError, Severity};
-use crate::failure;
+use crate::failure::{self, UNKNOWN_ACTIVITY};
 
 /// Fixed-window rate limit: at most `MESSAGES_MAX` distinct messages per topic in each window.
 const WINDOW: Duration = Duration::from_secs(60);
 const MESSAGES_MAX: usize = 5;
-/// The failure type of a call to an unregistered activity.
-const UNKNOWN_ACTIVITY: &str = "UnknownActivity";
 
 /// The hooks through which `everlog-testing` supervises its worker. Not a stable interface.
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::sync::{Semaphore, watch};
 
@@ -36,6 +36,8 @@ pub(super) struct Shared {
     pub(super) instance: String,
     /// The server completes outstanding polls on worker shutdown, so that no dispatched task is lost.
     pub(super) completes_polls: bool,
+    /// The worker's start time, if it sends worker heartbeats.
+    pub(super) heartbeats_since: Option<SystemTime>,
     pub(super) threads: ThreadPool,
     pub(super) registry: Registry,
     pub(super) version: Option<Version>,

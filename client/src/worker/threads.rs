@@ -99,6 +99,8 @@ pub(super) struct Done {
     pub(super) may_be_discarded: bool,
     /// The history does not record this crate's SDK name yet.
     pub(super) first_of_sdk: bool,
+    /// See [`Workflow::PINNED`](crate::workflow::Workflow::PINNED).
+    pub(super) is_pinned: Option<bool>,
 }
 
 /// The outcome of a local activity.
@@ -478,13 +480,23 @@ impl Thread {
         };
         let answers = queries.into_iter().map(answer).collect();
         let closed = run.is_closed();
+        let is_pinned = run.is_pinned();
         let (rejections, first_of_sdk) = (run.take_rejections(), !run.sdk_recorded);
         // If the server discards a speculative task, it reuses event ids that this run has already seen.
         let may_be_discarded = !heartbeat && run.may_be_discarded();
         if !closed && (!may_be_discarded || run.rewind()) {
             self.cache.put(run_id, run, Vec::new(), continuing);
         }
-        Reply::Done(Done { commands, rejections, answers, closed, heartbeat, may_be_discarded, first_of_sdk })
+        Reply::Done(Done {
+            commands,
+            rejections,
+            answers,
+            closed,
+            heartbeat,
+            may_be_discarded,
+            first_of_sdk,
+            is_pinned,
+        })
     }
 
     fn new_run(&self, job: &WorkflowJob) -> Result<Run, TaskError> {
@@ -501,7 +513,7 @@ impl Thread {
         } else {
             let report = report.clone();
             Strictness::Commands(Box::new(move |difference| {
-                report(Severity::Warning, &format!("continues with the recorded call, although {difference}"))
+                report(Severity::Warning, &format!("continues, although {difference}"))
             }))
         };
         let run = Run::new(definition, job.identity.clone(), first)?;

@@ -273,7 +273,10 @@ async fn complete(
         }),
         worker_instance_key: shared.instance.clone(),
         deployment_options: shared.version.as_ref().map(Version::to_wire),
-        versioning_behavior: shared.version.as_ref().map_or(0, |version| version.behavior() as i32),
+        versioning_behavior: shared
+            .version
+            .as_ref()
+            .map_or(0, |version| version.behavior(done.is_pinned) as i32),
         ..Default::default()
     };
     let plan = Plan::slow(REPORT_ATTEMPT, REPORT_TOTAL);
@@ -405,7 +408,12 @@ async fn fail(
         return;
     }
     let (cause, kind) = match error {
-        TaskError::Divergence(_) => (WorkflowTaskFailedCause::NonDeterministicError, "NonDeterminism"),
+        TaskError::Undecodable { .. } => {
+            (WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure, "Undecodable")
+        }
+        TaskError::Divergence(_) | TaskError::Suspect(_) => {
+            (WorkflowTaskFailedCause::NonDeterministicError, "NonDeterminism")
+        }
         TaskError::Panicked(_) => (WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure, failure::PANIC),
         TaskError::TooLarge(_) => (WorkflowTaskFailedCause::GrpcMessageTooLarge, "TooLarge"),
         _ => (WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure, "WorkflowTask"),

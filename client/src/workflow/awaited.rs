@@ -13,7 +13,7 @@ use crate::codec::{self, CodecError};
 use crate::error::{AppError, CallError, RemoteError};
 use crate::failure;
 use crate::replay::command::Command;
-use crate::replay::state::{Resolution, RunState, Ticket, Until};
+use crate::replay::state::{Resolution, Resolved, RunState, Ticket, Until};
 
 /// A durable future with a typed result. Dropping it unfinished cancels it.
 pub(super) struct Awaited<Out, E> {
@@ -38,10 +38,18 @@ impl<Out, E> Awaited<Out, E> {
 
     pub(super) fn detach(mut self, until: Until) {
         self.is_done = true;
-        match &self.ticket {
-            Ok(ticket) => self.state.detach(*ticket, until),
-            Err(error) => panic!("cannot detach a call: {error}"),
-        }
+        self.state.detach(self.expect_ticket(), until);
+    }
+
+    /// Hands the call over to the engine.
+    pub(super) fn into_ticket(mut self) -> Ticket {
+        self.is_done = true;
+        self.expect_ticket()
+    }
+
+    /// Fails the task if the input could not be encoded, where no await could return that error.
+    pub(super) fn expect_ticket(&self) -> Ticket {
+        self.ticket.clone().unwrap_or_else(|error| panic!("cannot start a call: {error}"))
     }
 }
 
@@ -53,14 +61,16 @@ impl<Out: DeserializeOwned, E: AppError> Future for Awaited<Out, E> {
             Ok(ticket) => *ticket,
             Err(error) => return Poll::Ready(Err(CallError::Other(codec_error(error)))),
         };
-        let Poll::Ready(resolution) = self.state.poll_slot(ticket, context.waker()) else {
+        let Poll::Ready(resolved) = self.state.poll_slot(ticket, context.waker()) else {
             return Poll::Pending;
         };
         self.is_done = true;
-        Poll::Ready(match resolution {
-            Ok(resolution) => outcome(resolution),
-            Err(_) => Err(CallError::Cancelled),
-        })
+        let Ok(Resolved { resolution, event_id, what, at }) = resolved else {
+            return Poll::Ready(Err(CallError::Cancelled));
+        };
+        let decoded =
+            self.state.decode(event_id, || format!("the outcome of {what} at {at}"), || outcome(resolution));
+        decoded.map_or(Poll::Pending, Poll::Ready)
     }
 }
 
@@ -75,15 +85,15 @@ impl<Out, E> Drop for Awaited<Out, E> {
 }
 
 /// Converts a resolution into the caller's result.
-fn outcome<Out: DeserializeOwned, E: AppError>(resolution: Resolution) -> Result<Out, CallError<E>> {
-    match resolution {
-        Resolution::Completed(result) => {
-            codec::decode_one(result.as_ref()).map_err(|error| CallError::Other(codec_error(&error)))
-        }
-        Resolution::Failed(failure) => Err(failure::to_call_error(failure.as_deref())),
+fn outcome<Out: DeserializeOwned, E: AppError>(
+    resolution: Resolution,
+) -> Result<Result<Out, CallError<E>>, CodecError> {
+    Ok(match resolution {
+        Resolution::Completed(result) => Ok(codec::decode_one(result.as_ref())?),
+        Resolution::Failed(failure) => Err(failure::decode(failure.as_deref())?),
         Resolution::Rejected(error) => Err(CallError::Other(*error)),
         Resolution::Cancelled | Resolution::Fired => Err(CallError::Cancelled),
-    }
+    })
 }
 
 pub(super) fn codec_error(error: &CodecError) -> RemoteError {

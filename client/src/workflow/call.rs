@@ -24,7 +24,7 @@ use crate::retry::Retry;
 /// Cancelling the workflow cancels the call. If the activity has a heartbeat timeout, the call waits until it has
 /// stopped, so that cleanup does not race with it.
 #[must_use = "an activity whose call is dropped is cancelled; `.await` it, or `.detach()` it"]
-pub struct Call<Out, E = Error>(Awaited<Out, E>);
+pub struct Call<Out, E = Error>(pub(super) Awaited<Out, E>);
 
 impl<Out, E> Call<Out, E> {
     pub(super) fn schedule(
@@ -105,7 +105,8 @@ impl<Out, E> Call<Out, E> {
         self.configure(|options| options.summary = Some(text.into()))
     }
 
-    /// On workflow cancellation, waits until the activity has stopped, even if it has no heartbeat timeout.
+    /// On workflow cancellation, waits until the activity has stopped, even if it has no heartbeat timeout. A `select!`
+    /// or a [`Cx::timeout`] that drops the call waits for that too.
     #[doc = example!("cx.call(charge, 500).wait_cancelled().await?;")]
     pub fn wait_cancelled(self) -> Self {
         self.configure(|options| options.wait_cancelled = true)
@@ -114,7 +115,7 @@ impl<Out, E> Call<Out, E> {
     /// Runs the activity without awaiting its result, even after a cancellation. A failure is logged.
     ///
     /// The run stays open until the activity has finished, unless the workflow is cancelled in the meantime. For an
-    /// activity that should end with the workflow, keep its call in a variable instead.
+    /// activity that should end with the workflow, keep [`Cx::cancellable`] of its call in a variable instead.
     #[doc = example!("cx.call(charge, 500).detach();")]
     pub fn detach(self) {
         self.0.detach(Until::Finished);

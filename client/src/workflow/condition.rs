@@ -1,7 +1,6 @@
 //! Waiting for a condition.
 
 use std::future::Future;
-use std::panic::Location;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -21,9 +20,8 @@ pub struct WaitUntil<F> {
 }
 
 impl<F> WaitUntil<F> {
-    #[track_caller]
-    pub(super) fn new(cx: &Cx, condition: F) -> Self {
-        Self { state: Rc::clone(&cx.state), wait: cx.state.tick(), at: Location::caller(), condition }
+    pub(super) fn new(cx: &Cx, condition: F, at: CallSite) -> Self {
+        Self { state: Rc::clone(&cx.state), wait: cx.state.tick(), at, condition }
     }
 }
 

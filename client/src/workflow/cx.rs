@@ -11,13 +11,16 @@ use serde::de::DeserializeOwned;
 
 use super::message::Parameter as _;
 use super::{
-    Call, Child, Each, External, INBOX_SIGNAL, Info, JoinAll, Local, NextRun, Operation, SelectAll, Shielded,
-    Signals, Sleep, State, Timeout, Untyped, Updates, WaitCancelled, WaitUntil, Workflow,
+    Branch, Call, Child, Each, External, INBOX_SIGNAL, Info, JoinAll, Local, NextRun, Operation, Saga,
+    SelectAll, Shielded, Signals, Sleep, State, Timeout, Untyped, Updates, WaitCancelled, WaitUntil,
+    Workflow,
 };
 use crate::activity::{Activity, ActivityOptions};
-use crate::codec::{self, Argument};
+use crate::codec::{self, Argument, Payload};
+use crate::error::Result;
+use crate::replay::command::CallSite;
 use crate::replay::run::STATE_QUERY;
-use crate::replay::state::{Recorded, RunState};
+use crate::replay::state::{FIRST_EVENT_ID, Recorded, RunState};
 
 /// History length at which [`Cx::continue_as_new_if_long`] continues as new even without the server's suggestion.
 const HISTORY_EVENTS_LONG: i64 = 4_096;
@@ -137,6 +140,7 @@ impl Cx {
     /// let words = cx.each(0..10_000, 100, |page| cx.call(count, page)).try_fold(0, |sum, words| sum + words).await?;
     /// # Ok(words) }
     /// ```
+    #[track_caller]
     pub fn each<I, F, T>(&self, items: I, window: usize, begin: F) -> Each<I::IntoIter, F, T>
     where
         I: IntoIterator,
@@ -222,23 +226,31 @@ impl Cx {
     #[doc = example!("cx.wait_until(|| total.get() >= 500).await?;")]
     #[track_caller]
     pub fn wait_until<F: Fn() -> bool>(&self, condition: F) -> WaitUntil<F> {
-        WaitUntil::new(self, condition)
+        WaitUntil::new(self, condition, Location::caller())
     }
 
-    /// Waits until every update that the workflow has received is answered, for example by [`Updates::serve`]. New
-    /// updates are held back meanwhile, so that steady senders do not prolong the wait. A cancellation does not end it.
+    /// Waits until every update that the workflow has received is answered, and no other branch handles a signal or
+    /// runs a saga. A branch handles a signal until it asks for the next one of that name, or ends.
+    ///
+    /// New messages are held back meanwhile, so that steady senders do not prolong the wait. A cancellation does not
+    /// end it.
     ///
     /// # Panics
     /// Inside a handler, which would wait for itself.
     #[doc = example!("cx.all_handlers_finished().await;")]
     #[track_caller]
     pub fn all_handlers_finished(&self) -> impl Future<Output = ()> {
-        let mut finished = self.wait_until(|| self.state.update_in_progress().is_none());
-        async move {
-            assert!(!self.state.in_handler.get(), "{WAITS_FOR_ITSELF}");
-            let _drain = self.state.drain();
-            poll_fn(|context| self.state.shield(|| Pin::new(&mut finished).poll(context).map(drop))).await;
-        }
+        self.wait_for_handlers(Location::caller())
+    }
+
+    pub(super) async fn wait_for_handlers(&self, at: CallSite) {
+        assert!(!self.state.in_handler.get(), "{WAITS_FOR_ITSELF}");
+        self.state.end_own_handlers();
+        let _drain = self.state.drain();
+        let _signals = self.state.hold_signals();
+
+        let mut finished = WaitUntil::new(self, || self.state.are_handlers_finished(), at);
+        poll_fn(|context| self.state.shield(|| Pin::new(&mut finished).poll(context).map(drop))).await;
     }
 
     /// Runs a side effect: computes a small value once and records it in the history. A replay returns the recorded
@@ -248,16 +260,25 @@ impl Cx {
     /// If the value cannot be converted to and from JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"let first_process = cx.run("process", std::process::id).await;"#)]
     pub async fn run<T: Recordable>(&self, name: &str, compute: impl FnOnce() -> T) -> T {
-        let data = match self.state.value(name) {
-            (_, Some(Recorded::Known(data))) => Ok(data),
-            (seq, Some(Recorded::Compute)) => {
-                codec::encode(&compute()).inspect(|data| self.state.record_value(seq, name, data.clone()))
+        let what = || format!("the value of run({name:?})");
+        let value = match self.state.value(name) {
+            (_, Some(Recorded::Known { event_id, data })) => {
+                self.state.decode(event_id, what, || codec::decode(&data))
             }
-            // The engine reports the non-determinism; the workflow must not proceed.
-            (_, None) => std::future::pending().await,
+            (seq, Some(Recorded::Compute)) => {
+                let data = codec::encode(&compute())
+                    .inspect(|data| self.state.record_value(seq, name, data.clone()));
+                // Decode on the first execution too, so that a lossy encoding gives the same value as in a replay.
+                let value = data.and_then(|data| codec::decode(&data));
+                Some(value.unwrap_or_else(|error| panic!("cx.run({name:?}): {error}")))
+            }
+            (_, None) => None,
         };
-        // Decode on the first execution too, so that a lossy encoding gives the same value as in a replay.
-        data.and_then(|data| codec::decode(&data)).unwrap_or_else(|error| panic!("cx.run({name:?}): {error}"))
+        match value {
+            Some(value) => value,
+            // The task has failed, and the workflow must not proceed.
+            None => std::future::pending().await,
+        }
     }
 
     /// Closes this run and starts a new one with the same workflow id and an empty history. Never returns.
@@ -265,7 +286,7 @@ impl Cx {
     /// Unread signals and a cancellation request carry over. So do the memo, search attributes and retry policy, which
     /// [`NextRun`] can override.
     ///
-    /// The run first waits for [running update handlers](Cx::all_handlers_finished) and detached calls; new updates
+    /// The run first waits for [running handlers](Cx::all_handlers_finished) and detached calls; new updates
     /// wait for the next run. If accepted updates are still queued, or more than 2 MiB of signals are unread, the
     /// workflow function starts again with the new input within the current run, and can receive them. That is
     /// impossible for a different workflow type: its queued updates fail with the kind `Rejected`. As the run id does
@@ -285,6 +306,7 @@ impl Cx {
     /// # Panics
     /// If the input cannot be serialized as JSON, or if it may be outdated because a handler changed a [`State`] during
     /// the wait. The workflow task then fails until the code is fixed.
+    #[track_caller]
     pub fn continue_as_new<W: Workflow>(
         &self,
         _: impl FnOnce() -> W,
@@ -316,7 +338,8 @@ impl Cx {
 
     /// Whether the workflow should continue as new: the server suggests it, or the history has 4,096 events or more.
     ///
-    /// False while accepted updates are unanswered, or more than 2 MiB of signals are unread. From then on, new updates
+    /// False while accepted updates are unanswered, another branch handles a signal, a saga is unfinished, or more than
+    /// 2 MiB of signals are unread. From then on, new updates
     /// wait for the next run, unless the workflow needs them to proceed or has answered none for 30 seconds.
     #[doc = example!(
         "while !cx.is_history_long() {",
@@ -325,13 +348,27 @@ impl Cx {
     )]
     pub fn is_history_long(&self) -> bool {
         let (events, _, suggested) = self.state.history();
-        if !suggested && events < HISTORY_EVENTS_LONG {
-            return false;
-        }
+        (suggested || events >= HISTORY_EVENTS_LONG) && self.prepare_to_continue()
+    }
+
+    /// Whether this run is pinned, and its deployment has another current version. The server reports that with the
+    /// next workflow task. Like [`Cx::is_history_long`], it is false until the run can continue as new.
+    #[doc = example!(
+        "if cx.should_upgrade() || cx.is_history_long() {",
+        "    match cx.continue_as_new(order, 500).upgrade().await {}",
+        "}"
+    )]
+    pub fn should_upgrade(&self) -> bool {
+        self.state.has_new_version() && self.prepare_to_continue()
+    }
+
+    /// Drains the run. Returns whether it could continue as new without waiting.
+    fn prepare_to_continue(&self) -> bool {
         self.state.drain_until_closed();
-        self.state.can_carry_unread()
+        self.state.are_handlers_finished()
+            && self.state.can_carry_unread()
             && !self.state.has_queued_updates()
-            && self.state.update_in_progress().is_none()
+            && !self.state.has_saga()
     }
 
     /// The length of the history, in events.
@@ -343,8 +380,8 @@ impl Cx {
     /// Runs `work` in a scope that workflow cancellation does not affect, for cleanup. It covers every future that is
     /// awaited in it, wherever that was created.
     ///
-    /// A `select!` around it still drops it when another branch ends. After a cancellation, its calls in flight are
-    /// then [detached](Call::detach), and a warning is logged. [`Cx::timeout`] cancels them instead.
+    /// A `select!` that the cancellation interrupts waits for the cleanup in all its branches. [`Cx::timeout`] cancels
+    /// it. Any other drop after its first call is reported as an error.
     #[doc = example!(
         "if cx.sleep(MINUTE).await.is_err() {",
         "    cx.shielded(cx.call(charge, 50)).await?;",
@@ -355,8 +392,49 @@ impl Cx {
         Shielded::new(self, work.into_future())
     }
 
+    /// Runs steps that take effect together or not at all; see [`Saga::step`].
+    ///
+    /// If `steps` returns an error, or this future is dropped, the steps in flight are cancelled. Once they have ended,
+    /// all compensations run, one at a time and in reverse order. A cancellation does not stop them.
+    ///
+    /// ```
+    /// # use everlog_client::prelude::*;
+    /// # #[activity(start_to_close = "5s")] async fn book(_part: String) -> Result<()> { Ok(()) }
+    /// # #[activity(start_to_close = "5s")] async fn release(_part: String) -> Result<()> { Ok(()) }
+    /// # #[workflow] async fn trip(cx: &Cx) -> Result<()> {
+    /// cx.saga(async |saga| {
+    ///     for part in ["flight", "hotel"] {
+    ///         saga.step(cx.call(book, part), cx.call(release, part)).await?;
+    ///     }
+    ///     Ok(())
+    /// })
+    /// .await
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// The error of `steps`. If a compensation fails for good, the others still run, and the error has the kind
+    /// `CompensationFailed`.
+    pub async fn saga<T>(&self, steps: impl AsyncFnOnce(&Saga) -> Result<T>) -> Result<T> {
+        Saga::run(self, steps).await
+    }
+
+    /// Declares that `work` may be dropped unfinished. That is then not reported, and continue-as-new does not wait
+    /// for the signals that it handles.
+    #[doc = example!(
+        "let _background = cx.cancellable(cx.call(charge, 0));",
+        "cx.sleep(MINUTE).await?;"
+    )]
+    #[track_caller]
+    pub fn cancellable<F: IntoFuture>(&self, work: F) -> Branch<F::IntoFuture> {
+        let mut branch = Branch::new(work);
+        branch.options.is_cancellable = true;
+        branch
+    }
+
     /// Waits until cancellation of the workflow is requested.
     #[doc = example!("cx.cancelled().await;")]
+    #[track_caller]
     pub fn cancelled(&self) -> WaitCancelled {
         WaitCancelled::new(self)
     }
@@ -369,6 +447,7 @@ impl Cx {
 
     /// Runs futures concurrently and returns all their results, in input order.
     #[doc = example!("let outcomes = cx.join_all([100, 200].map(|cents| cx.call(charge, cents))).await;")]
+    #[track_caller]
     pub fn join_all<I>(&self, futures: I) -> JoinAll<<I::Item as IntoFuture>::IntoFuture>
     where
         I: IntoIterator,
@@ -381,6 +460,7 @@ impl Cx {
     #[doc = example!(
         r#"let (first, paid) = cx.select_all(["eu", "us"].map(|at| cx.call(charge, 1).queue(at))).await;"#
     )]
+    #[track_caller]
     pub fn select_all<I>(&self, futures: I) -> SelectAll<<I::Item as IntoFuture>::IntoFuture>
     where
         I: IntoIterator,
@@ -446,16 +526,16 @@ impl Cx {
         }
     }
 
-    /// A search attribute of the workflow. `None` if it is absent or not a `T`.
+    /// A search attribute of the workflow. The task fails if it is present and not a `T`.
     #[doc = example!(r#"let region: Option<String> = cx.search_attribute("Region");"#)]
     pub fn search_attribute<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
-        codec::decode(&self.state.search_attribute(name)?).ok()
+        self.decode_field("search attribute", name, &self.state.search_attribute(name)?)
     }
 
-    /// A header field that the workflow was started with. `None` if it is absent or not a `T`.
+    /// A header field that the workflow was started with. The task fails if it is present and not a `T`.
     #[doc = example!(r#"let tenant: Option<String> = cx.header("tenant");"#)]
     pub fn header<T: DeserializeOwned>(&self, name: &str) -> Option<T> {
-        codec::decode(&self.state.header(name)?).ok()
+        self.decode_field("header", name, &self.state.header(name)?)
     }
 
     /// Upserts a memo field: metadata that lists return but cannot filter by. `()` removes the field.
@@ -470,10 +550,16 @@ impl Cx {
         }
     }
 
-    /// A memo field of the workflow. `None` if it is absent or not a `T`.
+    /// A memo field of the workflow. The task fails if it is present and not a `T`.
     #[doc = example!(r#"let note: Option<String> = cx.memo("note");"#)]
     pub fn memo<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
-        codec::decode(&self.state.memo(key)?).ok()
+        self.decode_field("memo", key, &self.state.memo(key)?)
+    }
+
+    fn decode_field<T: DeserializeOwned>(&self, kind: &str, name: &str, value: &Payload) -> Option<T> {
+        self.state
+            .decode(FIRST_EVENT_ID, || format!("the {kind} {name:?}"), || codec::decode(value))
+            .flatten()
     }
 
     /// Information about this run.

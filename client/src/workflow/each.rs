@@ -24,6 +24,7 @@ where
     F: FnMut(I::Item) -> T,
     T: IntoFuture,
 {
+    #[track_caller]
     pub(super) fn new(cx: &Cx, items: I, window: usize, begin: F) -> Self {
         let window = window.max(1);
         let mut each =

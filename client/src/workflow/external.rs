@@ -41,7 +41,7 @@ impl<'a> External<'a> {
     #[doc = example!(r#"cx.workflow("order-7").signal(order::discount, 10).await?;"#)]
     #[track_caller]
     pub fn signal<W, S: SignalOf<W>>(&self, signal: S, input: impl Argument<S::Input>) -> Sent {
-        self.signal_encoded(signal.name(), input.with(codec::encode_args))
+        self.signal_encoded(signal.name(), codec::encode_signal(S::WORKFLOW, input))
     }
 
     /// Sends a signal by its name, without checks at compile time.

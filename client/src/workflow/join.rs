@@ -6,15 +6,19 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
+use std::panic::Location;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
+
+use super::Branch;
+use crate::replay::command::CallSite;
 
 /// A future, or its output until that is taken.
 #[doc(hidden)]
 pub enum MaybeDone<F: Future> {
     /// Still running.
-    Running(Pin<Box<F>>),
+    Running(Branch<F>),
     /// Finished; `None` once the result was taken.
     Done(Option<F::Output>),
 }
@@ -22,15 +26,16 @@ pub enum MaybeDone<F: Future> {
 impl<F: Future> MaybeDone<F> {
     /// Wraps a future.
     #[doc(hidden)]
+    #[track_caller]
     pub fn new(future: impl IntoFuture<IntoFuture = F>) -> Self {
-        MaybeDone::Running(Box::pin(future.into_future()))
+        MaybeDone::Running(Branch::new(future))
     }
 
     /// Polls the future unless it is finished. Returns whether it is finished.
     #[doc(hidden)]
     pub fn poll_done(&mut self, context: &mut Context<'_>) -> bool {
         if let MaybeDone::Running(future) = self {
-            let Poll::Ready(output) = future.as_mut().poll(context) else { return false };
+            let Poll::Ready(output) = Pin::new(future).poll(context) else { return false };
             *self = MaybeDone::Done(Some(output));
         }
         true
@@ -65,6 +70,7 @@ pub(super) struct Group<F: Future> {
     /// The length of that prefix.
     taken: usize,
     running: usize,
+    at: CallSite,
     woken: Arc<Woken>,
 }
 
@@ -93,13 +99,14 @@ impl Wake for Part {
 }
 
 impl<F: Future> Group<F> {
+    #[track_caller]
     pub(super) fn new() -> Self {
-        Self { futures: VecDeque::new(), taken: 0, running: 0, woken: Arc::default() }
+        Self { futures: VecDeque::new(), taken: 0, running: 0, at: Location::caller(), woken: Arc::default() }
     }
 
     pub(super) fn push(&mut self, future: impl IntoFuture<IntoFuture = F>) {
         self.woken.positions().insert(self.taken + self.futures.len());
-        self.futures.push_back(MaybeDone::new(future));
+        self.futures.push_back(MaybeDone::Running(Branch::at(future, self.at)));
         self.running += 1;
     }
 
@@ -153,6 +160,7 @@ pub struct JoinAll<F: Future> {
 }
 
 impl<F: Future> JoinAll<F> {
+    #[track_caller]
     pub(super) fn new<I>(futures: I) -> Self
     where
         I: IntoIterator,
@@ -180,17 +188,23 @@ impl<F: Future> Future for JoinAll<F> {
 
 /// The future of [`Cx::select_all`](super::Cx::select_all).
 #[must_use = "futures do nothing unless awaited"]
-pub struct SelectAll<F> {
-    futures: Vec<Pin<Box<F>>>,
+pub struct SelectAll<F: Future> {
+    futures: Vec<Branch<F>>,
+    /// Kept until the others have stopped.
+    winner: Option<(usize, F::Output)>,
 }
 
+impl<F: Future> Unpin for SelectAll<F> {}
+
 impl<F: Future> SelectAll<F> {
+    #[track_caller]
     pub(super) fn new<I>(futures: I) -> Self
     where
         I: IntoIterator,
         I::Item: IntoFuture<IntoFuture = F>,
     {
-        Self { futures: futures.into_iter().map(|future| Box::pin(future.into_future())).collect() }
+        let at = Location::caller();
+        Self { futures: futures.into_iter().map(|future| Branch::at(future, at)).collect(), winner: None }
     }
 }
 
@@ -198,12 +212,18 @@ impl<F: Future> Future for SelectAll<F> {
     type Output = (usize, F::Output);
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        for (position, future) in self.futures.iter_mut().enumerate() {
-            if let Poll::Ready(output) = future.as_mut().poll(context) {
-                self.futures.clear();
-                return Poll::Ready((position, output));
-            }
+        if self.winner.is_none() {
+            let poll = |(position, future): (usize, &mut Branch<F>)| match Pin::new(future).poll(context) {
+                Poll::Ready(output) => Some((position, output)),
+                Poll::Pending => None,
+            };
+            self.winner = self.futures.iter_mut().enumerate().find_map(poll);
         }
-        Poll::Pending
+        if self.winner.is_some() {
+            self.futures.retain_mut(|future| !future.poll_stop(context));
+        }
+
+        let have_stopped = self.futures.is_empty();
+        self.winner.take_if(|_| have_stopped).map_or(Poll::Pending, Poll::Ready)
     }
 }

@@ -48,7 +48,7 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Cx, Queries, Signals, State, Updates};
+use super::{Cx, Queries, Signals, State, Updates, Workflow};
 
 /// The name of a message that the workflow `W` receives through a parameter of type `P`.
 pub struct Message<W, P> {
@@ -85,6 +85,8 @@ pub trait Parameter {
     note = "to send an unchecked signal by its name, use `signal_named`"
 )]
 pub trait SignalOf<W> {
+    /// The workflow type name.
+    const WORKFLOW: &'static str;
     /// The arguments.
     type Input: Serialize;
     /// The name on the wire.
@@ -127,9 +129,10 @@ pub trait QueryOf<W> {
     note = "write `cx.inbox::<Type>()` in the workflow function, or give it the parameter `inbox: Signals<Type>`",
     note = "to send an unchecked signal by its name, use `signal_named`"
 )]
-pub trait HasInbox<T> {}
+pub trait HasInbox<T>: Workflow {}
 
-impl<W, In: Serialize> SignalOf<W> for Message<W, Signals<In>> {
+impl<W: Workflow, In: Serialize> SignalOf<W> for Message<W, Signals<In>> {
+    const WORKFLOW: &'static str = W::NAME;
     type Input = In;
 
     fn name(&self) -> &'static str {

@@ -1,6 +1,7 @@
 //! Continue-as-new.
 
 use std::future::{Future, IntoFuture, pending};
+use std::panic::Location;
 use std::pin::Pin;
 
 use everlog_proto::api::common::v1::Payload;
@@ -8,7 +9,8 @@ use serde::Serialize;
 
 use super::{Cx, Never};
 use crate::codec;
-use crate::replay::command::ContinueAsNew;
+use crate::error::Severity;
+use crate::replay::command::{CallSite, ContinueAsNew};
 use crate::retry::Retry;
 
 /// A builder for continue-as-new; `.await` closes the current run and starts the next.
@@ -21,11 +23,13 @@ use crate::retry::Retry;
 pub struct NextRun {
     cx: Cx,
     next: ContinueAsNew,
+    at: CallSite,
 }
 
 impl NextRun {
+    #[track_caller]
     pub(super) fn new(cx: &Cx, workflow: &str, input: codec::Payloads) -> Self {
-        Self { next: cx.state.next_run_of(workflow, input), cx: cx.clone() }
+        Self { next: cx.state.next_run_of(workflow, input), cx: cx.clone(), at: Location::caller() }
     }
 
     /// Sets a field of the memo.
@@ -49,6 +53,14 @@ impl NextRun {
         self
     }
 
+    /// Starts the next run of a pinned workflow on the current version of its deployment; see [`Cx::should_upgrade`].
+    /// That version must be able to decode the input and the unread signals.
+    #[doc = example!("match cx.continue_as_new(order, 500).upgrade().await {}")]
+    pub fn upgrade(mut self) -> Self {
+        self.next.upgrades = true;
+        self
+    }
+
     /// Sets the task queue. Defaults to the current one.
     #[doc = example!(r#"match cx.continue_as_new(order, 500).queue("archive").await {}"#)]
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
@@ -62,26 +74,45 @@ impl IntoFuture for NextRun {
     type IntoFuture = Pin<Box<dyn Future<Output = Never>>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { cx, next } = self;
+        let Self { cx, next, at } = self;
         Box::pin(async move {
             let requested = cx.state.tick();
             let _signals = cx.state.hold_signals();
-            if let Some(name) = cx.state.update_in_progress().filter(|_| !cx.is_replaying()) {
-                cx.state.warn(&format!(
-                    "computed the input of its next run while the update {name:?} is being handled; await \
-                     `cx.all_handlers_finished()` first"
-                ));
+            if !next.input.payloads.is_empty() && !cx.is_replaying() {
+                report_early_input(&cx, at);
             }
-            cx.all_handlers_finished().await;
+            cx.wait_for_handlers(at).await;
+            assert!(
+                !cx.state.has_saga(),
+                "cx.continue_as_new: the compensations of a saga would be lost. Continue after the saga"
+            );
             assert!(
                 next.input.payloads.is_empty() || cx.state.state_changed.get() < requested,
-                "cx.continue_as_new: an update handler has changed a `State` after the input of the next run was \
+                "cx.continue_as_new at {at}: a handler has changed a `State` after the input of the next run was \
                  computed. Await `cx.all_handlers_finished()` before computing it"
             );
             cx.state.continue_as_new(next);
             pending().await
         })
     }
+}
+
+/// Reports an input that may miss the effect of a handler. With a `State`, a test fails even if it wins that race.
+fn report_early_input(cx: &Cx, at: CallSite) {
+    let may_race = cx.state.may_race_with_handler();
+    let is_racing = !cx.state.are_handlers_finished();
+    let severity = if may_race && (is_racing || cx.state.state_changed.get() > 0) {
+        Severity::Error
+    } else if may_race || is_racing {
+        Severity::Warning
+    } else {
+        return;
+    };
+    let problem = format!(
+        "computed the input of its next run at {at}, while another branch may be handling a message; await \
+         `cx.all_handlers_finished()` first"
+    );
+    cx.state.report(severity, &problem);
 }
 
 fn written(value: Result<Payload, codec::CodecError>) -> Payload {

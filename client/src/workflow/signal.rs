@@ -5,17 +5,17 @@
 
 use std::future::Future;
 use std::marker::PhantomData;
+use std::panic::Location;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use everlog_proto::api::common::v1::Payloads;
 use serde::de::DeserializeOwned;
 
 use super::Cx;
 use super::message::Parameter;
-use crate::codec;
-use crate::error::{Cancelled, Severity};
+use crate::error::Cancelled;
+use crate::replay::command::CallSite;
 use crate::replay::state::RunState;
 
 /// The signal name that `handle.send(..)` uses.
@@ -30,17 +30,22 @@ pub struct Signals<M> {
 
 impl<M: DeserializeOwned> Parameter for Signals<M> {
     fn open(cx: &Cx, name: &str) -> Self {
+        cx.state.open_signals(name);
         Self { state: Rc::clone(&cx.state), name: name.into(), types: PhantomData }
     }
 }
 
 impl<M: DeserializeOwned> Signals<M> {
-    /// Receives the next signal, in the order in which the server accepted them. An untyped sender may send one that
-    /// does not decode as `M`; it is logged and skipped, as in the official SDKs. In a test it is an error.
+    /// Receives the next signal, in the order in which the server accepted them.
+    ///
+    /// A signal that does not decode as `M` is logged and skipped if its sender was untyped, as in the official SDKs.
+    /// If a typed sender of another release has sent it, or an earlier release has received it, the task fails.
     #[doc = example!("let answer = cx.timeout(MINUTE, cx.inbox::<bool>().recv()).await;")]
+    #[track_caller]
     pub fn recv(&self) -> Receive<M> {
         Receive {
             wait: self.state.tick(),
+            at: Location::caller(),
             state: Rc::clone(&self.state),
             name: Rc::clone(&self.name),
             types: PhantomData,
@@ -55,8 +60,8 @@ impl<M: DeserializeOwned> Signals<M> {
         "}"
     )]
     pub fn try_recv(&self) -> Option<M> {
-        while let Some(input) = self.state.try_signal(&self.name) {
-            if let Some(message) = read(&self.state, &self.name, &input) {
+        while let Some(signal) = self.state.try_signal(&self.name) {
+            if let Some(message) = self.state.decode_signal(&self.name, &signal) {
                 return Some(message);
             }
         }
@@ -70,6 +75,7 @@ pub struct Receive<M> {
     state: Rc<RunState>,
     name: Rc<str>,
     wait: u64,
+    at: CallSite,
     types: PhantomData<fn() -> M>,
 }
 
@@ -78,11 +84,11 @@ impl<M: DeserializeOwned> Future for Receive<M> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
-            match self.state.poll_signal(&self.name, self.wait, context.waker()) {
+            match self.state.poll_signal(&self.name, self.wait, self.at, context.waker()) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(cancelled)) => return Poll::Ready(Err(cancelled)),
-                Poll::Ready(Ok(input)) => {
-                    if let Some(message) = read(&self.state, &self.name, &input) {
+                Poll::Ready(Ok(signal)) => {
+                    if let Some(message) = self.state.decode_signal(&self.name, &signal) {
                         return Poll::Ready(Ok(message));
                     }
                 }
@@ -94,17 +100,5 @@ impl<M: DeserializeOwned> Future for Receive<M> {
 impl<M> Drop for Receive<M> {
     fn drop(&mut self) {
         self.state.forget_signal_wait(&self.name, self.wait);
-    }
-}
-
-fn read<M: DeserializeOwned>(state: &RunState, name: &str, input: &Payloads) -> Option<M> {
-    match codec::decode_args(Some(input)) {
-        Ok(message) => Some(message),
-        Err(error) => {
-            if !state.is_replaying() {
-                state.report(Severity::Error, &format!("skipped a signal {name:?}: {error}"));
-            }
-            None
-        }
     }
 }

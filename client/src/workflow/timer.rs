@@ -1,12 +1,13 @@
 //! Timers, timeouts and waiting for cancellation.
 
 use std::future::Future;
+use std::panic::Location;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use super::Cx;
+use super::{Branch, Cx};
 use crate::error::{Cancelled, Elapsed};
 use crate::replay::command::{CallSite, Command};
 use crate::replay::state::{RunState, Ticket};
@@ -58,14 +59,17 @@ impl Drop for Sleep {
 /// The future of [`Cx::timeout`].
 #[must_use = "futures do nothing unless awaited"]
 pub struct Timeout<F> {
-    /// `None` after the expiry.
-    future: Option<Pin<Box<F>>>,
+    future: Branch<F>,
     sleep: Sleep,
+    has_expired: bool,
 }
 
 impl<F: Future> Timeout<F> {
+    #[track_caller]
     pub(super) fn new(future: F, sleep: Sleep) -> Self {
-        Self { future: Some(Box::pin(future)), sleep }
+        let mut future = Branch::new(future);
+        future.options.has_deadline = true;
+        Self { future, sleep, has_expired: false }
     }
 }
 
@@ -73,15 +77,24 @@ impl<F: Future> Future for Timeout<F> {
     type Output = Result<F::Output, Elapsed>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(Poll::Ready(output)) = self.future.as_mut().map(|future| future.as_mut().poll(context)) {
+        if !self.has_expired
+            && let Poll::Ready(output) = Pin::new(&mut self.future).poll(context)
+        {
             return Poll::Ready(Ok(output));
         }
         // The limit also applies to a future that outlasts the cancellation of the workflow.
         Rc::clone(&self.sleep.state).shield(|| {
-            Pin::new(&mut self.sleep).poll(context).map(|_| {
-                self.future = None;
-                Err(Elapsed)
-            })
+            if !self.sleep.done {
+                let _ = ready!(Pin::new(&mut self.sleep).poll(context));
+            }
+            // It has an outcome, which may be a message, and only waits for what an expiry would wait for too.
+            if !self.has_expired && self.future.is_stopping(&self.sleep.state) {
+                return Poll::Pending;
+            }
+
+            self.has_expired = true;
+            self.future.options.is_cancellable = true;
+            if self.future.poll_stop(context) { Poll::Ready(Err(Elapsed)) } else { Poll::Pending }
         })
     }
 }
@@ -91,11 +104,13 @@ impl<F: Future> Future for Timeout<F> {
 pub struct WaitCancelled {
     state: Rc<RunState>,
     wait: u64,
+    at: CallSite,
 }
 
 impl WaitCancelled {
+    #[track_caller]
     pub(super) fn new(cx: &Cx) -> Self {
-        Self { wait: cx.state.tick(), state: Rc::clone(&cx.state) }
+        Self { wait: cx.state.tick(), at: Location::caller(), state: Rc::clone(&cx.state) }
     }
 }
 
@@ -103,7 +118,7 @@ impl Future for WaitCancelled {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        self.state.poll_cancelled(self.wait, context.waker())
+        self.state.poll_cancelled(self.wait, self.at, context.waker())
     }
 }
 

@@ -20,6 +20,7 @@ use super::{Cx, State, Untyped};
 use crate::codec::{self, Argument};
 use crate::error::{AppError, Cancelled, Result};
 use crate::failure;
+use crate::replay::command::CallSite;
 use crate::replay::state::{RunState, Validator};
 
 /// A receiver of the updates of one name. As a parameter of a workflow it [declares](super::message) the update.
@@ -50,7 +51,7 @@ pub struct Updates<In, Out = ()> {
 
 impl<In: DeserializeOwned + 'static, Out> Parameter for Updates<In, Out> {
     fn open(cx: &Cx, name: &str) -> Self {
-        cx.state.open_updates(name, |input| decode::<In>(input).map(drop));
+        cx.state.open_updates(name, |input| codec::decode_args::<In>(Some(input)).map(drop));
         Self { state: Rc::clone(&cx.state), name: name.into(), types: PhantomData }
     }
 }
@@ -87,8 +88,10 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
 
     /// Receives the next update, in acceptance order, with the [`Reply`] that completes it.
     #[doc = example!("let (cents, reply) = add.recv().await?;", "reply.send(cx.call(charge, cents).await?);")]
+    #[track_caller]
     pub fn recv(&self) -> ReceiveUpdate<In, Out> {
         ReceiveUpdate {
+            at: Location::caller(),
             wait: self.state.tick(),
             updates: Self::open(&Cx::new(Rc::clone(&self.state)), &self.name),
         }
@@ -120,13 +123,25 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
         "    } => slept?,",
         "}"
     )]
-    pub async fn serve(self, handler: impl AsyncFn(In) -> Result<Out>) -> Cancelled
+    #[track_caller]
+    pub fn serve(self, handler: impl AsyncFn(In) -> Result<Out>) -> impl Future<Output = Cancelled>
     where
         Out: Serialize,
     {
-        let (handler, mut handlers, mut next) = (&handler, Group::new(), Some(self.recv()));
-        let state = Rc::clone(&self.state);
-        drop(self);
+        Self::serve_from(self.recv(), handler)
+    }
+
+    async fn serve_from(
+        receive: ReceiveUpdate<In, Out>,
+        handler: impl AsyncFn(In) -> Result<Out>,
+    ) -> Cancelled
+    where
+        Out: Serialize,
+    {
+        let state = Rc::clone(&receive.updates.state);
+        let handler = &handler;
+        let mut handlers = Group::new();
+        let mut next = Some(receive);
         poll_fn(|context| {
             loop {
                 let is_nested = state.in_handler.replace(true);
@@ -168,7 +183,7 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
             let (id, input) = self.state.take_update(&self.name)?;
             let (state, name) = (Rc::clone(&self.state), Rc::clone(&self.name));
             let mut reply = Reply { state, name, id: Some(id), types: PhantomData };
-            // Decoding fails if an earlier version of the code accepted the update with a different type.
+            // Decoding fails only if another receiver of this name, with another type, has accepted the update.
             match input.and_then(|input| decode(&input)) {
                 Ok(input) => return Some((input, reply)),
                 Err(reason) => reply.answer(Err(failure::rejected(reason))),
@@ -192,6 +207,7 @@ fn decode<In: DeserializeOwned>(input: &Payloads) -> Result<In, String> {
 pub struct ReceiveUpdate<In, Out> {
     updates: Updates<In, Out>,
     wait: u64,
+    at: CallSite,
 }
 
 impl<In: DeserializeOwned + 'static, Out> Future for ReceiveUpdate<In, Out> {
@@ -206,7 +222,7 @@ impl<In: DeserializeOwned + 'static, Out> Future for ReceiveUpdate<In, Out> {
         if let Some(update) = self.updates.take() {
             return Poll::Ready(Ok(update));
         }
-        state.wait_for_update(name, self.wait, context.waker());
+        state.wait_for_update(name, self.wait, self.at, context.waker());
         Poll::Pending
     }
 }

@@ -202,7 +202,6 @@ impl Env {
         let worker = Worker::new(self.client(), self.client().queue())
             .registry(&self.registry)
             .threads(WORKFLOW_THREADS)
-            .strict_inputs()
             // The test harness captures this macro, and shows its output if the test fails.
             .on_error(|problem| eprintln!("{problem}"))
             .under_test(watchdog.clone());

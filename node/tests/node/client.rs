@@ -11,6 +11,7 @@ mod embedded;
 mod family;
 mod harness;
 mod killed;
+mod releases;
 mod runs;
 mod server;
 mod trouble;

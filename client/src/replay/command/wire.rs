@@ -14,7 +14,7 @@ use everlog_proto::api::command::v1::{
 use everlog_proto::api::common::v1::{
     ActivityType, Header, Memo, SearchAttributes, WorkflowExecution, WorkflowType,
 };
-use everlog_proto::api::enums::v1::{CommandType, TaskQueueKind};
+use everlog_proto::api::enums::v1::{CommandType, ContinueAsNewVersioningBehavior, TaskQueueKind};
 use everlog_proto::api::protocol::v1::Message;
 use everlog_proto::api::sdk::v1::UserMetadata;
 use everlog_proto::api::taskqueue::v1::TaskQueue;
@@ -95,6 +95,7 @@ impl Command {
             }
             Command::Patch { id, deprecated } => record(marker::patch(id, deprecated)?),
             Command::Value { seq, name, data } => record(marker::value(seq, name, data)?),
+            Command::SkipSignal { name, number } => record(marker::skipped_signal(name, number)?),
             Command::LocalResult { seq, call, attempt, result } => {
                 record(marker::local(seq, *call, attempt, result)?)
             }
@@ -180,6 +181,8 @@ impl ScheduleActivity {
 
 impl ContinueAsNew {
     fn into_attributes(self) -> Attributes {
+        let versioning =
+            if self.upgrades { ContinueAsNewVersioningBehavior::AutoUpgrade } else { Default::default() };
         Attributes::ContinueAsNewWorkflowExecutionCommandAttributes(
             ContinueAsNewWorkflowExecutionCommandAttributes {
                 workflow_type: Some(WorkflowType { name: self.workflow }),
@@ -191,6 +194,7 @@ impl ContinueAsNew {
                     indexed_fields: self.search_attributes.into_iter().collect(),
                 }),
                 retry_policy: self.retry,
+                initial_versioning_behavior: versioning as i32,
                 ..Default::default()
             },
         )

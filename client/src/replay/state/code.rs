@@ -6,14 +6,17 @@ use std::time::{Duration, SystemTime};
 
 use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 
+use super::branches::Handled;
+use super::dropped::{Received, hash_input};
 use super::{
-    CARRIED_BYTES_MAX, Inner, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded,
-    Resolution, RunState, Slot, Ticket, Until, carried_size,
+    CARRIED_BYTES_MAX, Channel, Inner, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded,
+    Resolution, Resolved, RunState, Signal, Slot, Ticket, Until, carried_size,
 };
 use crate::activity::ActivityOptions;
 use crate::codec;
 use crate::error::{CallError, Cancelled, Error};
 use crate::random::Random;
+use crate::replay::TaskError;
 use crate::replay::check::Divergence;
 use crate::replay::command::{CallSite, Command, ContinueAsNew};
 use crate::replay::seq::{Seq, Series};
@@ -40,9 +43,18 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         inner.last_call = LastCall::new(format!("local({})", call.name), Some(call.at));
         let what = format!("local activity {}", call.name);
+        let input_hash = hash_input(&what, &call.input.payloads);
+        self.check_repeated_call(inner, &what, call.at, input_hash);
+
         let phase =
             if inner.cancelled && !ticket.shielded { Phase::LocalWithheld } else { Phase::LocalWaiting };
-        inner.add_slot(ticket.seq, what, phase(Box::new(LocalTask { seq: ticket.seq, call, options })));
+        inner.add_slot(
+            ticket.seq,
+            what,
+            call.at,
+            input_hash,
+            phase(Box::new(LocalTask { seq: ticket.seq, call, options })),
+        );
         ticket
     }
 
@@ -65,21 +77,36 @@ impl RunState {
         }
     }
 
-    pub(crate) fn poll_slot(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<Resolution, Cancelled>> {
+    pub(crate) fn poll_slot(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<Resolved, Cancelled>> {
         let is_interrupted = self.is_interrupted() && !ticket.shielded;
         let inner = &mut *self.inner.borrow_mut();
         if !is_interrupted {
             inner.release(ticket.seq);
+        } else if inner.branches.ignores_cancellation() {
+            return Poll::Pending;
         }
         let Some(slot) = inner.slots.get_mut(&ticket.seq).filter(|slot| !slot.abandoned) else {
             return if inner.cancelled { Poll::Ready(Err(Cancelled)) } else { Poll::Pending };
         };
+        slot.awaited_by = Some(inner.branches.current);
+        if let Some(signal) = slot.handles.take() {
+            inner.branches.begin_handling(signal);
+        }
+        self.calls_polled.update(|count| count + u64::from(ticket.seq.series != Series::Timer));
+
         if matches!(slot.phase, Phase::Done(_)) {
-            let Some(Slot { phase: Phase::Done(resolution), .. }) = inner.slots.remove(&ticket.seq) else {
+            let Some(Slot { phase: Phase::Done(resolution), resolved_by, what, at, .. }) =
+                inner.slots.remove(&ticket.seq)
+            else {
                 return Poll::Pending;
             };
-            return Poll::Ready(Ok(resolution));
+            inner.dropped.last_received = match resolution {
+                Resolution::Fired | Resolution::Completed(_) => Received::Success,
+                _ => Received::Failure,
+            };
+            return Poll::Ready(Ok(Resolved { resolution, event_id: resolved_by, what, at }));
         }
+
         if is_interrupted {
             if !matches!(&slot.phase, Phase::Issued { kind, .. } if kind.awaits_cancellation()) {
                 inner.abandon(ticket.seq);
@@ -98,6 +125,7 @@ impl RunState {
     pub(crate) fn poll_started(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<(), CallError<Error>>> {
         {
             let inner = &mut *self.inner.borrow_mut();
+            inner.slots.entry(ticket.seq).and_modify(|slot| slot.awaited_by = Some(inner.branches.current));
             match inner.slots.get(&ticket.seq).map(|slot| &slot.phase) {
                 Some(Phase::Issued { kind: Kind::Child { is_started: true, .. }, .. }) => {
                     return Poll::Ready(Ok(()));
@@ -118,6 +146,7 @@ impl RunState {
         inner.release(ticket.seq);
         let Some(slot) = inner.slots.get_mut(&ticket.seq).filter(|slot| !slot.abandoned) else { return };
         slot.abandoned = true;
+        slot.waker = None;
         match slot.phase {
             Phase::Done(_) => drop(inner.slots.remove(&ticket.seq)),
             Phase::Issued { kind: Kind::Child { is_started: true, .. }, .. } if until == Until::Started => {}
@@ -127,21 +156,27 @@ impl RunState {
 
     /// Cancels a future that was dropped unfinished.
     pub(crate) fn abandon(&self, ticket: Ticket) {
-        // Dropping the whole workflow cancels nothing, and the state may already be borrowed then.
-        if let Ok(mut inner) = self.inner.try_borrow_mut()
-            && !inner.closing
-        {
-            let is_interrupted = inner.cancelled && self.shields.get() == 0;
-            match inner.slots.get_mut(&ticket.seq) {
-                // The cancellation has ended another branch, and that drops the shielded scope from the outside.
-                Some(slot @ Slot { is_shielded: true, phase: Phase::Queued | Phase::Issued { .. }, .. })
-                    if is_interrupted && ticket.seq.series != Series::Timer =>
-                {
-                    slot.abandoned = true;
-                    inner.detached.insert(ticket.seq, Until::Finished);
-                }
-                _ => inner.abandon(ticket.seq),
+        // An eviction or a panic cancels nothing, and the state may already be borrowed then.
+        if RunState::current().is_none() {
+            return;
+        }
+        let inner = &mut *self.inner.borrow_mut();
+        self.check_dropped_call(inner, ticket.seq);
+        if inner.closing {
+            return;
+        }
+
+        let is_interrupted = inner.cancelled && self.shields.get() == 0;
+        match inner.slots.get_mut(&ticket.seq) {
+            // The cancellation has ended another branch, and that drops the shielded scope from the outside.
+            Some(slot @ Slot { is_shielded: true, phase: Phase::Queued | Phase::Issued { .. }, .. })
+                if is_interrupted && ticket.seq.series != Series::Timer =>
+            {
+                slot.abandoned = true;
+                slot.waker = None;
+                inner.detached.insert(ticket.seq, Until::Finished);
             }
+            _ => inner.abandon(ticket.seq),
         }
     }
 
@@ -153,20 +188,27 @@ impl RunState {
         output
     }
 
-    /// Reports a shielded scope that a cancellation has ended from the outside.
-    pub(crate) fn drop_shield(&self, at: CallSite) {
-        let is_live = |inner: &Inner| inner.cancelled && !inner.closing && !inner.replaying;
-        if self.shields.get() == 0 && self.inner.try_borrow().is_ok_and(|inner| is_live(&inner)) {
-            self.warn(&format!(
-                "dropped the shielded cleanup at {at} before its end; only the calls in flight finish"
-            ));
-        }
+    pub(crate) fn open_signals(&self, name: &str) {
+        self.inner.borrow_mut().signal_names.insert(name.to_owned());
     }
 
-    /// Whether the running code may receive a signal. Its effect must be able to reach the next run.
-    fn delivers_signals(&self) -> bool {
-        let inner = self.inner.borrow();
-        inner.next_run.is_none() && (!inner.holds_signals || self.in_handler.get())
+    /// Notes that the running code asks for a signal. Returns whether it may receive one, whose effect must be able to
+    /// reach the next run.
+    fn ask_for_signal(&self, inner: &mut Inner, wanted: &Handled) -> bool {
+        inner.branches.end_handling(wanted);
+        let is_held =
+            inner.signal_holds > 0 && inner.handler_conditions.is_empty() && !self.is_in_handler(inner);
+        inner.next_run.is_none() && !is_held
+    }
+
+    fn receive_signal(&self, inner: &mut Inner, wanted: Handled, signal: &Signal) {
+        inner.unread_bytes -= carried_size(&signal.input);
+        inner.last_call = LastCall::new(format!("signal {:?} received", wanted.name), None);
+        inner.dropped.last_received = Received::Message;
+        // The handler of an update ends with its reply.
+        if !self.in_handler.get() {
+            inner.branches.begin_handling(wanted);
+        }
     }
 
     /// Advances the logical clock. Its values identify waits, and order state changes and update acceptances.
@@ -184,26 +226,31 @@ impl RunState {
         &self,
         name: &str,
         wait: u64,
+        at: CallSite,
         waker: &Waker,
-    ) -> Poll<Result<Payloads, Cancelled>> {
-        let (is_interrupted, delivers) = (self.is_interrupted(), self.delivers_signals());
+    ) -> Poll<Result<Signal, Cancelled>> {
+        let is_interrupted = self.is_interrupted();
         let inner = &mut *self.inner.borrow_mut();
+        if is_interrupted && inner.branches.ignores_cancellation() {
+            return Poll::Pending;
+        }
+
+        let wanted = Handled { name: name.to_owned(), is_optional: inner.branches.has_deadline() };
+        let may_receive = self.ask_for_signal(inner, &wanted);
+        let pending = inner.new_wait(at, waker);
+
         let channel = inner.channels.entry(name.to_owned()).or_default();
         channel.waits.remove(&wait);
         if is_interrupted {
             return Poll::Ready(Err(Cancelled));
         }
-        if channel.queue.is_empty() || !delivers {
-            channel.waits.insert(wait, waker.clone());
+        let Some(signal) = channel.queue.pop_front_if(|_| may_receive && !inner.branches.yields()) else {
+            channel.waits.insert(wait, pending);
             return Poll::Pending;
-        }
-        match inner.take_message(name) {
-            Some(input) => {
-                inner.last_call = LastCall::new(format!("signal {name:?} received"), None);
-                Poll::Ready(Ok(input))
-            }
-            None => Poll::Pending,
-        }
+        };
+
+        self.receive_signal(inner, wanted, &signal);
+        Poll::Ready(Ok(signal))
     }
 
     pub(crate) fn poll_condition(
@@ -216,10 +263,14 @@ impl RunState {
         let is_interrupted = self.is_interrupted();
         let inner = &mut *self.inner.borrow_mut();
         if !holds && !is_interrupted {
-            inner.conditions.insert(wait, (at, waker.clone()));
+            inner.conditions.insert(wait, inner.new_wait(at, waker));
+            if self.is_in_handler(inner) && inner.handler_conditions.insert(wait) && inner.signal_holds > 0 {
+                inner.channels.values_mut().for_each(Channel::wake_all);
+            }
             return Poll::Pending;
         }
         inner.conditions.remove(&wait);
+        inner.handler_conditions.remove(&wait);
         inner.conditions_stale = true;
         Poll::Ready(if is_interrupted { Err(Cancelled) } else { Ok(()) })
     }
@@ -227,6 +278,7 @@ impl RunState {
     pub(crate) fn forget_condition(&self, wait: u64) {
         if let Ok(mut inner) = self.inner.try_borrow_mut() {
             inner.conditions.remove(&wait);
+            inner.handler_conditions.remove(&wait);
         }
     }
 
@@ -254,16 +306,17 @@ impl RunState {
 
     /// Takes a signal without waiting. Signals later in the current step are included, because the server allows the
     /// run to close once it has delivered them.
-    pub(crate) fn try_signal(&self, name: &str) -> Option<Payloads> {
-        if !self.delivers_signals() {
+    pub(crate) fn try_signal(&self, name: &str) -> Option<Signal> {
+        let inner = &mut *self.inner.borrow_mut();
+        let wanted = Handled { name: name.to_owned(), is_optional: true };
+        if !self.ask_for_signal(inner, &wanted) {
             return None;
         }
-        let inner = &mut *self.inner.borrow_mut();
-        inner.take_message(name).or_else(|| {
-            let (_, input) = inner.upcoming.get_mut(name)?.pop_front()?;
-            inner.unread_bytes -= carried_size(&input);
-            Some(input)
-        })
+
+        let queued = inner.channels.get_mut(name).and_then(|channel| channel.queue.pop_front());
+        let signal = queued.or_else(|| inner.upcoming.get_mut(name)?.pop_front())?;
+        self.receive_signal(inner, wanted, &signal);
+        Some(signal)
     }
 
     pub(crate) fn forget_signal_wait(&self, name: &str, wait: u64) {
@@ -274,12 +327,12 @@ impl RunState {
         }
     }
 
-    pub(crate) fn poll_cancelled(&self, wait: u64, waker: &Waker) -> Poll<()> {
+    pub(crate) fn poll_cancelled(&self, wait: u64, at: CallSite, waker: &Waker) -> Poll<()> {
         let inner = &mut *self.inner.borrow_mut();
         if inner.cancelled {
             return Poll::Ready(());
         }
-        inner.cancel_waits.insert(wait, waker.clone());
+        inner.cancel_waits.insert(wait, inner.new_wait(at, waker));
         Poll::Pending
     }
 
@@ -298,22 +351,22 @@ impl RunState {
             return (seq, Some(Recorded::Compute));
         }
         match inner.ahead.values.remove(&seq) {
-            Some((recorded, data)) if recorded == name => {
+            Some((recorded, event_id, data)) if recorded == name => {
                 inner.push(Command::Value { seq, name: name.to_owned(), data: data.clone() });
-                (seq, Some(Recorded::Known(data)))
+                (seq, Some(Recorded::Known { event_id, data }))
             }
             other => {
                 let recorded = match other {
-                    Some((recorded, _)) => format!("the value {recorded:?} (id {seq})"),
+                    Some((recorded, ..)) => format!("the value {recorded:?} (id {seq})"),
                     None => format!("no value with id {seq} in this workflow task"),
                 };
-                inner.divergence = Some(Box::new(Divergence {
+                inner.task_error.get_or_insert(TaskError::Divergence(Box::new(Divergence {
                     event_id: inner.ahead.closing_event_id,
                     recorded,
                     produced: format!("RecordMarker(value {name:?}, id {seq})"),
                     after: inner.last_call.to_string(),
                     advice: None,
-                }));
+                })));
                 (seq, None)
             }
         }
@@ -352,13 +405,22 @@ impl RunState {
         inner.push(Command::Memo(fields));
     }
 
-    /// The next run, with all inherited attributes.
+    /// The next run. It inherits the memo and the search attributes later, because a handler may still change them.
     pub(crate) fn next_run_of(&self, workflow: &str, input: Payloads) -> ContinueAsNew {
-        ContinueAsNew { workflow: workflow.to_owned(), input, ..self.inner.borrow().inherited.clone() }
+        let mut next =
+            ContinueAsNew { workflow: workflow.to_owned(), input, ..self.inner.borrow().inherited.clone() };
+        next.memo.clear();
+        next.search_attributes.clear();
+        next
     }
 
-    pub(crate) fn continue_as_new(&self, next: ContinueAsNew) {
+    pub(crate) fn continue_as_new(&self, mut next: ContinueAsNew) {
         let inner = &mut *self.inner.borrow_mut();
+        let inherited = inner.inherited.clone();
+        next.memo = inherited.memo.into_iter().chain(next.memo).collect();
+        next.search_attributes =
+            inherited.search_attributes.into_iter().chain(next.search_attributes).collect();
+
         inner.last_call = LastCall::new("continue_as_new", None);
         inner.next_run = Some(next);
     }
@@ -382,6 +444,10 @@ impl RunState {
 
     pub(crate) fn is_cancelled(&self) -> bool {
         self.inner.borrow().cancelled
+    }
+
+    pub(crate) fn has_new_version(&self) -> bool {
+        self.inner.borrow().has_new_version
     }
 
     pub(crate) fn history(&self) -> (i64, i64, bool) {
@@ -410,11 +476,15 @@ impl RunState {
         let ticket = self.ticket(series);
         let inner = &mut *self.inner.borrow_mut();
         inner.last_call = LastCall::new(what.clone(), Some(at));
+        let command = make(ticket.seq);
+        let input_hash = hash_input(&what, command.input().map_or(&[], |(input, _)| input));
+        self.check_repeated_call(inner, &what, at, input_hash);
+
         if inner.cancelled && !ticket.shielded {
-            inner.add_slot(ticket.seq, what, Phase::Withheld(Box::new(make(ticket.seq))));
+            inner.add_slot(ticket.seq, what, at, input_hash, Phase::Withheld(Box::new(command)));
         } else {
-            inner.push(make(ticket.seq));
-            inner.add_slot(ticket.seq, what, Phase::Queued);
+            inner.push(command);
+            inner.add_slot(ticket.seq, what, at, input_hash, Phase::Queued);
         }
         ticket
     }

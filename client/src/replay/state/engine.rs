@@ -1,5 +1,6 @@
 //! Operations of the engine on the shared state, as it applies events.
 
+use std::collections::BTreeMap;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -7,15 +8,16 @@ use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::{
-    Channel, Inner, Kind, LocalCall, LocalTask, LookAhead, Phase, QueryHandler, Resolution, RunState, Slot,
-    Until, carried_size, generators,
+    Channel, FIRST_EVENT_ID, Inner, Kind, LocalCall, LocalTask, LookAhead, Phase, QueryHandler, Resolution,
+    RunState, Slot, Until, Wait, generators,
 };
 use crate::error::Error;
 use crate::failure;
-use crate::replay::check::Divergence;
+use crate::replay::TaskError;
 use crate::replay::command::{Command, ContinueAsNew};
 use crate::replay::history::Opening;
 use crate::replay::seq::Seq;
+use crate::workflow::INBOX_SIGNAL;
 
 impl RunState {
     pub(in crate::replay) fn open(&self, opening: &Opening, replaying: bool, ahead: LookAhead) {
@@ -25,19 +27,15 @@ impl RunState {
         inner.history_length = opening.started_event_id;
         inner.history_size_bytes = opening.history_size_bytes;
         inner.suggest_continue_as_new = opening.suggest_continue_as_new;
+        inner.has_new_version = opening.has_new_version;
         inner.ahead = ahead;
         if let Some(run_id) = &opening.reset_run_id {
             (inner.random, inner.child_ids) = generators(run_id);
         }
         for event in &opening.events {
             if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes {
-                let input = signal.input.clone().unwrap_or_default();
-                inner.unread_bytes += carried_size(&input);
-                inner
-                    .upcoming
-                    .entry(signal.signal_name.clone())
-                    .or_default()
-                    .push_back((event.event_id, input));
+                let unread = inner.new_signal(event.event_id, signal.input.clone().unwrap_or_default());
+                inner.upcoming.entry(signal.signal_name.clone()).or_default().push_back(unread);
             }
         }
     }
@@ -48,26 +46,32 @@ impl RunState {
         let Some(slot) = inner.slots.get_mut(&seq) else { return false };
         // A resolved future must not be cancelled; the server would reject the command.
         inner.commands.retain(|command| command.cancels() != Some(seq));
-        if inner.detached.remove(&seq).is_some() && !inner.replaying {
-            let error = match &resolution {
-                Resolution::Failed(failure) => {
-                    Some(failure::to_call_error::<Error>(failure.as_deref()).to_string())
-                }
-                Resolution::Rejected(error) => Some(error.to_string()),
-                _ => None,
-            };
-            if let Some(error) = error {
-                self.warn(&format!("detached {}, which failed: {error}", slot.what));
-            }
+        if let Some(waker) = slot.waker.take() {
+            waker.wake();
         }
-        if slot.abandoned {
-            inner.slots.remove(&seq);
-        } else {
+        if !slot.abandoned {
             slot.phase = Phase::Done(resolution);
-            if let Some(waker) = slot.waker.take() {
-                waker.wake();
-            }
+            slot.resolved_by = self.event_id.get();
+            return true;
         }
+
+        let error = match &resolution {
+            Resolution::Failed(failure) => {
+                Some(failure::to_call_error::<Error>(failure.as_deref()).to_string())
+            }
+            Resolution::Rejected(error) => Some(error.to_string()),
+            _ => None,
+        };
+        if inner.detached.remove(&seq).is_some()
+            && !inner.replaying
+            && let Some(error) = &error
+        {
+            self.warn(&format!("detached {}, which failed: {error}", slot.what));
+        }
+
+        let failure = error.map(|error| format!("{} failed: {error}", slot.what));
+        inner.slots.remove(&seq);
+        self.continue_saga(inner, seq, failure);
         true
     }
 
@@ -99,19 +103,30 @@ impl RunState {
 
     /// Applies a signal event, unless `try_signal` has already consumed it.
     pub(in crate::replay) fn reach_signal(&self, name: &str, event_id: i64) {
-        let inner = &mut *self.inner.borrow_mut();
-        if let Some((_, input)) =
-            inner.upcoming.get_mut(name).and_then(|all| all.pop_front_if(|(id, _)| *id == event_id))
-        {
-            inner.channels.entry(name.to_owned()).or_default().push(input);
+        let mut inner = self.inner.borrow_mut();
+        let upcoming = inner.upcoming.get_mut(name);
+        let Some(signal) = upcoming.and_then(|all| all.pop_front_if(|signal| signal.event_id == event_id))
+        else {
+            return;
+        };
+
+        if self.is_typed(&signal) && inner.lacks_receiver(name) && !inner.closing {
+            inner.task_error.get_or_insert(TaskError::UndeclaredSignal { event_id, name: name.to_owned() });
         }
+        inner.channels.entry(name.to_owned()).or_default().push(signal);
+    }
+
+    /// The names of the unread signals for which the code has never had a receiver.
+    pub(in crate::replay) fn unknown_signals(&self) -> Vec<String> {
+        let inner = self.inner.borrow();
+        inner.channels.keys().filter(|name| inner.lacks_receiver(name)).cloned().collect()
     }
 
     /// Queues a signal carried over from the previous run.
     pub(in crate::replay) fn deliver(&self, name: &str, input: Payloads) {
         let inner = &mut *self.inner.borrow_mut();
-        inner.unread_bytes += carried_size(&input);
-        inner.channels.entry(name.to_owned()).or_default().push(input);
+        let signal = inner.new_signal(FIRST_EVENT_ID, input);
+        inner.channels.entry(name.to_owned()).or_default().push(signal);
     }
 
     pub(in crate::replay) fn cancel(&self) {
@@ -123,7 +138,7 @@ impl RunState {
                 self.warn(&format!("was cancelled, and no longer waits for the detached {}", slot.what));
             }
         }
-        std::mem::take(&mut inner.cancel_waits).into_values().for_each(Waker::wake);
+        std::mem::take(&mut inner.cancel_waits).into_values().for_each(|wait| wait.waker.wake());
         inner.channels.values_mut().for_each(Channel::wake_all);
         inner.updates.values_mut().for_each(|updates| updates.channel.wake_all());
         inner.slots.values_mut().filter_map(|slot| slot.waker.take()).for_each(Waker::wake);
@@ -138,7 +153,7 @@ impl RunState {
     pub(in crate::replay) fn wake_conditions(&self) {
         let inner = &mut *self.inner.borrow_mut();
         if std::mem::take(&mut inner.conditions_stale) {
-            inner.conditions.values().for_each(|(_, waker)| waker.wake_by_ref());
+            inner.conditions.values().for_each(|wait| wait.waker.wake_by_ref());
         }
     }
 
@@ -146,9 +161,10 @@ impl RunState {
         !self.inner.borrow().conditions.is_empty()
     }
 
-    /// Whether a detached call keeps the run open.
+    /// Whether a detached call or a compensation keeps the run open.
     pub(in crate::replay) fn has_detached(&self) -> bool {
-        !self.inner.borrow().detached.is_empty()
+        let inner = self.inner.borrow();
+        !inner.detached.is_empty() || inner.is_compensating()
     }
 
     /// Whether the code waits for something that an event can resolve.
@@ -157,7 +173,7 @@ impl RunState {
         !inner.cancel_waits.is_empty()
             || inner.channels.values().any(|channel| !channel.waits.is_empty())
             || inner.updates.values().any(|updates| !updates.channel.waits.is_empty())
-            || inner.slots.values().any(|slot| !slot.abandoned && slot.waker.is_some())
+            || inner.slots.values().any(|slot| slot.waker.is_some())
     }
 
     /// Emits the cancel commands of futures dropped during a poll, in sequence order.
@@ -188,6 +204,7 @@ impl RunState {
             let kind = match command {
                 Command::ScheduleActivity(activity) => Kind::Activity {
                     is_awaited: activity.options.heartbeat.is_some() || activity.options.wait_cancelled,
+                    is_awaited_on_drop: activity.options.wait_cancelled,
                 },
                 Command::StartChild(start) => Kind::Child {
                     id: start.attributes.workflow_id.clone(),
@@ -261,10 +278,6 @@ impl RunState {
         }
     }
 
-    pub(in crate::replay) fn take_divergence(&self) -> Option<Box<Divergence>> {
-        self.inner.borrow_mut().divergence.take()
-    }
-
     pub(in crate::replay) fn has_next_run(&self) -> bool {
         self.inner.borrow().next_run.is_some()
     }
@@ -286,7 +299,7 @@ impl RunState {
         inner.unread_bytes = 0;
         let mut unread = Vec::new();
         for (name, channel) in &mut inner.channels {
-            unread.extend(channel.queue.drain(..).map(|input| (name.clone(), input)));
+            unread.extend(channel.queue.drain(..).map(|signal| (name.clone(), signal.input)));
         }
         unread
     }
@@ -316,21 +329,42 @@ impl RunState {
     /// One line per pending wait, for the stack trace query.
     pub(in crate::replay) fn waits(&self) -> Vec<String> {
         let inner = self.inner.borrow();
-        let slots = inner.slots.iter().filter(|(_, slot)| !slot.abandoned && slot.waker.is_some());
-        let slots = slots.map(|(seq, slot)| format!("{} (id {seq})", slot.what));
-        let signals = inner.channels.iter().filter(|(_, channel)| !channel.waits.is_empty());
-        let signals = signals.map(|(name, _)| format!("signal {name:?}"));
-        let cancel = (!inner.cancel_waits.is_empty()).then(|| "cancellation".to_owned());
-        let updates = inner.updates.iter().filter(|(_, updates)| !updates.channel.waits.is_empty());
-        let updates = updates.map(|(name, _)| format!("update {name:?}"));
-        let conditions = inner.conditions.values().map(|(at, _)| format!("condition at {at}"));
-        let detached =
-            inner.detached.keys().filter_map(|seq| Some(format!("detached {}", inner.slots.get(seq)?.what)));
-        slots.chain(signals).chain(updates).chain(conditions).chain(detached).chain(cancel).collect()
+        let mut lines = Vec::new();
+        for (seq, Slot { what, at, waker, .. }) in &inner.slots {
+            if inner.detached.contains_key(seq) {
+                lines.push(format!("detached {what} at {at}"));
+            } else if waker.is_some() || inner.is_compensation_waiting_for(*seq) {
+                lines.push(format!("{what} (id {seq}) at {at}"));
+            }
+        }
+
+        let mut add = |what: &str, waits: &BTreeMap<u64, Wait>| {
+            lines.extend(waits.values().map(|wait| format!("{what} at {}", wait.at)));
+        };
+        for (name, channel) in &inner.channels {
+            add(&format!("signal {name:?}"), &channel.waits);
+        }
+        for (name, updates) in &inner.updates {
+            add(&format!("update {name:?}"), &updates.channel.waits);
+        }
+        add("condition", &inner.conditions);
+        add("cancellation", &inner.cancel_waits);
+
+        for name in self.awaited_handlers() {
+            lines.push(format!(
+                "the branch that handles a signal {name:?}, unless it is in `cx.cancellable(..)`"
+            ));
+        }
+        lines
     }
 }
 
 impl Inner {
+    /// Parameters get their receivers at the start, but the inbox only when it is used.
+    fn lacks_receiver(&self, signal: &str) -> bool {
+        signal != INBOX_SIGNAL && !self.signal_names.contains(signal)
+    }
+
     pub(super) fn emit_cancels(&mut self) {
         for seq in std::mem::take(&mut self.pending_cancels) {
             match self.slots.get(&seq).map(|slot| &slot.phase) {

@@ -13,8 +13,11 @@ use std::time::Duration;
 use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::failure::v1::Failure;
 
+use super::dropped::Received;
 use super::{Channel, Inner, LastCall, RunState};
+use crate::codec::CodecError;
 use crate::failure;
+use crate::replay::TaskError;
 use crate::replay::command::{CallSite, Command};
 use crate::replay::update::Update;
 
@@ -38,7 +41,7 @@ pub(crate) struct Validator {
 /// The updates of one name.
 pub(super) struct Updates {
     pub(super) channel: Channel<Accepted>,
-    check_type: fn(&Payloads) -> Verdict,
+    check_type: fn(&Payloads) -> Result<(), CodecError>,
     validators: Vec<Validator>,
     receivers: usize,
     /// The number of updates that were received and are not answered yet.
@@ -65,13 +68,13 @@ impl Drop for Drain {
     }
 }
 
-/// Keeps signals for the next run until it is dropped.
+/// Keeps signals from all but the running handlers until it is dropped.
 pub(crate) struct SignalHold<'a>(&'a RunState);
 
 impl Drop for SignalHold<'_> {
     fn drop(&mut self) {
         if let Ok(mut inner) = self.0.inner.try_borrow_mut() {
-            inner.holds_signals = false;
+            inner.signal_holds -= 1;
             inner.channels.values_mut().for_each(Channel::wake_all);
         }
     }
@@ -80,7 +83,7 @@ impl Drop for SignalHold<'_> {
 /// Operations of workflow code.
 impl RunState {
     /// Adds a receiver.
-    pub(crate) fn open_updates(&self, name: &str, check_type: fn(&Payloads) -> Verdict) {
+    pub(crate) fn open_updates(&self, name: &str, check_type: fn(&Payloads) -> Result<(), CodecError>) {
         let inner = &mut *self.inner.borrow_mut();
         let updates = inner.updates.entry(name.to_owned()).or_insert_with(|| Updates {
             channel: Channel::default(),
@@ -114,6 +117,7 @@ impl RunState {
             let updates = inner.updates.get_mut(name).filter(|_| inner.next_run.is_none())?;
             let accepted = updates.channel.queue.pop_front()?;
             updates.in_progress += 1;
+            inner.dropped.last_received = Received::Message;
             inner.last_call = LastCall::new(format!("update {name:?} received"), None);
             (accepted, updates.validators.clone())
         };
@@ -126,8 +130,9 @@ impl RunState {
         self.with_updates(name, |updates| updates.expected = true);
     }
 
-    pub(crate) fn wait_for_update(&self, name: &str, wait: u64, waker: &Waker) {
-        self.with_updates(name, |updates| drop(updates.channel.waits.insert(wait, waker.clone())));
+    pub(crate) fn wait_for_update(&self, name: &str, wait: u64, at: CallSite, waker: &Waker) {
+        let pending = self.inner.borrow().new_wait(at, waker);
+        self.with_updates(name, |updates| drop(updates.channel.waits.insert(wait, pending)));
     }
 
     pub(crate) fn forget_update_wait(&self, name: &str, wait: u64) {
@@ -156,7 +161,7 @@ impl RunState {
     }
 
     pub(crate) fn hold_signals(&self) -> SignalHold<'_> {
-        self.inner.borrow_mut().holds_signals = true;
+        self.inner.borrow_mut().signal_holds += 1;
         SignalHold(self)
     }
 
@@ -171,7 +176,8 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         if inner.drains > 0 && inner.history_length >= DRAIN_WARNING_EVENTS && !inner.replaying {
             self.warn(
-                "has a long history, but cannot continue as new until it has handled its updates and signals",
+                "has a long history, but cannot continue as new until it has handled its updates and signals. \
+                 `temporal workflow stack` shows what it waits for",
             );
         }
         inner.add_drain();
@@ -227,8 +233,25 @@ impl RunState {
                 }
             }
         };
-        run_check(&check_type, input)?;
+        run_check(&|input| check_type(input).map_err(|error| error.to_string()), input)?;
         validators.iter().try_for_each(|validator| run_check(&*validator.check, input))
+    }
+
+    /// Fails if an update that was once accepted no longer decodes.
+    pub(in crate::replay) fn check_accepted_update(
+        &self,
+        event_id: i64,
+        name: &str,
+        input: &Payloads,
+    ) -> Result<(), TaskError> {
+        let Some(check_type) = self.inner.borrow().updates.get(name).map(|updates| updates.check_type) else {
+            return Ok(());
+        };
+
+        let decode = || self.decode(event_id, || format!("the update {name:?}"), || check_type(input));
+        catch_unwind(AssertUnwindSafe(decode))
+            .map_err(|panic| TaskError::Panicked(failure::panic_message(&*panic)))?;
+        self.check_task()
     }
 
     /// Accepts an update and queues it for workflow code, if its name is known.

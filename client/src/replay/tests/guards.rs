@@ -121,7 +121,7 @@ fn a_mismatched_input_fails_the_task_but_not_the_workflow() {
     let mut sim = Sim::new(takes_a_number, 7);
     sim.change_code(takes_a_text);
     let error = sim.try_task().unwrap_err();
-    assert!(matches!(error, TaskError::Input(_)), "{error}");
+    assert!(matches!(error, TaskError::Undecodable { event_id: 1, .. }), "{error}");
 }
 
 struct Loud<'a>(&'a Cx);

@@ -125,7 +125,7 @@ fn an_undecodable_signal_is_skipped() {
     let mut sim = Sim::new(race, ());
     sim.task();
     sim.signal("inbox", 17);
-    assert_eq!(sim.task(), "");
+    assert_eq!(sim.task(), "RecordMarker(skipped signal \"inbox\")");
     sim.signal("inbox", "fits");
     assert_eq!(sim.task(), "CancelTimer(id 1), RequestCancelActivity(id 1), StartTimer(id 2, 1s)");
 }
@@ -254,7 +254,8 @@ fn queries_are_answered_from_the_current_state() {
     assert_eq!(sim.query("double"), Ok(json!(42)));
     assert_eq!(sim.query("times"), Ok(json!(210)));
     assert_eq!(sim.query("state"), Ok(json!(21)));
-    assert_eq!(sim.query("__stack_trace"), Ok(json!("signal \"number\"")));
+    let stack = sim.query("__stack_trace").unwrap();
+    assert!(stack.as_str().unwrap().starts_with(concat!("signal \"number\" at ", file!())), "{stack}");
     let error = sim.query("triple").unwrap_err();
     assert!(error.contains("double, state, times"), "{error}");
 }
@@ -430,7 +431,11 @@ fn local_activities_record_markers_in_completion_order() {
     let mut left = 3;
     let commands = sim.task_with_locals(|_| {
         left -= 1;
-        if left > 0 { Ok(codec::encode("ok").unwrap()) } else { Err(Box::new(declined("PayError", 1))) }
+        if left > 0 {
+            Ok(codec::encode("ok").unwrap())
+        } else {
+            Err(Box::new(declined("PayError", PayError { cents: 1 })))
+        }
     });
     assert_eq!(
         commands,
@@ -614,11 +619,17 @@ fn a_cancellation_carries_over_continue_as_new() {
     assert_eq!(sim.next_run(counts).task(), "CancelWorkflow");
 }
 
+#[derive(Serialize, Deserialize)]
+struct Cached {
+    #[serde(skip)]
+    skipped: bool,
+}
+
 #[workflow]
 async fn lossy(cx: &Cx) -> Result<String> {
-    let (nested, root) = cx.run("lossy", || (Some(None::<u8>), 10_f64.sqrt() / 7.0)).await;
+    let (cached, root) = cx.run("lossy", || (Cached { skipped: true }, 10_f64.sqrt() / 7.0)).await;
     assert_eq!(root.to_bits(), (10_f64.sqrt() / 7.0).to_bits());
-    Ok(cx.call(charge, u64::from(nested.is_some())).await?)
+    Ok(cx.call(charge, u64::from(cached.skipped)).await?)
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! An in-memory server for one workflow.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +12,7 @@ use everlog_proto::api::enums::v1::EventType;
 use everlog_proto::api::failure::v1::Failure;
 use everlog_proto::api::history::v1::history_event::Attributes;
 use everlog_proto::api::history::v1::*;
-use everlog_proto::api::update::v1::{Input, Meta, Rejection, Request};
+use everlog_proto::api::update::v1::{Input, Meta, Outcome, Rejection, Request, outcome};
 use prost::Message as _;
 use prost_types::Timestamp;
 use serde::Serialize;
@@ -36,6 +38,7 @@ pub(super) struct Sim {
     /// The updates of the next task.
     updates: Vec<Update>,
     outcomes: BTreeMap<String, Result<Payloads, Box<Failure>>>,
+    problems: Rc<RefCell<Vec<String>>>,
 }
 
 impl Sim {
@@ -48,6 +51,7 @@ impl Sim {
             is_long: false,
             updates: Vec::new(),
             outcomes: BTreeMap::new(),
+            problems: Rc::default(),
         }
     }
 
@@ -204,11 +208,20 @@ impl Sim {
     }
 
     pub(super) fn signal(&mut self, name: &str, message: impl Serialize) {
+        self.add_signal(name, codec::encode_one(&message).unwrap());
+    }
+
+    /// A signal as `handle.signal` sends it.
+    pub(super) fn typed_signal<T: Serialize>(&mut self, name: &str, message: T) {
+        self.add_signal(name, codec::encode_signal::<T>(self.definition.name, message).unwrap());
+    }
+
+    fn add_signal(&mut self, name: &str, input: Payloads) {
         self.add(
             EventType::WorkflowExecutionSignaled,
             Attributes::WorkflowExecutionSignaledEventAttributes(WorkflowExecutionSignaledEventAttributes {
                 signal_name: name.into(),
-                input: Some(codec::encode_one(&message).unwrap()),
+                input: Some(input),
                 ..Default::default()
             }),
         );
@@ -261,6 +274,11 @@ impl Sim {
         run.advance(steps(self.events.clone(), 0, 0)?)
     }
 
+    /// The problems that the worker would have logged, one on each line.
+    pub(super) fn problems(&self) -> String {
+        self.problems.borrow().join("\n")
+    }
+
     /// The history, one line per event.
     pub(super) fn history(&self) -> String {
         self.events.iter().map(|event| format!("{} {}\n", event.event_id, describe(event))).collect()
@@ -302,7 +320,12 @@ impl Sim {
     fn bring_up(&mut self) -> Result<Run, TaskError> {
         let mut run = match self.run.take() {
             Some(run) => run,
-            None => self.fresh()?,
+            None => {
+                let problems = Rc::clone(&self.problems);
+                self.fresh()?.on_problem(move |severity, text| {
+                    problems.borrow_mut().push(format!("{severity:?}: {text}"))
+                })
+            }
         };
         run.expect(self.updates.clone());
         run.advance(steps(self.events.clone(), run.last_event_id(), self.last_id())?)?;
@@ -394,6 +417,9 @@ impl Sim {
             ),
             Command::Patch { id, deprecated } => self.marker(marker::patch(id, deprecated).unwrap()),
             Command::Value { seq, name, data } => self.marker(marker::value(seq, name, data).unwrap()),
+            Command::SkipSignal { name, number } => {
+                self.marker(marker::skipped_signal(name, number).unwrap())
+            }
             Command::LocalResult { seq, call, attempt, result } => {
                 self.marker(marker::local(seq, *call, attempt, result).unwrap());
             }
@@ -414,10 +440,13 @@ impl Sim {
                 )),
             ),
             Command::AnswerUpdate { id, outcome } => {
-                self.outcomes.insert(id.clone(), outcome);
+                self.outcomes.insert(id.clone(), outcome.clone());
+                let value =
+                    outcome.map_or_else(|failure| outcome::Value::Failure(*failure), outcome::Value::Success);
+                let outcome = Some(Outcome { value: Some(value), ..Default::default() });
                 let meta = Some(Meta { update_id: id, ..Default::default() });
                 let completed =
-                    WorkflowExecutionUpdateCompletedEventAttributes { meta, ..Default::default() };
+                    WorkflowExecutionUpdateCompletedEventAttributes { meta, outcome, ..Default::default() };
                 self.add(
                     EventType::WorkflowExecutionUpdateCompleted,
                     Attributes::WorkflowExecutionUpdateCompletedEventAttributes(completed),

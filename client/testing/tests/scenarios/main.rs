@@ -7,6 +7,7 @@ mod cluster;
 mod guide;
 mod handles;
 mod locals;
+mod long_lives;
 mod operations;
 mod resets;
 mod schedules;

@@ -61,7 +61,7 @@ async fn reapplied_updates_survive_continue_as_new(env: &Env) -> Result<()> {
     Ok(())
 }
 
-async fn reset(env: &Env, id: &str, workflow_task_finish_event_id: i64) -> Result<()> {
+pub(crate) async fn reset(env: &Env, id: &str, workflow_task_finish_event_id: i64) -> Result<()> {
     let reset = ResetWorkflowExecutionRequest {
         namespace: "default".into(),
         workflow_execution: Some(WorkflowExecution { workflow_id: id.into(), ..Default::default() }),

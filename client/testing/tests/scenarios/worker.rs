@@ -29,7 +29,11 @@ async fn a_worker_warns_of_failed_attempts_and_changed_inputs(env: &Env) -> Resu
     assert_eq!(worker.run_during(handle.result()).await??, 30);
     let warnings: String = warnings.try_iter().collect();
     assert!(warnings.contains("sold out") && warnings.contains("BTreeSet"), "{warnings}");
-    let strict = Replayer::new().workflow(fulfil).check(&handle.history().await?);
+
+    let history = handle.history().await?;
+    let replayer = Replayer::new().workflow(fulfil);
+    assert!(replayer.check(&history)?.warnings.concat().contains("BTreeSet"));
+    let strict = replayer.strict_inputs().check(&history);
     assert!(strict.expect_err("another order").to_string().contains("BTreeSet"));
     Ok(())
 }

@@ -179,3 +179,58 @@ async fn a_node_leaves_its_process_alone() {
     eventually("closed files", is_closed).await;
     println!("end");
 }
+
+/// Sends the token of its first attempt, which never ends.
+#[activity(start_to_close = "24h", retry(initial = "10ms"))]
+async fn transcode(acx: &Acx, is_left_open: bool) -> Result<u32> {
+    if acx.attempt() > 1 {
+        return Ok(acx.attempt());
+    }
+    acx.heartbeat(&acx.token());
+    if is_left_open {
+        match acx.leave_open().await {}
+    }
+    std::future::pending().await
+}
+
+#[workflow]
+async fn video(cx: &Cx) -> Result<(u32, bool)> {
+    let only_once = cx.call(transcode, false).retry(Retry::none());
+    let attempt = cx.call(transcode, false).await?;
+    Ok((attempt, matches!(only_once.await, Err(CallError::Timeout(..)))))
+}
+
+#[tokio::test]
+async fn the_attempts_of_the_last_process_time_out_at_once_unless_they_were_left_open() -> Result<()> {
+    let dir = tempdir()?;
+    let worker = |client: &Client| Worker::new(client, client.queue()).workflow(video).activity(transcode);
+
+    let everlog = Everlog::open(&dir).await?;
+    let client = everlog.client();
+    let handle = client.start(video, ()).id("video").await?;
+    let alone = client.start_activity(transcode, false).id("alone").await?;
+    let left_open = client.start_activity(transcode, true).id("left open").await?;
+    let started = eventually("all attempts run", || async {
+        for activity in handle.describe().await.ok()?.pending_activities.first_chunk::<2>()? {
+            activity.last_heartbeat::<String>()?;
+        }
+        alone.describe().await.ok()?.last_heartbeat::<String>()?;
+        let described = left_open.describe().await.ok()?;
+        described.raw.info.as_ref()?.heartbeat_details.as_ref()?.payloads.get(1)?;
+        described.last_heartbeat::<String>()
+    });
+    let token = tokio::select! {
+        token = started => token,
+        stopped = worker(client).run_until(std::future::pending()) => panic!("{stopped:?}"),
+    };
+    drop(everlog);
+
+    let everlog = Everlog::open(&dir).await?;
+    let client = everlog.client();
+    let resumed = async {
+        assert_eq!(client.handle::<video>("video").result().await?, (2, true));
+        assert_eq!(client.activity_handle::<transcode>("alone").result().await?, 2);
+        Ok(client.activity(token).complete(7).await?)
+    };
+    worker(client).run_during(tokio::time::timeout(Duration::from_secs(120), resumed)).await??
+}

@@ -12,11 +12,12 @@ enum Part {
 
 #[activity(start_to_close = "10s", retry(max = 3))]
 async fn book(part: Part) -> Result<()> {
-    // The booking system is called here, with `acx.idempotency_key()`.
+    // The booking system is called here, with the workflow id and the part as the key.
     println!("{part:?}");
     Ok(())
 }
 
+/// Succeeds also if the part was never booked.
 #[activity(start_to_close = "10s")]
 async fn cancel(part: Part) -> Result<()> {
     println!("{part:?}");
@@ -25,26 +26,17 @@ async fn cancel(part: Part) -> Result<()> {
 
 #[workflow]
 async fn trip(cx: &Cx, parts: Vec<Part>) -> Result<()> {
-    let mut booked = Vec::new();
-    for part in parts {
-        if let Err(error) = cx.call(book, &part).wait_cancelled().await {
-            // Shielded, so that a cancelled trip is compensated too.
-            cx.shielded(async {
-                for part in booked.into_iter().rev() {
-                    cx.call(cancel, part).await?;
-                }
-                Ok::<_, Error>(())
-            })
-            .await?;
-            return Err(error.into());
+    cx.saga(async |saga| {
+        for part in &parts {
+            saga.step(cx.call(book, part), cx.call(cancel, part)).await?;
         }
-        booked.push(part);
-    }
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 #[everlog_testing::test]
-async fn what_was_booked_is_cancelled_in_reverse(env: &Env) -> Result<()> {
+async fn every_attempted_part_is_cancelled_in_reverse(env: &Env) -> Result<()> {
     env.mock(book, |part| match part {
         Part::Car => Err(Error::permanent("no car is left")),
         _ => Ok(()),
@@ -52,6 +44,6 @@ async fn what_was_booked_is_cancelled_in_reverse(env: &Env) -> Result<()> {
     env.activity(cancel);
     let booked = env.start(trip, vec![Part::Flight, Part::Hotel, Part::Car]).await?.result().await;
     assert!(booked.expect_err("there is no car").to_string().contains("no car is left"));
-    assert_eq!(env.calls(cancel), [Part::Hotel, Part::Flight]);
+    assert_eq!(env.calls(cancel), [Part::Car, Part::Hotel, Part::Flight]);
     Ok(())
 }

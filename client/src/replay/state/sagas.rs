@@ -1,0 +1,149 @@
+//! The compensations of sagas. The engine runs them, so that they finish even if the saga's future is dropped.
+//!
+//! A compensation is a withheld call. Once a saga has failed, its steps and compensations are abandoned, and so each
+//! has a slot exactly until it has ended.
+
+use super::branches::BranchId;
+use super::{Inner, Phase, RunState, Ticket};
+use crate::error::Severity;
+use crate::replay::seq::Seq;
+
+#[derive(Default)]
+pub(super) struct Saga {
+    /// The branch that runs it. `None` once its future is dropped.
+    pub(super) branch: Option<BranchId>,
+    /// The calls that must end before the next compensation starts.
+    running: Vec<Seq>,
+    /// In the order of their registration.
+    compensations: Vec<Seq>,
+    has_failed: bool,
+    /// The compensation that was started last.
+    compensating: Option<Seq>,
+    /// A description of each compensation that has failed.
+    failures: Vec<String>,
+}
+
+impl Saga {
+    fn unfinished(&self) -> Vec<Seq> {
+        [&self.compensations[..], &self.running].concat()
+    }
+}
+
+impl RunState {
+    pub(crate) fn begin_saga(&self) -> u64 {
+        let id = self.tick();
+        let inner = &mut *self.inner.borrow_mut();
+        inner.sagas.insert(id, Saga { branch: Some(inner.branches.current), ..Saga::default() });
+        id
+    }
+
+    /// Registers a step, and withholds its compensation. Panics if that has been sent to the server.
+    pub(crate) fn add_step(&self, id: u64, step: Ticket, compensation: Ticket) {
+        let inner = &mut *self.inner.borrow_mut();
+        let slot = inner.slots.get_mut(&compensation.seq).expect("an unfinished call has a slot");
+        if let Some(at) =
+            inner.commands.iter().rposition(|command| command.begins() == Some(compensation.seq))
+        {
+            slot.phase = Phase::Withheld(Box::new(inner.commands.remove(at)));
+        }
+        assert!(
+            matches!(slot.phase, Phase::Withheld(_)),
+            "saga.step: the compensation has already started; create both calls in its arguments"
+        );
+        slot.abandoned = true;
+
+        let saga = inner.saga(id);
+        saga.running.push(step.seq);
+        saga.compensations.push(compensation.seq);
+    }
+
+    /// Ends a saga without its remaining compensations. Returns the failures of those that have run.
+    pub(crate) fn end_saga(&self, id: u64) -> Vec<String> {
+        let inner = &mut *self.inner.borrow_mut();
+        let saga = inner.sagas.remove(&id).expect("a saga ends once");
+        for seq in saga.compensations {
+            inner.slots.remove(&seq);
+        }
+        saga.failures
+    }
+
+    /// Cancels the steps and begins the compensations, unless that is done. Returns the calls that have yet to end.
+    pub(crate) fn compensate(&self, id: u64) -> Vec<Seq> {
+        let inner = &mut *self.inner.borrow_mut();
+        if !std::mem::replace(&mut inner.saga(id).has_failed, true) {
+            for step in inner.saga(id).running.clone() {
+                inner.abandon(step);
+            }
+            // A later saga that was dropped may be nested in this one, and is undone first.
+            let nested = inner.sagas.range(id + 1..).filter(|(_, later)| later.branch.is_none());
+            let nested: Vec<Seq> = nested.flat_map(|(_, later)| later.unfinished()).collect();
+            inner.saga(id).running.extend(nested);
+        }
+
+        let unfinished = inner.saga(id).unfinished();
+        inner.advance_saga(id);
+        unfinished
+    }
+
+    /// Compensates a saga whose future is dropped, unless it has ended.
+    pub(crate) fn drop_saga(&self, id: u64) {
+        match self.inner.borrow_mut().sagas.get_mut(&id) {
+            Some(saga) => saga.branch = None,
+            None => return,
+        }
+        self.keep_waiting_for(&self.compensate(id));
+    }
+
+    /// Whether the future of a saga exists.
+    pub(crate) fn has_saga(&self) -> bool {
+        self.inner.borrow().sagas.values().any(|saga| saga.branch.is_some())
+    }
+
+    /// Starts the compensation that has waited for this call, if there is one.
+    pub(super) fn continue_saga(&self, inner: &mut Inner, ended: Seq, failure: Option<String>) {
+        let compensated = inner.sagas.values_mut().find(|saga| saga.compensating == Some(ended));
+        if let Some((saga, failure)) = compensated.zip(failure) {
+            // A dropped saga cannot return its error.
+            let severity = if saga.branch.is_some() { Severity::Warning } else { Severity::Error };
+            if !inner.replaying {
+                self.report(severity, &format!("could not undo a step of a saga: {failure}"));
+            }
+            saga.failures.push(failure);
+        }
+
+        let waiting = inner.sagas.iter().filter(|(_, saga)| saga.has_failed && saga.running.contains(&ended));
+        for id in Vec::from_iter(waiting.map(|(id, _)| *id)) {
+            inner.advance_saga(id);
+        }
+    }
+}
+
+impl Inner {
+    pub(super) fn is_compensating(&self) -> bool {
+        self.sagas.values().any(|saga| saga.has_failed && !saga.running.is_empty())
+    }
+
+    pub(super) fn is_compensation_waiting_for(&self, seq: Seq) -> bool {
+        self.sagas.values().any(|saga| saga.has_failed && saga.running.contains(&seq))
+    }
+
+    fn saga(&mut self, id: u64) -> &mut Saga {
+        self.sagas.get_mut(&id).expect("a saga outlives its future")
+    }
+
+    fn advance_saga(&mut self, id: u64) {
+        let Some(saga) = self.sagas.get_mut(&id) else { return };
+        saga.running.retain(|seq| self.slots.contains_key(seq));
+        if !saga.running.is_empty() {
+            return;
+        }
+
+        saga.compensating = saga.compensations.pop();
+        if let Some(next) = saga.compensating {
+            saga.running.push(next);
+            self.release(next);
+        } else if saga.branch.is_none() {
+            self.sagas.remove(&id);
+        }
+    }
+}

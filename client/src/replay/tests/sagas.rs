@@ -1,0 +1,130 @@
+//! A saga is undone completely, however it is interrupted.
+
+use super::sim::{Sim, declined};
+use crate::prelude::*;
+
+#[activity(start_to_close = "5s")]
+async fn book() -> Result<()> {
+    Ok(())
+}
+
+#[activity(start_to_close = "5s")]
+async fn undo() -> Result<()> {
+    Ok(())
+}
+
+/// The steps have the ids 1 and 3, and their compensations 2 and 4.
+#[workflow]
+async fn trip(cx: &Cx, form: String, stop: Signals<()>) -> Result<()> {
+    let saga = cx.saga(async |saga| {
+        for _ in 0..2 {
+            saga.step(cx.call(book, ()), cx.call(undo, ())).await?;
+            cx.continue_as_new_if_long(trip, &form).await;
+        }
+        if form == "continues" {
+            match cx.continue_as_new(trip, &form).await {}
+        }
+        Ok(())
+    });
+    match form.as_str() {
+        "timeout" => cx.timeout(Duration::from_secs(9), saga).await?,
+        "select" => select! { stopped = stop.recv() => Ok(stopped?), done = saga => done },
+        "pinned" => {
+            let mut saga = std::pin::pin!(saga);
+            select! { stopped = stop.recv() => Ok(stopped?), done = &mut saga => done }
+        }
+        _ => saga.await,
+    }
+}
+
+fn in_second_step(form: &str) -> Sim {
+    let mut sim = Sim::new(trip, form.to_owned());
+    sim.is_long = true;
+    assert!(sim.task().ends_with("ScheduleActivity(book, id 1)"));
+    sim.done(1, ());
+    assert_eq!(sim.task(), "ScheduleActivity(book, id 3)");
+    sim
+}
+
+#[test]
+fn a_saga_that_succeeds_undoes_nothing() {
+    let mut sim = in_second_step("plain");
+    sim.done(3, ());
+    assert_eq!(sim.task(), "CompleteWorkflow");
+}
+
+#[test]
+fn compensations_follow_the_interrupted_step_in_reverse() {
+    let stop = |sim: &mut Sim| sim.signal("stop", ());
+    let cases: [(&str, fn(&mut Sim), &str); 7] = [
+        ("plain", Sim::cancel, "CancelWorkflow"),
+        ("select", Sim::cancel, "CancelWorkflow"),
+        ("pinned", Sim::cancel, "CancelWorkflow"),
+        ("timeout", Sim::cancel, "CancelWorkflow"),
+        ("select", stop, "CompleteWorkflow"),
+        ("pinned", stop, "CompleteWorkflow"),
+        ("timeout", |sim| sim.fire(1), "FailWorkflow(timed out)"),
+    ];
+    for (form, interrupt, end) in cases {
+        let mut sim = in_second_step(form);
+        interrupt(&mut sim);
+        assert_eq!(sim.task(), "RequestCancelActivity(id 3)", "{form}");
+
+        sim.evict();
+        sim.failed(3, crate::failure::timed_out("its worker has died"));
+        assert_eq!(sim.task(), "ScheduleActivity(undo, id 4)", "{form}");
+        sim.done(4, ());
+        assert_eq!(sim.task(), "ScheduleActivity(undo, id 2)", "{form}");
+        sim.done(2, ());
+        assert!(sim.task().ends_with(end), "{form}");
+        assert_eq!(sim.problems(), "");
+    }
+}
+
+#[test]
+fn neither_a_failed_compensation_nor_a_cancellation_stops_the_others() {
+    let mut sim = in_second_step("plain");
+    sim.failed(3, declined("Full", ()));
+    assert_eq!(sim.task(), "ScheduleActivity(undo, id 4)");
+    sim.cancel();
+    assert_eq!(sim.task(), "");
+    sim.failed(4, declined("Down", ()));
+    assert_eq!(sim.task(), "ScheduleActivity(undo, id 2)");
+    sim.done(2, ());
+    assert_eq!(sim.task(), "FailWorkflow(declined; not all steps were undone: call(undo) failed: declined)");
+}
+
+#[test]
+fn a_saga_cannot_span_runs() {
+    let mut sim = in_second_step("continues");
+    sim.done(3, ());
+    assert!(sim.try_task().unwrap_err().to_string().contains("Continue after the saga"));
+}
+
+#[workflow]
+async fn nested(cx: &Cx) -> Result<()> {
+    let step = async |saga: &crate::workflow::Saga| {
+        Ok(saga.step(cx.call(book, ()).wait_cancelled(), cx.call(undo, ())).await?)
+    };
+    let outer = cx.saga(async |saga| {
+        step(saga).await?;
+        cx.saga(step).await
+    });
+    select! { stopped = cx.inbox::<()>().recv() => Ok(stopped?), done = outer => done }
+}
+
+#[test]
+fn nested_sagas_are_undone_from_the_inside_even_if_the_last_step_succeeds() {
+    for interrupt in [Sim::cancel, |sim: &mut Sim| sim.signal("inbox", ())] {
+        let mut sim = Sim::new(nested, ());
+        sim.task();
+        sim.done(1, ());
+        sim.task();
+        interrupt(&mut sim);
+        assert_eq!(sim.task(), "RequestCancelActivity(id 3)");
+        for (ended, next) in [(3, 4), (4, 2)] {
+            sim.done(ended, ());
+            assert_eq!(sim.task(), format!("ScheduleActivity(undo, id {next})"));
+        }
+    }
+}
