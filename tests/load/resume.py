@@ -32,7 +32,7 @@ from temporalio.worker import UnsandboxedWorkflowRunner, Worker  # noqa: E402
 
 # The histories whose read is timed alone.
 SAMPLES = 5
-# A replay takes over a second of the one core that Python uses, so more tasks at once would only time out in the worker.
+# A replay takes over a second of Python's one core, so more tasks at once would only time out in the worker.
 TASKS_AT_ONCE = 2
 
 resumed = set()

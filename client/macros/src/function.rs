@@ -266,7 +266,7 @@ impl<'a> Parts<'a> {
                 fn decode(
                     __payloads: ::core::option::Option<&::everlog_client::codec::Payloads>,
                 ) -> ::core::result::Result<Self::Input, ::everlog_client::codec::CodecError> {
-                    __payloads.inspect(|__list| ::everlog_client::__private::expect_arguments(#count, &__list.payloads));
+                    __payloads.inspect(|__it| ::everlog_client::__private::expect_arguments(#count, &__it.payloads));
                     ::core::result::Result::Ok(#decoded)
                 }
 

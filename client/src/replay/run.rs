@@ -410,7 +410,8 @@ impl Run {
         {
             for name in self.state.unknown_signals() {
                 warn(&format!(
-                    "the signal {name:?} has no receiver yet. If its parameter was renamed, give that `#[name = {name:?}]`"
+                    "the signal {name:?} has no receiver yet. If its parameter was renamed, give that \
+                     `#[name = {name:?}]`"
                 ));
             }
         }

@@ -413,7 +413,7 @@ impl Cx {
     /// ```
     ///
     /// # Errors
-    /// The error of `steps`. If a compensation fails for good, the others still run, and the error has the kind
+    /// The error of `steps`. If a compensation fails permanently, the others still run, and the error has the kind
     /// `CompensationFailed`.
     pub async fn saga<T>(&self, steps: impl AsyncFnOnce(&Saga) -> Result<T>) -> Result<T> {
         Saga::run(self, steps).await

@@ -17,7 +17,7 @@ pub struct Shielded<F> {
     work: Pin<Box<F>>,
     at: CallSite,
     /// The work has awaited a call, and has not finished.
-    is_under_way: bool,
+    is_in_flight: bool,
 }
 
 impl<F: Future> Shielded<F> {
@@ -27,7 +27,7 @@ impl<F: Future> Shielded<F> {
             state: Rc::clone(&cx.state),
             work: Box::pin(work),
             at: Location::caller(),
-            is_under_way: false,
+            is_in_flight: false,
         }
     }
 }
@@ -36,17 +36,17 @@ impl<F: Future> Future for Shielded<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {
-        let Self { state, work, is_under_way, .. } = &mut *self;
+        let Self { state, work, is_in_flight, .. } = &mut *self;
         let calls_polled = state.calls_polled.get();
         let polled = state.shield(|| work.as_mut().poll(context));
-        *is_under_way = polled.is_pending() && (*is_under_way || state.calls_polled.get() > calls_polled);
+        *is_in_flight = polled.is_pending() && (*is_in_flight || state.calls_polled.get() > calls_polled);
         polled
     }
 }
 
 impl<F> Drop for Shielded<F> {
     fn drop(&mut self) {
-        if self.is_under_way
+        if self.is_in_flight
             && let Some(state) = RunState::current()
         {
             state.report_dropped_shield(self.at);

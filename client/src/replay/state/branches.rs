@@ -2,7 +2,7 @@
 //!
 //! There are no signal handlers, so their extent is inferred: a branch **handles** a signal from receiving it until it
 //! asks for another of that name, or ends. Continue-as-new waits for the handlers in other branches.
-//! Asking with a deadline, or without waiting, may only fill a batch, and so does not end the handler of a plain `recv`.
+//! Asking with a deadline, or without waiting, may only fill a batch, and does not end the handler of a plain `recv`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -43,7 +43,7 @@ pub(super) const LATER_BYTES_MAX: usize = 64 << 20;
 
 /// From this size on, the buffer of the events reserves at least [`MAPPED_BYTES`].
 const LARGE_BUFFER_BYTES: usize = 2 << 20;
-/// glibc maps an allocation of this size by itself, and unmaps it when it is freed. A smaller one would stay in the
+/// glibc maps an allocation of this size separately, and unmaps it when it is freed. A smaller one would stay in the
 /// arena of each thread that has ever read a history. The unused part takes only address space.
 const MAPPED_BYTES: usize = 64 << 20;
 
