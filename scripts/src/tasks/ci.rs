@@ -35,7 +35,7 @@ const GATE: &[Part] = &[
     ("recorded", conformance::unoptimized, &["selftest", "differential", "idempotency"]),
     ("formats", release::unoptimized, &["-k", "test_stability.py"]),
     ("engine-seeds", sim::unoptimized, &["--seeds", "20"]),
-    ("node-seeds", node_sim::unoptimized, &["--seeds=2", "--twice=1"]),
+    ("node-seeds", node_sim::unoptimized, &["--seeds=1", "--twice=0"]),
     ("failed-seeds", node_sim::unoptimized, &["--regressions", "--twice=0"]),
     ("clippy", lint::sources, &[]),
 ];

@@ -115,7 +115,9 @@ fn read(
     buffer: &mut BytesMut,
     reader: &dyn StateReader,
 ) -> Option<HistoryPrefix> {
-    let (to, mut found, mut events) = (run.history_length(), 0, Vec::new());
+    let to = run.history_length();
+    let mut found = 0;
+    let mut events = Vec::new();
     for (_, row) in reader.history_rows(run.key(), from) {
         let mut stored = history_rows::events_of(&row, from).ok()?;
         // The rows are read after the state, so they may be ahead of it.
