@@ -19,9 +19,12 @@ pub(crate) mod renames;
 mod shape;
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
+use everlog_proto::api::common::v1::Header;
 pub use everlog_proto::api::common::v1::{Payload, Payloads};
+use everlog_proto::conventions::LEFT_OPEN;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -42,8 +45,6 @@ const NULL: &[u8] = b"binary/null";
 const CLEAR: &str = "everlog-clear";
 /// Metadata key of a value whose type the compiler has checked. It names the workflow of a signal, or an error type.
 const CHECKED_FOR: &str = "everlog-type";
-/// Metadata key in the heartbeat details of an attempt that awaits asynchronous completion. An embedded node reads it.
-const LEFT_OPEN: &str = "everlog-left-open";
 
 /// An error converting between a value and a payload.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -115,14 +116,21 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     let type_name = std::any::type_name::<T>();
     let data = serde_json::to_vec(value)
         .map_err(|error| CodecError::Encode { type_name, reason: error.to_string() })?;
-    if str::from_utf8(&data).is_ok_and(|json| json.contains("null")) {
-        lossless::check(value).map_err(|reason| CodecError::Encode { type_name, reason })?;
+    let mut omitted = BTreeSet::new();
+    if str::from_utf8(&data).is_ok_and(|json| json.contains('{') || json.contains("null")) {
+        omitted = lossless::check(value).map_err(|reason| CodecError::Encode { type_name, reason })?;
     }
 
     if let Some(payload) = protobuf::to_payload(&data) {
         return Ok(payload);
     }
-    Ok(if data == b"null" { payload(NULL, Vec::new()) } else { payload(JSON, data) })
+    if data == b"null" {
+        return Ok(payload(NULL, Vec::new()));
+    }
+
+    let mut payload = payload(JSON, data);
+    renames::mark::<T>(&mut payload, omitted);
+    Ok(payload)
 }
 
 fn payload(encoding: &[u8], data: Vec<u8>) -> Payload {
@@ -132,20 +140,39 @@ fn payload(encoding: &[u8], data: Vec<u8>) -> Payload {
 /// Encodes marker metadata, exempt from codecs: the official SDKs read it before they apply any.
 pub(crate) fn encode_clear(value: &impl Serialize) -> Result<Payloads, CodecError> {
     let mut payload = encode(value)?;
+    payload.metadata.retain(|key, _| key == ENCODING);
     payload.metadata.insert(CLEAR.to_owned(), b"true".to_vec());
     Ok(Payloads { payloads: vec![payload], ..Default::default() })
 }
 
-/// Encodes a signal that the compiler has checked against a workflow type.
+/// Encodes a signal that the compiler has checked against a workflow type. Send it through [`split_signal`].
 pub(crate) fn encode_signal<T: Serialize>(
     workflow: &str,
     input: impl Argument<T>,
 ) -> Result<Payloads, CodecError> {
     let mut input = input.with(encode_args)?;
-    if let Some(first) = input.payloads.first_mut() {
-        mark_checked(first, workflow);
+    if input.payloads.is_empty() {
+        input = encode_clear(&())?;
     }
+    mark_checked(&mut input.payloads[0], workflow);
     Ok(input)
+}
+
+/// Moves the mark of a signal without a value into its header, because other SDKs reject a surplus argument.
+pub(crate) fn split_signal(input: &mut Payloads, mut header: Option<Header>) -> Option<Header> {
+    if let Some(mark) = input.payloads.pop_if(|payload| payload.metadata.contains_key(CLEAR)) {
+        header.get_or_insert_default().fields.insert(CHECKED_FOR.to_owned(), mark);
+    }
+    header
+}
+
+/// Reverses [`split_signal`].
+pub(crate) fn join_signal(input: Option<&Payloads>, header: Option<&Header>) -> Payloads {
+    let mut input = input.cloned().unwrap_or_default();
+    if input.payloads.is_empty() {
+        input.payloads.extend(header.and_then(|header| header.fields.get(CHECKED_FOR)).cloned());
+    }
+    input
 }
 
 pub(crate) fn mark_checked(payload: &mut Payload, name: &str) {
@@ -196,7 +223,7 @@ pub fn decode<T: DeserializeOwned>(payload: &Payload) -> Result<T, CodecError> {
         }
     })?;
 
-    renames::inspect::<T>(|| json.contains(&b'{').then(|| serde_json::from_slice(&json).ok())?);
+    renames::check::<T>(std::slice::from_ref(payload), renames::Layout::Single)?;
     Ok(value)
 }
 

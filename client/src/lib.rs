@@ -141,17 +141,15 @@ pub fn new_id() -> String {
     uuid::Uuid::new_v4().to_string()
 }
 
-/// Generates the id by which the server recognises the retries of a request.
+/// Generates the id by which the server recognises the retries of a request. It begins with its time: Everlog
+/// searches all runs since then for the id, and not only the last few.
 pub(crate) fn new_request_id() -> String {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     let millis = now.as_millis() as u64 & 0xffff_ffff_ffff;
     let (_, random) = uuid::Uuid::new_v4().as_u64_pair();
-    uuid::Uuid::from_u64_pair(millis << 16 | TIMED_ID_TAG, random).to_string()
+    uuid::Uuid::from_u64_pair(millis << 16 | u64::from(everlog_proto::conventions::TIMED_ID_TAG), random)
+        .to_string()
 }
-
-/// The third group of a UUID of version 8 that begins with its Unix time in milliseconds. Everlog searches all runs
-/// since that time for the id, and not only the last few.
-const TIMED_ID_TAG: u64 = 0x8e10;
 
 /// The name of this crate in histories and in the headers of its calls.
 pub(crate) const SDK_NAME: &str = "everlog-rust";

@@ -4,6 +4,7 @@
 //! feature of that name, is the protocol between nodes. `events` and `inspect` are Everlog's additions to the API.
 //! The feature `json` adds protobuf JSON, the descriptors and the OpenAPI documents.
 
+pub mod conventions;
 #[cfg(feature = "json")]
 pub mod json;
 mod maps;

@@ -107,10 +107,11 @@ impl<W> Handle<W> {
     fn build_signal(&self, name: &str, input: Result<Payloads, CodecError>) -> Signal {
         Signal {
             chain: self.chain.clone(),
-            request: input.map(|input| SignalWorkflowExecutionRequest {
+            request: input.map(|mut input| SignalWorkflowExecutionRequest {
                 namespace: self.chain.client.namespace().to_owned(),
                 workflow_execution: Some(self.current()),
                 signal_name: name.to_owned(),
+                header: codec::split_signal(&mut input, None),
                 input: Some(input),
                 identity: self.chain.client.pool.identity.clone(),
                 request_id: crate::new_request_id(),

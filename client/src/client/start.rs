@@ -323,7 +323,7 @@ impl<W: 'static> IntoFuture for Start<W> {
 fn with_signal(
     start: StartWorkflowExecutionRequest,
     signal_name: String,
-    signal_input: Payloads,
+    mut signal_input: Payloads,
 ) -> SignalWithStartWorkflowExecutionRequest {
     SignalWithStartWorkflowExecutionRequest {
         namespace: start.namespace,
@@ -339,13 +339,13 @@ fn with_signal(
         workflow_id_reuse_policy: start.workflow_id_reuse_policy,
         workflow_id_conflict_policy: start.workflow_id_conflict_policy,
         signal_name,
+        header: codec::split_signal(&mut signal_input, start.header),
         signal_input: Some(signal_input),
         retry_policy: start.retry_policy,
         memo: start.memo,
         search_attributes: start.search_attributes,
         workflow_start_delay: start.workflow_start_delay,
         cron_schedule: start.cron_schedule,
-        header: start.header,
         priority: start.priority,
         user_metadata: start.user_metadata,
         ..Default::default()

@@ -88,8 +88,7 @@ pub fn decode_args<T: DeserializeOwned>(payloads: Option<&Payloads>) -> Result<T
     let arguments = serde_path_to_error::deserialize(Tuple { payloads, positions: 0..0 })
         .map_err(CodecError::decoding::<T>)?;
 
-    let to_value = |payload| serde_json::from_slice::<Value>(&to_json(payload).ok()?).ok();
-    renames::inspect::<T>(|| payloads.iter().map(to_value).collect());
+    renames::check::<T>(payloads, renames::Layout::Tuple)?;
     Ok(arguments)
 }
 

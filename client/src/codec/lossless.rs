@@ -1,22 +1,35 @@
-//! Detection of the values that JSON would silently turn into `null`.
+//! Detection of the values that JSON would silently turn into `null`, and of the fields that it omits.
 
 use std::any::type_name;
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use serde::ser::{self, Error as _};
 use serde::{Serialize, Serializer};
 use serde_json::Error;
 
 /// Fails, with the path of the field, if a value has a number that is not finite or a `Some` that would become `None`.
-pub(super) fn check<T: Serialize + ?Sized>(value: &T) -> Result<(), String> {
-    serde_path_to_error::serialize(value, Checker).map(drop).map_err(|error| error.to_string())
+/// Otherwise returns the names of the fields that `skip_serializing_if` omits.
+pub(super) fn check<T: Serialize + ?Sized>(value: &T) -> Result<BTreeSet<&'static str>, String> {
+    let omitted = RefCell::default();
+    serde_path_to_error::serialize(value, Checker { omitted: &omitted })
+        .map_err(|error| error.to_string())?;
+    Ok(omitted.into_inner())
 }
 
 /// A serializer whose output is whether the value's JSON is `null`.
 #[derive(Clone, Copy)]
-struct Checker;
+struct Checker<'a> {
+    omitted: &'a RefCell<BTreeSet<&'static str>>,
+}
 
 /// Defines methods of a serializer that ignore their arguments.
 macro_rules! constant {
+    (self; $($method:ident($($argument:ty),*))+) => {$(
+        fn $method(self, $(_: $argument),*) -> Result<Self, Error> {
+            Ok(self)
+        }
+    )+};
     ($output:ty = $value:expr; $($method:ident($($argument:ty),*))+) => {$(
         fn $method(self, $(_: $argument),*) -> Result<$output, Error> {
             Ok($value)
@@ -24,7 +37,7 @@ macro_rules! constant {
     )+};
 }
 
-impl Serializer for Checker {
+impl Serializer for Checker<'_> {
     type Ok = bool;
     type Error = Error;
     type SerializeSeq = Self;
@@ -79,7 +92,7 @@ impl Serializer for Checker {
         serialize_unit_variant(&str, u32, &str)
     }
 
-    constant! { Self = Checker;
+    constant! { self;
         serialize_seq(Option<usize>) serialize_map(Option<usize>) serialize_tuple(usize)
         serialize_struct(&str, usize) serialize_struct_variant(&str, u32, &str, usize)
         serialize_tuple_struct(&str, usize) serialize_tuple_variant(&str, u32, &str, usize)
@@ -88,14 +101,19 @@ impl Serializer for Checker {
 
 /// Implements a trait for compound values by checking each part.
 macro_rules! compound {
-    ($name:ident: $($method:ident($($key:ty)?))+) => {
-        impl ser::$name for Checker {
+    ($name:ident: $($method:ident($($key:ty)?))+ $(, $skip:ident)?) => {
+        impl ser::$name for Checker<'_> {
             type Ok = bool;
             type Error = Error;
 
             $(fn $method<T: Serialize + ?Sized>(&mut self, $(_: $key,)? part: &T) -> Result<(), Error> {
-                part.serialize(Checker).map(drop)
+                part.serialize(*self).map(drop)
             })+
+
+            $(fn $skip(&mut self, name: &'static str) -> Result<(), Error> {
+                self.omitted.borrow_mut().insert(name);
+                Ok(())
+            })?
 
             constant! { bool = false; end() }
         }
@@ -107,8 +125,8 @@ compound!(SerializeTuple: serialize_element());
 compound!(SerializeTupleStruct: serialize_field());
 compound!(SerializeTupleVariant: serialize_field());
 compound!(SerializeMap: serialize_key() serialize_value());
-compound!(SerializeStruct: serialize_field(&str));
-compound!(SerializeStructVariant: serialize_field(&str));
+compound!(SerializeStruct: serialize_field(&str), skip_field);
+compound!(SerializeStructVariant: serialize_field(&str), skip_field);
 
 #[cfg(test)]
 mod tests {

@@ -360,6 +360,9 @@ impl Run {
             if concerns_code && !self.closed {
                 self.poll()?;
             }
+            if event.event_id == FIRST_EVENT_ID {
+                self.state.check_carried_signals()?;
+            }
         }
         self.had_no_events = opening.events.is_empty();
         match closing {
@@ -677,7 +680,10 @@ impl Run {
             && !self.state.is_replaying()
             && let unread @ [(name, _), ..] = self.state.take_unread().as_slice()
         {
-            self.state.warn(&format!("closed with {} unread signals, such as {name:?}", unread.len()));
+            self.state.warn(&format!(
+                "closed with {} unread signals, such as {name:?}. Take them with `try_recv`",
+                unread.len()
+            ));
         }
         match outcome {
             Some(Outcome::Returned(Ok(result))) => self.state.push(Command::Complete(result)),

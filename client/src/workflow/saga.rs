@@ -54,6 +54,7 @@ impl Saga {
         match result {
             Err(error) if !failures.is_empty() => {
                 let message = format!("{error}; not all steps were undone: {}", failures.join("; "));
+                state.report_if_discarded(&message);
                 Err(Error::permanent(message).with_kind("CompensationFailed"))
             }
             result => result,

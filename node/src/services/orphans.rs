@@ -29,6 +29,7 @@ use everlog_proto::api::{
     failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo},
     workflowservice::v1::RespondActivityTaskFailedRequest,
 };
+use everlog_proto::conventions::LEFT_OPEN;
 use everlog_raft_store::Tables;
 use futures::future::join_all;
 
@@ -37,8 +38,6 @@ use crate::runtime::{cluster, context::NodeContext, decoded::read_state, readers
 
 const PAGE_RUNS: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_millis(500);
-/// The metadata key in the heartbeat with which the Rust SDK leaves an attempt to asynchronous completion.
-const LEFT_OPEN: &str = "everlog-left-open";
 const OPEN_RUNS: [(ListKind, &str); 3] = [
     (ListKind::Workflows, "ExecutionStatus = 'Running'"),
     (ListKind::Workflows, "ExecutionStatus = 'Paused'"),
@@ -84,33 +83,35 @@ async fn sweep(context: &NodeContext, before: Time) -> Result<(), Reject> {
 /// Ignores the runs that have closed meanwhile, or are quarantined.
 async fn submit(context: &NodeContext, requests: Vec<EntityRequest>) -> Result<(), Reject> {
     let replies = join_all(requests.into_iter().map(|request| context.call(request))).await;
-    let mut rejects = replies.into_iter().filter_map(Result::err);
-    rejects.find(|reject| matches!(reject, Reject::Unavailable(_))).map_or(Ok(()), Err)
+    for reject in replies.into_iter().filter_map(Result::err) {
+        if matches!(reject, Reject::Unavailable(_)) {
+            return Err(reject);
+        }
+        tracing::debug!(?reject, "left an activity of the last process to its own timeout");
+    }
+    Ok(())
 }
 
 fn of_workflow(tables: &Tables, run: &RunKey, before: Time) -> Vec<EntityRequest> {
     let Ok(Some(state)) = read_state::<Execution>(tables, &rows::execution_key(run)) else {
         return Vec::new();
     };
-    let fail = |activity: &Activity| {
-        let reference =
-            ActivityRef::Id { run_id: run.run_id.to_string(), activity_id: activity.id().to_owned() };
-        (run.workflow.clone(), Request::FailActivity { reference, request: timeout() }).into()
-    };
-    state
-        .activities
-        .values()
-        .filter(|activity| is_orphan(activity, before))
-        .map(|activity| fail(activity))
+
+    // A token names one attempt, so a retry that has started meanwhile is left alone.
+    let orphans = state.activities.iter().filter(|(_, activity)| is_orphan(activity, before));
+    orphans
+        .filter_map(|(scheduled_event_id, activity)| activity.token(run, *scheduled_event_id))
+        .map(|token| Request::FailActivity { reference: ActivityRef::Token(token), request: timeout() })
+        .map(|request| (run.workflow.clone(), request).into())
         .collect()
 }
 
 fn of_standalone(tables: &Tables, run: RunKey, before: Time) -> Option<EntityRequest> {
     let key = StandaloneKey { kind: Kind::Activity, named: run.workflow.clone() };
-    let reference = AttemptRef::Id { run_id: run.run_id.to_string() };
     let state_key = standalone::rows::state_key(&StandaloneRun { kind: Kind::Activity, run });
 
     let state = read_state::<Standalone>(tables, &state_key).ok()??;
+    let reference = AttemptRef::Token(standalone::activity::token(&state)?);
     let fail = || (key, StandaloneRequest::FailActivity { reference, request: timeout() }).into();
     is_orphan(&state.activity()?.activity, before).then(fail)
 }

@@ -215,7 +215,7 @@ fn to_metadata(summary: Option<String>) -> Result<Option<UserMetadata>, codec::C
 }
 
 impl SignalExternal {
-    fn into_attributes(self) -> Attributes {
+    fn into_attributes(mut self) -> Attributes {
         Attributes::SignalExternalWorkflowExecutionCommandAttributes(
             SignalExternalWorkflowExecutionCommandAttributes {
                 execution: Some(WorkflowExecution {
@@ -223,6 +223,7 @@ impl SignalExternal {
                     run_id: self.target.run_id,
                 }),
                 signal_name: self.name,
+                header: crate::codec::split_signal(&mut self.input, None),
                 input: Some(self.input),
                 ..Default::default()
             },

@@ -10,7 +10,9 @@ use std::iter::successors;
 use std::rc::Rc;
 
 use super::{Channel, Inner, RunState, Slot};
-use crate::replay::seq::Series;
+use crate::error::Severity;
+use crate::replay::command::CallSite;
+use crate::replay::seq::{Seq, Series};
 
 /// A losing branch that has been told of a cancellation this often in one poll ignores it, and is dropped.
 const INTERRUPTIONS_MAX: u32 = 10_000;
@@ -62,6 +64,9 @@ pub(super) struct Handled {
     pub(super) name: String,
     /// It was asked for with a deadline, or without waiting.
     pub(super) is_optional: bool,
+    pub(super) at: Option<CallSite>,
+    /// The latest timer that was running then.
+    pub(super) last_timer: Option<Seq>,
 }
 
 impl Branches {
@@ -92,10 +97,6 @@ impl Branches {
 
     fn options(&self, branch: BranchId) -> BranchOptions {
         self.nodes.get(&branch).map(|node| node.options).unwrap_or_default()
-    }
-
-    pub(super) fn has_deadline(&self) -> bool {
-        self.options(self.current).has_deadline
     }
 
     fn is_handling(&self) -> bool {
@@ -227,6 +228,13 @@ impl RunState {
                 || inner.awaits_signal(branch))
     }
 
+    /// Reports an error that a losing branch is about to return, because `select!` discards it.
+    pub(crate) fn report_if_discarded(&self, error: &str) {
+        if self.inner.borrow().branches.interruptions.is_some() && !self.is_replaying() {
+            self.report(Severity::Error, &format!("discarded the error of a losing branch: {error}"));
+        }
+    }
+
     /// Whether a branch waits until the loser of a race has stopped, or a saga is undone.
     pub(crate) fn is_stopping(&self, branch: BranchId) -> bool {
         let inner = self.inner.borrow();
@@ -303,6 +311,21 @@ impl RunState {
 }
 
 impl Inner {
+    /// Describes a `recv`. It has a deadline in a timeout, and where a handler races a second `recv` with a new timer.
+    pub(super) fn wanted_signal(&self, name: &str, at: CallSite) -> Handled {
+        let branches = &self.branches;
+        let timers = self.slots.range(Series::Timer.at(0)..=Series::Timer.at(u64::MAX));
+        let last_timer = timers.map(|(seq, _)| *seq).next_back();
+
+        let mut outer =
+            branches.path(branches.current).skip(1).filter_map(|it| branches.handling.get(&it)).flatten();
+        let fills_batch = outer.any(|first| {
+            first.name == name && !first.is_optional && first.at != Some(at) && first.last_timer < last_timer
+        });
+        let is_optional = fills_batch || branches.options(branches.current).has_deadline;
+        Handled { name: name.to_owned(), is_optional, at: Some(at), last_timer }
+    }
+
     fn awaits_signal(&self, branch: BranchId) -> bool {
         let mut waits = self.channels.values().flat_map(|channel| channel.waits.values());
         waits.any(|wait| self.branches.depends_on(branch, wait.branch))

@@ -235,7 +235,7 @@ impl RunState {
             return Poll::Pending;
         }
 
-        let wanted = Handled { name: name.to_owned(), is_optional: inner.branches.has_deadline() };
+        let wanted = inner.wanted_signal(name, at);
         let may_receive = self.ask_for_signal(inner, &wanted);
         let pending = inner.new_wait(at, waker);
 
@@ -308,7 +308,7 @@ impl RunState {
     /// run to close once it has delivered them.
     pub(crate) fn try_signal(&self, name: &str) -> Option<Signal> {
         let inner = &mut *self.inner.borrow_mut();
-        let wanted = Handled { name: name.to_owned(), is_optional: true };
+        let wanted = Handled { name: name.to_owned(), is_optional: true, at: None, last_timer: None };
         if !self.ask_for_signal(inner, &wanted) {
             return None;
         }

@@ -13,7 +13,7 @@ use crate::error::Severity;
 use crate::replay::command::CallSite;
 use crate::replay::seq::{Seq, Series};
 
-const IF_INTENDED: &str = "If that is intended, wrap it in `cx.cancellable(..)` or `cx.timeout(..)`";
+const IF_INTENDED: &str = "To interrupt it on purpose, wrap it in `cx.cancellable(..)` or `cx.timeout(..)`";
 
 /// The reason for which futures are being dropped. Of nested reasons, the greatest counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,8 +153,9 @@ impl RunState {
         let inner = self.inner.borrow();
         if !inner.cancelled && inner.dropped.last_received != Received::Failure {
             let problem = format!(
-                "dropped the branch at {at} while it handled a signal {signal:?}. Await \
-                 `cx.all_handlers_finished()` in the branch that ends first, and then take the rest with `try_recv`"
+                "dropped the branch at {at} while it handled a signal {signal:?}. To let the handler finish, \
+                 even if that takes the rest of its branch, await `cx.all_handlers_finished()` in the branch that \
+                 ends first, and then take the rest with `try_recv`"
             );
             self.report_drop(&inner, Severity::Error, &problem);
         }

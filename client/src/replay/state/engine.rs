@@ -11,6 +11,7 @@ use super::{
     Channel, FIRST_EVENT_ID, Inner, Kind, LocalCall, LocalTask, LookAhead, Phase, QueryHandler, Resolution,
     RunState, Slot, Until, Wait, generators,
 };
+use crate::codec;
 use crate::error::Error;
 use crate::failure;
 use crate::replay::TaskError;
@@ -34,7 +35,8 @@ impl RunState {
         }
         for event in &opening.events {
             if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes {
-                let unread = inner.new_signal(event.event_id, signal.input.clone().unwrap_or_default());
+                let input = codec::join_signal(signal.input.as_ref(), signal.header.as_ref());
+                let unread = inner.new_signal(event.event_id, input);
                 inner.upcoming.entry(signal.signal_name.clone()).or_default().push_back(unread);
             }
         }
@@ -114,6 +116,20 @@ impl RunState {
             inner.task_error.get_or_insert(TaskError::UndeclaredSignal { event_id, name: name.to_owned() });
         }
         inner.channels.entry(name.to_owned()).or_default().push(signal);
+    }
+
+    /// Fails if a typed signal of the previous run has no receiver, once the workflow's parameters have been created.
+    pub(in crate::replay) fn check_carried_signals(&self) -> Result<(), TaskError> {
+        let inner = self.inner.borrow();
+        for (name, channel) in &inner.channels {
+            if inner.lacks_receiver(name)
+                && !inner.closing
+                && channel.queue.iter().any(|signal| self.is_typed(signal))
+            {
+                return Err(TaskError::UndeclaredSignal { event_id: FIRST_EVENT_ID, name: name.clone() });
+            }
+        }
+        Ok(())
     }
 
     /// The names of the unread signals for which the code has never had a receiver.

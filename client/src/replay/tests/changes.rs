@@ -5,7 +5,7 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::sim::{Sim, declined};
+use super::sim::Sim;
 use crate::codec::{self, CodecError, Payloads};
 use crate::prelude::*;
 use crate::replay::{History, TaskError};
@@ -35,6 +35,7 @@ trait Release: Copy + Default + 'static {
     fn sample() -> Self::Value;
     fn cents(value: Self::Value) -> u64;
     fn fetch() -> Self::Fetch;
+    fn decline() -> Self::Declined;
     fn reason(error: Self::Declined) -> Self::Value;
 }
 
@@ -76,6 +77,10 @@ macro_rules! release {
 
                 fn fetch() -> fetch {
                     fetch()
+                }
+
+                fn decline() -> Declined {
+                    Declined(Self::sample())
                 }
 
                 fn reason(error: Declined) -> Deposit {
@@ -169,7 +174,7 @@ fn written_by<R: Release>(kind: Kind) -> Sim {
         Kind::Signal => sim.typed_signal("deposit", R::sample()),
         Kind::Update => sim.update("u", "deposit", R::sample()),
         Kind::Result => sim.done(1, R::sample()),
-        Kind::Error => sim.failed(1, declined("Declined", R::sample())),
+        Kind::Error => sim.failed(1, failure::of_error(&R::decline())),
         _ => {}
     }
     sim
@@ -223,23 +228,23 @@ fn each_change_keeps_the_state_or_stops_until_a_release_can_read_it() {
     check_both_ways::<defaulted::Code>(None, None);
     check_both_ways::<removed::Code>(None, Some("missing field `till`"));
     check_both_ways::<renamed::Code>(Some("missing field `sum`"), Some("missing field `cents`"));
+    check_both_ways::<renamed_with_default::Code>(Some("`cents` is ignored"), Some("missing field `cents`"));
     check_both_ways::<renamed_in_rust::Code>(None, None);
     check_both_ways::<variant_added::Code>(None, Some("unknown variant `Card`"));
     check_both_ways::<variant_renamed::Code>(Some("unknown variant `Cash`"), Some("unknown variant `Coins`"));
 }
 
 #[test]
-fn a_rename_behind_a_default_is_a_warning_and_on_request_an_error() {
-    for kind in KINDS {
-        let mut sim = written_by::<first::Code>(kind);
-        sim.task();
-        let history = History { events: sim.events };
-        let replayer = Replayer::new().workflow(Account::<renamed_with_default::Code>::default);
+fn a_suspected_rename_in_untyped_data_is_a_warning_and_on_request_an_error() {
+    let mut sim = Sim::new(Account::<first::Code>::default, (Kind::Signal, false, None));
+    sim.signal("deposit", json!({"Cash": {"cents": 100, "till": 1}}));
+    sim.task();
+    let history = History { events: sim.events };
+    let replayer = Replayer::new().workflow(Account::<renamed_with_default::Code>::default);
 
-        let warnings = replayer.check(&history).unwrap().warnings.concat();
-        assert!(warnings.contains("`cents` is ignored, while `sum` gets a default"), "{kind:?}: {warnings}");
-        assert!(replayer.strict_inputs().check(&history).is_err());
-    }
+    let warnings = replayer.check(&history).unwrap().warnings.concat();
+    assert!(warnings.contains("`cents` is ignored, while `sum` gets a default"), "{warnings}");
+    assert!(replayer.strict_inputs().check(&history).is_err());
 }
 
 #[test]
@@ -268,7 +273,7 @@ fn a_renamed_error_type_keeps_its_value() {
 }
 
 #[workflow(name = "w")]
-async fn grants(cx: &Cx, ask: Updates<()>, _note: Signals<u8>) -> Result<f64> {
+async fn grants(cx: &Cx, ask: Updates<()>, _note: Signals<()>) -> Result<f64> {
     ask.recv().await?.1.send(());
     cx.cancelled().await;
     Ok(f64::NAN)
@@ -300,10 +305,23 @@ fn an_update_cannot_change_between_success_and_failure() {
 #[test]
 fn a_signal_that_has_lost_its_parameter_is_reported() {
     let mut sim = Sim::new(grants, ());
-    sim.typed_signal("_note", 1);
+    sim.typed_signal("_note", ());
     sim.task();
     sim.change_code(denies);
     assert!(sim.replay().unwrap_err().to_string().contains("#[name = \"_note\"]"));
+}
+
+#[workflow(name = "w")]
+async fn continues(cx: &Cx, _note: Signals<()>) -> Result<()> {
+    match cx.continue_as_new(continues, ()).await {}
+}
+
+#[test]
+fn a_carried_signal_that_has_lost_its_parameter_is_reported() {
+    let mut sim = Sim::new(continues, ());
+    sim.typed_signal("_note", ());
+    sim.task();
+    assert!(sim.next_run(denies).try_task().unwrap_err().to_string().contains("#[name = \"_note\"]"));
 }
 
 #[test]

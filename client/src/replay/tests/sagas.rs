@@ -95,6 +95,20 @@ fn neither_a_failed_compensation_nor_a_cancellation_stops_the_others() {
 }
 
 #[test]
+fn a_failed_compensation_in_a_losing_branch_is_reported() {
+    let mut sim = in_second_step("select");
+    sim.cancel();
+    sim.task();
+    sim.done(3, ());
+    sim.task();
+    sim.failed(4, declined("Down", ()));
+    sim.task();
+    sim.done(2, ());
+    sim.task();
+    assert!(sim.problems().contains("not all steps were undone"));
+}
+
+#[test]
 fn a_saga_cannot_span_runs() {
     let mut sim = in_second_step("continues");
     sim.done(3, ());

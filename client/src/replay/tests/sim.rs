@@ -216,11 +216,12 @@ impl Sim {
         self.add_signal(name, codec::encode_signal::<T>(self.definition.name, message).unwrap());
     }
 
-    fn add_signal(&mut self, name: &str, input: Payloads) {
+    fn add_signal(&mut self, name: &str, mut input: Payloads) {
         self.add(
             EventType::WorkflowExecutionSignaled,
             Attributes::WorkflowExecutionSignaledEventAttributes(WorkflowExecutionSignaledEventAttributes {
                 signal_name: name.into(),
+                header: codec::split_signal(&mut input, None),
                 input: Some(input),
                 ..Default::default()
             }),

@@ -207,6 +207,7 @@ async fn two_parts(cx: &Cx, form: String, orders: Signals<()>, approve: Signals<
         match form.as_str() {
             "batch" => while orders.try_recv().is_some() {},
             "debounce" => while cx.timeout(DAY, orders.recv()).await.is_ok() {},
+            "window" => select! { next = orders.recv() => next?, end = cx.sleep(DAY) => end? },
             _ => cx.wait_until(|| is_approved.get()).await?,
         }
         Ok::<_, Error>(cx.call(pay, 1).await?)
@@ -226,12 +227,12 @@ async fn two_parts(cx: &Cx, form: String, orders: Signals<()>, approve: Signals<
 
 #[test]
 fn a_handler_that_fills_a_batch_or_needs_another_signal_finishes_before_the_next_run() {
-    for form in ["batch", "debounce", "condition"] {
+    for form in ["batch", "debounce", "window", "condition"] {
         let mut sim = Sim::new(two_parts, form.to_owned());
         for name in ["orders", "inbox", "approve"] {
             sim.signal(name, ());
         }
-        if form == "debounce" {
+        if matches!(form, "debounce" | "window") {
             sim.task();
             sim.fire(1);
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everlog_proto::conventions::TIMED_ID_TAG;
 use serde::{Deserialize, Serialize};
 
 use super::time::Time;
@@ -15,12 +16,16 @@ pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of operator commands that a run keeps for deduplication; the oldest are dropped.
 const COMMANDS_REMEMBERED_MAX: usize = 64;
 
-/// The time in a request id of Everlog's Rust SDK: a UUID that begins with Unix milliseconds, followed by `8e10`.
+/// The time in a request id of Everlog's Rust SDK; see [`TIMED_ID_TAG`].
 pub fn creation_time(request_id: &str) -> Option<Time> {
-    let (high, low) = request_id.get(.."00000000-0000-8e10".len())?.strip_suffix("-8e10")?.split_once('-')?;
-    let high = u32::from_str_radix(high, 16).ok()?;
-    let low = u16::from_str_radix(low, 16).ok()?;
-    Some(Time::default() + Duration::from_millis(u64::from(high) << 16 | u64::from(low)))
+    let mut groups = request_id.split('-');
+    let mut group =
+        |digits| u64::from_str_radix(groups.next().filter(|group| group.len() == digits)?, 16).ok();
+    let millis = group(8)? << 16 | group(4)?;
+    if group(4)? != u64::from(TIMED_ID_TAG) {
+        return None;
+    }
+    Some(Time::default() + Duration::from_millis(millis))
 }
 
 /// The hash of the kind and the request id of an operator command: a pause, an unpause, or a reset or option update of

@@ -18,7 +18,7 @@ pub(super) use describe::status;
 pub use describe::{Shown, info, outcome};
 pub(super) use dispatch::end_backoff;
 pub use dispatch::{
-    cancel_command, cancel_command_sent, on_semaphore_message, start_task, stored_task, undo_start,
+    cancel_command, cancel_command_sent, on_semaphore_message, start_task, stored_task, token, undo_start,
 };
 pub use operations::{pause, reset, unpause};
 pub use options::{current as current_options, update as update_options};

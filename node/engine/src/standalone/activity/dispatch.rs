@@ -126,7 +126,7 @@ pub fn cancel_command_sent(tx: &mut Transaction<'_>) -> Reply {
 }
 
 /// The token of the started attempt.
-fn token(state: &Standalone) -> Option<TaskToken> {
+pub fn token(state: &Standalone) -> Option<TaskToken> {
     let activity = &state.activity()?.activity;
     let start = activity.started.as_ref()?;
     let task = TokenTask::StandaloneActivity {

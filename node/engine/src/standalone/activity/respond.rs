@@ -2,7 +2,7 @@
 
 use everlog_proto::api::{
     common::v1::Payloads,
-    failure::v1::{Failure, failure::FailureInfo},
+    failure::v1::Failure,
     workflowservice::v1::{
         RespondActivityTaskCanceledRequest, RespondActivityTaskCompletedRequest,
         RespondActivityTaskFailedRequest,
@@ -71,12 +71,6 @@ pub fn fail(
     reference: &AttemptRef,
     request: &RespondActivityTaskFailedRequest,
 ) -> Result<Reply, Reject> {
-    let is_application_failure =
-        |failure: &Failure| matches!(failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(_)));
-    let is_from_worker = matches!(reference, AttemptRef::Token(_));
-    if is_from_worker && request.failure.as_ref().is_some_and(|failure| !is_application_failure(failure)) {
-        return Err(Reject::InvalidArgument("Failure must have ApplicationFailureInfo.".into()));
-    }
     find_started(tx, reference, &request.identity)?;
     if let Some(details) = &request.last_heartbeat_details
         && !is_too_large(tx, Some(details))

@@ -77,16 +77,10 @@ fn admit(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject
     if !tx.execution.is_running() {
         return if is_known(tx, id) { Ok(()) } else { Err(Reject::already_completed()) };
     }
-    if tx.execution.is_paused() {
-        return Err(Reject::FailedPrecondition("Workflow is paused. Cannot update the workflow.".into()));
-    }
-    let attempt = tx.execution.tasks.pending.as_ref().map_or(0, |task| task.attempt);
-    if attempt.max(tx.execution.tasks.next_attempt) >= TASK_ATTEMPTS_BEFORE_REJECTION {
-        let reason = "Unable to perform workflow execution update due to Workflow Task in failed state.";
-        return Err(Reject::WorkflowNotReady(reason.into()));
-    }
-    if tx.execution.tasks.close_attempted && tx.leader_state.started.is_some() {
-        return Err(Reject::closing());
+    if let Err(reject) = check_receptive(tx) {
+        // A rejection would tell the sender of a retry that its update had no effect.
+        let has_outcome = tx.execution.updates.completed.get(id).is_some();
+        return if has_outcome && request.completion_callbacks.is_empty() { Ok(()) } else { Err(reject) };
     }
     if is_known(tx, id) && !(mutant::is(Mutant::UpdateDedupeLost) && waiting(tx, id).is_none()) {
         return callbacks::attach(tx, request);
@@ -101,6 +95,22 @@ fn admit(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject
         sent: false,
         attached: Vec::new(),
     });
+    Ok(())
+}
+
+/// Fails if no worker could process an update now.
+fn check_receptive(tx: &Transaction<'_>) -> Result<(), Reject> {
+    if tx.execution.is_paused() {
+        return Err(Reject::FailedPrecondition("Workflow is paused. Cannot update the workflow.".into()));
+    }
+    let attempt = tx.execution.tasks.pending.as_ref().map_or(0, |task| task.attempt);
+    if attempt.max(tx.execution.tasks.next_attempt) >= TASK_ATTEMPTS_BEFORE_REJECTION {
+        let reason = "Unable to perform workflow execution update due to Workflow Task in failed state.";
+        return Err(Reject::WorkflowNotReady(reason.into()));
+    }
+    if tx.execution.tasks.close_attempted && tx.leader_state.started.is_some() {
+        return Err(Reject::closing());
+    }
     Ok(())
 }
 

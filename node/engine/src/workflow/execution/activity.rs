@@ -170,7 +170,7 @@ impl Activity {
     }
 
     /// The token of the started attempt of a workflow's activity.
-    pub(crate) fn token(&self, run: &RunKey, scheduled_event_id: i64) -> Option<TaskToken> {
+    pub fn token(&self, run: &RunKey, scheduled_event_id: i64) -> Option<TaskToken> {
         let start = self.started.as_ref()?;
         let task = TokenTask::Activity {
             scheduled_event_id,

@@ -2,7 +2,7 @@
 
 use everlog_proto::api::{
     common::v1::Payloads,
-    failure::v1::{Failure, failure::FailureInfo},
+    failure::v1::Failure,
     history::v1::{
         ActivityTaskCanceledEventAttributes, ActivityTaskCompletedEventAttributes,
         ActivityTaskFailedEventAttributes, history_event::Attributes,
@@ -73,12 +73,6 @@ pub fn fail(
     reference: &ActivityRef,
     request: &RespondActivityTaskFailedRequest,
 ) -> Decided {
-    let is_application_failure =
-        |failure: &Failure| matches!(failure.failure_info, Some(FailureInfo::ApplicationFailureInfo(_)));
-    let is_from_worker = matches!(reference, ActivityRef::Token(_));
-    if is_from_worker && request.failure.as_ref().is_some_and(|failure| !is_application_failure(failure)) {
-        return Err(Reject::InvalidArgument("Failure must have ApplicationFailureInfo.".into()));
-    }
     let mut attempt = find(tx, reference, &request.identity)?.started()?;
     #[allow(deprecated, reason = "workers without deployments send only this")]
     if let Some(stamp) = &request.worker_version {

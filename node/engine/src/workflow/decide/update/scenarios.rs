@@ -37,6 +37,34 @@ fn update_is_accepted_and_completed_in_a_speculative_task() {
 }
 
 #[test]
+fn retry_of_a_completed_update_is_answered_during_a_pause() {
+    check(
+        "
+        start  order
+        send-update order change
+        take   order
+        finish order accept=change respond=change,ok
+        pause-workflow order reason=holiday
+        send-update order change
+        send-update order other
+        ",
+        expect![[r#"
+            order: task delivers change
+            update order change (send-update 2): Completed by event 6
+            send-update order change: Completed by event 6
+            ! FailedPrecondition("Workflow is paused. Cannot update the workflow.")
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionUpdateAccepted change
+            6 WorkflowExecutionUpdateCompleted change of 5
+            7 WorkflowExecutionPaused
+        "#]],
+    );
+}
+
+#[test]
 fn rejection_leaves_no_events() {
     check(
         "

@@ -270,15 +270,6 @@ fn details_of_the_last_heartbeat_reach_the_next_attempt() {
 }
 
 #[test]
-fn only_application_failures_are_accepted() {
-    let mut scenario = Scenario::scheduled(plain("a1"));
-    let task = scenario.poll();
-    let bare = Failure { message: "bare".into(), ..Default::default() };
-    let reject = scenario.fail(&task, bare).unwrap_err();
-    assert_eq!(reject, Reject::InvalidArgument("Failure must have ApplicationFailureInfo.".into()));
-}
-
-#[test]
 fn a_failure_without_a_reason_is_followed_by_another_attempt() {
     let mut scenario = Scenario::scheduled(plain("a1"));
     let task = scenario.poll();
