@@ -17,10 +17,10 @@ mod members;
 mod namespace;
 mod objects;
 mod placement;
-pub mod rows;
+pub use everlog_state::cluster::rows;
 mod settings;
-mod signing_key;
-mod slots;
+use everlog_state::cluster::signing_key;
+use everlog_state::cluster::slots;
 mod task_queues;
 mod usage;
 pub mod work;
@@ -28,11 +28,7 @@ pub mod work;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use everlog_proto::api::workflowservice::v1::{
     RegisterNamespaceRequest, StartBatchOperationRequest, UpdateNamespaceRequest,
@@ -40,21 +36,16 @@ use everlog_proto::api::workflowservice::v1::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::base::{
-    codec::{self, CodecError, Proto},
-    context::DecisionContext,
-    reject::Reject,
-    shared::Shared,
-    time::Time,
-};
+use crate::base::{codec::Proto, context::DecisionContext, reject::Reject};
 
 pub use self::{
     api_keys::ApiKey,
-    describe::Features,
+    attributes::custom_attributes,
+    describe::{Features, describe_namespace, list_search_attributes, updated_namespace},
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeId, NodeInfo, force_new_cluster},
     namespace::{BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
-    objects::ObjectName,
+    objects::{ObjectName, objects},
     placement::{REPLICAS_DEFAULT, ShardPlacement},
     settings::{SETTINGS_BYTES_MAX, SettingChange, SettingName, SettingValues, SettingsEdit, StoredSettings},
     signing_key::SigningKey,
@@ -62,6 +53,10 @@ pub use self::{
     task_queues::{RateSetting, TASK_QUEUES_SET_MAX, TaskQueueId, TaskQueueSettings},
     usage::NAMESPACE_BYTES_MAX,
 };
+pub use everlog_state::cluster::{
+    Cluster, RECORDS_KIND, Record, apply, decode_records, encode_records, record_frames,
+};
+pub use everlog_types::feature_level::{FEATURE_LEVEL, FIRST_FEATURE_LEVEL};
 
 /// Maximum number of namespaces. Each costs memory on every node.
 pub const NAMESPACES_MAX: usize = 10_000;
@@ -75,43 +70,6 @@ pub const MEMBERS_MAX: usize = 1_000;
 pub const NODES_MAX: usize = 128;
 /// Maximum combined size of namespaces, endpoints, settings and batches. Every node holds them in memory.
 pub const CLUSTER_BYTES_MAX: usize = 64 << 20;
-
-/// The newest feature level that this build can read and write.
-pub const FEATURE_LEVEL: u32 = FIRST_FEATURE_LEVEL + cfg!(feature = "next-release") as u32;
-/// The feature level of a new cluster, whichever build bootstraps it.
-pub const FIRST_FEATURE_LEVEL: u32 = 1;
-
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Cluster {
-    pub id: String,
-    /// Incremented by every record, so that a stale copy can be detected.
-    pub version: u64,
-    /// The highest feature level that may be written to a log. Every member can read it.
-    pub feature_level: u32,
-    pub members: BTreeMap<NodeId, Member>,
-    pub slots: SlotMap,
-    pub placement: ShardPlacement,
-    /// By id. Copy-on-write, so that cloning the cluster is cheap.
-    pub namespaces: Shared<BTreeMap<String, Arc<Namespace>>>,
-    /// Task queues with custom settings. In an `Arc`, so that cloning the cluster is cheap.
-    pub task_queues: Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>,
-    pub batches: batches::Batches,
-    /// The time from which the runs of a deleted namespace may be purged, by namespace id.
-    pub purges: BTreeMap<String, Time>,
-    /// Nexus endpoints, by id.
-    pub endpoints: BTreeMap<String, Arc<Endpoint>>,
-    /// By name.
-    pub api_keys: Arc<BTreeMap<String, Arc<ApiKey>>>,
-    pub signing_key: SigningKey,
-    /// Replaced only when it changes.
-    pub settings: Arc<StoredSettings>,
-    /// The ids of the soft-deleted namespaces. Not stored; replaced only when it changes.
-    pub soft_deleted: Arc<BTreeSet<String>>,
-    /// Indexes from name to id. Not stored.
-    names: Shared<BTreeMap<String, String>>,
-    endpoint_names: BTreeMap<String, String>,
-    usage: usage::Usage,
-}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Request {
@@ -283,49 +241,6 @@ impl Request {
     }
 }
 
-/// A committed change. Variants are only appended and never modified, so that entries of all releases stay readable.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Record {
-    Bootstrapped {
-        cluster_id: String,
-        feature_level: u32,
-        shards: u16,
-    },
-    Member(Member),
-    Placed(ShardPlacement),
-    FeatureLevelRaised {
-        level: u32,
-    },
-    Namespace(Namespace),
-    NamespacePurged {
-        id: String,
-    },
-    TaskQueue(TaskQueueSettings),
-    Batch(Box<batches::Batch>),
-    /// A batch operation progressed or closed.
-    BatchUpdated(batches::BatchUpdate),
-    BatchDeleted {
-        namespace_id: String,
-        job_id: String,
-    },
-    /// The time from which the runs of a deleted namespace may be purged.
-    NamespacePurgeDue {
-        id: String,
-        at: Time,
-    },
-    Endpoint(Endpoint),
-    EndpointDeleted {
-        id: String,
-    },
-    ApiKey(ApiKey),
-    ApiKeyRevoked {
-        name: String,
-    },
-    SigningKey(SigningKey),
-    TaskQueueDeleted(TaskQueueId),
-    Settings(StoredSettings),
-}
-
 /// The reply to a request, sent once its records are committed.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
@@ -410,135 +325,4 @@ fn decide_unchecked(
         Request::SetSigningKey(_) if cluster.signing_key.is_set() => Ok((Vec::new(), Reply::Done)),
         Request::SetSigningKey(key) => Ok((vec![Record::SigningKey(*key)], Reply::Done)),
     }
-}
-
-/// Applies a committed record. This cannot fail.
-pub fn apply(cluster: &mut Cluster, record: &Record) {
-    cluster.version += 1;
-    match record {
-        Record::Bootstrapped { cluster_id, feature_level, shards } => {
-            cluster.id = cluster_id.clone();
-            cluster.feature_level = *feature_level;
-            cluster.slots = SlotMap::even(*shards);
-        }
-        Record::Member(member) => {
-            cluster.members.insert(member.info.id, member.clone());
-        }
-        Record::Placed(placement) => cluster.placement = placement.clone(),
-        Record::FeatureLevelRaised { level } => cluster.feature_level = *level,
-        Record::Namespace(namespace) => cluster.put_namespace(namespace.clone()),
-        Record::NamespacePurged { id } => cluster.drop_namespace(id),
-        Record::TaskQueue(settings) => cluster.put_task_queue(settings.clone()),
-        Record::TaskQueueDeleted(id) => cluster.drop_task_queue(id),
-        Record::Batch(batch) => batches::put(cluster, (**batch).clone()),
-        Record::BatchUpdated(update) => batches::apply_update(cluster, update),
-        Record::BatchDeleted { namespace_id, job_id } => batches::delete(cluster, namespace_id, job_id),
-        Record::NamespacePurgeDue { id, at } => {
-            cluster.purges.insert(id.clone(), *at);
-        }
-        Record::Endpoint(endpoint) => cluster.put_endpoint(endpoint.clone()),
-        Record::EndpointDeleted { id } => cluster.drop_endpoint(id),
-        Record::ApiKey(key) => cluster.put_api_key(key.clone()),
-        Record::ApiKeyRevoked { name } => drop(Arc::make_mut(&mut cluster.api_keys).remove(name)),
-        Record::SigningKey(key) => cluster.signing_key = *key,
-        Record::Settings(settings) => cluster.settings = Arc::new(settings.clone()),
-    }
-}
-
-impl Cluster {
-    /// A bootstrapped cluster with the system namespace, no members and a fixed id: the initial state of tests and
-    /// single processes.
-    pub fn initial(shards: u16) -> Cluster {
-        let mut cluster = Cluster::default();
-        let cluster_id = "00000000-0000-4000-8000-000000000000".to_owned();
-        apply(&mut cluster, &Record::Bootstrapped { cluster_id, feature_level: FIRST_FEATURE_LEVEL, shards });
-        apply(&mut cluster, &Record::Namespace(Namespace::system(Time(0))));
-        cluster
-    }
-
-    /// Looks up a namespace by name. A deleted namespace has the name it was given on deletion.
-    pub fn namespace(&self, name: &str) -> Result<&Arc<Namespace>, Reject> {
-        let found = self.names.get(name).and_then(|id| self.namespaces.get(id));
-        found.ok_or_else(|| Reject::NamespaceNotFound { namespace: name.to_owned() })
-    }
-
-    pub fn namespace_by_id(&self, id: &str) -> Result<&Arc<Namespace>, Reject> {
-        self.namespaces.get(id).ok_or_else(|| Reject::NamespaceNotFound { namespace: id.to_owned() })
-    }
-
-    /// Looks up a namespace by either name or id, as DescribeNamespace and DeleteNamespace do.
-    pub fn namespace_by(&self, name: &str, id: &str) -> Result<&Arc<Namespace>, Reject> {
-        match (name, id) {
-            ("", "") => Err(Reject::InvalidArgument("Namespace not set on request.".into())),
-            (name, "") => self.namespace(name),
-            ("", id) => self.namespace_by_id(id),
-            _ => Err(Reject::InvalidArgument(
-                "Only one of namespace name or Id should be set on request.".into(),
-            )),
-        }
-    }
-
-    /// The shard that owns a slot, or `None` before the cluster is bootstrapped.
-    pub fn shard_of(&self, slot: u16) -> Option<u16> {
-        self.slots.shard_of(slot)
-    }
-
-    fn put_namespace(&mut self, namespace: Namespace) {
-        if let Some(before) = self.namespaces.get(&namespace.id) {
-            self.names.remove(&before.name);
-        }
-        if namespace.is_soft_deleted() != self.soft_deleted.contains(&namespace.id) {
-            let ids = Arc::make_mut(&mut self.soft_deleted);
-            if !ids.remove(&namespace.id) {
-                ids.insert(namespace.id.clone());
-            }
-        }
-        self.names.insert(namespace.name.clone(), namespace.id.clone());
-        self.usage.add(&namespace);
-        self.usage.remove(self.namespaces.insert(namespace.id.clone(), Arc::new(namespace)).as_deref());
-    }
-
-    fn drop_namespace(&mut self, id: &str) {
-        if let Some(namespace) = self.namespaces.remove(id) {
-            self.names.remove(&namespace.name);
-            self.usage.remove(Some(&*namespace));
-        }
-        self.purges.remove(id);
-        let queues: Vec<TaskQueueId> = self.task_queues_of(id).map(TaskQueueSettings::id).collect();
-        queues.iter().for_each(|queue| self.drop_task_queue(queue));
-    }
-
-    fn put_task_queue(&mut self, settings: TaskQueueSettings) {
-        self.usage.add(&settings);
-        let replaced = Arc::make_mut(&mut self.task_queues).insert(settings.id(), Arc::new(settings));
-        self.usage.remove(replaced.as_deref());
-    }
-
-    fn drop_task_queue(&mut self, id: &TaskQueueId) {
-        self.usage.remove(Arc::make_mut(&mut self.task_queues).remove(id).as_deref());
-    }
-}
-
-pub const RECORDS_KIND: u8 = b'k';
-const RECORDS_VERSION: u8 = 1;
-
-/// Encodes cluster records as an entry of shard 0's log.
-pub fn encode_records(records: &[Record]) -> Vec<u8> {
-    let mut bytes = codec::encode(RECORDS_KIND, RECORDS_VERSION, &());
-    records.iter().for_each(|record| codec::append_framed(&mut bytes, record));
-    bytes
-}
-
-/// Splits such an entry into its encoded records.
-pub fn record_frames(bytes: &[u8]) -> Result<Vec<&[u8]>, CodecError> {
-    let mut rest = codec::body(RECORDS_KIND, RECORDS_VERSION, bytes)?;
-    let mut frames = Vec::new();
-    while !rest.is_empty() {
-        frames.push(codec::take_framed(&mut rest)?);
-    }
-    Ok(frames)
-}
-
-pub fn decode_records(bytes: &[u8]) -> Result<Vec<Record>, CodecError> {
-    record_frames(bytes)?.into_iter().map(codec::decode_body).collect()
 }

@@ -11,11 +11,11 @@
 pub mod decide;
 pub mod describe;
 pub mod directory;
-pub mod name;
-pub mod record;
+pub use everlog_state::deployment::name;
+pub use everlog_state::deployment::record;
 pub mod request;
-pub mod rows;
-pub mod state;
+pub use everlog_state::deployment::rows;
+pub use everlog_state::deployment::state;
 
 #[cfg(test)]
 mod scenarios;

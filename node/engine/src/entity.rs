@@ -1,87 +1,31 @@
-//! The kinds of entities that a shard stores, and the enums over them. Each kind is implemented in its own module.
+//! Code common to all kinds of entities: their requests, applying an entry, and the event log.
 
-pub mod entry;
+pub use everlog_state::entity::entry;
 pub mod event_log;
 pub mod open;
 pub mod quarantine;
 
-use std::fmt;
-
-use serde::{Deserialize, Serialize};
-
 use crate::{
-    base::{
-        entity::EntityKey,
-        key::WorkflowKey,
-        rows::{ApplyError, Rows},
-    },
+    base::key::WorkflowKey,
     deployment::{DeploymentKey, request::DeploymentRequest},
     schedule::{ScheduleKey, request::ScheduleRequest},
-    semaphore::{Holder, SemaphoreKey, Ticket, TicketMessage},
+    semaphore::{SemaphoreKey, Ticket, TicketMessage},
+};
+use crate::{
+    semaphore::Holder,
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     workflow::{
         message::{Body, Message},
         request::Request,
     },
 };
+pub use everlog_state::entity::{Entity, Part};
 
-macro_rules! entities {
-    ($($kind:ident: $key:ty, $request:ty; $(+ $other:ident $fields:tt;)?)*) => {
-        /// The unit of atomic change and of quarantine.
-        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        pub enum Entity { $($kind($key), $($other $fields,)?)* }
-
+macro_rules! requests {
+    ($($kind:ident: $key:ty, $request:ty;)*) => {
         /// A request together with its entity.
         #[derive(Clone, Debug)]
         pub enum EntityRequest { $($kind($key, $request),)* }
-
-        /// The change to one entity in a log entry. It is applied atomically.
-        #[derive(Clone, Debug, Serialize, Deserialize)]
-        pub enum Part { $($kind(<$key as EntityKey>::Change),)* }
-
-        impl Entity {
-            pub fn slot(&self) -> u16 {
-                match self { $(Entity::$kind(key) => key.slot(),)* Entity::Entry { slot, .. } => *slot }
-            }
-
-            pub fn namespace_id(&self) -> &str {
-                match self { $(Entity::$kind(key) => key.named().1,)* Entity::Entry { .. } => "" }
-            }
-
-            /// The kind's name, the namespace id and the entity's id.
-            pub fn named(&self) -> (&'static str, &str, String) {
-                let (kind, namespace_id, id) = match self {
-                    $(Entity::$kind(key) => key.named(),)*
-                    Entity::Entry { index, .. } => return ("entry", "", index.to_string()),
-                };
-                (kind, namespace_id, id.to_owned())
-            }
-
-            /// Looks up an entity by kind and id. Returns `None` for kinds that an operator cannot quarantine.
-            pub fn of_name(kind: &str, namespace_id: &str, id: &str) -> Option<Entity> {
-                let mut all = Vec::new();
-                $(all.extend(<$key>::with_id(namespace_id, id).into_iter().map(Entity::$kind));)*
-                all.into_iter().find(|entity| entity.named().0 == kind)
-            }
-
-            fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
-                match self { $(Entity::$kind(key) => key.wake_rows(rows),)* Entity::Entry { .. } => Vec::new() }
-            }
-
-            fn remove(&self, rows: &mut impl Rows) {
-                match self { $(Entity::$kind(key) => key.remove(rows),)* Entity::Entry { .. } => {} }
-            }
-        }
-
-        impl Part {
-            pub fn entity(&self) -> Entity {
-                match self { $(Part::$kind(change) => Entity::$kind(<$key>::of_change(change)),)* }
-            }
-
-            pub(crate) fn apply(&self, rows: &mut impl Rows) -> Result<(), ApplyError> {
-                match self { $(Part::$kind(change) => <$key>::apply(rows, change),)* }
-            }
-        }
 
         impl EntityRequest {
             pub fn entity(&self) -> Entity {
@@ -97,22 +41,12 @@ macro_rules! entities {
     };
 }
 
-// Each kind with its key and request types. Stored by position: append, never reorder.
-entities! {
+requests! {
     Workflow: WorkflowKey, Request;
     Schedule: ScheduleKey, ScheduleRequest;
     Deployment: DeploymentKey, DeploymentRequest;
     Standalone: StandaloneKey, StandaloneRequest;
-    // Only an `Entity` variant: a log entry or cluster record too corrupt to attribute to an entity.
-    + Entry { slot: u16, index: u64 };
     Semaphore: SemaphoreKey, (TicketMessage, Ticket);
-}
-
-impl fmt::Display for Entity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (kind, _, id) = self.named();
-        write!(f, "{kind} {id:?}")
-    }
 }
 
 /// Converts a message into a request to its receiver.

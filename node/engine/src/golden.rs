@@ -59,7 +59,10 @@ golden! {
     tallies: Tally = "tally-1.bin";
     tasks: Offer = "task-1.bin";
     slots_of_semaphores: semaphore::Slot = "slot-1.bin";
-    problem_counts: crate::workflow::problem::rows::GroupCount = "problem-count-1.bin";
+    problem_counts: crate::derived::problem::rows::GroupCount = "problem-count-1.bin";
+    footprints: crate::derived::footprint::Footprint = "footprint-1.bin";
+    progress_of_rebuilds: crate::derived::Progress = "rebuild-progress-1.bin";
+    steps_of_rebuilds: crate::derived::rebuild::RebuildStep = "rebuild-step-1.bin";
     task_tokens: TaskToken = "task-token-1.bin";
 }
 
@@ -131,7 +134,7 @@ fn keys_of_rows() {
             standalone::rows::current_key(&run.key()),
             standalone::rows::state_key(&run),
             standalone::rows::wake_key(at, &run),
-            standalone::rows::list_start(run.slot(), run.kind, "namespace"),
+            standalone::list::list_start(run.slot(), run.kind, "namespace"),
         ]
     };
     let decode = |bytes: &[u8]| codec::decode::<Vec<Vec<u8>>>(0, 1, bytes);

@@ -11,15 +11,16 @@
 pub mod base;
 pub mod cluster;
 pub mod deployment;
+pub mod derived;
 pub mod entity;
 #[cfg(test)]
 mod golden;
 pub mod queue;
 pub mod schedule;
-pub mod semaphore;
+pub use everlog_state::semaphore;
 pub mod shard;
 pub mod standalone;
-pub mod task;
+pub use everlog_state::task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod usage;

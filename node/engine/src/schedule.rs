@@ -23,13 +23,13 @@ mod month_end;
 pub mod outbound;
 mod overlap;
 mod ranges;
-pub mod record;
+pub use everlog_state::schedule::record;
 pub mod request;
-pub mod rows;
+pub use everlog_state::schedule::rows;
 mod search;
 pub mod spec;
 pub mod start;
-pub mod state;
+pub use everlog_state::schedule::state;
 pub mod transaction;
 mod zone;
 

@@ -13,11 +13,12 @@ pub mod control;
 pub mod dedup;
 pub mod list;
 pub mod operation;
-pub mod record;
+pub use everlog_state::standalone::record;
+pub mod progress;
 pub mod request;
-pub mod rows;
+pub use everlog_state::standalone::rows;
 pub mod start;
-pub mod state;
+pub use everlog_state::standalone::state;
 pub mod transaction;
 
 #[cfg(test)]

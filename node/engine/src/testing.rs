@@ -4,18 +4,17 @@
 //! and are as strict as production: applying checks versions and decodes the encoded entry, and the result is compared
 //! with the state that the leader prepared.
 
-mod golden;
-mod sample;
 mod scenario;
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
-pub use self::{
-    golden::{check_golden, check_golden_keys, golden_file},
-    sample::Sampler,
-    scenario::{Scenario, check, check_with},
-};
+pub use self::scenario::{Scenario, check, check_with};
 
+use crate::{
+    base::rows::Applied,
+    derived::{self, Source},
+    semaphore,
+};
 use crate::{
     base::{
         codec::CodecError,
@@ -31,6 +30,7 @@ use crate::{
     standalone::{self, Standalone, StandaloneRun},
     workflow::{execution::Execution, history_rows, record::Change, run_rows},
 };
+pub use everlog_state::testing::{Sampler, check_golden, check_golden_keys, golden_file};
 
 /// The applied state of one shard.
 #[derive(Clone, Debug, Default)]
@@ -68,14 +68,15 @@ impl MemoryTables {
                         if let Some(Part::Workflow(prepared)) = prepared { &prepared[..] } else { &[] };
                     for (index, mut change) in changes.into_iter().enumerate() {
                         let expected = prepared.get(index).and_then(|change| change.prepared.as_ref());
-                        change.prepared = Some(same(run_rows::apply(self, &change), expected, &change.run)?);
+                        change.prepared = Some(same(self.apply_change(&change), expected, &change.run)?);
                         of_runs.push(change);
                     }
                 }
                 (Part::Schedule(change), prepared) => {
                     let expected =
                         if let Some(Part::Schedule(it)) = prepared { it.prepared.as_ref() } else { None };
-                    same(schedule::rows::apply(self, &change), expected, &change.key)?;
+                    let applied = schedule::rows::apply(self, &change);
+                    same(self.derive(applied), expected, &change.key)?;
                 }
                 (Part::Deployment(change), prepared) => {
                     let expected =
@@ -87,17 +88,25 @@ impl MemoryTables {
                         if let Some(Part::Standalone(prepared)) = prepared { &prepared[..] } else { &[] };
                     for (index, change) in changes.iter().enumerate() {
                         let expected = prepared.get(index).and_then(|change| change.prepared.as_ref());
-                        same(standalone::rows::apply(self, change), expected, &change.run)?;
+                        let applied = standalone::rows::apply(self, change);
+                        same(self.derive(applied), expected, &change.run)?;
                     }
                 }
-                (part, _) => part.apply(self).map_err(|error| error.to_string())?,
+                (Part::Semaphore(change), _) => semaphore::rows::apply(self, &change),
             }
         }
         Ok(of_runs)
     }
 
     pub fn apply_change(&mut self, change: &Change) -> Result<Arc<Execution>, ApplyError> {
-        run_rows::apply(self, change)
+        let applied = run_rows::apply(self, change);
+        self.derive(applied)
+    }
+
+    fn derive<S: Source>(&mut self, applied: Result<Applied<S>, ApplyError>) -> Result<Arc<S>, ApplyError> {
+        let Applied { before, after } = applied?;
+        derived::update(self, before.as_deref(), &after)?;
+        Ok(after)
     }
 
     pub fn history(&self, run: &RunKey) -> Vec<everlog_proto::api::history::v1::HistoryEvent> {

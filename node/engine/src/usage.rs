@@ -8,13 +8,14 @@ use std::{
 use everlog_proto::inspect::v1::HistorySize;
 use serde::{Deserialize, Serialize};
 
+use crate::workflow::read;
 use crate::{
     base::{
         rows::{self, Kind},
         usage::{self, Account, Amount},
     },
+    derived::size::Measure,
     visibility::{Stored, scan},
-    workflow::{execution::Execution, size::Measure},
 };
 
 /// Maximum number of counters that are read for one owner in a block. All but three are those of workflow types.
@@ -101,7 +102,7 @@ pub fn largest_histories(
     found.sort();
     let read = |(rest, namespace, workflow_type): (Vec<u8>, String, Vec<u8>)| {
         let run = rows::parse_ranked_run(&namespace, &rest)?;
-        let state = Execution::read_core(stored, &run)?;
+        let state = read::execution_core(stored, &run)?;
         Some(HistorySize {
             namespace,
             workflow_id: run.workflow.workflow_id.to_string(),

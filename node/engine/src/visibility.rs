@@ -15,7 +15,7 @@ mod datetime;
 mod fields;
 mod filter;
 pub mod index;
-pub(crate) mod json;
+use everlog_state::base::json;
 mod lexer;
 mod order;
 mod page;

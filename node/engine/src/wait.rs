@@ -18,6 +18,8 @@ use std::{
 use everlog_proto::inspect::v1::{Cause, ConcurrencyLimit, Wait};
 use serde::{Deserialize, Serialize};
 
+use crate::workflow::failures::is_benign;
+use crate::workflow::read;
 use crate::{
     base::{
         codec::Proto,
@@ -31,10 +33,10 @@ use crate::{
     visibility::Stored,
     workflow::{
         execution::{Activity, Child, Execution, Pause},
+        failures::error_text,
         leader_state::LeaderState,
         nexus::NexusOperation,
         pending,
-        problem::error_text,
         reply::StateReply,
     },
 };
@@ -137,7 +139,7 @@ fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
 }
 
 fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
-    Execution::read(stored, run)
+    read::execution(stored, run)
 }
 
 struct Waits<'a> {
@@ -217,8 +219,10 @@ impl Waits<'_> {
         let (name, id) = (activity.kind().to_owned(), activity.id().to_owned());
         let wait = Wait { name, id, attempt: activity.attempt, ..Wait::default() };
         let until = self.time(activity.scheduled_time).filter(|_| activity.is_backing_off());
-        let failure =
-            activity.unexpected_failure().filter(|_| activity.keeps_failing() || activity.is_backing_off());
+        let failure = activity
+            .last_failure
+            .as_deref()
+            .filter(|failure| !is_benign(failure) && (activity.keeps_failing() || activity.is_backing_off()));
         if failure.is_some() {
             let (error, identity) = (error_text(failure), activity.last_identity.clone());
             let wait = Wait { error, identity, until, ..wait.clone() };

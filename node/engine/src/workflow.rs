@@ -5,24 +5,23 @@
 //! tasks and outgoing messages are computed from the state ([`pending`], [`message`]), so a new leader needs no
 //! recovery step. State that may be lost in a leader change is in [`leader_state`].
 
-pub mod apply;
+pub use everlog_state::workflow::apply;
 pub(crate) mod clock_rollback;
 pub mod decide;
-pub mod draft;
-pub mod execution;
-pub mod history_rows;
+pub use everlog_state::workflow::draft;
+pub use everlog_state::workflow::execution;
+pub use everlog_state::workflow::history_rows;
 pub mod leader_state;
-pub mod list;
 pub mod message;
 pub mod nexus;
 pub mod pending;
-pub mod problem;
-pub mod record;
+pub use everlog_state::workflow::record;
 pub mod replay;
 pub mod reply;
 pub mod request;
-pub mod run_rows;
-pub mod size;
+pub use everlog_state::workflow::run_rows;
 pub mod transaction;
 pub mod versioning;
-pub mod worker_command;
+pub use everlog_state::workflow::worker_command;
+pub mod failures;
+pub mod read;

@@ -1,31 +1,31 @@
-//! The state of a pending activity, of a workflow or standalone.
+//! The state machine of a pending activity, of a workflow or standalone.
+
+mod record;
 
 use std::time::Duration;
 
 use everlog_proto::api::{
-    activity::v1::ActivityOptions,
-    common::v1::{Payloads, RetryPolicy},
-    enums::v1::ApplicationErrorCategory,
-    failure::v1::{Failure, failure::FailureInfo},
+    activity::v1::ActivityOptions, common::v1::Payloads, failure::v1::Failure,
     history::v1::ActivityTaskScheduledEventAttributes,
 };
 use serde::{Deserialize, Serialize};
 
-use super::Pause;
 use crate::{
     base::{
         codec::Proto,
         heap,
         key::RunKey,
-        limits::Limits,
         shared::Shared,
         time::{Time, set_duration},
         token::{TaskToken, TokenTask},
         trie::{Item, Names, Summary},
     },
     deployment::WorkerVersion,
-    semaphore::{Claim, Holder, Stage},
+    semaphore::{Claim, Stage},
 };
+
+pub use self::record::ActivityRecord;
+use everlog_proto::api::enums::v1::TimeoutType;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Activity {
@@ -42,6 +42,8 @@ pub struct Activity {
     pub heartbeat_time: Option<Time>,
     pub heartbeat_details: Option<Proto<Payloads>>,
     pub last_failure: Option<Proto<Failure>>,
+    /// The leader that scheduled the retry found `last_failure` worth reporting.
+    pub has_persistent_failure: bool,
     pub last_identity: String,
     pub last_started_time: Option<Time>,
     pub last_attempt_complete_time: Option<Time>,
@@ -112,32 +114,15 @@ impl Item for Activity {
 
 impl Activity {
     /// Flags of the [`Summary`].
-    pub(crate) const PAUSED: u8 = 1;
+    pub const PAUSED: u8 = 1;
     pub(crate) const REQUESTS_SLOT: u8 = 2;
     pub(crate) const HAS_CONTROL_QUEUE: u8 = 4;
     pub(crate) const AWAITS_CANCEL_COMMAND: u8 = 8;
-    pub(crate) const QUEUED_FOR_SLOT: u8 = 16;
-    pub(crate) const KEEPS_FAILING: u8 = 32;
+    pub const QUEUED_FOR_SLOT: u8 = 16;
+    pub const KEEPS_FAILING: u8 = 32;
 
-    /// An activity is reported as a problem after this many failures, or as soon as its backoff is this long.
-    pub(crate) const FAILURES_BEFORE_REPORT: i32 = 3;
-    const BACKOFF_BEFORE_REPORT: Duration = Duration::from_secs(60);
-
-    /// The failure of the previous attempt, unless the application marked it as benign, as code that polls does.
-    pub(crate) fn unexpected_failure(&self) -> Option<&Failure> {
-        self.last_failure.as_deref().filter(|failure| match &failure.failure_info {
-            Some(FailureInfo::ApplicationFailureInfo(info)) => {
-                info.category() != ApplicationErrorCategory::Benign
-            }
-            _ => true,
-        })
-    }
-
-    pub(crate) fn keeps_failing(&self) -> bool {
-        self.unexpected_failure().is_some()
-            && !self.is_paused()
-            && (self.attempt > Self::FAILURES_BEFORE_REPORT
-                || self.retry_interval >= Some(Self::BACKOFF_BEFORE_REPORT))
+    pub fn keeps_failing(&self) -> bool {
+        self.has_persistent_failure && !self.is_paused()
     }
 
     pub fn id(&self) -> &str {
@@ -161,12 +146,6 @@ impl Activity {
     /// The queue through which the started attempt can be canceled.
     pub fn control_queue(&self) -> Option<&str> {
         self.started.as_ref().map(|start| start.control_queue.as_str()).filter(|queue| !queue.is_empty())
-    }
-
-    pub(crate) fn clear_control_queue(&mut self) {
-        if let Some(start) = &mut self.started {
-            start.control_queue = String::new();
-        }
     }
 
     /// The token of the started attempt of a workflow's activity.
@@ -208,111 +187,85 @@ impl Activity {
         self.wants_worker() && !self.is_backing_off()
     }
 
-    pub(crate) fn end_backoff(&mut self) {
-        self.reached_time = self.scheduled_time;
-    }
-
     /// The earliest timeout in the current state.
     pub fn deadline(&self) -> Option<Time> {
-        let after =
-            |from: Time, timeout: &Option<_>| set_duration(timeout.as_ref()).map(|timeout| from + timeout);
-        let of_attempt = match &self.started {
-            None => [after(self.scheduled_time, &self.scheduled.schedule_to_start_timeout), None],
-            Some(start) => [
-                after(start.time, &self.scheduled.start_to_close_timeout),
-                after(
-                    start.time.max(self.heartbeat_time.unwrap_or(start.time)),
-                    &self.scheduled.heartbeat_timeout,
-                ),
-            ],
-        };
-        of_attempt.into_iter().flatten().chain(self.expiration()).min()
+        all_deadlines(self).map(|(_, at)| at).min()
     }
 
     pub fn waits_for_slot(&self) -> bool {
         self.claim().is_some_and(Claim::waits)
     }
 
-    /// The claim that the current attempt must make before it starts, if its task queue has a concurrency limit.
-    pub(crate) fn lacking_claim(
-        &self,
-        run: &RunKey,
-        holder: Holder,
-        priority_key: i32,
-        limits: &Limits,
-    ) -> Option<Claim> {
-        let limit = *limits.queue_concurrency.get(self.queue()).filter(|_| self.claim().is_none())?;
-        Some(Claim::of_attempt(
-            run,
-            holder,
-            self.tickets,
-            self.queue(),
-            limit,
-            priority_key,
-            self.scheduled_time,
-        ))
-    }
-
-    pub(crate) fn set_claim(&mut self, claim: Option<&Claim>) {
-        self.tickets = claim.map_or(self.tickets, |claim| claim.ticket.number + 1);
-        self.claim = claim.map(|claim| Box::new((self.stamp, claim.clone())));
-    }
-
-    /// Records the current attempt as started.
-    pub(crate) fn start(&mut self, start: &ActivityStart) {
-        if self.claim().is_none() {
-            self.claim = None;
-        }
-        self.last_version = start.version.clone();
-        self.last_identity = start.identity.clone();
-        self.last_started_time = Some(start.time);
-        self.started = Some(start.clone());
-    }
-
     /// Whether the current attempt was started for this poll, at this time.
-    pub(crate) fn is_started_by(&self, request_id: &str, time: Time) -> bool {
+    pub fn is_started_by(&self, request_id: &str, time: Time) -> bool {
         self.started.as_ref().is_some_and(|start| start.request_id == request_id && start.time == time)
-    }
-
-    /// Undoes the start of an attempt that never reached a worker. The attempt keeps its slot.
-    pub(crate) fn undo_start(&mut self) {
-        let claim = self.claim.take();
-        self.clear_attempt();
-        self.claim = claim;
-    }
-
-    /// Clears the state of the started attempt, including its claim.
-    pub(crate) fn clear_attempt(&mut self) {
-        (self.started, self.claim) = (None, None);
-        self.is_reset = false;
-        if std::mem::take(&mut self.drops_heartbeat) {
-            (self.heartbeat_time, self.heartbeat_details) = (None, None);
-        }
     }
 
     pub fn kind(&self) -> &str {
         self.scheduled.activity_type.as_ref().map_or("", |kind| &kind.name)
     }
 
-    /// The current options. They exclude the policy's non-retryable error types, which cannot be updated.
+    /// The current options.
     pub fn options(&self) -> ActivityOptions {
         let scheduled = &self.scheduled;
-        let retry_policy = scheduled.retry_policy.clone();
         ActivityOptions {
             task_queue: scheduled.task_queue.clone(),
             schedule_to_close_timeout: scheduled.schedule_to_close_timeout,
             schedule_to_start_timeout: scheduled.schedule_to_start_timeout,
             start_to_close_timeout: scheduled.start_to_close_timeout,
             heartbeat_timeout: scheduled.heartbeat_timeout,
-            retry_policy: retry_policy
-                .map(|policy| RetryPolicy { non_retryable_error_types: Vec::new(), ..policy }),
+            retry_policy: scheduled.retry_policy.clone(),
             priority: scheduled.priority.clone(),
             ..ActivityOptions::default()
         }
     }
 
-    /// The options from the workflow's command.
+    /// The options with which the activity was scheduled.
     pub fn original_options(&self) -> ActivityOptions {
         self.original_options.as_ref().map_or_else(|| self.options(), |options| options.0.clone())
     }
+}
+
+/// Like [`deadlines`], but ignoring a pause.
+pub fn all_deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
+    let scheduled = &activity.scheduled;
+    let after = |from: Time, timeout: Option<&prost_types::Duration>| {
+        set_duration(timeout).map(|timeout| from + timeout)
+    };
+    let schedule_to_start = match &activity.started {
+        None => after(activity.scheduled_time, scheduled.schedule_to_start_timeout.as_ref()),
+        Some(_) => None,
+    };
+    let (start_to_close, heartbeat) = match &activity.started {
+        None => (None, None),
+        Some(start) => {
+            let alive = activity.heartbeat_time.map_or(start.time, |beat| beat.max(start.time));
+            (
+                after(start.time, scheduled.start_to_close_timeout.as_ref()),
+                after(alive, scheduled.heartbeat_timeout.as_ref()),
+            )
+        }
+    };
+    [
+        (TimeoutType::ScheduleToClose, activity.expiration()),
+        (TimeoutType::ScheduleToStart, schedule_to_start),
+        (TimeoutType::StartToClose, start_to_close),
+        (TimeoutType::Heartbeat, heartbeat),
+    ]
+    .into_iter()
+    .filter_map(|(kind, at)| Some((kind, at?)))
+}
+
+/// The time, author and reason of a pause.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Pause {
+    pub time: Time,
+    pub identity: String,
+    pub reason: String,
+    pub request_id: String,
+}
+
+impl Pause {
+    /// The request id of a pause at the history limit, and its entry in `TemporalPauseInfo`.
+    pub const HISTORY_LIMIT: &str = "Limit:History";
 }

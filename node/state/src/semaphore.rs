@@ -20,14 +20,11 @@ use std::time::Duration;
 use everlog_proto::api::common::v1::Payload;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    base::{
-        fairness,
-        key::{RunKey, WorkflowKey, block},
-        limits::Limits,
-        time::Time,
-    },
-    visibility::json::{self, Json},
+use crate::base::{
+    fairness,
+    json::{self, Json},
+    key::{RunKey, WorkflowKey, block},
+    time::Time,
 };
 
 /// The maximum limit. A semaphore keeps all its holders in memory.
@@ -151,18 +148,6 @@ impl SemaphoreKey {
     }
 }
 
-impl Ticket {
-    /// The effective limit for this ticket. If its queue has no limit in `limits`, the ticket's own applies, because
-    /// this node's view may be stale. A starting node grants no queue slots until it knows the limits.
-    pub fn limit(&self, limits: &Limits) -> usize {
-        match queue_of_limit(self.semaphore.name()) {
-            Some(_) if !limits.knows_queue_concurrency => 0,
-            Some(queue) => limits.queue_concurrency.get(queue).copied().unwrap_or(self.limit) as usize,
-            None => self.limit as usize,
-        }
-    }
-}
-
 impl TicketMessage {
     pub fn is_for_holder(self) -> bool {
         matches!(self, TicketMessage::Queued | TicketMessage::Grant | TicketMessage::Recall(_))
@@ -171,7 +156,7 @@ impl TicketMessage {
 
 impl Claim {
     /// The claim of a workflow, if its search attributes set a limit.
-    pub(crate) fn of_workflow<'a>(
+    pub fn of_workflow<'a>(
         run: &RunKey,
         workflow_type: &str,
         attribute: impl Fn(&str) -> Option<&'a Payload>,
@@ -200,7 +185,7 @@ impl Claim {
     }
 
     /// The claim of an attempt on the limit of its queue.
-    pub(crate) fn of_attempt(
+    pub fn of_attempt(
         run: &RunKey,
         holder: Holder,
         number: u32,
@@ -222,7 +207,7 @@ impl Claim {
     }
 
     /// The claim after a message from its semaphore, or `None` if it is unchanged.
-    pub(crate) fn after(&self, kind: TicketMessage) -> Option<Claim> {
+    pub fn after(&self, kind: TicketMessage) -> Option<Claim> {
         let stage = match (kind, self.stage) {
             (TicketMessage::Queued, Stage::Requested) => Stage::Queued,
             (TicketMessage::Grant | TicketMessage::Recall(_), Stage::Requested | Stage::Queued) => {

@@ -44,14 +44,14 @@ pub enum StandaloneKind {
 
 impl StandaloneKind {
     /// The byte that identifies the kind in row keys.
-    pub(crate) fn letter(self) -> u8 {
+    pub fn letter(self) -> u8 {
         match self {
             StandaloneKind::Activity => b'a',
             StandaloneKind::Operation => b'n',
         }
     }
 
-    pub(crate) fn of_letter(letter: u8) -> Option<StandaloneKind> {
+    pub fn of_letter(letter: u8) -> Option<StandaloneKind> {
         [StandaloneKind::Activity, StandaloneKind::Operation].into_iter().find(|kind| kind.letter() == letter)
     }
 

@@ -1,24 +1,11 @@
 //! API keys. The cluster keeps only their hashes.
 
-use std::sync::Arc;
-
-use serde::{Deserialize, Serialize};
-
 use super::{Cluster, Record, Reply};
-use crate::base::{access::Permission, codec, reject::Reject, time::Time};
+use crate::base::{access::Permission, codec, reject::Reject};
+pub use everlog_state::cluster::api_keys::ApiKey;
 
 const KEYS_MAX: usize = 10_000;
 const KEY_BYTES_MAX: usize = 4 << 10;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ApiKey {
-    pub name: String,
-    /// SHA-256 of the key.
-    pub hash: Vec<u8>,
-    /// Each as `namespace:role`.
-    pub permissions: Vec<String>,
-    pub expires: Time,
-}
 
 pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Record>, Reply), Reject> {
     let is_plain = key.name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
@@ -62,10 +49,4 @@ pub(super) fn remove_roles_in(cluster: &Cluster, namespace: &str) -> Vec<Record>
         records.push(Record::ApiKey(key));
     }
     records
-}
-
-impl Cluster {
-    pub(super) fn put_api_key(&mut self, key: ApiKey) {
-        Arc::make_mut(&mut self.api_keys).insert(key.name.clone(), Arc::new(key));
-    }
 }

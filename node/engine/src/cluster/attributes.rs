@@ -23,14 +23,13 @@ const RESERVED_PREFIX: &str = "Temporal";
 /// Names of Temporal's visibility columns that cannot be used as search attributes.
 const RESERVED: [&str; 4] = ["NamespaceId", "MemoEncoding", "Memo", "VisibilityTaskKey"];
 
-impl Namespace {
-    /// The custom search attributes and their types.
-    pub fn custom_attributes(&self) -> BTreeMap<String, ValueType> {
-        self.search_attributes
-            .iter()
-            .filter_map(|(name, attribute)| Some((name.clone(), ValueType::from_api(attribute.value_type)?)))
-            .collect()
-    }
+/// The custom search attributes and their types.
+pub fn custom_attributes(namespace: &Namespace) -> BTreeMap<String, ValueType> {
+    namespace
+        .search_attributes
+        .iter()
+        .filter_map(|(name, attribute)| Some((name.clone(), ValueType::from_api(attribute.value_type)?)))
+        .collect()
 }
 
 pub(super) fn add(

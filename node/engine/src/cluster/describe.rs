@@ -23,88 +23,84 @@ pub struct Features {
     pub workflow_task_completion_bytes_max: i64,
 }
 
-impl Namespace {
-    /// The response to DescribeNamespace, also an item of ListNamespaces.
-    pub fn describe(
-        &self,
-        features: &Features,
-        limits: &crate::base::limits::Limits,
-    ) -> DescribeNamespaceResponse {
-        DescribeNamespaceResponse {
-            namespace_info: Some(self.info(features, limits)),
-            config: Some(self.config()),
-            replication_config: Some(replication()),
-            ..DescribeNamespaceResponse::default()
-        }
+/// The response to DescribeNamespace, also an item of ListNamespaces.
+pub fn describe_namespace(
+    namespace: &Namespace,
+    features: &Features,
+    limits: &crate::base::limits::Limits,
+) -> DescribeNamespaceResponse {
+    DescribeNamespaceResponse {
+        namespace_info: Some(info(namespace, features, limits)),
+        config: Some(config(namespace)),
+        replication_config: Some(replication()),
+        ..DescribeNamespaceResponse::default()
     }
+}
 
-    /// The response to UpdateNamespace.
-    pub fn updated(
-        &self,
-        features: &Features,
-        limits: &crate::base::limits::Limits,
-    ) -> UpdateNamespaceResponse {
-        UpdateNamespaceResponse {
-            namespace_info: Some(self.info(features, limits)),
-            config: Some(self.config()),
-            replication_config: Some(replication()),
-            ..UpdateNamespaceResponse::default()
-        }
+/// The response to UpdateNamespace.
+pub fn updated_namespace(
+    namespace: &Namespace,
+    features: &Features,
+    limits: &crate::base::limits::Limits,
+) -> UpdateNamespaceResponse {
+    UpdateNamespaceResponse {
+        namespace_info: Some(info(namespace, features, limits)),
+        config: Some(config(namespace)),
+        replication_config: Some(replication()),
+        ..UpdateNamespaceResponse::default()
     }
+}
 
-    /// The response to ListSearchAttributes.
-    pub fn list_search_attributes(&self) -> ListSearchAttributesResponse {
-        let system = system_attributes().iter().chain(predefined_attributes());
-        ListSearchAttributesResponse {
-            custom_attributes: self
-                .search_attributes
-                .iter()
-                .map(|(name, attribute)| (name.clone(), attribute.value_type))
-                .collect(),
-            system_attributes: system
-                .map(|(name, value_type)| ((*name).to_owned(), value_type.api()))
-                .collect(),
-            ..ListSearchAttributesResponse::default()
-        }
+/// The response to ListSearchAttributes.
+pub fn list_search_attributes(namespace: &Namespace) -> ListSearchAttributesResponse {
+    let system = system_attributes().iter().chain(predefined_attributes());
+    ListSearchAttributesResponse {
+        custom_attributes: namespace
+            .search_attributes
+            .iter()
+            .map(|(name, attribute)| (name.clone(), attribute.value_type))
+            .collect(),
+        system_attributes: system.map(|(name, value_type)| ((*name).to_owned(), value_type.api())).collect(),
+        ..ListSearchAttributesResponse::default()
     }
+}
 
-    fn info(&self, features: &Features, limits: &crate::base::limits::Limits) -> NamespaceInfo {
-        NamespaceInfo {
-            name: self.name.clone(),
-            state: self.state,
-            description: self.description.clone(),
-            owner_email: self.owner_email.clone(),
-            data: self.data.clone().into_iter().collect(),
-            id: self.id.clone(),
-            capabilities: Some(features.capabilities),
-            limits: Some(Limits {
-                blob_size_limit_error: limits.blob_bytes_max as i64,
-                memo_size_limit_error: limits.memo_bytes_max as i64,
-                workflow_task_completion_size_limit_error: features.workflow_task_completion_bytes_max,
-            }),
-            supports_schedules: features.schedules,
-        }
+fn info(namespace: &Namespace, features: &Features, limits: &crate::base::limits::Limits) -> NamespaceInfo {
+    NamespaceInfo {
+        name: namespace.name.clone(),
+        state: namespace.state,
+        description: namespace.description.clone(),
+        owner_email: namespace.owner_email.clone(),
+        data: namespace.data.clone().into_iter().collect(),
+        id: namespace.id.clone(),
+        capabilities: Some(features.capabilities),
+        limits: Some(Limits {
+            blob_size_limit_error: limits.blob_bytes_max as i64,
+            memo_size_limit_error: limits.memo_bytes_max as i64,
+            workflow_task_completion_size_limit_error: features.workflow_task_completion_bytes_max,
+        }),
+        supports_schedules: features.schedules,
     }
+}
 
-    pub fn config(&self) -> NamespaceConfig {
-        let binaries = self.bad_binaries.iter().map(|(checksum, bad)| {
-            let info = BadBinaryInfo {
-                reason: bad.reason.clone(),
-                operator: bad.operator.clone(),
-                create_time: Some(bad.created.proto()),
-            };
-            (checksum.clone(), info)
-        });
-        let aliases =
-            self.search_attributes.iter().map(|(alias, attribute)| (attribute.field.clone(), alias.clone()));
-        NamespaceConfig {
-            workflow_execution_retention_ttl: Some(proto_duration(self.retention)),
-            bad_binaries: Some(BadBinaries { binaries: binaries.collect() }),
-            history_archival_state: ArchivalState::Disabled as i32,
-            visibility_archival_state: ArchivalState::Disabled as i32,
-            custom_search_attribute_aliases: aliases.collect(),
-            ..NamespaceConfig::default()
-        }
+pub fn config(namespace: &Namespace) -> NamespaceConfig {
+    let binaries = namespace.bad_binaries.iter().map(|(checksum, bad)| {
+        let info = BadBinaryInfo {
+            reason: bad.reason.clone(),
+            operator: bad.operator.clone(),
+            create_time: Some(bad.created.proto()),
+        };
+        (checksum.clone(), info)
+    });
+    let aliases =
+        namespace.search_attributes.iter().map(|(alias, attribute)| (attribute.field.clone(), alias.clone()));
+    NamespaceConfig {
+        workflow_execution_retention_ttl: Some(proto_duration(namespace.retention)),
+        bad_binaries: Some(BadBinaries { binaries: binaries.collect() }),
+        history_archival_state: ArchivalState::Disabled as i32,
+        visibility_archival_state: ArchivalState::Disabled as i32,
+        custom_search_attribute_aliases: aliases.collect(),
+        ..NamespaceConfig::default()
     }
 }
 

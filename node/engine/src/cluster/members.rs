@@ -6,86 +6,14 @@
 //!
 //! `live` always lists the nodes that responded when the request was made.
 
-use serde::{Deserialize, Serialize};
-
 use super::{Cluster, FEATURE_LEVEL, MEMBERS_MAX, NODES_MAX, Record, Reply, ShardPlacement};
 use crate::base::{context::DecisionContext, reject::Reject, time::Time};
-
-pub type NodeId = u64;
+use everlog_state::cluster::members::has_same_identity;
+pub use everlog_state::cluster::members::{Member, MemberState, NodeId, NodeInfo};
 type Decided = Result<(Vec<Record>, Reply), Reject>;
 
 /// Maximum length of a name, zone or address.
 const TEXT_BYTES_MAX: usize = 300;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NodeInfo {
-    pub id: NodeId,
-    /// The name given by the operator. A node that joins under this name replaces this one.
-    pub name: String,
-    /// The failure domain. A node with an empty zone shares its failure domain with no other node.
-    pub zone: String,
-    /// The address for other nodes.
-    pub peer_address: String,
-    /// The address for clients and workers.
-    pub public_address: String,
-    /// The newest feature level that its build can read.
-    pub feature_level: u32,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
-    pub info: NodeInfo,
-    pub state: MemberState,
-    pub joined: Time,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum MemberState {
-    /// Receives the log and does not vote.
-    Learner,
-    Voter,
-    /// Votes, but is not the leader of any shard.
-    Draining,
-    /// Removed permanently. The id is not reused.
-    Removed,
-    /// Being removed from its Raft groups.
-    Leaving,
-}
-
-impl Member {
-    pub fn stays(&self) -> bool {
-        !matches!(self.state, MemberState::Leaving | MemberState::Removed)
-    }
-
-    pub fn votes(&self) -> bool {
-        matches!(self.state, MemberState::Voter | MemberState::Draining)
-    }
-}
-
-impl Cluster {
-    /// The members that have not been removed.
-    pub fn active_members(&self) -> impl Iterator<Item = &Member> {
-        self.members.values().filter(|member| member.state != MemberState::Removed)
-    }
-
-    /// The members that a joining node would replace.
-    pub fn replaced_by(&self, node: &NodeInfo) -> impl Iterator<Item = &Member> {
-        self.members.values().filter(|member| member.stays() && has_same_identity(&member.info, node))
-    }
-
-    /// The target number of replicas per shard. It is 1 for a cluster that has never had a second node.
-    pub fn replication_factor(&self) -> usize {
-        if self.members.len() > 1 { self.placement.replicas.into() } else { 1 }
-    }
-
-    fn member(&self, node: NodeId) -> Result<&Member, Reject> {
-        match self.members.get(&node) {
-            None => Err(Reject::NotFound(format!("node {node} is not a member of the cluster"))),
-            Some(member) if member.state == MemberState::Removed => Err(was_removed(node)),
-            Some(member) => Ok(member),
-        }
-    }
-}
 
 /// Records that turn this state into a new cluster with `node` as its only member and `shards` shards.
 pub fn force_new_cluster(cluster: &Cluster, node: NodeInfo, shards: u16, now: Time) -> Vec<Record> {
@@ -256,10 +184,6 @@ fn check(cluster: &Cluster, node: &NodeInfo) -> Result<(), Reject> {
     Ok(())
 }
 
-fn has_same_identity(one: &NodeInfo, other: &NodeInfo) -> bool {
-    one.name == other.name || one.peer_address == other.peer_address
-}
-
 fn in_state(member: &Member, state: MemberState) -> Record {
     Record::Member(Member { state, ..member.clone() })
 }
@@ -268,10 +192,6 @@ fn no_quorum(node: NodeId, alive: usize, voters: usize) -> Reject {
     reject(format!(
         "without node {node}, {alive} of {voters} voters would be in service, which is not a quorum"
     ))
-}
-
-fn was_removed(node: NodeId) -> Reject {
-    reject(format!("node {node} was removed from the cluster"))
 }
 
 fn reject(message: String) -> Reject {

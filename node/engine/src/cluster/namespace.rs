@@ -7,7 +7,6 @@ use everlog_proto::api::{
     replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice::v1::{RegisterNamespaceRequest, UpdateNamespaceRequest},
 };
-use serde::{Deserialize, Serialize};
 
 use super::{
     Cluster, NAMESPACE_INFO_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, Record, Reply, attributes,
@@ -16,91 +15,20 @@ use super::{
 use crate::base::{
     context::DecisionContext,
     reject::Reject,
-    time::{Time, is_negative, set_duration},
+    time::{is_negative, set_duration},
 };
-
-/// The namespace of Temporal's system workflows. Clients expect it to exist.
-pub const SYSTEM_NAMESPACE: &str = "temporal-system";
-pub const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
+pub use everlog_state::cluster::namespace::{
+    BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute,
+};
 
 /// The name of this cluster, and the only one that a replication config may use.
 pub(super) const CLUSTER_NAME: &str = "active";
-
-const SYSTEM_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// `frontend.maxBadBinaries`
 const BAD_BINARIES_MAX: usize = 10;
 /// Default delay before the runs of a deleted namespace are purged, so that every node has stopped accepting its calls.
 const PURGE_DELAY: Duration = Duration::from_secs(1);
 /// Minimum length of the id prefix that is appended to the name of a deleted namespace.
 const DELETED_SUFFIX_BYTES: usize = 5;
-
-/// A namespace. Stored in records and snapshots, so its layout is frozen.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Namespace {
-    pub id: String,
-    pub name: String,
-    /// The API's `NamespaceState`.
-    pub state: i32,
-    pub description: String,
-    pub owner_email: String,
-    pub data: BTreeMap<String, String>,
-    /// How long closed runs are kept.
-    pub retention: Duration,
-    pub bad_binaries: BTreeMap<String, BadBinary>,
-    /// The custom search attributes, by their user-facing name.
-    pub search_attributes: BTreeMap<String, SearchAttribute>,
-    pub created: Time,
-    /// The most recent restore after a soft deletion.
-    pub restore: Option<Restore>,
-}
-
-/// The restore of a namespace. It is complete once committed, because pending work is computed from the state.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Restore {
-    pub run_id: String,
-    pub at: Time,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct BadBinary {
-    pub reason: String,
-    pub operator: String,
-    pub created: Time,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SearchAttribute {
-    /// The API's `IndexedValueType`.
-    pub value_type: i32,
-    /// The field that the attribute is an alias of, such as `Keyword01`. The API shows it.
-    pub field: String,
-}
-
-impl Namespace {
-    pub(super) fn system(created: Time) -> Namespace {
-        Namespace {
-            id: SYSTEM_NAMESPACE_ID.to_owned(),
-            name: SYSTEM_NAMESPACE.to_owned(),
-            state: NamespaceState::Registered as i32,
-            description: "Temporal internal system namespace".to_owned(),
-            owner_email: "temporal-core@temporal.io".to_owned(),
-            data: BTreeMap::new(),
-            retention: SYSTEM_RETENTION,
-            bad_binaries: BTreeMap::new(),
-            search_attributes: BTreeMap::new(),
-            created,
-            restore: None,
-        }
-    }
-
-    pub fn is_soft_deleted(&self) -> bool {
-        self.state == NamespaceState::SoftDeleted as i32
-    }
-
-    pub fn is_deleted(&self) -> bool {
-        self.state == NamespaceState::Deleted as i32
-    }
-}
 
 pub(super) fn register(
     cluster: &Cluster,

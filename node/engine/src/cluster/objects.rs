@@ -46,16 +46,14 @@ pub(super) fn delete(
     Ok((records, Reply::Done))
 }
 
-impl Cluster {
-    /// The batches and task queue settings of a namespace, with their bytes.
-    pub fn objects(&self, namespace_id: &str) -> BTreeMap<ObjectName, usize> {
-        let mut objects = BTreeMap::new();
-        for batch in batches::of_namespace(self, namespace_id) {
-            objects.insert(ObjectName::Batch(batch.job_id.clone()), batch.bytes());
-        }
-        for settings in self.task_queues_of(namespace_id) {
-            *objects.entry(ObjectName::TaskQueue(settings.name.clone())).or_default() += settings.bytes();
-        }
-        objects
+/// The batches and task queue settings of a namespace, with their bytes.
+pub fn objects(cluster: &Cluster, namespace_id: &str) -> BTreeMap<ObjectName, usize> {
+    let mut objects = BTreeMap::new();
+    for batch in batches::of_namespace(cluster, namespace_id) {
+        objects.insert(ObjectName::Batch(batch.job_id.clone()), batch.bytes());
     }
+    for settings in cluster.task_queues_of(namespace_id) {
+        *objects.entry(ObjectName::TaskQueue(settings.name.clone())).or_default() += settings.bytes();
+    }
+    objects
 }

@@ -5,27 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
 use super::{Cluster, NodeId, Record, Reply};
 use crate::base::reject::Reject;
-
-pub const REPLICAS_DEFAULT: u8 = 3;
-
-/// The desired placement. Each shard's leader changes its group's membership to match it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ShardPlacement {
-    /// The replication factor. A shard has fewer replicas if there are too few nodes.
-    pub replicas: u8,
-    /// The voters of each shard. Empty until the initial members are enrolled.
-    pub voters: Vec<BTreeSet<NodeId>>,
-}
-
-impl Default for ShardPlacement {
-    fn default() -> ShardPlacement {
-        ShardPlacement { replicas: REPLICAS_DEFAULT, voters: Vec::new() }
-    }
-}
+pub use everlog_state::cluster::placement::ShardPlacement;
+pub use everlog_types::limits::REPLICAS_DEFAULT;
 
 pub(super) fn set_replicas(cluster: &Cluster, replicas: u8) -> Result<(Vec<Record>, Reply), Reject> {
     let is_single = cluster.members.values().filter(|member| member.stays()).count() == 1;

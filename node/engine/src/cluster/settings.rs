@@ -3,41 +3,17 @@
 //! There are two layers. Operators set values one by one. Below those lie the values of a configuration file: each node
 //! announces its own when it starts, and the file that changed last applies to all nodes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt,
-};
+use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Cluster, MemberState, NodeId, Record, Reply};
+use super::{Cluster, NodeId, Record, Reply};
 use crate::base::{codec, reject::Reject};
+use everlog_state::cluster::settings::hash;
+pub use everlog_state::cluster::settings::{SettingName, SettingValues, StoredSettings};
 
 /// Maximum encoded size of one layer.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
-
-/// A key with its constraints, of which an empty one matches everything.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct SettingName {
-    pub key: String,
-    /// The name of a namespace, which need not exist.
-    pub namespace: String,
-    pub task_queue: String,
-    /// `Workflow`, `Activity` or `Nexus`.
-    pub task_type: String,
-}
-
-/// Values as JSON.
-pub type SettingValues = BTreeMap<SettingName, String>;
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct StoredSettings {
-    pub of_operator: SettingValues,
-    pub of_file: SettingValues,
-    /// The hash of the values that each node announced last, unless it had none.
-    pub(super) announced: BTreeMap<NodeId, u64>,
-}
 
 /// An operator's change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -57,51 +33,6 @@ pub struct SettingChange {
     pub name: SettingName,
     pub old: Option<String>,
     pub new: Option<String>,
-}
-
-impl StoredSettings {
-    /// The values of both layers. The operator's replace those of the file that have the same name.
-    pub fn merged(&self) -> BTreeMap<&SettingName, &String> {
-        let mut merged: BTreeMap<_, _> = self.of_file.iter().collect();
-        merged.extend(&self.of_operator);
-        merged
-    }
-
-    /// The value with exactly these constraints.
-    pub fn get(&self, name: &SettingName) -> Option<&String> {
-        self.of_operator.get(name).or_else(|| self.of_file.get(name))
-    }
-
-    /// The value that applies to `name`, with Temporal's precedence of constraints.
-    pub fn resolve(&self, name: &SettingName) -> Option<(SettingName, &String)> {
-        let (namespace, queue, kind) = (&*name.namespace, &*name.task_queue, &*name.task_type);
-        let of_queue = [[namespace, queue, kind], [namespace, queue, ""], ["", queue, ""]];
-        let of_queue = of_queue.into_iter().filter(|_| !queue.is_empty());
-        of_queue.chain([[namespace, "", ""], [""; 3]]).find_map(|constraints| {
-            let [namespace, task_queue, task_type] = constraints.map(str::to_owned);
-            let name = SettingName { key: name.key.clone(), namespace, task_queue, task_type };
-            self.get(&name).map(|value| (name, value))
-        })
-    }
-
-    /// The members whose file has values, each with whether those are the ones that apply.
-    pub fn files<'a>(&'a self, cluster: &'a Cluster) -> impl Iterator<Item = (NodeId, bool)> + 'a {
-        let applied = hash(&self.of_file);
-        let is_member =
-            move |node: &NodeId| cluster.members.get(node).is_none_or(|it| it.state != MemberState::Removed);
-        self.announced
-            .iter()
-            .filter(move |(node, _)| is_member(node))
-            .map(move |(node, it)| (*node, Some(*it) == applied))
-    }
-
-    fn file_owner(&self, cluster: &Cluster) -> Option<NodeId> {
-        self.files(cluster).find_map(|(node, applies)| applies.then_some(node))
-    }
-}
-
-fn hash(values: &SettingValues) -> Option<u64> {
-    (!values.is_empty()).then(|| xxh3_64(&codec::encode(0, 0, values)))
 }
 
 pub(super) fn edit(cluster: &Cluster, edit: &SettingsEdit) -> Result<(Vec<Record>, Reply), Reject> {
@@ -162,16 +93,6 @@ fn commit(before: &StoredSettings, after: StoredSettings) -> Result<(Vec<Record>
     });
     let reply = Reply::Settings(changes.collect());
     Ok((Vec::from_iter((after != *before).then_some(Record::Settings(after))), reply))
-}
-
-impl fmt::Display for SettingName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.key)?;
-        [("namespace", &self.namespace), ("task-queue", &self.task_queue), ("task-type", &self.task_type)]
-            .into_iter()
-            .filter(|(_, value)| !value.is_empty())
-            .try_for_each(|(constraint, value)| write!(f, " {constraint}={value}"))
-    }
 }
 
 /// Long values are cut, so that both fit into an audit record.

@@ -1,21 +1,17 @@
 //! Rate limits and fairness weights that operators set on task queues. The error messages are Temporal's.
 
-use std::{collections::BTreeMap, sync::Arc};
-
 use everlog_proto::api::{
     enums::v1::TaskQueueType,
-    taskqueue::v1::{
-        ConcurrencyLimit, ConcurrencyLimitConfig, ConfigMetadata, RateLimit, RateLimitConfig, TaskQueueConfig,
-    },
+    taskqueue::v1::ConfigMetadata,
     workflowservice::v1::{UpdateTaskQueueConfigRequest, update_task_queue_config_request::RateLimitUpdate},
 };
-use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Record, Reply};
 use crate::{
-    base::{codec::Proto, context::DecisionContext, reject::Reject, time::Time},
+    base::{codec::Proto, context::DecisionContext, reject::Reject},
     semaphore::{QUEUE_LIMIT_KEY, SLOTS_MAX},
 };
+pub use everlog_state::cluster::task_queues::{RateSetting, TaskQueueId, TaskQueueSettings};
 
 /// Maximum task queues with custom settings per namespace.
 pub const TASK_QUEUES_SET_MAX: usize = 10_000;
@@ -25,73 +21,6 @@ const TEXT_BYTES_MAX: usize = 1_000;
 const FAIRNESS_KEY_BYTES_MAX: usize = 64;
 /// Temporal reserves this prefix for task queue partitions.
 const PARTITION_PREFIX: &str = "/_sys/";
-
-/// Namespace id, name and the API's `TaskQueueType`.
-pub type TaskQueueId = (String, String, i32);
-
-/// The settings of a task queue. Stored in records and snapshots, so its layout is frozen.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct TaskQueueSettings {
-    pub namespace_id: String,
-    pub name: String,
-    /// The API's `TaskQueueType`.
-    pub kind: i32,
-    pub queue_rate: Option<RateSetting>,
-    pub key_rate: Option<RateSetting>,
-    /// Includes the concurrency limit, under a reserved key, where older clients set and read it.
-    pub weights: BTreeMap<String, f32>,
-    /// The last change to the concurrency limit.
-    pub concurrency_change: Option<Proto<ConfigMetadata>>,
-}
-
-/// The last change to a rate limit, with its author.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct RateSetting {
-    /// Tasks per second, or `None` if the limit was removed.
-    pub per_second: Option<f32>,
-    pub reason: String,
-    pub identity: String,
-    pub at: Time,
-}
-
-impl TaskQueueSettings {
-    pub fn id(&self) -> TaskQueueId {
-        (self.namespace_id.clone(), self.name.clone(), self.kind)
-    }
-
-    /// The limit on concurrently running tasks, if set.
-    pub fn concurrency(&self) -> Option<u32> {
-        self.weights.get(QUEUE_LIMIT_KEY).map(|limit| *limit as u32)
-    }
-
-    /// Converts the settings for the API.
-    pub fn config(&self) -> TaskQueueConfig {
-        TaskQueueConfig {
-            queue_rate_limit: self.queue_rate.as_ref().map(RateSetting::config),
-            fairness_keys_rate_limit_default: self.key_rate.as_ref().map(RateSetting::config),
-            fairness_weight_overrides: self.weights.clone().into_iter().collect(),
-            queue_concurrency_limit: self.concurrency_change.as_ref().map(|change| ConcurrencyLimitConfig {
-                concurrency_limit: self
-                    .concurrency()
-                    .map(|limit| ConcurrencyLimit { concurrent_tasks: limit as i32 }),
-                metadata: Some(change.0.clone()),
-            }),
-        }
-    }
-}
-
-impl RateSetting {
-    fn config(&self) -> RateLimitConfig {
-        RateLimitConfig {
-            rate_limit: self.per_second.map(|requests_per_second| RateLimit { requests_per_second }),
-            metadata: Some(ConfigMetadata {
-                reason: self.reason.clone(),
-                update_identity: self.identity.clone(),
-                update_time: Some(self.at.proto()),
-            }),
-        }
-    }
-}
 
 pub(super) fn configure(
     cluster: &Cluster,
@@ -244,23 +173,4 @@ fn check_key(key: &str) -> Result<(), Reject> {
 
 fn invalid(message: String) -> Reject {
     Reject::InvalidArgument(message)
-}
-
-impl Cluster {
-    /// The task queues of a namespace that have custom settings.
-    pub(super) fn task_queues_of(&self, namespace_id: &str) -> impl Iterator<Item = &TaskQueueSettings> {
-        let rest = self.task_queues.range((namespace_id.to_owned(), String::new(), i32::MIN)..);
-        rest.map(|(_, settings)| &**settings)
-            .take_while(move |settings| settings.namespace_id == namespace_id)
-    }
-
-    /// The custom settings of a task queue, if any.
-    pub fn task_queue(
-        &self,
-        namespace_id: &str,
-        name: &str,
-        kind: TaskQueueType,
-    ) -> Option<&Arc<TaskQueueSettings>> {
-        self.task_queues.get(&(namespace_id.to_owned(), name.to_owned(), kind as i32))
-    }
 }

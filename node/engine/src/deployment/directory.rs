@@ -5,40 +5,16 @@ use std::{
     sync::Arc,
 };
 
-use serde::{Deserialize, Serialize};
-
 use super::{
     name::WorkerVersion,
     state::{DeploymentKey, DeploymentState, PolledQueue},
 };
 use crate::base::{budget::Budget, time::Time};
+pub use everlog_state::deployment::routing::{Placement, Target};
 
 /// Maximum memory of all deployments, which every node holds, and of those of one namespace.
 const DEPLOYMENTS_BYTES_MAX: usize = 128 << 20;
 const NAMESPACE_BYTES_MAX: usize = 32 << 20;
-
-/// The versioning state of a run, which constrains the workers that may get its tasks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Placement {
-    /// The run's current version, if any.
-    pub version: Option<WorkerVersion>,
-    /// Whether the run is pinned to `version`, regardless of the routing config.
-    pub pinned: bool,
-    /// Route the task to the ramping version, if there is one, regardless of the ramp percentage.
-    pub ramping: bool,
-    /// The revision of the routing config that selected `version`.
-    pub revision: i64,
-    /// The workflow's normal task queue, if the task is in another one: a sticky queue or an activity's queue.
-    pub normal_queue: String,
-}
-
-/// The version that unpinned tasks are routed to.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Target {
-    /// `None` means unversioned workers.
-    pub version: Option<WorkerVersion>,
-    pub revision: i64,
-}
 
 /// A cache of all deployments. The rows are the source of truth.
 #[derive(Clone, Debug)]

@@ -4,17 +4,16 @@ use std::collections::BTreeMap;
 
 use everlog_proto::api::common::v1::{Payload, WorkflowExecution};
 
+use super::version::Version;
 use crate::{
     base::{codec::Proto, field::overflows, payload},
+    derived::problem::{self, Group},
     visibility::{Closed, PROBLEM, Parent, Row, encode_payloads},
-    workflow::{
-        execution::Execution,
-        problem::{self, Group},
-    },
+    workflow::execution::Execution,
 };
 
 impl Row {
-    pub fn of(execution: &Execution) -> Row {
+    pub fn of(execution: &Execution, version: Version) -> Row {
         let key = execution.key();
         let start = &execution.start;
         let own = || (key.workflow.workflow_id.to_string(), key.run_id.to_string());
@@ -40,7 +39,7 @@ impl Row {
             }),
             memo: if has_large_memo { BTreeMap::new() } else { encode_payloads(&execution.visible.memo) },
             has_large_memo,
-            search_attributes: encode_payloads(&search_attributes(execution)),
+            search_attributes: encode_payloads(&search_attributes(execution, version)),
             parent: parent.map(|parent| Parent {
                 namespace_id: start.parent_workflow_namespace_id.clone(),
                 workflow_id: parent.workflow_id.clone(),
@@ -72,8 +71,8 @@ impl Row {
 }
 
 /// The search attributes in lists. Like its history size, the external payloads of a run are listed once it has closed.
-fn search_attributes(execution: &Execution) -> BTreeMap<String, Proto<Payload>> {
-    let problems = problem::of(execution);
+fn search_attributes(execution: &Execution, version: Version) -> BTreeMap<String, Proto<Payload>> {
+    let problems = problem::of(execution, version);
     let (mut all, external) = (problem::search_attributes(execution, &problems), execution.external_payloads);
     if !problems.is_empty() {
         all.insert(PROBLEM.into(), Proto(payload::keywords(problems.keys().map(Group::id))));

@@ -1,22 +1,18 @@
 //! The problems of a run: the waits in its own state that someone may have to act on.
 //!
 //! They are derived from the state, and indexed with it ([`rows`]), so they add nothing to the log. Their rows change
-//! when a problem begins or ends, and not with each retry. All of this is part of the stored format.
+//! when a problem begins or ends, and not with each retry. A change of the grouping needs a new [`Version`].
 
 pub mod rows;
 
 use std::collections::BTreeMap;
 
-use everlog_proto::{
-    api::{
-        common::v1::Payload,
-        failure::v1::{Failure, failure::FailureInfo},
-    },
-    inspect::v1::Cause,
-};
+use everlog_proto::{api::common::v1::Payload, inspect::v1::Cause};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::version::Version;
+use crate::workflow::failures::{ERROR_BYTES_MAX, FAILURES_BEFORE_REPORT, error_text};
 use crate::{
     base::{
         codec::{self, Proto},
@@ -31,7 +27,6 @@ use crate::{
 
 /// The number of a run's failing, paused or waiting activities that are examined, for each of the three.
 const ACTIVITIES_MAX: usize = 32;
-const ERROR_BYTES_MAX: usize = 1_000;
 const DETAIL_BYTES_MAX: usize = 160;
 
 /// The properties that the runs of a group have in common.
@@ -86,7 +81,7 @@ impl Group {
 }
 
 /// The problems of a run. Allocates nothing if it has none.
-pub fn of(run: &Execution) -> Problems {
+pub fn of(run: &Execution, version: Version) -> Problems {
     let mut problems = Problems::new();
     if !run.is_running() || run.deleted {
         return problems;
@@ -100,36 +95,42 @@ pub fn of(run: &Execution) -> Problems {
     };
     if let Some(pause) = &run.pauses.workflow {
         // Nothing else is attempted meanwhile.
-        add(Cause::Paused, "", template(&pause.reason), pause.time, 0);
+        add(Cause::Paused, "", template(&pause.reason, version), pause.time, 0);
         return problems;
     }
     let tasks = &run.tasks.problems;
     if tasks.is_persistent {
-        add(Cause::WorkflowTaskFailing, "", template(&tasks.error), tasks.since, 0);
+        add(Cause::WorkflowTaskFailing, "", template(&tasks.error, version), tasks.since, 0);
     }
     if let Some(claim) = run.claim.as_deref().filter(|claim| claim.stage == Stage::Queued) {
-        add(Cause::ConcurrencyLimit, "", limit_name(claim), claim.ticket.since, 0);
+        add(Cause::ConcurrencyLimit, "", limit_name(claim, version), claim.ticket.since, 0);
     }
     let flagged = |flag| run.activities.flagged(flag).take(ACTIVITIES_MAX);
     for (id, activity) in flagged(Activity::KEEPS_FAILING) {
-        let error = template(&error_text(activity.last_failure.as_deref()));
+        let error = template(&error_text(activity.last_failure.as_deref()), version);
         add(Cause::ActivityFailing, activity.kind(), error, activity.first_scheduled_time, *id);
     }
     for (id, activity) in flagged(Activity::PAUSED) {
         if let Some(pause) = &activity.pause {
-            add(Cause::ActivityPaused, activity.kind(), template(&pause.reason), pause.time, *id);
+            add(Cause::ActivityPaused, activity.kind(), template(&pause.reason, version), pause.time, *id);
         }
     }
     for (id, activity) in flagged(Activity::QUEUED_FOR_SLOT) {
         if let Some(claim) = activity.claim() {
-            add(Cause::ConcurrencyLimit, activity.kind(), limit_name(claim), claim.ticket.since, *id);
+            add(
+                Cause::ConcurrencyLimit,
+                activity.kind(),
+                limit_name(claim, version),
+                claim.ticket.since,
+                *id,
+            );
         }
     }
     for (id, operation) in &run.nexus.operations {
         if let Some(failure) = operation.start_failure()
-            && operation.start.made >= Activity::FAILURES_BEFORE_REPORT
+            && operation.start.made >= FAILURES_BEFORE_REPORT
         {
-            let error = template(&error_text(Some(failure)));
+            let error = template(&error_text(Some(failure)), version);
             add(Cause::NexusOperationFailing, &operation.name(), error, operation.scheduled_time, *id);
         }
     }
@@ -138,7 +139,7 @@ pub fn of(run: &Execution) -> Problems {
 
 /// The search attributes in a description. That shows failing activities already, so it stays as Temporal has it.
 pub fn described_attributes(run: &Execution) -> BTreeMap<String, Proto<Payload>> {
-    let mut problems = of(run);
+    let mut problems = of(run, Version::LATEST);
     problems.retain(|group, _| group.cause == Cause::ConcurrencyLimit as i32);
     search_attributes(run, &problems)
 }
@@ -159,47 +160,26 @@ pub(super) fn search_attributes(run: &Execution, problems: &Problems) -> BTreeMa
 }
 
 /// Keys are often business ids, and would then make a group each.
-fn limit_name(claim: &Claim) -> String {
+fn limit_name(claim: &Claim, version: Version) -> String {
     let name = claim.ticket.semaphore.name();
-    name.strip_prefix("key:").map_or_else(|| name.to_owned(), |key| format!("key:{}", template(key)))
-}
-
-/// The type and message of a failure and of its causes, in one text.
-pub fn error_text(failure: Option<&Failure>) -> String {
-    let mut text = String::new();
-    for failure in std::iter::successors(failure, |failure| failure.cause.as_deref()) {
-        let kind = match &failure.failure_info {
-            Some(FailureInfo::ApplicationFailureInfo(info)) => &*info.r#type,
-            _ => "",
-        };
-        for part in [kind, &failure.message] {
-            // A wrapper often repeats the message of its cause.
-            if text.len() < ERROR_BYTES_MAX && !text.contains(part) {
-                text += if text.is_empty() { "" } else { ": " };
-                text += &truncated(part, ERROR_BYTES_MAX);
-            }
-        }
-        // The cause of a timeout is the failure of an earlier attempt.
-        if matches!(failure.failure_info, Some(FailureInfo::TimeoutFailureInfo(_))) {
-            break;
-        }
-    }
-    truncated(&text, ERROR_BYTES_MAX)
+    name.strip_prefix("key:").map_or_else(|| name.to_owned(), |key| format!("key:{}", template(key, version)))
 }
 
 /// The first line of an error, with `*` for the words that probably differ between its occurrences: ids, numbers,
-/// times and addresses. Status codes and names such as `S3` are kept.
-fn template(error: &str) -> String {
+/// times and addresses. Status codes and names such as `S3` are kept. Only ASCII has classes here, because
+/// Unicode tables differ between the toolchains of two releases.
+fn template(error: &str, _version: Version) -> String {
     let error = truncated(error, ERROR_BYTES_MAX);
-    let is_separator = |c: char| c.is_whitespace() || "()[]{}<>,;=\"'`".contains(c);
+    let is_separator = |c: char| c.is_ascii_whitespace() || "()[]{}<>,;=\"'`".contains(c);
     let (mut template, mut previous) = (String::new(), "");
-    for piece in error.trim_start().lines().next().unwrap_or_default().split_inclusive(is_separator) {
+    for piece in error.trim_ascii_start().lines().next().unwrap_or_default().split_inclusive(is_separator) {
         let word = piece.trim_end_matches(|c| is_separator(c) || c == ':' || c == '.');
         let digits = word.bytes().filter(u8::is_ascii_digit).count();
         let is_status = word.len() == 3
             && ["http", "status", "code", "error"].iter().any(|it| previous.eq_ignore_ascii_case(it));
-        let is_name =
-            digits == 1 && word.starts_with(char::is_uppercase) && word.chars().all(char::is_alphanumeric);
+        let is_name = digits == 1
+            && word.starts_with(|c: char| c.is_ascii_uppercase())
+            && word.chars().all(|c| c.is_ascii_alphanumeric());
         let varies = digits > 0 && !is_status && !is_name || word.contains('@');
         template.extend([if varies { "*" } else { word }, &piece[word.len()..]]);
         previous = if word.is_empty() { previous } else { word };
@@ -219,8 +199,8 @@ mod tests {
             ("S3Error: HTTP 503 (request=9f2c41aa)", "S3Error: HTTP 503 (request=*)"),
             ("", ""),
         ] {
-            assert_eq!(template(error), expected);
+            assert_eq!(template(error, Version::FIRST), expected);
         }
-        assert!(template(&"ü ".repeat(5_000)).len() <= DETAIL_BYTES_MAX);
+        assert!(template(&"ü ".repeat(5_000), Version::FIRST).len() <= DETAIL_BYTES_MAX);
     }
 }

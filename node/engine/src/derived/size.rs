@@ -9,10 +9,19 @@ use prost::Message;
 use crate::{
     base::{
         key::block,
-        rows::{self, Kind, Rows},
-        usage::{self, Account, Amount, Charge, rounded},
+        rows::{self, Kind},
+        usage::{Account, Amount, Charge},
     },
     workflow::execution::Execution,
+};
+
+use std::collections::BTreeMap;
+
+use everlog_proto::api::common::v1::Payload;
+
+use crate::{
+    base::{codec::Proto, rows::StoredState},
+    visibility::index,
 };
 
 /// The typical size of a run's state, visibility row and index rows, and the number of its id's copies in them.
@@ -31,7 +40,7 @@ impl Measure {
     pub const ALL: [Measure; 2] = [Measure::Events, Measure::Bytes];
 
     /// The rounded size under which a run is indexed, or `None` if it is closed or small.
-    fn class(self, run: &Execution) -> Option<u64> {
+    pub(super) fn class(self, run: &Execution) -> Option<u64> {
         let (size, unit) = match self {
             Measure::Events => (run.history_length().unsigned_abs(), 100),
             Measure::Bytes => (run.history_bytes.unsigned_abs(), 100_000),
@@ -79,12 +88,29 @@ pub fn charge(run: &Execution) -> Charge<'_> {
     }
 }
 
-/// Updates the counter and the index for a run that changes from `old` to `new`.
-pub(super) fn replace(rows: &mut impl Rows, old: Option<&Execution>, new: Option<&Execution>) {
-    usage::replace(rows, old.map(charge), new.map(charge));
-    for measure in Measure::ALL {
-        if old.and_then(|run| measure.class(run)) != new.and_then(|run| measure.class(run)) {
-            rows::replace(rows, old.and_then(|run| measure.row(run)), new.and_then(|run| measure.row(run)));
-        }
-    }
+/// The memory that applying takes per written or deleted row, excluding its value and the workflow id in its key.
+const ROW_BYTES: usize = 256;
+
+/// Estimates the memory that applying and the event log take for a change, on the high side, without encoding
+/// anything.
+pub fn output_bytes(before: &Execution, after: &Execution) -> usize {
+    let index_rows = |run: &Execution| {
+        index::attribute_rows_max(run.visible.search_attributes.values().map(|value| value.data.len()))
+    };
+    let bytes = |fields: &BTreeMap<String, Proto<Payload>>| {
+        fields.iter().map(|(name, value)| name.len() + value.encoded_len()).sum::<usize>()
+    };
+    let index = (index_rows(before) + index_rows(after)) * ROW_BYTES;
+    // Any activity may get a new task row.
+    let state = after.heap_bytes() + after.activities.len() * (2 * ROW_BYTES + after.workflow_id().len());
+    // The event log has a copy of the visibility row, without the memo.
+    let listed = bytes(&after.visible.memo) + 2 * bytes(&after.visible.search_attributes);
+    let deleted_rows = if after.deleted { after.history_length() as usize } else { 0 };
+    index + state + listed + deleted_rows * (ROW_BYTES + after.workflow_id().len())
+}
+
+/// Rounds a size to four significant bits, and to a multiple of `unit`. So a growing object rarely changes its rows.
+fn rounded(size: u64, unit: u64) -> u64 {
+    let step = (1 << size.max(1).ilog2().saturating_sub(3)).max(unit);
+    (size + step / 2) / step * step
 }

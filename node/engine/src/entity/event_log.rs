@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::derived::Version;
 use crate::{
     base::{
         codec::{self, CodecError},
@@ -248,6 +249,7 @@ pub(super) fn of_run(
     at: Time,
     change: &Change,
     after: &Execution,
+    version: Version,
 ) -> Result<(), CodecError> {
     let drafted = match change.records.first() {
         Some(record::Record::Drafted { logged, .. }) => &logged[..],
@@ -265,7 +267,7 @@ pub(super) fn of_run(
         return Ok(());
     }
     // Filters cannot use the memo, which may be megabytes in size.
-    let run = Row { memo: Default::default(), ..Row::of(after) };
+    let run = Row { memo: Default::default(), ..Row::of(after, version) };
     for events in history_rows::in_rows(&events) {
         let events = events.iter().map(|event| Logged::History {
             event_type: event.event_type() as i32,

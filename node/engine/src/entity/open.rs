@@ -69,11 +69,12 @@ impl OpenEntities {
                 false => pending::wake_at(execution),
             }
         });
-        let standalones =
-            self.standalones.values().filter_map(|state| match state.has_active_work(now, completes_async) {
+        let standalones = self.standalones.values().filter_map(|state| {
+            match standalone::progress::has_active_work(state, now, completes_async) {
                 true => Some(now),
                 false => state.next_due(now),
-            });
+            }
+        });
         let schedules = self.schedules.values().filter_map(|state| match self.has_pending_work(state) {
             true => Some(now),
             false => state.wake,

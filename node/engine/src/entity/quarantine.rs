@@ -12,14 +12,11 @@ mod scenarios;
 
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 pub use crate::base::entity::catch_panic;
+use crate::{base::rows::Applied, derived, schedule, semaphore, standalone};
 use crate::{
     base::{
-        codec::{self, CodecError},
-        reject::Reject,
-        rows::{self, ApplyError, Kind, Rows},
+        rows::{self, ApplyError, Rows},
         time::Time,
         token::TaskToken,
     },
@@ -29,88 +26,13 @@ use crate::{
         entry::{Entry, Frame, Part},
         event_log,
     },
-    standalone,
-    task::{self, Offer},
+    task,
     workflow::run_rows,
 };
-
-/// The key of the row that marks an entity as quarantined.
-pub fn row_key(entity: &Entity) -> Vec<u8> {
-    let (kind, namespace_id, id) = entity.named();
-    let mut key = rows::kind_start(entity.slot(), Kind::Quarantine);
-    for text in [kind, namespace_id, &id] {
-        rows::push_text(&mut key, text);
-    }
-    key
-}
-
-/// The cause and time of an entity's quarantine.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Quarantine {
-    pub entity: Entity,
-    /// Index and term of the entry that caused it.
-    pub index: u64,
-    pub term: u64,
-    /// When the entry was proposed.
-    pub at: Time,
-    pub reason: String,
-    /// The encoded change that failed to apply. Empty for a manual quarantine.
-    #[serde(with = "serde_bytes")]
-    pub change: Vec<u8>,
-}
-
-const QUARANTINE_KIND: u8 = b'A';
-const QUARANTINE_VERSION: u8 = 1;
-
-impl Quarantine {
-    pub fn encode(&self) -> Vec<u8> {
-        codec::encode(QUARANTINE_KIND, QUARANTINE_VERSION, self)
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Quarantine, CodecError> {
-        codec::decode(QUARANTINE_KIND, QUARANTINE_VERSION, bytes)
-    }
-
-    /// The error for requests to the entity.
-    pub fn rejection(&self) -> Reject {
-        Reject::FailedPrecondition(format!(
-            "{} is quarantined since entry {} of its shard: {}. To release or remove it, see `everlog cluster quarantine`",
-            self.entity, self.index, self.reason
-        ))
-    }
-}
-
-/// An operator's command, stored as a log entry.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum QuarantineCommand {
-    /// Takes the entity out of service, even if it has work in flight.
-    Quarantine { entity: Entity, reason: String, at: Time },
-    /// Resumes the entity from its last good state.
-    Release(Entity),
-    /// Deletes all rows of a quarantined entity.
-    Remove(Entity),
-}
-
-pub const COMMAND_KIND: u8 = b'O';
-const COMMAND_VERSION: u8 = 1;
-
-impl QuarantineCommand {
-    pub fn encode(&self) -> Vec<u8> {
-        codec::encode(COMMAND_KIND, COMMAND_VERSION, self)
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<QuarantineCommand, CodecError> {
-        codec::decode(COMMAND_KIND, COMMAND_VERSION, bytes)
-    }
-
-    pub fn entity(&self) -> &Entity {
-        match self {
-            QuarantineCommand::Quarantine { entity, .. }
-            | QuarantineCommand::Release(entity)
-            | QuarantineCommand::Remove(entity) => entity,
-        }
-    }
-}
+pub use everlog_state::entity::quarantine::{
+    COMMAND_KIND, Quarantine, QuarantineCommand, row_key, write_quarantine,
+};
+use everlog_state::entity::quarantine::{stored_tasks, wake_rows};
 
 /// The position of an entry in its shard's log, and the shard's properties needed to apply it.
 #[derive(Clone, Copy, Debug)]
@@ -198,19 +120,31 @@ pub fn apply_part(
     part: &Part,
     logged_at: Option<Time>,
 ) -> Result<Vec<Arc<DeploymentState>>, ApplyError> {
-    match (part, logged_at) {
-        (Part::Workflow(changes), Some(at)) => {
+    match part {
+        Part::Workflow(changes) => {
             for change in changes {
-                let after = run_rows::apply(rows, change)?;
-                event_log::of_run(rows, at, change, &after)?;
+                let Applied { before, after } = run_rows::apply(rows, change)?;
+                let version = derived::update(rows, before.as_deref(), &after)?;
+                if let Some(at) = logged_at {
+                    event_log::of_run(rows, at, change, &after, version)?;
+                }
             }
         }
-        (Part::Schedule(change), Some(at)) => {
-            event_log::of_schedule(rows, at, change)?;
-            part.apply(rows)?;
+        Part::Schedule(change) => {
+            if let Some(at) = logged_at {
+                event_log::of_schedule(rows, at, change)?;
+            }
+            let Applied { before, after } = schedule::rows::apply(rows, change)?;
+            derived::update(rows, before.as_deref(), &after)?;
         }
-        (Part::Deployment(change), _) => return Ok(vec![deployment::rows::apply(rows, change)?]),
-        _ => part.apply(rows)?,
+        Part::Standalone(changes) => {
+            for change in changes {
+                let Applied { before, after } = standalone::rows::apply(rows, change)?;
+                derived::update(rows, before.as_deref(), &after)?;
+            }
+        }
+        Part::Deployment(change) => return Ok(vec![deployment::rows::apply(rows, change)?]),
+        Part::Semaphore(change) => semaphore::rows::apply(rows, change),
     }
     Ok(Vec::new())
 }
@@ -237,6 +171,7 @@ pub fn apply_command(rows: &mut impl Rows, position: LogPosition, command: &Quar
         }
         QuarantineCommand::Remove(entity) if is_quarantined => {
             entity.remove(rows);
+            remove_derived_rows(rows, entity);
             if let Entity::Deployment(key) = entity {
                 // Newer than any cached version.
                 let gone = DeploymentState {
@@ -254,31 +189,13 @@ pub fn apply_command(rows: &mut impl Rows, position: LogPosition, command: &Quar
     outcome
 }
 
-/// Writes the quarantine row and deletes the rows that would wake the entity or offer its tasks.
-pub fn write_quarantine(rows: &mut impl Rows, quarantine: &Quarantine) {
-    for key in wake_rows(rows, &quarantine.entity) {
-        rows.delete(key);
-    }
-    for task in stored_tasks(rows, &quarantine.entity) {
-        task::rows::replace(rows, Some(&task), None);
-    }
-    rows.put(row_key(&quarantine.entity), quarantine.encode());
-}
-
-fn wake_rows(rows: &impl Rows, entity: &Entity) -> Vec<Vec<u8>> {
-    catch_panic(|| Ok::<_, CodecError>(entity.wake_rows(rows))).unwrap_or_default()
-}
-
-/// The tasks that an entity has outside of quarantine. A row that stayed behind would block its flow.
-fn stored_tasks(rows: &impl Rows, entity: &Entity) -> Vec<Offer> {
-    let tasks = || match entity {
-        Entity::Workflow(key) => {
-            run_rows::tasks(rows, key).unwrap_or_else(|| task::rows::search(rows, key, false))
-        }
-        Entity::Standalone(key) if key.kind == standalone::Kind::Activity => {
-            standalone::rows::tasks(rows, key).unwrap_or_else(|| task::rows::search(rows, &key.named, true))
-        }
-        _ => Vec::new(),
+fn remove_derived_rows(rows: &mut impl Rows, entity: &Entity) {
+    let states = match entity {
+        Entity::Workflow(key) => rows::executions_start(key),
+        Entity::Schedule(key) => schedule::rows::state_key(key),
+        Entity::Standalone(key) => standalone::rows::states_start(key),
+        Entity::Deployment(_) | Entity::Entry { .. } | Entity::Semaphore(_) => return,
     };
-    catch_panic(|| Ok::<_, CodecError>(tasks())).unwrap_or_default()
+    // The removal is the operator's last resort, so nothing may stop it.
+    let _ = rows.attempt(|rows| catch_panic(|| derived::footprint::remove_all(rows, &states)));
 }

@@ -20,6 +20,13 @@ use crate::{
     visibility::{Row, SCHEDULE_ATTRIBUTES},
 };
 
+use super::state::ScheduleKey;
+use crate::base::{
+    key::block,
+    rows::{self, Kind},
+    usage::{Account, Charge},
+};
+
 /// The memo key under which the row stores the `ScheduleListInfo`.
 const INFO: &str = "ScheduleInfo";
 /// Maximum numbers of recent actions, and of calendars of each kind, in a list entry.
@@ -93,4 +100,30 @@ fn info(state: &ScheduleState) -> ScheduleListInfo {
         future_action_times: state.future.iter().copied().map(Time::proto).collect(),
         ..ScheduleListInfo::default()
     }
+}
+
+/// A schedule's charge to the usage counters.
+pub fn charge(state: &ScheduleState) -> Option<Charge<'_>> {
+    (!state.purged).then(|| {
+        Charge::of_bytes(state.key.slot(), state.key.namespace_id(), Account::Other, state.encode().len())
+    })
+}
+
+/// The key and value of the visibility row. Only open schedules have one.
+pub fn list_row(state: &ScheduleState) -> Option<rows::Row> {
+    let row = state.is_open().then(|| row(state))?;
+    Some((list_key(&state.key, &row), row.encode()))
+}
+
+/// The key prefix of a namespace's schedule visibility rows in the block of `slot`.
+pub fn list_start(slot: u16, namespace_id: &str) -> Vec<u8> {
+    let mut bytes = rows::kind_start(block(slot), Kind::ScheduleList);
+    rows::push_text(&mut bytes, namespace_id);
+    bytes
+}
+
+fn list_key(key: &ScheduleKey, row: &crate::visibility::Row) -> Vec<u8> {
+    let mut bytes = list_start(key.slot(), key.namespace_id());
+    bytes.extend(row.sort_key());
+    bytes
 }

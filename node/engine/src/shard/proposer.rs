@@ -36,19 +36,14 @@ use crate::{
         reply::Reply,
     },
 };
+use everlog_state::activity::ActivityRecord;
+pub use everlog_types::limits::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, REQUEST_RECORDS_BYTES_MAX};
 
 /// Soft limit on the records in an entry. A tick that decides more proposes several entries.
 pub const ENTRY_RECORDS_MAX: usize = 4096;
-/// Soft limit on the bytes in an entry. The request that crosses it is the entry's last, so that many waiting requests
-/// of several megabytes never add up to an entry too large for the log or the network.
-pub const ENTRY_BYTES_FULL: usize = 4 << 20;
 /// Soft limit on the memory for the rows of an entry, by a conservative estimate. The entity that crosses it is the
 /// entry's last.
 pub(super) const ENTRY_OUTPUT_BYTES_FULL: usize = 16 << 20;
-/// Maximum size of the records of one request. The largest is a reset, which copies a history.
-pub const REQUEST_RECORDS_BYTES_MAX: usize = 64 << 20;
-/// Hard maximum of an entry: an entity's last request can cross the soft limit, and so can the entry's last entity.
-pub const ENTRY_BYTES_MAX: usize = 2 * ENTRY_BYTES_FULL + REQUEST_RECORDS_BYTES_MAX;
 
 /// The size of a set of decisions, measured against the limits of an entry.
 #[derive(Clone, Copy, Debug, Default)]
@@ -105,7 +100,9 @@ impl Validate for Record {
             }
             Record::Copied(_) | Record::Drafted { .. } => true,
             // The most frequent internal record contains no API message.
-            Record::Internal(record) => matches!(record, InternalRecord::ActivityStarted { .. }),
+            Record::Internal(record) => {
+                matches!(record, InternalRecord::Activity(_, ActivityRecord::Started { .. }))
+            }
         }
     }
 }

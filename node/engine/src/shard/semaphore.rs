@@ -35,6 +35,9 @@ use crate::{
     },
 };
 
+use crate::base::limits::Limits;
+use crate::semaphore::queue_of_limit;
+
 /// The page size for reading waiters. At most two pages are in memory.
 const PAGE_TICKETS: usize = if cfg!(test) { 8 } else { 128 };
 /// Maximum memory of the idle semaphores, with or without waiters. One that is reloaded with waiters contacts all its
@@ -226,14 +229,14 @@ impl Actor for Semaphore {
         let mut records = std::mem::take(&mut batch.changes);
         let weighed = records.len();
         while let Some(first) = self.waiters.first_entry()
-            && self.holders.len() < first.get().limit(ctx.limits)
+            && self.holders.len() < limit_of(first.get(), ctx.limits)
         {
             let (position, ticket) = first.remove_entry();
             let slot = Slot { ticket: ticket.clone(), is_confirmed: false };
             records.extend([Record::StopsWaiting(ticket), Record::Holds(slot.clone())]);
             self.hold(position, slot);
         }
-        let lacks_limit = self.waiters.values().next().is_some_and(|first| first.limit(ctx.limits) == 0);
+        let lacks_limit = self.waiters.values().next().is_some_and(|first| limit_of(first, ctx.limits) == 0);
         self.retry_at = lacks_limit.then(|| ctx.now + GRANT_INTERVAL_MIN);
         if self.has_wake_row != self.is_busy() {
             self.has_wake_row = self.is_busy();
@@ -328,4 +331,14 @@ impl Tickets {
 
 pub(super) fn release(ticket: Ticket, proposer: &mut Proposer) {
     proposer.emit(Output::Send(Box::new(message::of_ticket(TicketMessage::Release, ticket))));
+}
+
+/// The effective limit for this ticket. If its queue has no limit in `limits`, the ticket's own applies, because
+/// this node's view may be stale. A starting node grants no queue slots until it knows the limits.
+fn limit_of(ticket: &Ticket, limits: &Limits) -> usize {
+    match queue_of_limit(ticket.semaphore.name()) {
+        Some(_) if !limits.knows_queue_concurrency => 0,
+        Some(queue) => limits.queue_concurrency.get(queue).copied().unwrap_or(ticket.limit) as usize,
+        None => ticket.limit as usize,
+    }
 }

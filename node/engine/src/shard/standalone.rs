@@ -11,6 +11,7 @@ use super::{
     semaphore::Tickets,
     workflow::SOFT_RECORDS_DELAY,
 };
+use crate::standalone::progress;
 use crate::{
     base::{
         context::DecisionContext,
@@ -415,7 +416,7 @@ fn is_seen(state: &standalone::Standalone, until: Until, now: Time) -> bool {
     match until {
         Until::Closed => !state.is_running(),
         Until::Started => operation::is_started(state),
-        Until::Changed { seen } => state.changes(now) != seen,
+        Until::Changed { seen } => progress::changes(state, now) != seen,
     }
 }
 

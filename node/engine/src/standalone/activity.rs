@@ -26,13 +26,10 @@ pub use respond::{cancel, complete, fail, heartbeat};
 pub use start::start;
 pub(super) use timeout::time_out;
 
-use everlog_proto::api::{
-    enums::v1::{RetryState, TimeoutType},
-    failure::v1::Failure,
-};
+use everlog_proto::api::{enums::v1::RetryState, failure::v1::Failure};
 
 use super::{
-    record::{ActivityRecord, StandaloneRecord},
+    record::StandaloneRecord,
     state::{ActivityBody, Standalone, Status},
     transaction::Transaction,
 };
@@ -42,12 +39,14 @@ use crate::{
         time::{Time, set_duration},
     },
     workflow::decide::{
-        activity::{all_deadlines, is_schedule_timeout, kept},
+        activity::{is_schedule_timeout, kept},
         retry::{self, Next},
     },
 };
 
 pub use crate::workflow::decide::activity::must_be_durable_before_dispatch;
+use everlog_state::activity::ActivityRecord;
+pub use everlog_state::standalone::state::{deadlines, dispatch_time};
 
 /// The state of an activity, named as in Temporal's error messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,20 +94,22 @@ pub(super) fn is_started(body: &ActivityBody) -> bool {
     body.activity.started.is_some()
 }
 
-/// The earliest dispatch time of the next attempt. `None` while the activity is started or paused.
-pub(super) fn dispatch_time(body: &ActivityBody) -> Option<Time> {
-    let activity = &body.activity;
-    (activity.started.is_none() && !activity.is_paused()).then_some(activity.scheduled_time)
+/// Records one state transition.
+fn record(tx: &mut Transaction<'_>, steps: impl Into<Vec<ActivityRecord>>) {
+    tx.record(StandaloneRecord::Activity(steps.into()));
 }
 
-/// The timeouts that apply in the current state. Schedule-to-start does not apply while the activity is paused.
-pub(super) fn deadlines(body: &ActivityBody) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
-    let paused = body.activity.is_paused();
-    all_deadlines(&body.activity).filter(move |(kind, _)| !paused || *kind != TimeoutType::ScheduleToStart)
-}
-
-fn record(tx: &mut Transaction<'_>, record: ActivityRecord) {
-    tx.record(StandaloneRecord::Activity(record));
+/// Restarts the attempt count at 1.
+fn record_reset(tx: &mut Transaction<'_>, scheduled_time: Time, drops_heartbeats: bool, keeps_pause: bool) {
+    let mut steps =
+        vec![ActivityRecord::AttemptsReset, ActivityRecord::Rescheduled { scheduled_time, interval: None }];
+    if drops_heartbeats {
+        steps.push(ActivityRecord::HeartbeatCleared);
+    }
+    if !keeps_pause {
+        steps.push(ActivityRecord::Paused(None));
+    }
+    record(tx, steps);
 }
 
 /// Ends the current attempt and schedules a retry. If there is no retry, returns the reason and stores `last` as the
@@ -130,25 +131,28 @@ fn end_attempt(
         Next::Retry { .. } => failure.map(|failure| kept(failure, bytes_max)),
         Next::Stop(_) => last.cloned(),
     };
-    let (identity, failure) = (identity.map(str::to_owned), Some(kept.map(Proto)));
-    record(tx, ActivityRecord::AttemptEnded { at: now, identity, failure });
+    let mut steps = vec![ActivityRecord::AttemptFailed { at: now, failure: kept.map(Proto) }];
+    steps.extend(identity.map(|identity| ActivityRecord::Worker(identity.to_owned())));
+    record(tx, steps);
+
     let after = match next {
         Next::Retry { after } => after,
         Next::Stop(state) => return Err(state),
     };
-    record(tx, ActivityRecord::Retry { attempt: attempt + 1, scheduled_time: now + after, interval: after });
+    record(
+        tx,
+        [ActivityRecord::Retry {
+            attempt: attempt + 1,
+            scheduled_time: now + after,
+            interval: after,
+            is_persistent: false,
+        }],
+    );
     if let Some(reset) = reset {
         if reset.restores_options {
             options::restore(tx);
         }
-        record(
-            tx,
-            ActivityRecord::Reset {
-                scheduled_time: now,
-                drops_heartbeats: reset.drops_heartbeats,
-                keeps_pause: reset.keeps_pause,
-            },
-        );
+        record_reset(tx, now, reset.drops_heartbeats, reset.keeps_pause);
     }
     Ok(())
 }

@@ -17,10 +17,11 @@ use crate::{
         message::{self, Message, MessageKey},
         nexus::{
             Outcome,
-            callback::{self, Callback, Delivery, End},
+            callback::{self, Delivery, End},
         },
     },
 };
+use everlog_state::standalone::state::pending_callbacks;
 
 pub(super) fn attach(
     tx: &mut Transaction<'_>,
@@ -41,15 +42,9 @@ pub(super) fn attach(
     Ok(())
 }
 
-/// The triggered callbacks that are not yet delivered.
-pub(super) fn pending(state: &Standalone) -> impl Iterator<Item = (Delivery, &Callback)> {
-    let triggered = state.callbacks.iter().enumerate().filter(|_| !state.is_running() && !state.deleted);
-    triggered.filter_map(|(index, callback)| Some((callback.delivery(index)?, callback)))
-}
-
 /// The pending callbacks that may be attempted at `now`.
 pub fn due(state: &Standalone, now: Time) -> Vec<MessageKey> {
-    callback::due(pending(state), now).into_iter().map(MessageKey::ActivityCallback).collect()
+    callback::due(pending_callbacks(state), now).into_iter().map(MessageKey::ActivityCallback).collect()
 }
 
 pub fn compose(state: &Standalone, key: MessageKey) -> Option<Message> {
@@ -68,13 +63,15 @@ pub fn compose(state: &Standalone, key: MessageKey) -> Option<Message> {
         run_id: state.run_id().to_owned(),
         ..Default::default()
     });
-    let completion = callback.completion(state.start_time, state.close_time?, link, end);
+    let completion = callback::completion_with(callback, state.start_time, state.close_time?, link, end);
     Some(message::completion(state.run.run.clone(), key, callback, completion))
 }
 
 pub fn record_attempt(tx: &mut Transaction<'_>, delivery: Delivery, outcome: &Outcome) {
     let (state, ctx) = (&tx.state, tx.ctx);
-    if let Some(result) = delivery.attempted(&state.callbacks, outcome, ctx, ctx.now, state.retain_until) {
+    if let Some(result) =
+        callback::attempted(delivery, &state.callbacks, outcome, ctx, ctx.now, state.retain_until)
+    {
         tx.record(StandaloneRecord::CallbackAttempted(Box::new(result)));
     }
 }

@@ -6,8 +6,9 @@ use everlog_proto::api::{
     failure::v1::{CanceledFailureInfo, Failure, TerminatedFailureInfo, failure::FailureInfo},
 };
 
+use super::state::pending_callbacks;
 use super::{
-    Kind, activity, callback, operation,
+    Kind, activity, operation,
     record::StandaloneRecord,
     request::{StopRequest, invalid_transition},
     state::{CancelRequest, Outcome, Status},
@@ -104,7 +105,7 @@ pub fn wake(tx: &mut Transaction<'_>) {
     let now = tx.ctx.now;
     if !tx.state.is_running() {
         if tx.state.retain_until.is_some_and(|until| until <= now)
-            && callback::pending(&tx.state).next().is_none()
+            && pending_callbacks(&tx.state).next().is_none()
         {
             delete(tx);
         }

@@ -1,10 +1,7 @@
 //! Recognizes the retry of a request that a standalone run has already accepted.
 
 use super::{
-    activity,
-    record::{ActivityRecord, StandaloneRecord},
-    request::StandaloneRequest,
-    state::Standalone,
+    activity, record::StandaloneRecord, request::StandaloneRequest, state::Standalone,
     transaction::Transaction,
 };
 use crate::{base::dedup::CommandId, workflow::reply::Reply};
@@ -47,7 +44,7 @@ pub fn answer(run: &Standalone, request: &StandaloneRequest) -> Option<Reply> {
 /// Records the id of an operator command that has succeeded. Other requests have their ids in their own records.
 pub fn remember(tx: &mut Transaction<'_>, request: &StandaloneRequest) {
     if let Some(id) = command_id(request) {
-        tx.record(StandaloneRecord::Activity(ActivityRecord::Command(id)));
+        tx.record(StandaloneRecord::Command(id));
     }
 }
 

@@ -22,6 +22,15 @@ use crate::{
     visibility::{Closed, NAMESPACE_DIVISION, OperationField, Row},
 };
 
+use super::Kind as StandaloneKind;
+use super::rows::kind_start;
+use crate::base::{
+    heap::encoded_bytes,
+    key::block,
+    rows::{self, Kind},
+    usage::{Account, Charge},
+};
+
 /// The `TemporalNamespaceDivision` value that Temporal reports for standalone activities.
 const ACTIVITY_DIVISION: &str = "3332429922";
 /// The `TemporalNamespaceDivision` value for standalone Nexus operations.
@@ -74,7 +83,7 @@ fn priority(state: &Standalone) -> Option<&Priority> {
 }
 
 /// Whether two states of a run have the same visibility row. Most changes do not affect it.
-pub(super) fn is_same(before: &Standalone, after: &Standalone) -> bool {
+pub(crate) fn is_same(before: &Standalone, after: &Standalone) -> bool {
     let shown = |state: &Standalone| {
         let body = state.activity();
         let first = body.map(|body| body.activity.first_scheduled_time);
@@ -122,4 +131,32 @@ pub fn operation_entry(row: &Row) -> NexusOperationExecutionListInfo {
         execution_duration: close.map(|close| proto_duration(close.since(Time(row.start_time)))),
         ..Default::default()
     }
+}
+
+/// A run's charge to the usage counters: its payloads, and an estimate of the rest.
+pub fn charge(state: &Standalone) -> Option<Charge<'_>> {
+    const RUN_BYTES: usize = 1_200;
+    let input = encoded_bytes(state.args.input.as_ref()) + encoded_bytes(state.args.header.as_ref());
+    let outcome = state
+        .outcome
+        .as_ref()
+        .map_or(0, |it| encoded_bytes(it.result.as_ref()) + encoded_bytes(it.failure.as_ref()));
+    let owner = &state.run.run.workflow.namespace_id;
+    (!state.deleted)
+        .then(|| Charge::of_bytes(state.run.slot(), owner, Account::Other, RUN_BYTES + input + outcome))
+}
+
+/// The key and value of the visibility row.
+pub fn list_row(state: &Standalone) -> Option<rows::Row> {
+    let row = (!state.deleted).then(|| row(state))?;
+    let mut key = list_start(state.run.slot(), state.run.kind, &state.run.run.workflow.namespace_id);
+    key.extend(row.sort_key());
+    Some((key, row.encode()))
+}
+
+/// The key prefix of a namespace's visibility rows in the slot's block, which are in list order.
+pub fn list_start(slot: u16, kind: StandaloneKind, namespace_id: &str) -> Vec<u8> {
+    let mut bytes = kind_start(block(slot), Kind::StandaloneList, kind);
+    rows::push_text(&mut bytes, namespace_id);
+    bytes
 }

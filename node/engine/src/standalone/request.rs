@@ -150,20 +150,6 @@ pub(super) fn invalid_transition(status: Status) -> Reject {
     Reject::FailedPrecondition(format!("invalid transition from {}", status.name()))
 }
 
-impl Status {
-    /// The name used in error messages.
-    pub fn name(self) -> &'static str {
-        match self {
-            Status::Running => "Running",
-            Status::Completed => "Completed",
-            Status::Failed => "Failed",
-            Status::Canceled => "Canceled",
-            Status::Terminated => "Terminated",
-            Status::TimedOut => "TimedOut",
-        }
-    }
-}
-
 impl StandaloneRequest {
     /// The target run; empty means the latest.
     pub(crate) fn run_id(&self) -> &str {

@@ -30,15 +30,14 @@ use crate::{
     base::{
         codec::{self, CodecError},
         key::block,
-        mutant::{self, Mutant},
         rows::{Kind, Rows, kind_start, namespace_start, push_text, take_text},
     },
     visibility::{REPORTED_PROBLEMS, predefined_attributes},
 };
 
-/// Maximum number of attribute values of one run that get an index row. Part of the stored format.
+/// Maximum number of attribute values of one run that get an index row.
 pub(super) const INDEXED_TEXTS_MAX: usize = 256;
-/// Maximum length of the indexed prefix of a workflow id. Part of the stored format.
+/// Maximum length of the indexed prefix of a workflow id.
 const ID_PREFIX_BYTES_MAX: usize = 128;
 /// The only predefined attributes that are indexed. Most runs have the others, and few queries use them.
 const INDEXED_PREDEFINED: [&str; 2] = ["TemporalScheduledById", REPORTED_PROBLEMS];
@@ -187,18 +186,9 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub fn add(&mut self, row: &Row, by: i64) {
-        let (_, division, status) = Tally::class(row);
-        let count = self.counts.entry((division, status)).or_default();
-        *count += by;
-        if *count == 0 {
-            self.counts.remove(&(division, status));
-        }
-    }
-
     /// The counter to which a run belongs.
-    fn class(row: &Row) -> (&str, bool, i32) {
-        (row.workflow_type.as_str(), row.search_attributes.contains_key(NAMESPACE_DIVISION), row.status)
+    pub(crate) fn class(row: &Row) -> (bool, i32) {
+        (row.search_attributes.contains_key(NAMESPACE_DIVISION), row.status)
     }
 
     /// Each count with its key: whether the runs have a division, and their status.
@@ -233,47 +223,23 @@ pub(super) fn tally_type<'a>(key: &'a [u8], start: &[u8]) -> Option<&'a str> {
     take_text(key.get(start.len()..)?).map(|(workflow_type, _)| workflow_type)
 }
 
-/// Updates the visibility row, the index rows and the tallies for a run that changes from `old` to `new`.
-pub(crate) fn replace(
+/// Adds a run to a [class](Tally::class) of the tally under `key`, or removes one.
+pub(crate) fn add_to_tally(
     rows: &mut impl Rows,
-    slot: u16,
-    old: Option<&Row>,
-    new: Option<&Row>,
+    key: Vec<u8>,
+    class: (bool, i32),
+    by: i64,
 ) -> Result<(), CodecError> {
-    let keys = |row: Option<&Row>| row.map(|row| self::keys(slot, row)).unwrap_or_default();
-    let (had, has) = (keys(old), keys(new));
-    if !mutant::is(Mutant::IndexRowLeft) {
-        for key in had.difference(&has) {
-            rows.delete(key.clone());
-        }
-    }
-    for key in has.difference(&had) {
-        rows.put_new(key.clone(), Vec::new());
-    }
-    let (old_row, new_row) = (old.map(|row| listed(slot, row)), new.map(|row| listed(slot, row)));
-    match (old_row, new_row) {
-        (Some((old, _)), Some((new, row))) if old == new => rows.put(new, row),
-        (old, new) => {
-            if let Some((key, _)) = old {
-                rows.delete(key);
-            }
-            if let Some((key, row)) = new {
-                rows.put_new(key, row);
-            }
-        }
-    }
-    if old.map(Tally::class) == new.map(Tally::class) {
-        return Ok(());
-    }
-    for (row, by) in old.map(|row| (row, -1)).into_iter().chain(new.map(|row| (row, 1))) {
-        let key = tally_key(slot, row);
-        let mut tally = rows.get(&key).map(|bytes| Tally::decode(&bytes)).transpose()?.unwrap_or_default();
-        tally.add(row, by);
-        if tally.counts.is_empty() {
-            rows.delete(key);
-        } else {
-            rows.put(key, tally.encode());
-        }
+    let mut tally = rows.get(&key).map(|bytes| Tally::decode(&bytes)).transpose()?.unwrap_or_default();
+    let count = tally.counts.entry(class).or_default();
+    *count += by;
+    debug_assert!(*count >= 0, "a run leaves only a class that counts it");
+
+    tally.counts.retain(|_, count| *count > 0);
+    if tally.counts.is_empty() {
+        rows.delete(key);
+    } else {
+        rows.put(key, tally.encode());
     }
     Ok(())
 }

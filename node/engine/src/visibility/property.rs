@@ -572,7 +572,7 @@ fn runs_are_found_by_workflow_id() {
             let key = WorkflowKey::new(NAMESPACE, workflow_id).run(&format!("{workflow_id}-{run}"));
             let (slot, start_time) = (key.workflow.slot(), Time(run as i64));
             let execution = Execution { key: Some(key), start_time, ..Execution::default() };
-            super::index::replace(&mut tables, slot, None, Some(&Row::of(&execution))).unwrap();
+            index_in(&mut tables, slot, &execution);
         }
     };
     for number in 0..300 {
@@ -628,7 +628,7 @@ fn a_keyword_is_found_whatever_type_its_payload_claims() {
         let mut execution = Execution { key, ..Execution::default() };
         let value = crate::base::codec::Proto(crate::base::payload::attribute(claim, "\"nightly\""));
         execution.visible.search_attributes.insert("TemporalScheduledById".into(), value);
-        index::replace(&mut tables, 0, None, Some(&Row::of(&execution))).unwrap();
+        index_in(&mut tables, 0, &execution);
     }
     let filter = Filter::parse("TemporalScheduledById = 'nightly'", &attributes()).unwrap();
     assert_eq!(search(&filter, &[0], &[], 1_000).list(&tables, 10).unwrap().rows.len(), claims.len());
@@ -657,7 +657,7 @@ fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
     for number in 0..400 {
         let key = Some(WorkflowKey::new(NAMESPACE, &id(number)).run("run"));
         let execution = Execution { key, start_time: Time(number), ..Execution::default() };
-        index::replace(&mut tables, 0, None, Some(&Row::of(&execution))).unwrap();
+        index_in(&mut tables, 0, &execution);
     }
     for (prefix, numbers) in [("old", 0..300), ("new", 300..400)] {
         let filter = Filter::parse(&format!("WorkflowId STARTS_WITH '{prefix}'"), &attributes()).unwrap();
@@ -670,4 +670,14 @@ fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
         assert_eq!(found, Vec::from_iter(numbers.rev().map(id)));
         assert!(counting.1.get() < 5 * found.len(), "{prefix}: {} rows were read", counting.1.get());
     }
+}
+
+/// Writes the visibility rows of a new run into the block of `slot`, whatever its own slot is.
+fn index_in(tables: &mut MemoryTables, slot: u16, execution: &Execution) {
+    let row = Row::of(execution, crate::derived::Version::FIRST);
+    let index_rows = index::keys(slot, &row).into_iter().map(|key| (key, Vec::new()));
+    for (key, value) in index_rows.chain([index::listed(slot, &row)]) {
+        crate::base::rows::Rows::put_new(tables, key, value);
+    }
+    index::add_to_tally(tables, index::tally_key(slot, &row), index::Tally::class(&row), 1).unwrap();
 }

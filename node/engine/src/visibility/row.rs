@@ -22,9 +22,7 @@ use crate::base::{
     payload,
     time::{Time, proto_duration},
 };
-
-/// The tag of the memo among the [overflow rows](crate::base::overflow) of a state.
-pub const MEMO_TAG: u8 = b'M';
+pub use everlog_state::base::overflow::MEMO_TAG;
 
 const ROW_KIND: u8 = b'V';
 const ROW_VERSION: u8 = 1;

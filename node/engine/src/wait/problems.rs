@@ -10,19 +10,20 @@ use everlog_proto::inspect::v1::{Cause, Problem, Wait};
 use serde::{Deserialize, Serialize};
 
 use super::queued;
+use crate::derived::Progress;
 use crate::{
     base::{
         codec::Proto,
         rows::{self, Kind},
         time::Time,
     },
-    entity::{Entity, quarantine::Quarantine},
-    queue::{QueueKey, QueueKind, Status},
-    visibility::{QUEUED_TASK, Stored, quoted, scan},
-    workflow::problem::{
+    derived::problem::{
         self, Group,
         rows::{GroupCount, group_key},
     },
+    entity::{Entity, quarantine::Quarantine},
+    queue::{QueueKey, QueueKind, Status},
+    visibility::{QUEUED_TASK, Stored, quoted, scan},
 };
 
 /// Maximum number of groups that are read for one cause of one namespace in a block. They are in the order of their
@@ -194,7 +195,8 @@ fn with_oldest(
     // The run may have gone on since its row was read.
     let wait = oldest.as_ref().and_then(|run| {
         let run = super::execution(stored, run)?;
-        super::of_problem(&run, group.cause, problem::of(&run).get(&group)?.event_id)
+        let version = Progress::read(run.key().workflow.slot(), |key| stored.get(key)).ok()?.version;
+        super::of_problem(&run, group.cause, problem::of(&run, version).get(&group)?.event_id)
     });
     Problem {
         namespace: namespace_id,

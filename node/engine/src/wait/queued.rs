@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::derived::Version;
 use crate::{
     base::{
         fairness::{self, PRIORITY_MIN},
@@ -101,7 +102,7 @@ impl Stored for WithQueuedTasks<'_> {
         Some(
             runs.iter()
                 .filter_map(|run| super::execution(self.stored, run))
-                .map(|it| Row::of(&it).sort_key())
+                .map(|it| Row::of(&it, Version::LATEST).sort_key())
                 .collect(),
         )
     }

@@ -51,6 +51,7 @@ use crate::{
         transaction::Transaction,
     },
 };
+use everlog_state::activity::ActivityRecord;
 
 /// The result of a handler: the reply, or `None` if the caller waits for a later one (a query, an update).
 pub type Decided = Result<Option<Reply>, Reject>;
@@ -248,9 +249,10 @@ pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static 
         matches!(
             record,
             Record::Internal(
-                InternalRecord::ActivityHeartbeat { .. }
-                    | InternalRecord::ActivityRetry { .. }
-                    | InternalRecord::Buffered(_)
+                InternalRecord::Activity(
+                    _,
+                    ActivityRecord::Heartbeat { .. } | ActivityRecord::AttemptFailed { .. }
+                ) | InternalRecord::Buffered(_)
             )
         )
     };

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
-    enums::v1::ParentClosePolicy,
     history::v1::HistoryEvent,
     workflowservice::v1::{
         RequestCancelWorkflowExecutionRequest, SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest,
@@ -28,71 +27,22 @@ use crate::{
         time::{Time, duration},
         trie::Names,
     },
-    semaphore::{Holder, Ticket, TicketMessage},
+    semaphore::{Ticket, TicketMessage},
     workflow::{
         decide::terminate::SERVER_IDENTITY,
         execution::{Child, Execution},
         nexus::{
-            self, PendingCall,
+            self,
             callback::{self, Callback, Completion, Delivery, HttpCompletion},
         },
         versioning::{Inherited, Override},
-        worker_command::{CancelCommands, CommandGroup},
+        worker_command::CancelCommands,
     },
 };
+pub use everlog_state::workflow::message_key::MessageKey;
 
 /// Temporal's failover version. It is always 0, because there is no multi-cluster replication.
 const FAILOVER_VERSION: i64 = 0;
-
-/// Identifies a pending message within the sender's state. An `i64` is an initiated or scheduled event id.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum MessageKey {
-    /// Starts this child.
-    Child(i64),
-    /// Delivers this signal to another workflow.
-    Signal(i64),
-    /// Delivers this cancel request to another workflow.
-    Cancel(i64),
-    /// Notifies this child that the run has closed.
-    ChildOfClosed(i64),
-    /// Notifies the parent that the run has closed.
-    Parent,
-    /// Checks with the parent whether this child, which was created but never released, may proceed.
-    Release,
-    /// Starts this Nexus operation, after the given number of failed attempts.
-    NexusStart(i64, i32),
-    /// Cancels this Nexus operation, after the given number of failed attempts.
-    NexusCancel(i64, i32),
-    /// Delivers a completion callback of the workflow or of an update.
-    Callback(Delivery),
-    /// A call of a standalone Nexus operation. The sender is not a workflow.
-    Operation(PendingCall),
-    /// Requests a semaphore slot for the run or for one of its activities.
-    Ticket(Holder),
-    /// Delivers a completion callback of a standalone activity. The sender is not a workflow.
-    ActivityCallback(Delivery),
-    /// Checks whether this child closed before a reset created the run.
-    ChildOfReset(i64),
-    /// Cancels started activities on their worker.
-    CancelActivities(CommandGroup),
-    /// Cancels a standalone activity on its worker. The sender is not a workflow.
-    CancelStandaloneActivity,
-}
-
-impl MessageKey {
-    /// Whether the message is a call to an external handler. A call can run until its request timeout and a duplicate
-    /// would start the work twice, so it is resent only once the previous attempt cannot succeed any more.
-    pub fn is_call(self) -> bool {
-        match self {
-            MessageKey::Callback(delivery) | MessageKey::ActivityCallback(delivery) => delivery.is_external,
-            MessageKey::CancelActivities(_) | MessageKey::CancelStandaloneActivity => true,
-            _ => matches!(
-                self,
-                MessageKey::NexusStart(..) | MessageKey::NexusCancel(..) | MessageKey::Operation(_)
-            ),
-        }
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Message {
@@ -475,18 +425,4 @@ fn cancel(execution: &Execution, id: i64) -> Option<Message> {
     let request = Box::new(Proto(request));
     let body = Body::Cancel { request, initiated_event_id: id, child_only, first_run_id, since };
     Some(message(execution.key().clone(), MessageKey::Cancel(id), to, target.run_id, body))
-}
-
-impl Child {
-    pub fn workflow(&self) -> WorkflowKey {
-        WorkflowKey::new(&self.initiated.namespace_id, &self.initiated.workflow_id)
-    }
-
-    pub fn policy(&self) -> ParentClosePolicy {
-        self.initiated.parent_close_policy()
-    }
-
-    pub fn is_started(&self) -> bool {
-        !self.run_id.is_empty()
-    }
 }

@@ -21,11 +21,12 @@ use crate::{
     deployment::request::DeploymentReply,
     schedule::request::ScheduleReply,
     workflow::{
-        execution::{Execution, WorkflowTask, standalone::Standalone},
+        execution::{Execution, WorkflowTask},
         leader_state::StartedTask,
         message::{self, Message},
     },
 };
+use everlog_state::standalone::Standalone;
 
 #[derive(Clone, Debug)]
 pub enum Reply {

@@ -30,6 +30,7 @@ use crate::{
         reply::Reply,
     },
 };
+use everlog_state::activity::ActivityRecord;
 
 #[derive(Debug)]
 pub struct Transaction<'a> {
@@ -165,6 +166,10 @@ impl<'a> Transaction<'a> {
 
     pub fn record(&mut self, record: InternalRecord) {
         self.push(Record::Internal(record));
+    }
+
+    pub fn record_activity(&mut self, scheduled_event_id: i64, record: ActivityRecord) {
+        self.record(InternalRecord::Activity(scheduled_event_id, record));
     }
 
     /// Creates a savepoint for [`Transaction::roll_back`].

@@ -1,11 +1,25 @@
 //! The storage encoding: `[kind][version]`, followed by bincode.
 //!
-//! bincode is not self-describing, so the layout of a stored struct is frozen. A new layout gets a new version and the
-//! old one is converted on read. API messages are stored as protobuf bytes.
+//! bincode stores fields by position, so each struct is followed by the fields that later releases have added, with a
+//! number before each, and then by a zero. To add a field to any stored struct or struct variant, append it like this:
+//!
+//! ```text
+//! #[serde(rename = "+zone", default, skip_serializing_if = "codec::is_default")]
+//! pub zone: String,
+//! ```
+//!
+//! While the field has its default, the bytes are those of the previous release. That release rejects any other value,
+//! so a leader must set one only from a new feature level on. API messages are stored as protobuf bytes.
+
+mod decoder;
+mod encoder;
 
 use std::{fmt, ops::Deref};
 
-use bincode::Options;
+use bincode::{
+    DefaultOptions, Options as _,
+    config::{FixintEncoding, WithOtherIntEncoding},
+};
 use bytes::Bytes;
 use everlog_proto::encode_ordered;
 use prost::{Message, Name};
@@ -23,10 +37,25 @@ pub enum CodecError {
     Decode(#[from] bincode::Error),
 }
 
+/// The byte after the last field of a struct. Added fields are numbered from 1.
+const END_OF_STRUCT: u8 = 0;
+
+type Options = WithOtherIntEncoding<DefaultOptions, FixintEncoding>;
+
 /// No size limit: sizes are checked before a value is written. A length that exceeds the input is still detected as
 /// corruption.
-fn options() -> impl Options {
-    bincode::DefaultOptions::new().with_fixint_encoding().reject_trailing_bytes().with_no_limit()
+fn options() -> Options {
+    DefaultOptions::new().with_fixint_encoding()
+}
+
+#[inline]
+pub(crate) fn is_added(field: &str) -> bool {
+    matches!(field.as_bytes(), [b'+', ..])
+}
+
+/// Whether an added field is left out of the encoding.
+pub fn is_default<T: Default + PartialEq>(field: &T) -> bool {
+    *field == T::default()
 }
 
 /// Encodes `value`, prefixed with its kind and version.
@@ -38,17 +67,19 @@ pub fn encode<T: Serialize>(kind: u8, version: u8, value: &T) -> Vec<u8> {
 }
 
 pub fn append<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
-    options().serialize_into(bytes, value).expect("plain data always encodes into memory");
+    encoder::write(bytes, value).expect("plain data always encodes into memory");
 }
 
 /// The encoded size of `value` in bytes.
 pub fn size<T: Serialize>(value: &T) -> usize {
-    options().serialized_size(value).map_or(usize::MAX, |bytes| bytes as usize)
+    encoder::size(value).unwrap_or(usize::MAX)
 }
 
 /// Checks that the encoding of `value` can be decoded again.
 pub fn check_round_trip<T: Serialize + DeserializeOwned>(value: &T) -> Result<(), CodecError> {
-    options().deserialize::<T>(&options().serialize(value)?)?;
+    let mut bytes = Vec::with_capacity(encoder::size(value)?);
+    encoder::write(&mut bytes, value)?;
+    decoder::read::<T>(&bytes)?;
     Ok(())
 }
 
@@ -73,7 +104,7 @@ pub fn take_framed<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], CodecError> {
 
 /// Appends a section of a state, prefixed with its name and version. A section with the default value is omitted.
 pub fn append_part<T: Serialize + Default + PartialEq>(bytes: &mut Vec<u8>, name: u8, version: u8, part: &T) {
-    if *part != T::default() {
+    if !is_default(part) {
         bytes.extend([name, version]);
         append_framed(bytes, part);
     }
@@ -96,7 +127,7 @@ pub fn open(kind: u8, bytes: &[u8]) -> Result<(u8, &[u8]), CodecError> {
 }
 
 pub fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
-    Ok(options().deserialize(body)?)
+    Ok(decoder::read(body)?)
 }
 
 /// Checks kind and version of a record that has only one version, and returns its body.
@@ -150,5 +181,49 @@ impl<'de, M: Message + Default> Deserialize<'de> for Proto<M> {
             }
         }
         deserializer.deserialize_byte_buf(Visitor(std::marker::PhantomData))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct First {
+        id: u8,
+    }
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Third {
+        id: u8,
+        #[serde(rename = "+second", default, skip_serializing_if = "is_default")]
+        second: u8,
+        #[serde(rename = "+third", default, skip_serializing_if = "is_default")]
+        third: u8,
+    }
+
+    #[test]
+    fn an_added_field_changes_no_byte_until_it_is_set() {
+        for (second, third) in [(0, 0), (5, 0), (0, 6), (5, 6)] {
+            let new = (vec![Some(Third { id: 7, second, third })], 9_u8);
+            let bytes = encode(0, 1, &new);
+            assert_eq!(size(&new), bytes.len() - 2);
+            assert_eq!(new, decode(0, 1, &bytes).unwrap());
+
+            let old = (vec![Some(First { id: 7 })], 9_u8);
+            let is_unset = (second, third) == (0, 0);
+            assert_eq!(bytes == encode(0, 1, &old), is_unset);
+            assert_eq!(decode(0, 1, &bytes).ok(), is_unset.then_some(old));
+        }
+    }
+
+    #[test]
+    fn malformed_input_is_an_error() {
+        for bytes in [&[7][..], &[7, 1], &[7, 0, 0], &[7, 3, 1, 0], &[7, 2, 6, 1, 5, 0], &[7, 1, 5, 1, 5, 0]]
+        {
+            assert!(decode_body::<Third>(bytes).is_err(), "{bytes:?}");
+        }
+        assert!(decode_body::<String>(&[0xff; 9]).is_err() && decode_body::<Vec<u64>>(&[0xff; 9]).is_err());
+        assert!(decode_body::<Option<u8>>(&[2, 0]).is_err());
     }
 }

@@ -6,7 +6,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use super::rows::{ApplyError, Rows};
+use super::rows::Rows;
 
 /// The key of an entity. Each kind implements this in its `rows` module.
 pub trait EntityKey: Clone + Ord + fmt::Debug {
@@ -16,10 +16,7 @@ pub trait EntityKey: Clone + Ord + fmt::Debug {
     fn of_change(change: &Self::Change) -> Self;
     /// The kind's name, the namespace id and the entity's id.
     fn named(&self) -> (&'static str, &str, &str);
-    /// Applies a committed change. On error some rows may already be written: see [`Rows::attempt`].
-    fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError>;
-    /// Deletes all rows of the entity. Visibility rows are found through its state, so they remain if that is
-    /// unreadable.
+    /// Deletes the primary rows of the entity, even if its state is unreadable.
     fn remove(&self, rows: &mut impl Rows);
 
     /// Keys of the rows through which a leader finds the entity's pending work. Empty if the state is unreadable.

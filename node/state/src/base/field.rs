@@ -116,7 +116,7 @@ impl<M: Message + Name + Default + PartialEq> Parts<Messages<M>> for PerItem {
     }
 }
 
-pub(super) enum Change {
+pub enum Change {
     Insert(Vec<u8>),
     Update(Vec<u8>),
     Delete,

@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 /// A parsed value. Numbers keep their text, because the type of the attribute decides how to read them.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Json {
+pub enum Json {
     Null,
     Bool(bool),
     Number(String),
@@ -18,7 +18,7 @@ pub(crate) enum Json {
 
 /// Parses a value. Returns `None` for invalid JSON or UTF-8, and for objects and nested arrays, which are not valid
 /// search attributes.
-pub(crate) fn parse(bytes: &[u8]) -> Option<Json> {
+pub fn parse(bytes: &[u8]) -> Option<Json> {
     let value: &RawValue = serde_json::from_slice(bytes).ok()?;
     if !value.get().starts_with('[') {
         return scalar(value);

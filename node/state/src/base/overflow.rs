@@ -89,7 +89,7 @@ pub fn replace<S: StoredState>(rows: &mut impl Rows, key: Vec<u8>, old: Option<&
 }
 
 /// Deletes a state that may be unreadable, with its overflow rows.
-pub(crate) fn remove(rows: &mut impl Rows, key: Vec<u8>) {
+pub fn remove(rows: &mut impl Rows, key: Vec<u8>) {
     let (from, to) = range(&key);
     rows.delete_range(from, to);
     rows.delete(key);
@@ -174,7 +174,7 @@ pub fn decode<S: StoredState>(
 }
 
 /// The states whose keys have a prefix, as they were before this entry: each key, and its state if that is readable.
-pub(crate) fn states<S: StoredState>(rows: &impl Rows, prefix: Vec<u8>) -> Vec<(Vec<u8>, Option<S>)> {
+pub fn states<S: StoredState>(rows: &impl Rows, prefix: Vec<u8>) -> Vec<(Vec<u8>, Option<S>)> {
     let end = rows::end_of(&prefix);
     let with_state = |(key, row): Row| {
         let state = decode(&key, &row, |from, to| rows.scan(from, to)).ok();
@@ -210,3 +210,6 @@ pub fn read<S: StoredState>(
         }
     }
 }
+
+/// The tag of the memo among the [overflow rows](crate::base::overflow) of a state.
+pub const MEMO_TAG: u8 = b'M';

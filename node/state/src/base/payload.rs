@@ -9,27 +9,27 @@ pub fn json(data: impl Into<Vec<u8>>) -> Payload {
 }
 
 /// A search attribute's value, with the name of its type.
-pub(crate) fn attribute(kind: &str, data: impl Into<Vec<u8>>) -> Payload {
+pub fn attribute(kind: &str, data: impl Into<Vec<u8>>) -> Payload {
     let mut payload = json(data);
     payload.metadata.insert("type".to_owned(), kind.as_bytes().to_vec());
     payload
 }
 
-pub(crate) fn keyword(text: &str) -> Payload {
+pub fn keyword(text: &str) -> Payload {
     attribute("Keyword", quoted(text))
 }
 
-pub(crate) fn keywords<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Payload {
+pub fn keywords<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> Payload {
     let texts: Vec<String> = texts.into_iter().map(|text| quoted(text.as_ref())).collect();
     attribute("KeywordList", format!("[{}]", texts.join(",")))
 }
 
-pub(crate) fn text(text: &str) -> Payloads {
+pub fn text(text: &str) -> Payloads {
     Payloads { payloads: vec![json(quoted(text))], ..Default::default() }
 }
 
 /// Encodes a JSON string byte for byte as Go does, so that our payloads equal Temporal's.
-pub(crate) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let mut json = String::with_capacity(text.len() + 2);
     json.push('"');
     for c in text.chars() {

@@ -37,6 +37,10 @@ pub enum Kind {
     BackupMark = b'b',
     /// The state of a run that a reset is still creating.
     Draft = b'd',
+    /// The derived rows that each state has written.
+    Footprint = b'f',
+    /// The version of a block's derived rows, and the progress of their rebuild.
+    DerivedVersion = b'g',
     /// The large fields of the states of all kinds.
     Overflow = b'o',
     /// The state of a run.
@@ -134,6 +138,12 @@ pub trait Rows {
         Self: Sized;
 }
 
+/// A state before and after a change. One that the change has deleted is marked as such.
+pub struct Applied<S> {
+    pub before: Option<Arc<S>>,
+    pub after: Arc<S>,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     #[error("change of {entity} expects version {expected}, but the state has version {found}")]
@@ -143,7 +153,7 @@ pub enum ApplyError {
 }
 
 /// Fails if a change was decided against another version than the state has.
-pub(crate) fn check_version(entity: &dyn Debug, expected: u64, found: u64) -> Result<(), ApplyError> {
+pub fn check_version(entity: &dyn Debug, expected: u64, found: u64) -> Result<(), ApplyError> {
     if found == expected {
         return Ok(());
     }
@@ -154,7 +164,7 @@ pub(crate) fn check_version(entity: &dyn Debug, expected: u64, found: u64) -> Re
 pub type Row = (Vec<u8>, Vec<u8>);
 
 /// Replaces the row `old` with `new`. Either may be absent.
-pub(crate) fn replace(rows: &mut impl Rows, old: Option<Row>, new: Option<Row>) {
+pub fn replace(rows: &mut impl Rows, old: Option<Row>, new: Option<Row>) {
     if old == new {
         return;
     }
@@ -255,12 +265,12 @@ pub fn time_key(slot: u16, kind: Kind, at: Time) -> Vec<u8> {
 }
 
 /// The sign bit is flipped so that times sort bytewise.
-pub(crate) fn time_bytes(at: Time) -> [u8; 8] {
+pub fn time_bytes(at: Time) -> [u8; 8] {
     (at.0 as u64 ^ (1 << 63)).to_be_bytes()
 }
 
 /// Splits a key built on [`time_key`] into its time and the remainder.
-pub(crate) fn split_time(key: &[u8]) -> Option<(Time, &[u8])> {
+pub fn split_time(key: &[u8]) -> Option<(Time, &[u8])> {
     const TIME_AT: usize = 3;
     let (time, rest) = key.get(TIME_AT..)?.split_first_chunk::<8>()?;
     Some((Time((u64::from_be_bytes(*time) ^ (1 << 63)) as i64), rest))
@@ -344,7 +354,7 @@ fn push_workflow(key: &mut Vec<u8>, workflow: &WorkflowKey) {
 
 /// Appends a string with its length in two bytes. From `u16::MAX` bytes on, that value is followed by the length in
 /// eight bytes: the limit on ids is a setting, and lookups use ids that were never checked against it.
-pub(crate) fn push_text(key: &mut Vec<u8>, text: &str) {
+pub fn push_text(key: &mut Vec<u8>, text: &str) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     key.extend(length.to_be_bytes());
     if length == u16::MAX {
@@ -354,7 +364,7 @@ pub(crate) fn push_text(key: &mut Vec<u8>, text: &str) {
 }
 
 /// The run at the end of an index key: eight bytes by which it is ordered, its workflow id and its run id.
-pub(crate) fn parse_ranked_run(namespace_id: &str, rest: &[u8]) -> Option<RunKey> {
+pub fn parse_ranked_run(namespace_id: &str, rest: &[u8]) -> Option<RunKey> {
     let (workflow_id, rest) = take_text(rest.get(size_of::<u64>()..)?)?;
     Some(WorkflowKey::new(namespace_id, workflow_id).run(take_text(rest)?.0))
 }
@@ -370,7 +380,7 @@ fn parse_run(mut bytes: &[u8]) -> Option<RunKey> {
 }
 
 /// Splits a string written by [`push_text`] off the front of `bytes`.
-pub(crate) fn take_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
+pub fn take_text(bytes: &[u8]) -> Option<(&str, &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<2>()?;
     let (length, rest) = match u16::from_be_bytes(*length) {
         u16::MAX => rest.split_first_chunk().map(|(long, rest)| (u64::from_be_bytes(*long), rest))?,

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::{
-    codec::{self},
+    codec,
     key::{RunKey, WorkflowKey},
     reject::Reject,
     time::Time,

@@ -4,7 +4,7 @@
 //! B owner, account, workflow type      bytes, open runs, closed runs
 //! ```
 //!
-//! Each block has its own counters. Everything that computes a [`Charge`] is part of the stored format.
+//! Each block has its own counters.
 
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +67,7 @@ impl std::ops::AddAssign for Amount {
 }
 
 impl<'a> Charge<'a> {
-    pub(crate) fn of_bytes(slot: u16, owner: &'a str, account: Account, bytes: usize) -> Charge<'a> {
+    pub fn of_bytes(slot: u16, owner: &'a str, account: Account, bytes: usize) -> Charge<'a> {
         Charge {
             slot,
             owner,
@@ -86,23 +86,29 @@ impl<'a> Charge<'a> {
 }
 
 /// The account and the workflow type in the `rest` of a counter's key, after its owner.
-pub(crate) fn parse(rest: &[u8]) -> Option<(Account, &str)> {
+pub fn parse(rest: &[u8]) -> Option<(Account, &str)> {
     let (letter, workflow_type) = rest.split_first()?;
     let all = [Account::Audit, Account::EventLog, Account::Other, Account::Workflows];
     Some((all.into_iter().find(|it| *it as u8 == *letter)?, str::from_utf8(workflow_type).ok()?))
 }
 
 /// Replaces the charge `old` with `new`, on the same counter. Either may be absent.
-pub(crate) fn replace(rows: &mut impl Rows, old: Option<Charge<'_>>, new: Option<Charge<'_>>) {
+pub fn replace(rows: &mut impl Rows, old: Option<Charge<'_>>, new: Option<Charge<'_>>) {
     let [removed, added] = [old, new].map(|charge| charge.map(|it| it.amount).unwrap_or_default());
-    let Some(key) = old.or(new).filter(|_| removed != added).map(|charge| charge.key()) else { return };
-    let mut sum = Amount::decode(&rows.get(&key).unwrap_or_default()).zip(removed, u64::saturating_sub);
-    sum += added;
-    if sum == Amount::default() { rows.delete(key) } else { rows.put(key, sum.encode()) }
+    if let Some(charge) = old.or(new)
+        && removed != added
+    {
+        update(rows, charge.key(), removed, added);
+    }
 }
 
-/// Rounds a size to four significant bits, and to a multiple of `unit`. So a growing object rarely changes its rows.
-pub(crate) fn rounded(size: u64, unit: u64) -> u64 {
-    let step = (1 << size.max(1).ilog2().saturating_sub(3)).max(unit);
-    (size + step / 2) / step * step
+/// Subtracts one amount from a counter, and adds another.
+pub fn update(rows: &mut impl Rows, key: Vec<u8>, removed: Amount, added: Amount) {
+    let before = Amount::decode(&rows.get(&key).unwrap_or_default());
+    // In production, a wrong counter must not stop the change that it counts.
+    debug_assert_eq!(before.zip(removed, u64::min), removed, "a counter has all that was added to it");
+
+    let mut sum = before.zip(removed, u64::saturating_sub);
+    sum += added;
+    if sum == Amount::default() { rows.delete(key) } else { rows.put(key, sum.encode()) }
 }

@@ -187,8 +187,8 @@ impl Cluster {
 }
 
 /// All rows of a state.
-#[cfg(test)]
-pub(super) fn whole(cluster: &Cluster) -> std::collections::BTreeMap<Vec<u8>, Vec<u8>> {
+#[cfg(any(test, feature = "testing"))]
+pub fn whole(cluster: &Cluster) -> std::collections::BTreeMap<Vec<u8>, Vec<u8>> {
     let names = cluster.members.keys().map(|id| Name::Member(*id));
     let names = names.chain(cluster.namespaces.keys().cloned().map(Name::Namespace));
     let names = names.chain(cluster.purges.keys().cloned().map(Name::Purge));

@@ -129,10 +129,6 @@ impl EntityKey for DeploymentKey {
         vec![Self::new(namespace_id, id)]
     }
 
-    fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError> {
-        apply(rows, change).map(drop)
-    }
-
     fn remove(&self, rows: &mut impl Rows) {
         let (from, to) = range(self);
         rows.delete_range(from, to);

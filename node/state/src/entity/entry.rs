@@ -5,6 +5,7 @@
 use std::iter::repeat;
 
 pub use super::Part;
+use crate::activity::ActivityRecord;
 use crate::{
     base::{
         audit::AuditEvent,
@@ -13,7 +14,7 @@ use crate::{
         token::{TaskToken, TokenTask},
     },
     entity::Entity,
-    standalone::record::{ActivityRecord, StandaloneRecord},
+    standalone::record::StandaloneRecord,
     workflow::record::{Change, InternalRecord, Record},
 };
 
@@ -93,11 +94,10 @@ impl Part {
         let mut tokens = Vec::new();
         if let Part::Workflow(changes) = self {
             for (run, record) in changes.iter().flat_map(|change| repeat(&change.run).zip(&change.records)) {
-                if let Record::Internal(InternalRecord::ActivityStarted {
+                if let Record::Internal(InternalRecord::Activity(
                     scheduled_event_id,
-                    attempt,
-                    start,
-                }) = record
+                    ActivityRecord::Started { attempt, start },
+                )) = record
                 {
                     let task = TokenTask::Activity {
                         scheduled_event_id: *scheduled_event_id,
@@ -114,7 +114,9 @@ impl Part {
             for (run, record) in
                 changes.iter().flat_map(|change| repeat(&change.run.run).zip(&change.records))
             {
-                if let StandaloneRecord::Activity(ActivityRecord::Started { attempt, start, .. }) = record {
+                if let StandaloneRecord::Activity(steps) = record
+                    && let [ActivityRecord::Started { attempt, start }] = &steps[..]
+                {
                     let (attempt, started, request_id) = (*attempt, start.time, start.request_id.clone());
                     let task = TokenTask::StandaloneActivity { attempt, started, request_id, generation: 0 };
                     tokens.push(TaskToken { run: run.clone(), task });

@@ -1,61 +1,43 @@
-//! The stored rows of a schedule: its state by id, its wake-up by time, and its visibility row.
+//! The stored rows of a schedule: its state by id, and its wake-up by time.
 
 use std::sync::Arc;
 
 use super::{
-    list,
     record::{ScheduleChange, apply_change},
     state::{ScheduleKey, ScheduleState},
 };
+use crate::base::rows::Applied;
 use crate::base::{
     entity::EntityKey,
-    key::block,
     overflow,
     rows::{self, ApplyError, Kind, Rows},
     time::Time,
-    usage::{self, Account, Charge},
 };
 
 /// Applies one committed change to the rows, and returns the new state.
-pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Arc<ScheduleState>, ApplyError> {
+pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Applied<ScheduleState>, ApplyError> {
     let key = state_key(&change.key);
-    let before = rows.state::<ScheduleState>(&key)?;
-    let found = before.as_ref().map_or(0, |state| state.version);
+    let stored = rows.state::<ScheduleState>(&key)?;
+    let before = stored.as_deref();
+    let found = before.map_or(0, |state| state.version);
     rows::check_version(&change.key, change.version, found)?;
     let after = match &change.prepared {
         Some(prepared) => prepared.clone(),
         None => {
-            let mut state =
-                before.as_deref().cloned().unwrap_or_else(|| ScheduleState::fresh(change.key.clone()));
+            let mut state = before.cloned().unwrap_or_else(|| ScheduleState::fresh(change.key.clone()));
             apply_change(&mut state, change);
             Arc::new(state)
         }
     };
-    let before = before.as_deref();
     let wake = |state: &ScheduleState| Some((wake_row(state)?, Vec::new()));
     rows::replace(rows, before.and_then(wake), wake(&after));
-    rows::replace(rows, before.and_then(list_row), list_row(&after));
-    usage::replace(rows, before.and_then(charge), charge(&after));
     overflow::replace(rows, key, before, (!after.purged).then_some(&after));
-    Ok(after)
-}
-
-/// A schedule's charge to the usage counters.
-pub fn charge(state: &ScheduleState) -> Option<Charge<'_>> {
-    (!state.purged).then(|| {
-        Charge::of_bytes(state.key.slot(), state.key.namespace_id(), Account::Other, state.encode().len())
-    })
+    Ok(Applied { before: stored, after })
 }
 
 /// The key of the schedule's wake-up row, if it has one.
 pub fn wake_row(state: &ScheduleState) -> Option<Vec<u8>> {
     state.wake_row().map(|at| wake_key(at, &state.key))
-}
-
-/// The key and value of the visibility row. Only open schedules have one.
-pub fn list_row(state: &ScheduleState) -> Option<rows::Row> {
-    let row = state.is_open().then(|| list::row(state))?;
-    Some((list_key(&state.key, &row), row.encode()))
 }
 
 pub fn state_key(key: &ScheduleKey) -> Vec<u8> {
@@ -78,19 +60,6 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, ScheduleKey)> {
     Some((time, ScheduleKey::new(namespace_id, schedule_id)))
 }
 
-/// The key prefix of a namespace's schedule visibility rows in the block of `slot`.
-pub fn list_start(slot: u16, namespace_id: &str) -> Vec<u8> {
-    let mut bytes = rows::kind_start(block(slot), Kind::ScheduleList);
-    rows::push_text(&mut bytes, namespace_id);
-    bytes
-}
-
-fn list_key(key: &ScheduleKey, row: &crate::visibility::Row) -> Vec<u8> {
-    let mut bytes = list_start(key.slot(), key.namespace_id());
-    bytes.extend(row.sort_key());
-    bytes
-}
-
 fn push(bytes: &mut Vec<u8>, key: &ScheduleKey) {
     rows::push_text(bytes, key.namespace_id());
     rows::push_text(bytes, key.schedule_id());
@@ -111,18 +80,11 @@ impl EntityKey for ScheduleKey {
         vec![Self::new(namespace_id, id)]
     }
 
-    fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError> {
-        apply(rows, change).map(drop)
-    }
-
     fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
         state(rows, self).iter().filter_map(wake_row).collect()
     }
 
     fn remove(&self, rows: &mut impl Rows) {
-        let state = state(rows, self);
-        usage::replace(rows, state.as_ref().and_then(charge), None);
-        rows::replace(rows, state.as_ref().and_then(list_row), None);
         overflow::remove(rows, state_key(self));
     }
 }

@@ -10,6 +10,7 @@ use everlog_proto::api::schedule::v1::Schedule;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use crate::base::overflow::MEMO_TAG;
 use crate::base::{
     codec::{self, CodecError},
     field::{Visitor, Whole, fields},
@@ -18,7 +19,6 @@ use crate::base::{
     rows::StoredState,
     time::Time,
 };
-use crate::visibility::MEMO_TAG;
 
 pub const SCHEDULE_KIND: u8 = b'S';
 const SCHEDULE_VERSION: u8 = 1;

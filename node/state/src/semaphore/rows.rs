@@ -4,7 +4,7 @@ use super::{Holder, SemaphoreChange, SemaphoreKey, SemaphoreRecord, Slot, Ticket
 use crate::base::{
     codec::{self, CodecError},
     entity::EntityKey,
-    rows::{self, ApplyError, Kind, Rows},
+    rows::{self, Kind, Rows},
     time::Time,
 };
 
@@ -79,6 +79,24 @@ pub fn parse_wake(row: &[u8]) -> Option<SemaphoreKey> {
     Some(SemaphoreKey::new(namespace_id, rows::take_text(rest)?.0))
 }
 
+/// Applies one committed change.
+pub fn apply(rows: &mut impl Rows, change: &SemaphoreChange) {
+    let row = |list, ticket| key(&change.key, list, &position(ticket));
+    for record in &change.records {
+        match record {
+            SemaphoreRecord::Waits(ticket) => {
+                let wanted = Slot { ticket: ticket.clone(), is_confirmed: false };
+                rows.upsert(row(List::Waiting, ticket), wanted.encode());
+            }
+            SemaphoreRecord::StopsWaiting(ticket) => rows.delete(row(List::Waiting, ticket)),
+            SemaphoreRecord::Holds(slot) => rows.upsert(row(List::Holding, &slot.ticket), slot.encode()),
+            SemaphoreRecord::Released(ticket) => rows.delete(row(List::Holding, ticket)),
+            SemaphoreRecord::Busy(true) => rows.upsert(wake_key(&change.key), Vec::new()),
+            SemaphoreRecord::Busy(false) => rows.delete(wake_key(&change.key)),
+        }
+    }
+}
+
 impl EntityKey for SemaphoreKey {
     type Change = SemaphoreChange;
 
@@ -88,24 +106,6 @@ impl EntityKey for SemaphoreKey {
 
     fn named(&self) -> (&'static str, &str, &str) {
         ("limit", &self.0.namespace_id, self.name())
-    }
-
-    fn apply(rows: &mut impl Rows, change: &Self::Change) -> Result<(), ApplyError> {
-        let row = |list, ticket| key(&change.key, list, &position(ticket));
-        for record in &change.records {
-            match record {
-                SemaphoreRecord::Waits(ticket) => {
-                    let wanted = Slot { ticket: ticket.clone(), is_confirmed: false };
-                    rows.upsert(row(List::Waiting, ticket), wanted.encode());
-                }
-                SemaphoreRecord::StopsWaiting(ticket) => rows.delete(row(List::Waiting, ticket)),
-                SemaphoreRecord::Holds(slot) => rows.upsert(row(List::Holding, &slot.ticket), slot.encode()),
-                SemaphoreRecord::Released(ticket) => rows.delete(row(List::Holding, ticket)),
-                SemaphoreRecord::Busy(true) => rows.upsert(wake_key(&change.key), Vec::new()),
-                SemaphoreRecord::Busy(false) => rows.delete(wake_key(&change.key)),
-            }
-        }
-        Ok(())
     }
 
     fn wake_rows(&self, _: &impl Rows) -> Vec<Vec<u8>> {

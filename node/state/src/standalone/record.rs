@@ -5,8 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everlog_proto::api::{
-    activity::v1::ActivityOptions,
-    common::v1::{Callback as ApiCallback, Link, Payloads},
+    common::v1::{Callback as ApiCallback, Link},
     failure::v1::Failure,
     history::v1::{ActivityTaskScheduledEventAttributes, NexusOperationScheduledEventAttributes},
 };
@@ -19,16 +18,12 @@ use super::{
         Status,
     },
 };
+use crate::activity::ActivityRecord;
 use crate::{
     base::{codec::Proto, dedup::CommandId, shared::Shared, time::Time},
-    semaphore::Claim,
-    workflow::{
-        execution::{Activity, ActivityStart, Pause},
-        nexus::{
-            Attempts, NexusCancel, NexusOperation, Resolution,
-            callback::{Callback, DeliveryResult},
-        },
-    },
+    callback::{Callback, DeliveryResult},
+    nexus::{Attempts, NexusCancel, NexusOperation, Resolution},
+    workflow::execution::Activity,
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -42,7 +37,19 @@ pub enum StandaloneRecord {
     Closed(Box<Closing>),
     /// The run and all its rows are deleted.
     Deleted,
-    Activity(ActivityRecord),
+    /// The steps of one state transition of an activity.
+    Activity(Vec<ActivityRecord>),
+    /// The SDK of the worker that has started an attempt.
+    Sdk {
+        name: String,
+        version: String,
+    },
+    /// A reset of the activity waits for the end of the started attempt.
+    ResetRequested(ResetRequest),
+    /// The delay of the activity's first attempt was updated.
+    StartDelay(Option<Duration>),
+    /// An operator command on the activity has succeeded.
+    Command(CommandId),
     Operation(OperationRecord),
     CallbacksAttached {
         request_id: String,
@@ -84,63 +91,6 @@ pub struct Closing {
     /// The id of the terminate request, or empty.
     pub terminate_request_id: String,
     pub retain_until: Time,
-}
-
-/// A state change of an activity.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum ActivityRecord {
-    Started {
-        attempt: i32,
-        start: ActivityStart,
-        sdk_name: String,
-        sdk_version: String,
-    },
-    Heartbeat {
-        time: Time,
-        details: Option<Proto<Payloads>>,
-    },
-    /// An attempt completed, failed or timed out. The activity may close too.
-    AttemptEnded {
-        at: Time,
-        /// The identity of the worker or client that reported it.
-        identity: Option<String>,
-        /// `None` on success; `Some(None)` for a failure without details.
-        failure: Option<Option<Proto<Failure>>>,
-    },
-    /// The next attempt is scheduled.
-    Retry {
-        attempt: i32,
-        scheduled_time: Time,
-        interval: Duration,
-    },
-    Paused(Pause),
-    /// The activity was unpaused. If set, `scheduled_time` replaces the backoff of the next attempt.
-    Unpaused {
-        scheduled_time: Option<Time>,
-    },
-    ResetRequested(ResetRequest),
-    /// The attempt count restarts at 1.
-    Reset {
-        scheduled_time: Time,
-        drops_heartbeats: bool,
-        keeps_pause: bool,
-    },
-    Options {
-        options: Proto<ActivityOptions>,
-        start_delay: Option<Duration>,
-        scheduled_time: Time,
-        interval: Option<Duration>,
-    },
-    /// The started attempt never reached a worker.
-    Returned,
-    /// The new state of the attempt's claim on a concurrency slot of its task queue.
-    Claim(Box<Claim>),
-    /// The scheduled time of the attempt has come, so it joins the backlog of its queue.
-    BackoffEnded,
-    /// The command to cancel the started attempt was answered by its worker, or timed out.
-    CancelCommandSent,
-    /// An operator command has succeeded.
-    Command(CommandId),
 }
 
 /// A state change of a Nexus operation.
@@ -202,13 +152,7 @@ pub fn apply_change(state: &mut Standalone, change: &StandaloneChange) {
 
 /// Applies one record. Infallible, because a committed record cannot be rejected.
 pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
-    let is_invisible = matches!(
-        record,
-        StandaloneRecord::Activity(
-            ActivityRecord::BackoffEnded | ActivityRecord::CancelCommandSent | ActivityRecord::Command(_)
-        ) | StandaloneRecord::Follows(_)
-    );
-    state.transitions += i64::from(!is_invisible);
+    state.transitions += i64::from(is_visible(record));
     match record {
         StandaloneRecord::Created(creation) => create(state, creation),
         StandaloneRecord::LinksAttached { request_id, links } => {
@@ -243,12 +187,20 @@ pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
         }
         StandaloneRecord::Follows(run_id) => state.previous_run_id = run_id.clone(),
         StandaloneRecord::Deleted => state.deleted = true,
-        StandaloneRecord::Activity(record) => {
-            let start_time = state.start_time;
-            if let Some(body) = state.activity_mut() {
-                apply_to_activity(body, start_time, record);
-            }
+        StandaloneRecord::Activity(records) => apply_to_activity(activity_of(state), records),
+        StandaloneRecord::Sdk { name, version } => {
+            let body = activity_of(state);
+            body.sdk_name = name.clone();
+            body.sdk_version = version.clone();
         }
+        StandaloneRecord::ResetRequested(reset) => activity_of(state).reset = Some(*reset),
+        StandaloneRecord::StartDelay(delay) => {
+            let first_scheduled_time = state.start_time + delay.unwrap_or_default();
+            let body = activity_of(state);
+            body.activity.first_scheduled_time = first_scheduled_time;
+            body.start_delay = *delay;
+        }
+        StandaloneRecord::Command(id) => activity_of(state).commands.push(*id),
         StandaloneRecord::Operation(record) => {
             if let Some(body) = state.operation_mut() {
                 apply_to_operation(body, record);
@@ -335,102 +287,31 @@ fn apply_to_operation(body: &mut OperationBody, record: &OperationRecord) {
     }
 }
 
-fn apply_to_activity(body: &mut ActivityBody, start_time: Time, record: &ActivityRecord) {
-    let activity = &mut body.activity;
-    match record {
-        ActivityRecord::Started { attempt, start, sdk_name, sdk_version } => {
-            if activity.attempt == *attempt {
-                activity.start(start);
-                body.sdk_name = sdk_name.clone();
-                body.sdk_version = sdk_version.clone();
-            }
-        }
-        ActivityRecord::Claim(claim) => activity.set_claim(Some(claim)),
-        ActivityRecord::BackoffEnded => activity.end_backoff(),
-        ActivityRecord::Command(id) => body.commands.push(*id),
-        ActivityRecord::CancelCommandSent => activity.clear_control_queue(),
-        ActivityRecord::Returned => activity.undo_start(),
-        ActivityRecord::Heartbeat { time, details } => {
-            activity.heartbeat_time = Some(*time);
-            activity.heartbeat_details = details.clone();
-            body.heartbeats += 1;
-        }
-        ActivityRecord::AttemptEnded { at, identity, failure } => {
-            activity.last_attempt_complete_time = Some(*at);
-            activity.clear_attempt();
-            if let Some(identity) = identity {
-                activity.last_identity = identity.clone();
-            }
-            if let Some(failure) = failure {
-                activity.last_failure = failure.clone();
-            }
-        }
-        ActivityRecord::Retry { attempt, scheduled_time, interval } => {
-            activity.attempt = *attempt;
-            activity.scheduled_time = *scheduled_time;
-            activity.retry_interval = Some(*interval);
-        }
-        ActivityRecord::Paused(pause) => {
-            activity.pause = Some(pause.clone());
-            activity.stamp += 1;
-        }
-        ActivityRecord::Unpaused { scheduled_time } => {
-            activity.pause = None;
-            activity.stamp += 1;
-            if let Some(scheduled_time) = scheduled_time {
-                activity.scheduled_time = *scheduled_time;
-                activity.retry_interval = None;
-            }
-        }
-        ActivityRecord::ResetRequested(reset) => body.reset = Some(*reset),
-        ActivityRecord::Reset { scheduled_time, drops_heartbeats, keeps_pause } => {
-            activity.attempt = 1;
-            activity.generation += 1;
-            activity.stamp += 1;
-            activity.scheduled_time = *scheduled_time;
-            activity.retry_interval = None;
-            if *drops_heartbeats {
-                (activity.heartbeat_time, activity.heartbeat_details) = (None, None);
-            }
-            if !keeps_pause {
-                activity.pause = None;
-            }
-            body.reset = None;
-        }
-        ActivityRecord::Options { options, start_delay, scheduled_time, interval } => {
-            if body.activity.original_options.is_none() {
-                let original = options_of(body);
-                body.activity.original_options = Some(Proto(original));
-            }
-            let activity = &mut body.activity;
-            let scheduled = &mut activity.scheduled.0;
-            scheduled.task_queue = options.task_queue.clone();
-            scheduled.schedule_to_close_timeout = options.schedule_to_close_timeout;
-            scheduled.schedule_to_start_timeout = options.schedule_to_start_timeout;
-            scheduled.start_to_close_timeout = options.start_to_close_timeout;
-            scheduled.heartbeat_timeout = options.heartbeat_timeout;
-            scheduled.retry_policy = options.retry_policy.clone();
-            scheduled.priority = options.priority.clone();
-            activity.first_scheduled_time = start_time + start_delay.unwrap_or_default();
-            activity.scheduled_time = *scheduled_time;
-            activity.retry_interval = *interval;
-            activity.stamp += 1;
-            body.start_delay = *start_delay;
+fn activity_of(state: &mut Standalone) -> &mut ActivityBody {
+    state.activity_mut().expect("only an activity has the records of one")
+}
+
+fn apply_to_activity(body: &mut ActivityBody, records: &[ActivityRecord]) {
+    for record in records {
+        body.activity.apply(record);
+        match record {
+            ActivityRecord::Heartbeat { .. } => body.heartbeats += 1,
+            ActivityRecord::AttemptsReset => body.reset = None,
+            _ => {}
         }
     }
 }
 
-/// The current options.
-pub(super) fn options_of(body: &ActivityBody) -> ActivityOptions {
-    let scheduled = &body.activity.scheduled;
-    ActivityOptions {
-        task_queue: scheduled.task_queue.clone(),
-        schedule_to_close_timeout: scheduled.schedule_to_close_timeout,
-        schedule_to_start_timeout: scheduled.schedule_to_start_timeout,
-        start_to_close_timeout: scheduled.start_to_close_timeout,
-        heartbeat_timeout: scheduled.heartbeat_timeout,
-        retry_policy: scheduled.retry_policy.clone(),
-        priority: scheduled.priority.clone(),
-        ..ActivityOptions::default()
+/// Whether a record counts as a state transition, which ends the long polls for a change.
+fn is_visible(record: &StandaloneRecord) -> bool {
+    match record {
+        StandaloneRecord::Activity(records) => {
+            !matches!(records[..], [ActivityRecord::BackoffEnded | ActivityRecord::CancelCommandSent])
+        }
+        StandaloneRecord::Sdk { .. }
+        | StandaloneRecord::StartDelay(_)
+        | StandaloneRecord::Command(_)
+        | StandaloneRecord::Follows(_) => false,
+        _ => true,
     }
 }

@@ -1,38 +1,37 @@
-//! Storage layout of standalone executions: the current run by id, the state by run, a wake-up by time, a task,
-//! and a visibility row.
+//! Storage layout of standalone executions: the current run by id, the state by run, a wake-up by time, and a task.
 
 use std::sync::Arc;
 
 use super::{
     Kind as StandaloneKind, StandaloneKey, StandaloneRun,
-    activity::stored_task,
-    list,
     record::{StandaloneChange, apply_change},
     state::Standalone,
 };
 use crate::{
     base::{
         entity::EntityKey,
-        heap::encoded_bytes,
-        key::{WorkflowKey, block},
+        key::WorkflowKey,
         overflow,
         rows::{self, ApplyError, Kind, Rows},
         time::Time,
-        usage::{self, Account, Charge},
     },
     task::{self, Offer},
 };
 
+use crate::base::rows::Applied;
+use crate::{base::fairness::Fairness, deployment::Placement, task::OfferedTask};
+
 /// Applies one committed change, like [`crate::workflow::run_rows::apply`].
-pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Standalone>, ApplyError> {
-    let before = rows.state::<Standalone>(&state_key(&change.run))?;
-    let found = before.as_ref().map_or(0, |state| state.version);
+pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Applied<Standalone>, ApplyError> {
+    let stored = rows.state::<Standalone>(&state_key(&change.run))?;
+    let before = stored.as_deref();
+    let found = before.map_or(0, |state| state.version);
     rows::check_version(&change.run, change.version, found)?;
     let after = match &change.prepared {
         Some(prepared) => prepared.clone(),
         None => {
             let fresh = || Standalone::fresh(change.run.clone());
-            let mut state = before.as_deref().cloned().unwrap_or_else(fresh);
+            let mut state = before.cloned().unwrap_or_else(fresh);
             apply_change(&mut state, change);
             Arc::new(state)
         }
@@ -41,44 +40,18 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Arc<Stan
     if before.is_none() {
         rows.upsert(current.clone(), change.run.run.run_id.as_bytes().to_vec());
     }
-    let before = before.as_deref();
     task::rows::replace(rows, before.and_then(stored_task).as_ref(), stored_task(&after).as_ref());
-    usage::replace(rows, before.and_then(charge), charge(&after));
     rows::replace(rows, before.and_then(wake_row), wake_row(&after));
-    if !before.is_some_and(|before| list::is_same(before, &after)) {
-        rows::replace(rows, before.and_then(list_row), list_row(&after));
-    }
     if after.deleted && rows.get(&current).as_deref() == Some(change.run.run.run_id.as_bytes()) {
         rows.delete(current);
     }
     overflow::replace(rows, state_key(&change.run), before, (!after.deleted).then_some(&after));
-    Ok(after)
-}
-
-/// A run's charge to the usage counters: its payloads, and an estimate of the rest.
-pub fn charge(state: &Standalone) -> Option<Charge<'_>> {
-    const RUN_BYTES: usize = 1_200;
-    let input = encoded_bytes(state.args.input.as_ref()) + encoded_bytes(state.args.header.as_ref());
-    let outcome = state
-        .outcome
-        .as_ref()
-        .map_or(0, |it| encoded_bytes(it.result.as_ref()) + encoded_bytes(it.failure.as_ref()));
-    let owner = &state.run.run.workflow.namespace_id;
-    (!state.deleted)
-        .then(|| Charge::of_bytes(state.run.slot(), owner, Account::Other, RUN_BYTES + input + outcome))
+    Ok(Applied { before: stored, after })
 }
 
 /// The row by which the run is found when it is due.
 pub fn wake_row(state: &Standalone) -> Option<rows::Row> {
     Some((wake_key(state.wake_row()?, &state.run), Vec::new()))
-}
-
-/// The key and value of the visibility row.
-pub fn list_row(state: &Standalone) -> Option<rows::Row> {
-    let row = (!state.deleted).then(|| list::row(state))?;
-    let mut key = list_start(state.run.slot(), state.run.kind, &state.run.run.workflow.namespace_id);
-    key.extend(row.sort_key());
-    Some((key, row.encode()))
 }
 
 pub fn current_key(key: &StandaloneKey) -> Vec<u8> {
@@ -90,6 +63,13 @@ pub fn current_key(key: &StandaloneKey) -> Vec<u8> {
 pub fn state_key(run: &StandaloneRun) -> Vec<u8> {
     let mut bytes = kind_start(run.slot(), Kind::Standalone, run.kind);
     push_run(&mut bytes, run);
+    bytes
+}
+
+/// The key prefix of the states of all runs of an id.
+pub fn states_start(key: &StandaloneKey) -> Vec<u8> {
+    let mut bytes = kind_start(key.slot(), Kind::Standalone, key.kind);
+    push(&mut bytes, &key.named);
     bytes
 }
 
@@ -111,13 +91,6 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, StandaloneRun)> {
     Some((time, StandaloneKey::new(kind, namespace_id, id).run(run_id)))
 }
 
-/// The key prefix of a namespace's visibility rows in the slot's block, which are in list order.
-pub fn list_start(slot: u16, kind: StandaloneKind, namespace_id: &str) -> Vec<u8> {
-    let mut bytes = kind_start(block(slot), Kind::StandaloneList, kind);
-    rows::push_text(&mut bytes, namespace_id);
-    bytes
-}
-
 /// The key prefixes of a namespace's rows of one kind in a slot.
 pub fn namespace_starts(slot: u16, row: Kind, namespace_id: &str) -> [Vec<u8>; 2] {
     [StandaloneKind::Activity, StandaloneKind::Operation].map(|kind| {
@@ -127,7 +100,7 @@ pub fn namespace_starts(slot: u16, row: Kind, namespace_id: &str) -> [Vec<u8>; 2
     })
 }
 
-fn kind_start(slot: u16, row: Kind, kind: StandaloneKind) -> Vec<u8> {
+pub fn kind_start(slot: u16, row: Kind, kind: StandaloneKind) -> Vec<u8> {
     let mut bytes = rows::kind_start(slot, row);
     bytes.push(kind.letter());
     bytes
@@ -160,10 +133,6 @@ impl EntityKey for StandaloneKey {
             .into()
     }
 
-    fn apply(rows: &mut impl Rows, changes: &Self::Change) -> Result<(), ApplyError> {
-        changes.iter().try_for_each(|change| apply(rows, change).map(drop))
-    }
-
     fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
         states(rows, self)
             .iter()
@@ -173,9 +142,7 @@ impl EntityKey for StandaloneKey {
     }
 
     fn remove(&self, rows: &mut impl Rows) {
-        for (row, state) in states(rows, self) {
-            usage::replace(rows, state.as_ref().and_then(charge), None);
-            rows::replace(rows, state.as_ref().and_then(list_row), None);
+        for (row, _) in states(rows, self) {
             overflow::remove(rows, row);
         }
         rows.delete(current_key(self));
@@ -183,7 +150,7 @@ impl EntityKey for StandaloneKey {
 }
 
 /// The stored tasks of all runs of an id, or `None` if a state is unreadable.
-pub(crate) fn tasks(rows: &impl Rows, key: &StandaloneKey) -> Option<Vec<Offer>> {
+pub fn tasks(rows: &impl Rows, key: &StandaloneKey) -> Option<Vec<Offer>> {
     let runs: Vec<Standalone> =
         states(rows, key).into_iter().map(|(_, state)| state).collect::<Option<_>>()?;
     Some(runs.iter().filter_map(stored_task).collect())
@@ -191,7 +158,22 @@ pub(crate) fn tasks(rows: &impl Rows, key: &StandaloneKey) -> Option<Vec<Offer>>
 
 /// The runs of an id: the row key of each, and its state if that can be decoded.
 fn states(rows: &impl Rows, key: &StandaloneKey) -> Vec<(Vec<u8>, Option<Standalone>)> {
-    let mut from = kind_start(key.slot(), Kind::Standalone, key.kind);
-    push(&mut from, &key.named);
-    overflow::states(rows, from)
+    overflow::states(rows, states_start(key))
+}
+
+/// The activity's task, if it waits for a worker.
+pub fn stored_task(state: &Standalone) -> Option<Offer> {
+    let activity =
+        &state.activity().filter(|body| state.is_running() && body.activity.is_in_backlog())?.activity;
+    Some(Offer {
+        run: state.run.run.clone(),
+        queue: activity.queue().to_owned(),
+        task: OfferedTask::StandaloneActivity { attempt: activity.attempt, stamp: activity.stamp },
+        scheduled_time: activity.scheduled_time,
+        priority: activity.scheduled.priority.as_ref().map_or(0, |priority| priority.priority_key),
+        fairness: Fairness::of(activity.scheduled.priority.as_ref()),
+        // Routed by the queue's routing config alone.
+        placement: Placement::default(),
+        deadline: None,
+    })
 }

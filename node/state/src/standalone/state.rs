@@ -3,10 +3,7 @@
 use everlog_proto::api::nexus::v1::PropagatedSerializationContext;
 use prost::Message;
 
-use super::{StandaloneRun, activity, callback, operation};
-pub use crate::workflow::execution::standalone::{
-    ActivityBody, Body, CancelRequest, OperationBody, Outcome, ResetRequest, Standalone, StartArgs, Status,
-};
+use super::StandaloneRun;
 use crate::{
     base::{
         codec::{self, CodecError},
@@ -19,11 +16,142 @@ use crate::{
         trie::Item,
     },
     semaphore::{Claim, Stage},
-    workflow::execution::Activity,
 };
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everlog_proto::api::{
+    common::v1::{Header, Link, Payload, Payloads},
+    failure::v1::Failure,
+    sdk::v1::UserMetadata,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    base::{codec::Proto, dedup::RecentCommands},
+    callback::Callback,
+    nexus::NexusOperation,
+};
+
+use everlog_proto::api::enums::v1::TimeoutType;
+
+use crate::activity::{Activity, all_deadlines};
+use crate::callback::Delivery;
 
 pub const STANDALONE_KIND: u8 = b'x';
 const STANDALONE_VERSION: u8 = 1;
+
+/// The state of one run. Stored in format version 1, which is frozen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Standalone {
+    pub run: StandaloneRun,
+    /// The number of changes applied. A log entry names the version that it applies to.
+    pub version: u64,
+    /// The number of records applied. Long polls compare it.
+    pub transitions: i64,
+    pub create_request_id: String,
+    /// The run that was the latest of this id before this one, or empty.
+    pub previous_run_id: String,
+    pub start_time: Time,
+    pub status: Status,
+    pub close_time: Option<Time>,
+    /// The end of the retention period of a closed run.
+    pub retain_until: Option<Time>,
+    pub deleted: bool,
+    pub args: Shared<StartArgs>,
+    /// Links, by the id of the request that attached them.
+    pub links: Vec<(String, Vec<Proto<Link>>)>,
+    pub cancel: Option<CancelRequest>,
+    pub terminate_request_id: String,
+    pub outcome: Option<Shared<Outcome>>,
+    pub body: Body,
+    /// Completion callbacks of an activity.
+    pub callbacks: Vec<Callback>,
+}
+
+/// The immutable fields of the start request.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct StartArgs {
+    pub input: Option<Proto<Payloads>>,
+    pub header: Option<Proto<Header>>,
+    pub user_metadata: Option<Proto<UserMetadata>>,
+    /// The context of the Nexus caller that started an activity.
+    pub serialization_context: Option<Proto<PropagatedSerializationContext>>,
+    pub search_attributes: BTreeMap<String, Proto<Payload>>,
+}
+
+/// The kind-specific state. Stored: append variants, never reorder them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Body {
+    /// Before the first record.
+    #[default]
+    None,
+    Activity(Shared<ActivityBody>),
+    Operation(Shared<OperationBody>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Status {
+    Running,
+    Completed,
+    Failed,
+    Canceled,
+    Terminated,
+    TimedOut,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CancelRequest {
+    pub request_id: String,
+    pub identity: String,
+    pub reason: String,
+    pub time: Time,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Outcome {
+    pub result: Option<Proto<Payloads>>,
+    /// Set unless the run completed successfully.
+    pub failure: Option<Proto<Failure>>,
+    /// The API's `RetryState`.
+    pub retry_state: i32,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ActivityBody {
+    /// The attempt state, shared with workflow activities. Input and header are in [`StartArgs`], and the cancel
+    /// request is in [`Standalone::cancel`].
+    pub activity: Activity,
+    /// The delay of the first attempt. Clients can distinguish an unset delay from zero.
+    pub start_delay: Option<Duration>,
+    /// The heartbeat count over all attempts.
+    pub heartbeats: i64,
+    /// The SDK of the worker that ran the last attempt.
+    pub sdk_name: String,
+    pub sdk_version: String,
+    /// A reset that takes effect when the started attempt ends.
+    pub reset: Option<ResetRequest>,
+    /// The delay from the start request, which `activity.original_options` does not include.
+    pub original_start_delay: Option<Duration>,
+    pub commands: RecentCommands,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OperationBody {
+    /// The call state, shared with workflow operations. It keeps the input, because descriptions include it.
+    pub operation: NexusOperation,
+    /// The identity of the client that started the operation.
+    pub identity: String,
+    /// The handler's run that sent the completion, or empty. Used to recognize duplicates.
+    pub completed_by: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResetRequest {
+    pub drops_heartbeats: bool,
+    pub keeps_pause: bool,
+    pub restores_options: bool,
+}
 
 impl StoredState for Standalone {
     fn fields(visitor: &mut impl Visitor<Self>) {
@@ -122,7 +250,7 @@ impl Standalone {
     }
 
     /// The control queue of the activity's worker, while the command to cancel is pending.
-    pub(super) fn queue_to_cancel_on(&self) -> Option<&str> {
+    pub fn queue_to_cancel_on(&self) -> Option<&str> {
         self.activity().filter(|_| self.is_running() && self.cancel.is_some())?.activity.control_queue()
     }
 
@@ -159,11 +287,6 @@ impl Standalone {
         }
     }
 
-    /// The state transition count at `now`, for long polls. It includes expired backoffs, which are not logged.
-    pub fn changes(&self, now: Time) -> i64 {
-        self.transitions + operation::passed_backoffs(self, now)
-    }
-
     /// The time at which a leader must load this run if it is not cached. Calls that are already pending count.
     pub fn wake_row(&self) -> Option<Time> {
         if mutant::is(Mutant::StandaloneRowMissing) && self.is_running() {
@@ -177,24 +300,6 @@ impl Standalone {
         self.due(Some(now))
     }
 
-    /// Whether the run has a task, call or callback that is in flight or due at `now`.
-    pub fn has_active_work(&self, now: Time, completes_async: &dyn Fn(&str, &Activity) -> bool) -> bool {
-        let pending = match &self.body {
-            Body::None => None,
-            Body::Activity(body) if body.activity.started.is_some() => {
-                (!completes_async(self.run_id(), &body.activity)).then_some(now)
-            }
-            Body::Activity(body) => activity::dispatch_time(body).filter(|_| !self.is_queued()),
-            Body::Operation(body) => body.operation.pending_call().map(|(_, at)| at),
-        };
-        self.is_running() && pending.is_some_and(|at| at <= now) || !callback::due(self, now).is_empty()
-    }
-
-    /// Whether the activity is queued for a semaphore slot.
-    fn is_queued(&self) -> bool {
-        self.claim().is_some_and(|claim| claim.stage == Stage::Queued)
-    }
-
     fn due(&self, offered_until: Option<Time>) -> Option<Time> {
         if self.deleted {
             return None;
@@ -202,7 +307,7 @@ impl Standalone {
         if !self.is_running() {
             // Pending callbacks delay the deletion.
             let mut times =
-                callback::pending(self).map(|(_, callback)| callback.attempts.next_time).peekable();
+                pending_callbacks(self).map(|(_, callback)| callback.attempts.next_time).peekable();
             return match times.peek() {
                 None => self.retain_until,
                 Some(_) => times.filter(|at| offered_until.is_none_or(|now| *at > now)).min(),
@@ -212,10 +317,10 @@ impl Standalone {
             Body::None => return None,
             Body::Activity(body) => {
                 let requests_slot = self.claim().is_some_and(|claim| claim.stage == Stage::Requested);
-                let backoff = activity::dispatch_time(body).filter(|_| body.activity.is_backing_off());
-                let deadline = activity::deadlines(body).map(|(_, at)| at).chain(backoff).min();
+                let backoff = dispatch_time(body).filter(|_| body.activity.is_backing_off());
+                let deadline = deadlines(body).map(|(_, at)| at).chain(backoff).min();
                 let command = self.queue_to_cancel_on().and(self.cancel.as_ref()).map(|cancel| cancel.time);
-                (activity::dispatch_time(body).filter(|_| requests_slot).or(command), deadline)
+                (dispatch_time(body).filter(|_| requests_slot).or(command), deadline)
             }
             Body::Operation(body) => {
                 let operation = &body.operation;
@@ -233,4 +338,36 @@ impl Standalone {
     pub fn decode(bytes: &[u8]) -> Result<Standalone, CodecError> {
         codec::decode(STANDALONE_KIND, STANDALONE_VERSION, bytes)
     }
+}
+
+impl Status {
+    /// The name used in error messages.
+    pub fn name(self) -> &'static str {
+        match self {
+            Status::Running => "Running",
+            Status::Completed => "Completed",
+            Status::Failed => "Failed",
+            Status::Canceled => "Canceled",
+            Status::Terminated => "Terminated",
+            Status::TimedOut => "TimedOut",
+        }
+    }
+}
+
+/// The earliest dispatch time of the next attempt. `None` while the activity is started or paused.
+pub fn dispatch_time(body: &ActivityBody) -> Option<Time> {
+    let activity = &body.activity;
+    (activity.started.is_none() && !activity.is_paused()).then_some(activity.scheduled_time)
+}
+
+/// The timeouts that apply in the current state. Schedule-to-start does not apply while the activity is paused.
+pub fn deadlines(body: &ActivityBody) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
+    let paused = body.activity.is_paused();
+    all_deadlines(&body.activity).filter(move |(kind, _)| !paused || *kind != TimeoutType::ScheduleToStart)
+}
+
+/// The triggered callbacks that are not yet delivered.
+pub fn pending_callbacks(state: &Standalone) -> impl Iterator<Item = (Delivery, &Callback)> {
+    let triggered = state.callbacks.iter().enumerate().filter(|_| !state.is_running() && !state.deleted);
+    triggered.filter_map(|(index, callback)| Some((callback.delivery(index)?, callback)))
 }

@@ -56,7 +56,7 @@ pub fn namespace_start(block: u16, namespace_id: &str) -> Vec<u8> {
 }
 
 /// The key prefix of the counts of a namespace's backlogs in a block.
-pub(crate) fn counts_start(block: u16, namespace_id: &str) -> Vec<u8> {
+pub fn counts_start(block: u16, namespace_id: &str) -> Vec<u8> {
     [rows::kind_start(block, Kind::TaskCount), namespace_hash(namespace_id).to_be_bytes().to_vec()].concat()
 }
 
@@ -103,7 +103,7 @@ impl Position {
     }
 
     /// The position that the task would have among those of any block.
-    pub(crate) fn in_block(offer: &Offer, block: u16) -> Position {
+    pub fn in_block(offer: &Offer, block: u16) -> Position {
         let Offer { run, task, placement, .. } = offer;
         let chain = |seed, text: &str| xxh3_64_with_seed(text.as_bytes(), seed);
         let class =
@@ -143,7 +143,7 @@ pub fn count_of(row: Option<&[u8]>) -> u64 {
 }
 
 /// Replaces the row of the task `old` with that of `new`. Either may be absent.
-pub(crate) fn replace(rows: &mut impl Rows, old: Option<&Offer>, new: Option<&Offer>) {
+pub fn replace(rows: &mut impl Rows, old: Option<&Offer>, new: Option<&Offer>) {
     if old == new || mutant::is(Mutant::PendingRowMissing) {
         return;
     }
@@ -169,7 +169,7 @@ fn add_to_count(rows: &mut impl Rows, backlog: BacklogId, by: i64) {
 }
 
 /// Finds the tasks of an id by reading all of its block. For an entity whose state is unreadable.
-pub(crate) fn search(rows: &impl Rows, id: &WorkflowKey, is_standalone: bool) -> Vec<Offer> {
+pub fn search(rows: &impl Rows, id: &WorkflowKey, is_standalone: bool) -> Vec<Offer> {
     let block = block(id.slot());
     let all = rows.scan(rows::kind_start(block, Kind::Task), rows::kind_end(block, Kind::Task));
     let offers = all.iter().filter_map(|(_, row)| Offer::decode(row).ok());

@@ -1,7 +1,7 @@
 //! Golden files: bytes written by a release, which must stay readable forever.
 //!
 //! Each file holds samples of one stored format, covering every variant of every enum in it. An existing file changes
-//! only to add appended variants. `UPDATE_EXPECT=1` writes what is missing.
+//! only for new variants and fields. `UPDATE_EXPECT=1` writes what is missing.
 
 #![allow(clippy::disallowed_methods, reason = "tests compare files; the server is built without them")]
 
@@ -67,7 +67,7 @@ pub fn check_golden<T: Debug, E: Debug>(
         assert_eq!(format!("{read:?}"), format!("{sample:?}"), "{path}: {CHANGED}");
     }
     if shapes != golden.shapes {
-        assert!(is_updated(), "{path} lacks variants that were appended since: UPDATE_EXPECT=1 adds them");
+        assert!(is_updated(), "{path} lacks new variants or fields: UPDATE_EXPECT=1 adds them");
         fs::write(path, today()).expect("the file is written");
     }
 }
@@ -82,9 +82,9 @@ pub fn check_golden_keys(path: &str, keys: impl IntoIterator<Item = Vec<u8>>) {
     assert_eq!(today, String::from_utf8_lossy(&golden), "{path}: {CHANGED}");
 }
 
-const CHANGED: &str = "the stored format has changed. Data that a release has written must stay readable: give the \
-    new format a new version and its own golden file, and keep reading the old one. After a mere \
-    rename, keep the old name for serde (`#[serde(rename)]`).";
+const CHANGED: &str = "the stored format has changed, but data that a release has written must stay readable. \
+    docs/internals/formats.md shows how to add a field. After a mere rename, keep the old name for serde \
+    (`#[serde(rename)]`).";
 
 /// Enough samples to cover every variant, and the shapes of their types.
 fn samples<T>(known: Shapes, make: impl Fn(&mut Sampler) -> T) -> (Vec<T>, Shapes) {

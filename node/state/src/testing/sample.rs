@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::codec;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{
@@ -21,17 +22,19 @@ use serde::{
 pub(super) struct Shapes {
     /// Variants of enums.
     pub(super) enums: BTreeMap<String, Vec<String>>,
-    /// Fields, in their order, of structs and of variants.
-    pub(super) fields: BTreeSet<String>,
+    /// For the original fields of each struct and variant, in their order, the added ones.
+    pub(super) fields: BTreeMap<String, Vec<String>>,
 }
 
 impl Shapes {
-    /// Whether these shapes equal `earlier`, except for appended variants.
+    /// Whether these shapes equal `earlier`, except for appended variants and added fields.
     pub(super) fn extends(&self, earlier: &Shapes) -> bool {
-        let has = |(name, variants): (&String, &Vec<String>)| {
-            self.enums.get(name).is_some_and(|today| today.starts_with(variants))
+        let extends = |today: &BTreeMap<String, Vec<String>>, earlier: &BTreeMap<String, Vec<String>>| {
+            earlier.iter().all(|(name, parts)| today.get(name).is_some_and(|today| today.starts_with(parts)))
         };
-        self.fields == earlier.fields && earlier.enums.iter().all(has)
+        self.fields.len() == earlier.fields.len()
+            && extends(&self.fields, &earlier.fields)
+            && extends(&self.enums, &earlier.enums)
     }
 }
 
@@ -77,6 +80,17 @@ impl Sampler {
     fn variants(&self, name: &str) -> usize {
         let today = self.met.enums.get(name).map_or(0, Vec::len);
         self.known.enums.get(name).map_or(today, |known| today.min(known.len()))
+    }
+
+    /// Records the shape of a struct. Returns the number of its fields to sample; the others get their defaults.
+    fn sampled_fields(&mut self, name: &str, fields: &[&str]) -> usize {
+        let original = fields.iter().rposition(|field| !codec::is_added(field)).map_or(0, |last| last + 1);
+        let shape = format!("{name} {:?}", &fields[..original]);
+        let added: Vec<String> = fields[original..].iter().map(|&field| field.to_owned()).collect();
+
+        let sampled = self.known.fields.get(&shape).map_or(added.len(), Vec::len);
+        self.met.fields.insert(shape, added);
+        original + sampled
     }
 
     fn number(&mut self) -> u32 {
@@ -199,8 +213,8 @@ impl<'de> Deserializer<'de> for &mut Sampler {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.met.fields.insert(format!("{name} {fields:?}"));
-        self.deserialize_tuple(fields.len(), visitor)
+        let length = self.sampled_fields(name, fields);
+        self.deserialize_tuple(length, visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -302,9 +316,9 @@ impl<'de> VariantAccess<'de> for Variant<'_> {
         visitor: V,
     ) -> Result<V::Value, Error> {
         let of = self.sampler.around.last();
-        let shape = of.map_or_else(String::new, |(name, variant)| format!("{name} {variant} {fields:?}"));
-        self.sampler.met.fields.insert(shape);
-        self.sampler.deserialize_tuple(fields.len(), visitor)
+        let name = of.map_or_else(String::new, |(name, variant)| format!("{name} {variant}"));
+        let length = self.sampler.sampled_fields(&name, fields);
+        self.sampler.deserialize_tuple(length, visitor)
     }
 }
 

@@ -25,15 +25,16 @@ use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub use self::attributes::is_null;
+use crate::activity::ActivityRecord;
 use crate::{
     base::{
         event::{event_type, finished_activity, finished_child, finished_operation, is_close},
         time::Time,
     },
+    callback::End,
     semaphore::Holder,
     workflow::{
-        execution::{Activity, Execution, begins_ahead},
-        nexus::callback::End,
+        execution::{Execution, begins_ahead},
         record::{Change, Event, InternalRecord, Record},
     },
 };
@@ -86,7 +87,7 @@ fn append(execution: &mut Execution, event: &Event) {
 }
 
 /// Extends the running hash of a history by one event.
-pub(crate) fn hash_event(hash: u64, event: &Event) -> u64 {
+pub fn hash_event(hash: u64, event: &Event) -> u64 {
     xxh3_64_with_seed(&event.bytes, hash)
 }
 
@@ -191,8 +192,6 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
         R::RetainUntil(time) => execution.retain_until = Some(*time),
         R::ClockRolledBack(now) => execution.roll_back_clock(*now),
-        #[cfg(feature = "next-release")]
-        R::SignalBytes(bytes) => execution.signal_bytes += bytes,
         R::Superseded => {}
         R::Deleted => execution.deleted = true,
         R::TargetNotified(target) => {
@@ -263,71 +262,10 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
             callback::update_ended(execution, update_id, *at, || End::with_failure(failure.0.clone()))
         }
 
-        R::ActivityStarted { scheduled_event_id, attempt, start } => {
-            activity::started(execution, *scheduled_event_id, *attempt, start)
-        }
+        R::Activity(scheduled_event_id, record) => activity::apply(execution, *scheduled_event_id, record),
         R::Claim { holder: Holder::Activity(scheduled_event_id), claim } => {
-            activity::change(execution, *scheduled_event_id, |activity| activity.set_claim(claim.as_deref()))
+            activity::apply(execution, *scheduled_event_id, &ActivityRecord::Claim(claim.clone()))
         }
         R::Claim { claim, .. } => execution.claim = claim.clone(),
-        R::ActivityBackoffEnded { scheduled_event_id } => {
-            activity::change(execution, *scheduled_event_id, Activity::end_backoff)
-        }
-        R::CancelCommandSent { scheduled_event_id } => {
-            activity::change(execution, *scheduled_event_id, Activity::clear_control_queue)
-        }
-        R::ActivityWorker { scheduled_event_id, identity } => {
-            activity::change(execution, *scheduled_event_id, |activity| {
-                activity.last_identity = identity.clone()
-            })
-        }
-        R::ActivityReturned { scheduled_event_id } => {
-            activity::change(execution, *scheduled_event_id, Activity::undo_start)
-        }
-        R::ActivityRetry { scheduled_event_id, attempt, scheduled_time, interval, failure, at } => {
-            activity::change(execution, *scheduled_event_id, |activity| {
-                activity::schedule_retry(
-                    activity,
-                    *attempt,
-                    *scheduled_time,
-                    *interval,
-                    failure.as_ref(),
-                    *at,
-                )
-            });
-            execution.latest = execution.latest.max(*at);
-        }
-        R::ActivityHeartbeat { scheduled_event_id, time, details } => {
-            activity::change(execution, *scheduled_event_id, |activity| {
-                (activity.heartbeat_time, activity.heartbeat_details) = (Some(*time), details.clone())
-            })
-        }
-        R::ActivityHeartbeatCleared { scheduled_event_id } => {
-            activity::change(execution, *scheduled_event_id, |activity| {
-                (activity.heartbeat_time, activity.heartbeat_details) = (None, None)
-            })
-        }
-        R::ActivityPaused { scheduled_event_id, pause } => {
-            activity::paused(execution, *scheduled_event_id, pause.as_ref())
-        }
-        R::ActivityAttemptsReset { scheduled_event_id } => {
-            activity::change(execution, *scheduled_event_id, activity::reset_attempts)
-        }
-        R::ActivityReset { scheduled_event_id, heartbeats } => {
-            activity::change(execution, *scheduled_event_id, |activity| {
-                activity.is_reset = true;
-                activity.drops_heartbeat |= heartbeats;
-            })
-        }
-        R::ActivityRescheduled { scheduled_event_id, scheduled_time } => {
-            activity::change(execution, *scheduled_event_id, |activity| {
-                activity::reschedule(activity, *scheduled_time)
-            })
-        }
-        R::ActivityOptions { scheduled_event_id, options } => {
-            activity::change(execution, *scheduled_event_id, |activity| {
-                activity::set_options(activity, options)
-            })
-        }
     }
 }

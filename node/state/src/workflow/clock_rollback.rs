@@ -4,20 +4,7 @@
 //! if its latest event had happened just now. Deadlines that were set before the clock jumped are unchanged, because
 //! firing late is safer than firing early.
 
-use std::time::Duration;
-
-use crate::{
-    base::time::Time,
-    workflow::{execution::Execution, nexus::Attempts},
-};
-
-/// Normal clock skew between nodes is below this, and does not trigger a repair.
-const AHEAD_MIN: Duration = Duration::from_secs(5);
-
-/// Whether `written` is so far in the future that the clock must have been rolled back.
-pub(crate) fn is_ahead(written: Time, now: Time) -> bool {
-    written > now + AHEAD_MIN
-}
+use crate::{base::time::Time, nexus::Attempts, workflow::execution::Execution};
 
 impl Execution {
     /// Rebases the run's times on `now`, which is before its latest event.

@@ -83,18 +83,18 @@ pub(super) fn adopt(rows: &mut impl Rows, run: &RunKey, steps: u64) -> Result<Ex
 }
 
 /// The number of commands that the draft in a row has had.
-pub(crate) fn steps(row: &[u8]) -> Option<u64> {
+pub fn steps(row: &[u8]) -> Option<u64> {
     Some(Execution::decode_core(row).ok()?.version)
 }
 
 /// The key prefix of a workflow's drafts. They are stored by block, so that abandoned ones are cheap to find.
-pub(super) fn start(workflow: &WorkflowKey) -> Vec<u8> {
+pub fn start(workflow: &WorkflowKey) -> Vec<u8> {
     let mut key = rows::namespace_start(block(workflow.slot()), Kind::Draft, &workflow.namespace_id);
     rows::push_text(&mut key, &workflow.workflow_id);
     key
 }
 
-pub(crate) fn key(run: &RunKey) -> Vec<u8> {
+pub fn key(run: &RunKey) -> Vec<u8> {
     let mut key = start(&run.workflow);
     rows::push_text(&mut key, &run.run_id);
     key

@@ -4,7 +4,6 @@
 //! modifies it, with the records that [`crate::workflow::decide`] produces. All of it is persisted (`stored`); the
 //! state that only the leader has is in [`crate::workflow::leader_state`].
 
-mod activity;
 mod attributes;
 mod build;
 mod child;
@@ -14,7 +13,6 @@ mod nexus;
 mod pause;
 mod request;
 mod reset;
-pub(crate) mod standalone;
 mod start;
 mod stored;
 mod time_skipping;
@@ -33,14 +31,13 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    activity::{Activity, ActivityStart},
     attributes::Visible,
     build::Builds,
     child::{Child, Parent},
     external::{ExternalCancel, ExternalSignal, Externals},
     external_payloads::ExternalPayloads,
     nexus::Nexus,
-    pause::{Pause, Pauses},
+    pause::Pauses,
     request::{AttachedRequest, Requests},
     reset::{Copied, MadeByReset, Resets},
     start::Origin,
@@ -49,6 +46,7 @@ pub use self::{
     update::{AdmittedUpdate, Updates},
     workflow_task::{Problems, Sticky, Tasks, WorkflowTask},
 };
+pub use crate::activity::{Activity, ActivityStart, Pause};
 use crate::{
     base::{
         codec::Proto,
@@ -143,9 +141,6 @@ pub struct Execution {
     /// The run's claim on a semaphore slot, if it has a concurrency limit.
     #[serde(skip)]
     pub claim: Option<Box<Claim>>,
-    #[cfg(feature = "next-release")]
-    #[serde(skip)]
-    pub signal_bytes: u64,
 }
 
 impl Execution {
@@ -246,7 +241,7 @@ impl Execution {
     }
 
     /// The `task_id_offset` of the workflow's next run.
-    pub(crate) fn next_task_id_offset(&self) -> i64 {
+    pub fn next_task_id_offset(&self) -> i64 {
         self.task_id_offset.saturating_add(self.next_event_id + TASK_IDS_TO_CLOSE)
     }
 

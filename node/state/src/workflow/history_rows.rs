@@ -17,7 +17,7 @@ use crate::{
 const HISTORY_ROW_BYTES_MAX: usize = 64 << 10;
 
 /// Writes the events of some records.
-pub(super) fn append(rows: &mut impl Rows, run: &RunKey, records: &[Record]) {
+pub fn append(rows: &mut impl Rows, run: &RunKey, records: &[Record]) {
     let events: Vec<_> = records.iter().flat_map(Record::events).collect();
     for events in in_rows(&events) {
         rows.put_new(rows::history_key(run, events[0].id), history_bytes(events));
@@ -25,7 +25,7 @@ pub(super) fn append(rows: &mut impl Rows, run: &RunKey, records: &[Record]) {
 }
 
 /// Splits the events of one change into rows.
-pub(crate) fn in_rows<'a>(
+pub fn in_rows<'a>(
     events: &'a [EncodedEvent<&'a Bytes>],
 ) -> impl Iterator<Item = &'a [EncodedEvent<&'a Bytes>]> {
     let mut bytes = 0;

@@ -4,23 +4,22 @@
 //! an existing record never changes. Append enum variants and never reorder them, because bincode stores them by
 //! position. Golden files enforce this.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use everlog_proto::api::{
-    activity::v1::ActivityOptions, common::v1::Payloads, enums::v1::EventType, failure::v1::Failure,
-    history::v1::HistoryEvent, sdk::v1::UserMetadata, update::v1::Request as UpdateRequest,
+    enums::v1::EventType, failure::v1::Failure, history::v1::HistoryEvent, sdk::v1::UserMetadata,
+    update::v1::Request as UpdateRequest,
 };
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::activity::ActivityRecord;
 use crate::{
     base::{codec::Proto, key::RunKey, shared::Shared, time::Time},
+    callback::DeliveryResult,
     semaphore::{Claim, Holder},
-    workflow::{
-        execution::{ActivityStart, Copied, Execution, MadeByReset, Pause, Problems, Sticky},
-        nexus::callback::DeliveryResult,
-    },
+    workflow::execution::{Copied, Execution, MadeByReset, Problems, Sticky},
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -154,24 +153,8 @@ pub enum InternalRecord {
         queue: String,
     },
     CloseAttempted(bool),
-    ActivityStarted {
-        scheduled_event_id: i64,
-        attempt: i32,
-        start: ActivityStart,
-    },
-    ActivityRetry {
-        scheduled_event_id: i64,
-        attempt: i32,
-        scheduled_time: Time,
-        interval: Duration,
-        failure: Option<Proto<Failure>>,
-        at: Time,
-    },
-    ActivityHeartbeat {
-        scheduled_event_id: i64,
-        time: Time,
-        details: Option<Proto<Payloads>>,
-    },
+    /// A change of the activity with this scheduled event id.
+    Activity(i64, ActivityRecord),
     /// The request id of a signal that the base run of a reset acknowledged.
     SignalRequest(String),
     CancelRequest(String),
@@ -196,34 +179,6 @@ pub enum InternalRecord {
     },
     /// The parent acknowledged this run's close.
     ParentNotified,
-    /// An activity was paused, or unpaused (`None`).
-    ActivityPaused {
-        scheduled_event_id: i64,
-        pause: Option<Pause>,
-    },
-    /// An activity's attempt count restarts at 1.
-    ActivityAttemptsReset {
-        scheduled_event_id: i64,
-    },
-    /// An activity was reset. With `heartbeats`, the next attempt gets no heartbeat details.
-    ActivityReset {
-        scheduled_event_id: i64,
-        heartbeats: bool,
-    },
-    /// An activity's heartbeat details are cleared.
-    ActivityHeartbeatCleared {
-        scheduled_event_id: i64,
-    },
-    /// A waiting activity gets a new dispatch time, and its last failure is cleared.
-    ActivityRescheduled {
-        scheduled_event_id: i64,
-        scheduled_time: Time,
-    },
-    /// An activity's options were updated or restored.
-    ActivityOptions {
-        scheduled_event_id: i64,
-        options: Proto<ActivityOptions>,
-    },
     /// An update was admitted and is not yet accepted.
     UpdateAdmitted {
         request: Shared<Proto<UpdateRequest>>,
@@ -267,10 +222,6 @@ pub enum InternalRecord {
     },
     /// The clock was rolled back to this time, so the run's deadlines are rebased on it.
     ClockRolledBack(Time),
-    /// The started attempt never reached a worker.
-    ActivityReturned {
-        scheduled_event_id: i64,
-    },
     /// The new state of the semaphore claim of the run or of an activity. `None` releases it.
     Claim {
         holder: Holder,
@@ -299,27 +250,12 @@ pub enum InternalRecord {
     },
     /// One more workflow task has failed or timed out.
     TaskProblems(Problems),
-    /// The scheduled time of an activity's attempt has come, so it joins the backlog of its queue.
-    ActivityBackoffEnded {
-        scheduled_event_id: i64,
-    },
     /// Activities leave their queues until a workflow task completes, and so moves the run to another version.
     AwaitsTransition,
     /// The pinned run was told of this target version. `None` if the target is its own version again.
-    TargetNotified(Option<crate::deployment::directory::Target>),
-    /// The command to cancel the started attempt was answered by its worker, or timed out.
-    CancelCommandSent {
-        scheduled_event_id: i64,
-    },
-    /// A heartbeat named the worker of an attempt whose poll had no identity.
-    ActivityWorker {
-        scheduled_event_id: i64,
-        identity: String,
-    },
+    TargetNotified(Option<crate::deployment::Target>),
     /// An operator command has succeeded.
     Command(crate::base::dedup::CommandId),
-    #[cfg(feature = "next-release")]
-    SignalBytes(u64),
 }
 
 /// The records of one run in one log entry.

@@ -1,37 +1,32 @@
 //! Storage layout of workflow runs: the rows that a change writes and deletes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
-use everlog_proto::api::common::v1::Payload;
-use prost::Message;
-
+use crate::base::rows::Applied;
 use crate::{
     base::{
-        codec::{CodecError, Proto},
+        codec::CodecError,
         entity::{EntityKey, catch_panic},
         key::WorkflowKey,
         mutant::{self, Mutant},
         overflow,
         rows::{
-            self, ApplyError, Kind, Rows, StoredState, check_version, current_key, execution_key,
-            history_start, run_row, wake_key,
+            self, ApplyError, Kind, Rows, check_version, current_key, execution_key, history_start, run_row,
+            wake_key,
         },
     },
     task::{self, Offer},
-    visibility::{Row as ListRow, index},
     workflow::{
         apply::apply_change,
         draft,
         execution::Execution,
         history_rows, pending,
-        problem::{self, Problems},
         record::{Change, InternalRecord, Record},
-        size,
     },
 };
 
 /// Applies one committed change. On error it may be partly written, and the caller must roll it back.
-pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, ApplyError> {
+pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Applied<Execution>, ApplyError> {
     let key = execution_key(&change.run);
     let before = rows.state::<Execution>(&key)?;
     let found = before.as_ref().map_or(0, |execution| execution.version);
@@ -53,11 +48,11 @@ pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Arc<Execution>, Ap
     };
     replace_tasks(rows, before.as_deref(), &after);
     if after.deleted {
-        delete(rows, before.as_deref(), &after)?;
+        delete(rows, before.as_deref(), &after);
     } else {
-        write(rows, key, before.as_deref(), &after, change)?;
+        write(rows, key, before.as_deref(), &after, change);
     }
-    Ok(after)
+    Ok(Applied { before, after })
 }
 
 fn replace_tasks(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
@@ -74,7 +69,7 @@ fn write(
     before: Option<&Execution>,
     after: &Arc<Execution>,
     change: &Change,
-) -> Result<(), CodecError> {
+) {
     let run = &change.run;
     if before.is_none()
         && (after.is_running() || !change.records.contains(&Record::Internal(InternalRecord::Superseded)))
@@ -98,54 +93,17 @@ fn write(
             rows.put_new(wake_key(new, run), wake_value(after));
         }
     }
-    size::replace(rows, before, Some(after));
-    let problems = (before.map(problem::of).unwrap_or_default(), problem::of(after));
-    if problems.0 != problems.1 {
-        problem::rows::replace(rows, run, &problems.0, &problems.1)?;
-    }
-    if !before
-        .is_some_and(|before| ListRow::is_same(before, after) && problems.0.keys().eq(problems.1.keys()))
-    {
-        let old = before.map(ListRow::of);
-        index::replace(rows, run.workflow.slot(), old.as_ref(), Some(&ListRow::of(after)))?;
-    }
     overflow::replace(rows, state_key, before, Some(after));
-    Ok(())
-}
-
-/// The memory that applying takes per written or deleted row, excluding its value and the workflow id in its key.
-const ROW_BYTES: usize = 256;
-
-/// Estimates the memory that [`apply`] and the event log take for a change, on the high side, without encoding
-/// anything.
-pub(crate) fn output_bytes(before: &Execution, after: &Execution) -> usize {
-    let index_rows = |run: &Execution| {
-        index::attribute_rows_max(run.visible.search_attributes.values().map(|value| value.data.len()))
-    };
-    let bytes = |fields: &BTreeMap<String, Proto<Payload>>| {
-        fields.iter().map(|(name, value)| name.len() + value.encoded_len()).sum::<usize>()
-    };
-    let index = (index_rows(before) + index_rows(after)) * ROW_BYTES;
-    // Any activity may get a new task row.
-    let state = after.heap_bytes() + after.activities.len() * (2 * ROW_BYTES + after.workflow_id().len());
-    // The event log has a copy of the visibility row, without the memo.
-    let listed = bytes(&after.visible.memo) + 2 * bytes(&after.visible.search_attributes);
-    let deleted_rows = if after.deleted { after.history_length() as usize } else { 0 };
-    index + state + listed + deleted_rows * (ROW_BYTES + after.workflow_id().len())
 }
 
 /// The keys of the pending and wake-up rows, by which a leader finds a run that has work.
-pub(crate) fn waking(run: &Execution) -> impl Iterator<Item = Vec<u8>> {
+pub fn waking(run: &Execution) -> impl Iterator<Item = Vec<u8>> {
     let row = pending::has_work(run).then(|| run_row(Kind::PendingWork, run.key()));
     row.into_iter().chain(pending::wake_at(run).map(|at| wake_key(at, run.key())))
 }
 
 /// Removes all rows of a run, except those of its tasks.
-pub(crate) fn delete(
-    rows: &mut impl Rows,
-    before: Option<&Execution>,
-    after: &Execution,
-) -> Result<(), CodecError> {
+fn delete(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
     let run = after.key();
     if rows.get(&current_key(&run.workflow)).as_deref() == Some(run.run_id.as_bytes()) {
         rows.delete(current_key(&run.workflow));
@@ -156,15 +114,9 @@ pub(crate) fn delete(
     if before.is_none_or(pending::has_work) {
         rows.delete(run_row(Kind::PendingWork, run));
     }
-    if let Some(before) = before {
-        problem::rows::replace(rows, run, &problem::of(before), &Problems::new())?;
-        size::replace(rows, Some(before), None);
-        if let Some(wake) = pending::wake_at(before) {
-            rows.delete(wake_key(wake, run));
-        }
-        index::replace(rows, run.workflow.slot(), Some(&ListRow::of(before)), None)?;
+    if let Some(wake) = before.and_then(pending::wake_at) {
+        rows.delete(wake_key(wake, run));
     }
-    Ok(())
 }
 
 /// The value of a wake-up row: the wall-clock time of the run's latest activity, to detect a clock rollback.
@@ -187,10 +139,6 @@ impl EntityKey for WorkflowKey {
         vec![Self::new(namespace_id, id)]
     }
 
-    fn apply(rows: &mut impl Rows, changes: &Self::Change) -> Result<(), ApplyError> {
-        changes.iter().try_for_each(|change| apply(rows, change).map(drop))
-    }
-
     fn wake_rows(&self, rows: &impl Rows) -> Vec<Vec<u8>> {
         executions(rows, self).iter().flat_map(|(_, run)| run.iter().flat_map(waking)).collect()
     }
@@ -198,7 +146,12 @@ impl EntityKey for WorkflowKey {
     fn remove(&self, rows: &mut impl Rows) {
         for (key, run) in executions(rows, self) {
             if let Some(run) = run {
-                let _ = rows.attempt(|rows| catch_panic(|| delete(rows, Some(&run), &run)));
+                let _ = rows.attempt(|rows| {
+                    catch_panic(|| {
+                        delete(rows, Some(&run), &run);
+                        Ok::<_, CodecError>(())
+                    })
+                });
             }
             overflow::remove(rows, key);
         }
@@ -210,7 +163,7 @@ impl EntityKey for WorkflowKey {
 }
 
 /// The stored tasks of all runs of a workflow, or `None` if a state is unreadable.
-pub(crate) fn tasks(rows: &impl Rows, workflow: &WorkflowKey) -> Option<Vec<Offer>> {
+pub fn tasks(rows: &impl Rows, workflow: &WorkflowKey) -> Option<Vec<Offer>> {
     let runs: Vec<Execution> =
         executions(rows, workflow).into_iter().map(|(_, run)| run).collect::<Option<_>>()?;
     Some(runs.iter().flat_map(pending::stored_tasks).collect())

@@ -59,13 +59,13 @@ pub fn pending(execution: &Execution) -> impl Iterator<Item = CommandGroup> {
 
 impl CommandGroup {
     /// The group's activities whose commands are still pending, with their scheduled event ids.
-    pub(crate) fn activities(self, execution: &Execution) -> impl Iterator<Item = (i64, &Activity)> {
+    pub fn activities(self, execution: &Execution) -> impl Iterator<Item = (i64, &Activity)> {
         waiting(execution)
             .filter(move |(_, _, own)| own.hash == self.hash && own.until_event_id <= self.until_event_id)
             .map(|(id, activity, _)| (id, activity))
     }
 
-    pub(crate) fn compose(self, execution: &Execution) -> Option<CancelCommands> {
+    pub fn compose(self, execution: &Execution) -> Option<CancelCommands> {
         let control_queue = self.activities(execution).next()?.1.control_queue()?.to_owned();
         let tokens =
             self.activities(execution).filter_map(|(id, activity)| activity.token(execution.key(), id));

@@ -1,44 +1,21 @@
 //! Invariant (I8, I17): the index rows are exactly those derived from the state. A pending timer has a wake-up row, a
 //! waiting task has its row, visibility rows are current, and no other row exists.
 
-use everlog_engine::{
-    base::{
-        overflow,
-        rows::{self, Kind, StoredState},
-        usage::{Amount, Charge},
-    },
-    deployment, schedule,
-    shard::StateReader,
-    standalone,
-    task::rows::Position,
-    testing::MemoryTables,
-    visibility::{
-        Row,
-        index::{self, Tally},
-    },
-    workflow::{
-        execution::Execution,
-        pending,
-        problem::{self, rows::GroupCount},
-        size::{self, Measure},
-    },
-};
+use everlog_engine::{base::{overflow, rows::{self, Kind, StoredState}}, deployment, schedule, shard::StateReader, standalone, task::rows::Position, testing::MemoryTables, workflow::{execution::Execution, pending}};
 use std::collections::BTreeMap;
 
 use super::{Checked, Evidence};
 use crate::{sim::Violation, standalone::SimActivity};
+use everlog_engine::derived::{self, Source};
 
 const INVARIANT: &str = "the index rows are exactly those derived from the state (I8, I17)";
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for (shard, log) in evidence.sim.logs.iter().enumerate() {
         let mut expected: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
-        let mut tallies: BTreeMap<Vec<u8>, Tally> = BTreeMap::new();
-        let (mut tasks, mut groups) = (Vec::new(), BTreeMap::new());
-        let mut usage = BTreeMap::<_, Amount>::new();
-        let mut count = |charge: Option<Charge<'_>>| {
-            charge.into_iter().for_each(|it| *usage.entry(it.key()).or_default() += it.amount)
-        };
+        let mut tasks = Vec::new();
+// Derives each row from the final state alone, while the shard has updated it with every change.
+let mut fresh = MemoryTables::default();
         for run in evidence.runs.iter().filter(|run| run.shard == shard) {
             let (key, execution) = (run.execution.key(), &run.execution);
             expected.extend(state_rows::<Execution>(rows::execution_key(key), execution));
@@ -50,31 +27,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 expected.insert(pending_key(key), Some(Vec::new()));
             }
             tasks.extend(pending::stored_tasks(execution));
-            count(Some(size::charge(execution)));
-            expected.extend(
-                Measure::ALL.iter().filter_map(|it| it.row(execution)).map(|(key, row)| (key, Some(row))),
-            );
-            for (group, oldest) in problem::of(execution) {
-                expected.insert(problem::rows::run_key(key, &group, oldest.since), Some(Vec::new()));
-                let (slot, namespace_id) = (key.workflow.slot(), &key.workflow.namespace_id);
-                let key = problem::rows::group_key(Kind::ProblemCount, slot, namespace_id, &group);
-                groups.entry(key).or_insert(GroupCount { group, runs: 0 }).runs += 1;
-            }
-            let row = Row::of(execution);
-            let slot = key.workflow.slot();
-            let (listed, encoded) = index::listed(slot, &row);
-            expected.insert(listed, Some(encoded));
-            expected.extend(index::keys(slot, &row).into_iter().map(|key| (key, Some(Vec::new()))));
-            tallies.entry(index::tally_key(slot, &row)).or_default().add(&row, 1);
-        }
-        expected.extend(tallies.into_iter().map(|(key, tally)| (key, Some(tally.encode()))));
-        expected.extend(groups.into_iter().map(|(key, count)| (key, Some(count.encode()))));
+derive::<Execution>(&mut fresh, execution);
+}
         for wanted in &evidence.sim.schedules {
             if let Some(state) = StateReader::schedule(&log.reference, &wanted.key) {
-                count(schedule::rows::charge(&state));
+                derive(&mut fresh, &*state);
                 expected.extend(state_rows(schedule::rows::state_key(&wanted.key), &*state));
                 expected.extend(schedule::rows::wake_row(&state).map(|key| (key, Some(Vec::new()))));
-                expected.extend(schedule::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
         }
         let deployment = &evidence.sim.deployment.key;
@@ -86,12 +45,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 evidence.sim.activity_state(wanted).filter(|_| is_here(evidence, wanted, shard))
             {
                 tasks.extend(standalone::activity::stored_task(&state));
-                count(standalone::rows::charge(&state));
+                derive(&mut fresh, &*state);
                 let run_id = state.run_id().as_bytes().to_vec();
                 expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
                 expected.extend(state_rows(standalone::rows::state_key(&state.run), &*state));
                 expected.extend(standalone::rows::wake_row(&state).map(|(key, row)| (key, Some(row))));
-                expected.extend(standalone::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
         }
         for wanted in &evidence.sim.operations {
@@ -99,15 +57,14 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 continue;
             }
             if let Some(state) = evidence.sim.operation_state(wanted) {
-                count(standalone::rows::charge(&state));
+                derive(&mut fresh, &*state);
                 let run_id = state.run_id().as_bytes().to_vec();
                 expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
                 expected.extend(state_rows(standalone::rows::state_key(&state.run), &*state));
                 expected.extend(standalone::rows::wake_row(&state).map(|(key, row)| (key, Some(row))));
-                expected.extend(standalone::rows::list_row(&state).map(|(key, row)| (key, Some(row))));
             }
         }
-        expected.extend(usage.into_iter().map(|(key, amount)| (key, Some(amount.encode()))));
+        expected.extend(fresh.rows().iter().map(|(key, row)| (key.clone(), Some(row.clone()))));
         let mut counts = BTreeMap::<_, u64>::new();
         for task in tasks {
             expected.insert(Position::of(&task).key(), Some(task.encode()));
@@ -130,6 +87,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         }
     }
     Ok(())
+}
+
+fn derive<S: Source>(tables: &mut MemoryTables, state: &S) {
+derived::update(tables, None, state).expect("its own rows decode");
 }
 
 /// The rows of a state that is written for the first time.

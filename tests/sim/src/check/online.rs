@@ -3,12 +3,10 @@
 
 use everlog_engine::base::event::event_type;
 use everlog_engine::workflow::record::{Change, InternalRecord, Record};
-use everlog_proto::api::{
-    enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause},
-    history::v1::{HistoryEvent, history_event::Attributes},
-};
+use everlog_proto::api::{enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause}, history::v1::{HistoryEvent, history_event::Attributes}};
 
 use crate::{record::CallStatus, sim::Sim};
+use everlog_state::activity::ActivityRecord;
 
 const ONE_OPEN: &str = "a workflow id has at most one open run (I5)";
 const FRESH: &str = "a read sees all that was committed before it (I15)";
@@ -61,7 +59,7 @@ fn count(sim: &mut Sim, change: &Change) {
             Record::Internal(InternalRecord::Unbuffered { .. }) => {
                 sim.coverage.hit("a timer was cancelled after it had fired unseen");
             }
-            Record::Internal(InternalRecord::ActivityRetry { .. }) => {
+            Record::Internal(InternalRecord::Activity(_, ActivityRecord::Retry { .. })) => {
                 sim.coverage.hit("an activity was retried")
             }
             Record::Internal(InternalRecord::TransientTask { .. }) => {

@@ -1,12 +1,10 @@
 //! Invariant: after every commit, `everlog why` has a reason for each open run that agrees with its pending work.
 
-use everlog_engine::{
-    wait::{self, Lookup},
-    workflow::{pending, problem, record::Change, reply::StateReply},
-};
+use everlog_engine::{wait::{self, Lookup}, workflow::{pending, record::Change, reply::StateReply}, derived::problem};
 use everlog_proto::inspect::v1::Cause;
 
 use crate::sim::Sim;
+use everlog_engine::derived::Version;
 
 const INVARIANT: &str = "every open workflow has a reason to wait";
 
@@ -39,7 +37,7 @@ fn fault(state: &StateReply) -> Option<&'static str> {
         Some("the run has pending work, but is said to need a signal")
     } else if !pending::stored_tasks(run).all(is_named) {
         Some("a queued task is not among the reasons")
-    } else if !problem::of(run).keys().all(|group| has(group.cause)) {
+    } else if !problem::of(run, Version::FIRST).keys().all(|group| has(group.cause)) {
         Some("a problem is not among the reasons")
     } else {
         None

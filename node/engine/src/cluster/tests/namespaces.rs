@@ -332,7 +332,7 @@ fn a_namespace_is_described_as_the_api_shows_it() {
         schedules: false,
         workflow_task_completion_bytes_max: 0,
     };
-    let described = cluster.namespace("orders").unwrap().describe(&features, &limits);
+    let described = describe_namespace(cluster.namespace("orders").unwrap(), &features, &limits);
     expect![[r#"
         DescribeNamespaceResponse {
             namespace_info: Some(
@@ -418,7 +418,7 @@ fn a_namespace_is_described_as_the_api_shows_it() {
         }
     "#]]
     .assert_debug_eq(&described);
-    let listed = cluster.namespace("orders").unwrap().list_search_attributes();
+    let listed = list_search_attributes(cluster.namespace("orders").unwrap());
     assert_eq!(listed.custom_attributes.len(), 1);
     assert_eq!(listed.system_attributes["CloseTime"], ValueType::Datetime.api());
     assert_eq!(listed.system_attributes["BuildIds"], ValueType::KeywordList.api());

@@ -55,8 +55,8 @@ fn deleting_the_listed_objects_releases_their_bytes() {
     let empty = cluster.namespace_bytes(&id);
     commit(&mut cluster, &batch(&id, "job", 1 << 20)).unwrap();
     exhaust(&mut cluster, &id);
-    assert_eq!(empty + cluster.objects(&id).values().sum::<usize>(), cluster.namespace_bytes(&id));
-    for object in cluster.objects(&id).into_keys() {
+    assert_eq!(empty + objects(&cluster, &id).values().sum::<usize>(), cluster.namespace_bytes(&id));
+    for object in objects(&cluster, &id).into_keys() {
         let delete = Request::DeleteObject { namespace: "guests".into(), object };
         commit(&mut cluster, &delete).unwrap();
         assert!(matches!(commit(&mut cluster, &delete), Err(Reject::NotFound(_))));
@@ -72,5 +72,5 @@ fn a_new_batch_evicts_closed_ones_to_fit_the_share() {
     assert!(commit(&mut cluster, &batch(&id, "second", 10 << 20)).is_err());
     commit(&mut cluster, &Request::StopBatch { namespace_id: id.clone(), job_id: "first".into() }).unwrap();
     commit(&mut cluster, &batch(&id, "second", 10 << 20)).unwrap();
-    assert!(cluster.objects(&id).into_keys().eq([ObjectName::Batch("second".into())]));
+    assert!(objects(&cluster, &id).into_keys().eq([ObjectName::Batch("second".into())]));
 }

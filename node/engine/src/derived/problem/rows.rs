@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Group, Problems};
+use super::Group;
 use crate::base::{
     codec::{self, CodecError},
     key::{RunKey, block},
@@ -51,25 +51,20 @@ pub fn run_key(run: &RunKey, group: &Group, since: Time) -> Vec<u8> {
     key
 }
 
-/// Updates the index for a run whose problems change from `old` to `new`.
-pub(crate) fn replace(
+/// Adds a run to the count under `key`, or removes one.
+pub(in crate::derived) fn add_to_count(
     rows: &mut impl Rows,
-    run: &RunKey,
-    old: &Problems,
-    new: &Problems,
+    key: Vec<u8>,
+    group: &Group,
+    by: i64,
 ) -> Result<(), CodecError> {
-    for group in old.keys().chain(new.keys().filter(|group| !old.contains_key(group))) {
-        let [had, has] = [old, new].map(|it| Some((run_key(run, group, it.get(group)?.since), Vec::new())));
-        let added = i64::from(has.is_some()) - i64::from(had.is_some());
-        rows::replace(rows, had, has);
-        if added != 0 {
-            let key = group_key(Kind::ProblemCount, run.workflow.slot(), &run.workflow.namespace_id, group);
-            let before = rows.get(&key).map(|row| GroupCount::decode(&row)).transpose()?;
-            match before.map_or(0, |it| it.runs).saturating_add_signed(added) {
-                0 => rows.delete(key),
-                runs => rows.upsert(key, GroupCount { group: group.clone(), runs }.encode()),
-            }
-        }
+    let before = rows.get(&key).map(|row| GroupCount::decode(&row)).transpose()?;
+    let runs = before.map_or(0, |count| count.runs).checked_add_signed(by);
+    debug_assert!(runs.is_some(), "a run leaves only a group that counts it");
+
+    match runs {
+        None | Some(0) => rows.delete(key),
+        Some(runs) => rows.upsert(key, GroupCount { group: group.clone(), runs }.encode()),
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ use super::{
     super::{Call, CallReply, StateReader, actors::Batch, proposer::validate},
     Run, Watcher, Workflow, dedup, reset,
 };
+use crate::derived::size;
 use crate::{
     base::{
         context::DecisionContext,
@@ -35,7 +36,6 @@ use crate::{
         record::{Change, InternalRecord, Record},
         reply::Reply,
         request::{ActivityRef, HistoryPrefix, Request, ResetDraft},
-        run_rows,
         transaction::{NewRun, Transaction},
         versioning::validate::{check_fields, check_queue, pins_current_version},
     },
@@ -438,7 +438,7 @@ impl Batch<RunChanges> {
         let key = execution.key().clone();
         let Some(run) = workflow.runs.get_mut(&key.run_id) else { return };
         let before = self.changes.bases.get(&key.run_id).map_or(&run.execution, |base| &base.execution);
-        self.weigh_run(&key.run_id, run_rows::output_bytes(before, &execution));
+        self.weigh_run(&key.run_id, size::output_bytes(before, &execution));
         let change = self.changes.entry(&key, execution.version);
         let added = change.records.len();
         change.records.append(&mut run.soft);

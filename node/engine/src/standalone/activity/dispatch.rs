@@ -3,17 +3,12 @@
 use everlog_proto::api::{common::v1::WorkflowExecution, workflowservice::v1::PollActivityTaskQueueResponse};
 
 use super::record;
+use crate::standalone::record::StandaloneRecord;
+use crate::workflow::decide::claim::lacking_claim;
 use crate::{
-    base::{
-        fairness::Fairness,
-        token::{TaskToken, TokenTask},
-    },
-    deployment::Placement,
+    base::token::{TaskToken, TokenTask},
     semaphore::{Holder, Ticket, TicketMessage},
-    standalone::{
-        record::ActivityRecord, request::StartStandaloneTask, state::Standalone, transaction::Transaction,
-    },
-    task::{Offer, OfferedTask},
+    standalone::{request::StartStandaloneTask, state::Standalone, transaction::Transaction},
     workflow::{
         execution::ActivityStart,
         message::{self, Message, MessageKey, Outcome},
@@ -21,29 +16,14 @@ use crate::{
         worker_command::CancelCommands,
     },
 };
-
-/// The activity's task, if it waits for a worker.
-pub fn stored_task(state: &Standalone) -> Option<Offer> {
-    let activity =
-        &state.activity().filter(|body| state.is_running() && body.activity.is_in_backlog())?.activity;
-    Some(Offer {
-        run: state.run.run.clone(),
-        queue: activity.queue().to_owned(),
-        task: OfferedTask::StandaloneActivity { attempt: activity.attempt, stamp: activity.stamp },
-        scheduled_time: activity.scheduled_time,
-        priority: activity.scheduled.priority.as_ref().map_or(0, |priority| priority.priority_key),
-        fairness: Fairness::of(activity.scheduled.priority.as_ref()),
-        // Routed by the queue's routing config alone.
-        placement: Placement::default(),
-        deadline: None,
-    })
-}
+use everlog_state::activity::ActivityRecord;
+pub use everlog_state::standalone::rows::stored_task;
 
 /// Adds the attempt to the backlog if its backoff or start delay has expired.
 pub(in crate::standalone) fn end_backoff(tx: &mut Transaction<'_>) {
     let activity = tx.state.activity().filter(|_| tx.state.is_running()).map(|body| &body.activity);
     if activity.is_some_and(|activity| activity.is_backing_off() && activity.scheduled_time <= tx.ctx.now) {
-        record(tx, ActivityRecord::BackoffEnded);
+        record(tx, [ActivityRecord::BackoffEnded]);
     }
 }
 
@@ -67,9 +47,10 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Re
             let priority_key =
                 activity.scheduled.priority.as_ref().map_or(0, |priority| priority.priority_key);
             let (run, limits) = (&tx.state.run.run, tx.ctx.limits);
-            if let Some(claim) = activity.lacking_claim(run, Holder::StandaloneActivity, priority_key, limits)
+            if let Some(claim) =
+                lacking_claim(activity, run, Holder::StandaloneActivity, priority_key, limits)
             {
-                record(tx, ActivityRecord::Claim(Box::new(claim)));
+                record(tx, [ActivityRecord::Claim(Some(Box::new(claim)))]);
                 return Reply::TaskGone;
             }
             let start = ActivityStart {
@@ -81,8 +62,11 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Re
                 control_queue: request.control_queue.clone(),
             };
             let attempt = activity.attempt;
-            let (sdk_name, sdk_version) = (request.sdk_name.clone(), request.sdk_version.clone());
-            record(tx, ActivityRecord::Started { attempt, start, sdk_name, sdk_version });
+            tx.record(StandaloneRecord::Sdk {
+                name: request.sdk_name.clone(),
+                version: request.sdk_version.clone(),
+            });
+            record(tx, [ActivityRecord::Started { attempt, start }]);
         }
     }
     task(&tx.state).map_or(Reply::TaskGone, |task| Reply::ActivityTask(Box::new(task), None))
@@ -95,7 +79,7 @@ pub fn undo_start(tx: &mut Transaction<'_>, token: &TaskToken) -> Reply {
         && tx.state.is_running()
         && tx.state.activity().is_some_and(|body| body.activity.is_started_by(request_id, *started))
     {
-        record(tx, ActivityRecord::Returned);
+        record(tx, [ActivityRecord::Returned]);
     }
     Reply::Done
 }
@@ -106,7 +90,7 @@ pub fn on_semaphore_message(tx: &mut Transaction<'_>, kind: TicketMessage, ticke
         return Outcome::Unknown;
     };
     if let Some(claim) = claim.after(kind) {
-        record(tx, ActivityRecord::Claim(Box::new(claim)));
+        record(tx, [ActivityRecord::Claim(Some(Box::new(claim)))]);
     }
     Outcome::Done
 }
@@ -120,7 +104,7 @@ pub fn cancel_command(state: &Standalone) -> Option<Message> {
 
 pub fn cancel_command_sent(tx: &mut Transaction<'_>) -> Reply {
     if tx.state.queue_to_cancel_on().is_some() {
-        record(tx, ActivityRecord::CancelCommandSent);
+        record(tx, [ActivityRecord::CancelCommandSent]);
     }
     Reply::Done
 }

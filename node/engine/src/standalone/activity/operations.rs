@@ -10,16 +10,16 @@ use everlog_proto::api::workflowservice::v1::{
 };
 
 use super::{Stage, options, record};
+use crate::standalone::record::StandaloneRecord;
 use crate::{
     base::{
         reject::Reject,
         time::{Time, set_duration},
     },
-    standalone::{
-        control::in_terminal_state, record::ActivityRecord, state::ResetRequest, transaction::Transaction,
-    },
+    standalone::{control::in_terminal_state, state::ResetRequest, transaction::Transaction},
     workflow::{execution::Pause, reply::Reply},
 };
+use everlog_state::activity::ActivityRecord;
 
 pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityExecutionRequest) -> Result<Reply, Reject> {
     let stage = Stage::of(&tx.state);
@@ -35,7 +35,7 @@ pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityExecutionRequest) 
         reason: request.reason.clone(),
         request_id: request.request_id.clone(),
     };
-    record(tx, ActivityRecord::Paused(pause));
+    record(tx, [ActivityRecord::Paused(Some(pause))]);
     Ok(Reply::Done)
 }
 
@@ -54,7 +54,11 @@ pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseActivityExecutionReque
             return Err(Reject::FailedPrecondition(message));
         }
     };
-    record(tx, ActivityRecord::Unpaused { scheduled_time });
+    let mut steps = vec![ActivityRecord::Paused(None)];
+    steps.extend(
+        scheduled_time.map(|scheduled_time| ActivityRecord::Rescheduled { scheduled_time, interval: None }),
+    );
+    record(tx, steps);
     Ok(Reply::Done)
 }
 
@@ -70,14 +74,11 @@ pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityExecutionRequest) 
     let is_paused = matches!(stage, Stage::Paused | Stage::PauseRequested);
     let keeps_pause = is_paused && request.keep_paused;
     if matches!(stage, Stage::Started | Stage::PauseRequested) {
-        record(
-            tx,
-            ActivityRecord::ResetRequested(ResetRequest {
-                drops_heartbeats: request.reset_heartbeat,
-                keeps_pause,
-                restores_options: request.restore_original_options,
-            }),
-        );
+        tx.record(StandaloneRecord::ResetRequested(ResetRequest {
+            drops_heartbeats: request.reset_heartbeat,
+            keeps_pause,
+            restores_options: request.restore_original_options,
+        }));
         return Ok(Reply::Done);
     }
     if request.restore_original_options {
@@ -85,7 +86,7 @@ pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityExecutionRequest) 
     }
     let scheduled_time = jittered(tx, request.jitter.as_ref());
     let drops_heartbeats = request.reset_heartbeat;
-    record(tx, ActivityRecord::Reset { scheduled_time, drops_heartbeats, keeps_pause });
+    super::record_reset(tx, scheduled_time, drops_heartbeats, keeps_pause);
     Ok(Reply::Done)
 }
 

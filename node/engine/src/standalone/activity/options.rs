@@ -8,6 +8,7 @@ use everlog_proto::api::{
 };
 
 use super::{Stage, record, requests_delay};
+use crate::standalone::record::StandaloneRecord;
 use crate::{
     base::{
         codec::Proto,
@@ -15,7 +16,6 @@ use crate::{
         time::{Time, duration, proto_duration},
     },
     standalone::{
-        record::{ActivityRecord, options_of},
         state::{ActivityBody, Standalone},
         transaction::Transaction,
     },
@@ -27,6 +27,7 @@ use crate::{
         reply::Reply,
     },
 };
+use everlog_state::activity::ActivityRecord;
 
 pub fn update(
     tx: &mut Transaction<'_>,
@@ -51,7 +52,7 @@ pub fn update(
 pub fn current(state: &Standalone) -> Reply {
     let shown = state.activity().map(|body| ActivityOptions {
         start_delay: body.start_delay.map(proto_duration),
-        ..options_of(body)
+        ..body.activity.options()
     });
     Reply::ActivityOptions(Box::new(shown.unwrap_or_default()))
 }
@@ -76,7 +77,7 @@ fn merged(
         }
         start_delay = from.start_delay.map(|delay| duration(Some(&delay)));
     }
-    let mut options = merge_options(options_of(body), &from, &fields)?;
+    let mut options = merge_options(body.activity.options(), &from, &fields)?;
     normalise_timeouts(activity.id(), activity.kind(), &mut options).map_err(Reject::InvalidArgument)?;
     if let Some(policy) = &options.retry_policy {
         retry::validate(policy).map_err(Reject::InvalidArgument)?;
@@ -111,5 +112,12 @@ fn change(tx: &mut Transaction<'_>, options: ActivityOptions, start_delay: Optio
         }
         (interval, _) => (activity.scheduled_time, interval),
     };
-    record(tx, ActivityRecord::Options { options: Proto(options), start_delay, scheduled_time, interval });
+    tx.record(StandaloneRecord::StartDelay(start_delay));
+    record(
+        tx,
+        [
+            ActivityRecord::Options(Box::new(Proto(options))),
+            ActivityRecord::Rescheduled { scheduled_time, interval },
+        ],
+    );
 }

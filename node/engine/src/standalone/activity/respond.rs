@@ -11,6 +11,7 @@ use everlog_proto::api::{
 use prost::Message;
 
 use super::{Stage, end_attempt, record};
+use crate::standalone::record::StandaloneRecord;
 use crate::{
     base::{
         codec::Proto,
@@ -20,7 +21,6 @@ use crate::{
     },
     standalone::{
         control,
-        record::ActivityRecord,
         request::{AttemptRef, invalid_transition, not_found},
         state::{Outcome, Status},
         transaction::Transaction,
@@ -33,6 +33,7 @@ use crate::{
         reply::Reply,
     },
 };
+use everlog_state::activity::ActivityRecord;
 
 pub fn complete(
     tx: &mut Transaction<'_>,
@@ -59,8 +60,13 @@ pub fn complete(
         });
         record_start(tx, start);
     }
-    let identity = Some(request.identity.clone());
-    record(tx, ActivityRecord::AttemptEnded { at: tx.ctx.now, identity, failure: None });
+    record(
+        tx,
+        [
+            ActivityRecord::AttemptCompleted { at: tx.ctx.now },
+            ActivityRecord::Worker(request.identity.clone()),
+        ],
+    );
     let result = request.result.clone().unwrap_or_default();
     tx.close(Status::Completed, Outcome { result: Some(Proto(result)), failure: None, retry_state: 0 }, "");
     Ok(Reply::Done)
@@ -162,8 +168,8 @@ fn find_started(tx: &mut Transaction<'_>, reference: &AttemptRef, identity: &str
 
 fn record_start(tx: &mut Transaction<'_>, start: ActivityStart) {
     let attempt = tx.state.activity().map_or(1, |body| body.activity.attempt);
-    let (sdk_name, sdk_version) = (String::new(), String::new());
-    record(tx, ActivityRecord::Started { attempt, start, sdk_name, sdk_version });
+    tx.record(StandaloneRecord::Sdk { name: String::new(), version: String::new() });
+    record(tx, [ActivityRecord::Started { attempt, start }]);
 }
 
 fn unknown(tx: &Transaction<'_>) -> Reject {
@@ -181,7 +187,7 @@ fn fail_attempt(tx: &mut Transaction<'_>, failure: Option<Failure>, identity: &s
 }
 
 fn record_progress(tx: &mut Transaction<'_>, details: Option<Proto<Payloads>>) {
-    record(tx, ActivityRecord::Heartbeat { time: tx.ctx.now, details });
+    record(tx, [ActivityRecord::Heartbeat { time: tx.ctx.now, details }]);
 }
 
 fn is_too_large(tx: &Transaction<'_>, payloads: Option<&Payloads>) -> bool {

@@ -2,11 +2,12 @@
 
 use everlog_proto::api::{
     common::v1::{Link, Payload, Payloads},
-    enums::v1::TimeoutType,
     failure::v1::Failure,
 };
 
 use super::record;
+use crate::workflow::nexus::null;
+use crate::workflow::nexus::{cancel_call_of, start_call_of};
 use crate::{
     base::{
         codec::Proto,
@@ -22,9 +23,8 @@ use crate::{
         decide::nexus::{next_time, timed_out, with_namespace},
         message::{self, Message, MessageKey},
         nexus::{
-            Outcome as Called, PendingCall, TimeoutKind,
+            Outcome as Called, PendingCall,
             callback::{Completion, End, OperationRef, rejection},
-            null,
         },
     },
 };
@@ -40,8 +40,8 @@ pub fn due_call(state: &Standalone, now: Time) -> Option<Message> {
     let run = &state.run.run;
     let callback = OperationRef::for_standalone(run.clone(), &operation.scheduled.request_id);
     let call = match pending {
-        PendingCall::Start(_) => operation.start_call(callback),
-        PendingCall::Cancel(_) => operation.cancel_call(),
+        PendingCall::Start(_) => start_call_of(operation, callback),
+        PendingCall::Cancel(_) => cancel_call_of(operation),
     };
     Some(message::nexus_call(run.clone(), MessageKey::Operation(pending), call))
 }
@@ -197,14 +197,5 @@ fn attach(tx: &mut Transaction<'_>, links: impl Iterator<Item = Link>) {
     if let Some(body) = tx.state.operation().filter(|_| !links.is_empty()) {
         let request_id = body.operation.scheduled.request_id.clone();
         tx.record(StandaloneRecord::LinksAttached { request_id, links });
-    }
-}
-
-impl TimeoutKind {
-    fn timeout_type(self) -> TimeoutType {
-        match self {
-            TimeoutKind::ScheduleToStart => TimeoutType::ScheduleToStart,
-            TimeoutKind::ScheduleToClose => TimeoutType::ScheduleToClose,
-        }
     }
 }

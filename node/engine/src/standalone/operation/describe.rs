@@ -9,6 +9,7 @@ use everlog_proto::api::{
 };
 
 use super::calls::{cancels_begun, seen_at, starts_begun};
+use crate::standalone::progress;
 use crate::{
     base::time::{Time, proto_duration, set_duration},
     standalone::state::{OperationBody, Standalone, Status},
@@ -59,7 +60,7 @@ pub fn info(state: &Standalone, now: Time) -> NexusOperationExecutionInfo {
         blocked_reason: String::new(),
         request_id: scheduled.request_id.clone(),
         operation_token: operation.operation_token.clone(),
-        state_transition_count: state.changes(now),
+        state_transition_count: progress::changes(state, now),
         search_attributes: Some(SearchAttributes {
             indexed_fields: fields.iter().map(|(name, value)| (name.clone(), value.0.clone())).collect(),
         }),

@@ -8,6 +8,7 @@ use everlog_proto::api::{
 use expect_test::{Expect, expect};
 
 use super::{NAMESPACE, World, stop_request, text};
+use crate::standalone::progress;
 use crate::{
     base::{codec::Proto, limits::Limits, reject::Reject, time::proto_duration},
     standalone::{
@@ -354,7 +355,7 @@ fn long_polls_return_on_start_close_and_next_attempt() {
     let called = world.called();
     world.handled(&called, error("busy", true));
     let seen = match world.request_operation(StandaloneRequest::Read { run_id: String::new() }) {
-        Ok(Reply::Standalone(Some(state))) => state.changes(world.now),
+        Ok(Reply::Standalone(Some(state))) => progress::changes(&state, world.now),
         other => panic!("{other:?}"),
     };
     let change = world.call_of(key(), watch(Until::Changed { seen }));

@@ -14,6 +14,7 @@ mod dispatch;
 mod failure;
 mod options;
 mod pause;
+pub(super) mod records;
 mod reset;
 mod respond;
 mod select;
@@ -41,7 +42,7 @@ pub(crate) use failure::{
 };
 pub use options::camel_case;
 pub(crate) use options::merge as merge_options;
-pub(crate) use timeout::{all_deadlines, rank as timeout_rank};
+pub(crate) use timeout::rank as timeout_rank;
 
 use std::time::Duration;
 
@@ -56,7 +57,6 @@ use crate::{
     workflow::{
         decide::retry::{self, Next},
         execution::{Activity, ActivityStart},
-        record::InternalRecord,
         transaction::Transaction,
     },
 };
@@ -85,15 +85,14 @@ fn retry(
     // For a paused activity, the unpause sets the time of the next attempt.
     let scheduled_time = if activity.is_paused() { activity.scheduled_time } else { now + after };
     let kept_bytes_max = tx.ctx.limits.activity_failure_bytes_max;
-    let record = InternalRecord::ActivityRetry {
-        scheduled_event_id,
+    let retry = records::Retry {
         attempt: activity.attempt + 1,
         scheduled_time,
         interval: after,
         failure: failure.map(|failure| Proto(failure::kept(failure, kept_bytes_max))),
         at: now,
     };
-    tx.record(record);
+    records::retry(tx, scheduled_event_id, retry);
     Ok(())
 }
 

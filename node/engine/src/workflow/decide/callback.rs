@@ -3,6 +3,7 @@
 use everlog_proto::api::common::v1::Callback;
 use prost::Message as _;
 
+use crate::workflow::nexus::callback;
 use crate::{
     base::reject::Reject,
     workflow::{
@@ -41,7 +42,7 @@ pub(super) fn check_capacity(tx: &Transaction<'_>, more: &[Callback]) -> Result<
 
 pub fn record_attempt(tx: &mut Transaction<'_>, delivery: Delivery, outcome: &Outcome) {
     let (callbacks, retain_until) = (&tx.execution.nexus.callbacks, tx.execution.retain_until);
-    if let Some(result) = delivery.attempted(callbacks, outcome, tx.ctx, tx.now(), retain_until) {
+    if let Some(result) = callback::attempted(delivery, callbacks, outcome, tx.ctx, tx.now(), retain_until) {
         tx.record(InternalRecord::CallbackAttempted(result));
     }
 }

@@ -13,6 +13,8 @@ use crate::{
     },
 };
 
+use crate::base::{key::RunKey, limits::Limits};
+
 /// The time for which a versioned attempt that no worker starts may keep a contended slot.
 const UNUSED_SLOT_KEPT: Duration = Duration::from_secs(10);
 /// Maximum number of times that this timeout doubles.
@@ -74,4 +76,24 @@ pub fn transfer(tx: &mut Transaction<'_>) {
         apply(&mut next.execution, &kept);
         next.records.push(kept);
     }
+}
+
+/// The claim that the current attempt must make before it starts, if its task queue has a concurrency limit.
+pub fn lacking_claim(
+    activity: &Activity,
+    run: &RunKey,
+    holder: Holder,
+    priority_key: i32,
+    limits: &Limits,
+) -> Option<Claim> {
+    let limit = *limits.queue_concurrency.get(activity.queue()).filter(|_| activity.claim().is_none())?;
+    Some(Claim::of_attempt(
+        run,
+        holder,
+        activity.tickets,
+        activity.queue(),
+        limit,
+        priority_key,
+        activity.scheduled_time,
+    ))
 }

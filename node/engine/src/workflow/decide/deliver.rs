@@ -25,6 +25,7 @@ use crate::{
         transaction::Transaction,
     },
 };
+use everlog_state::activity::ActivityRecord;
 
 const BY_PARENT_CLOSE_POLICY: &str = "by parent close policy";
 
@@ -199,7 +200,7 @@ pub fn delivered(tx: &mut Transaction<'_>, key: MessageKey, outcome: &Outcome, n
         }
         (MessageKey::CancelActivities(group), _) => {
             for scheduled_event_id in Vec::from_iter(group.activities(&tx.execution).map(|(id, _)| id)) {
-                tx.record(InternalRecord::CancelCommandSent { scheduled_event_id });
+                tx.record_activity(scheduled_event_id, ActivityRecord::CancelCommandSent);
             }
         }
         (MessageKey::Release, Outcome::Unknown) if running => {

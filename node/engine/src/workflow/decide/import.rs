@@ -14,6 +14,7 @@ use everlog_proto::api::{
 };
 use prost::Message as _;
 
+use super::activity::records;
 use crate::{
     base::{
         codec::Proto,
@@ -37,6 +38,7 @@ use crate::{
         transaction::{NewRun, Transaction},
     },
 };
+use everlog_state::activity::ActivityRecord;
 
 /// Maximum size of an event: it must fit into a gRPC response.
 pub const EVENT_BYTES_MAX: usize = 4 << 20;
@@ -351,32 +353,32 @@ fn restore_activity(tx: &mut Transaction<'_>, info: &PendingActivityInfo) -> Res
         options.retry_policy.as_ref().map_or(Ok(()), retry::validate)?;
         check_priority(options.priority.as_ref())?;
         if Some(options) != super::activity::pending_info(&activity, now).activity_options.as_ref() {
-            tx.record(InternalRecord::ActivityOptions {
-                scheduled_event_id,
-                options: Proto(options.clone()),
-            });
+            records::set_options(tx, scheduled_event_id, options.clone());
         }
     }
     if attempt > 1 {
-        tx.record(InternalRecord::ActivityRetry {
+        records::retry(
+            tx,
             scheduled_event_id,
-            attempt,
-            scheduled_time: time(info.next_attempt_schedule_time)
-                .or(past(info.scheduled_time))
-                .unwrap_or(now),
-            interval: duration(info.current_retry_interval.as_ref()),
-            failure: info.last_failure.clone().map(Proto),
-            at: past(info.last_attempt_complete_time).unwrap_or(activity.first_scheduled_time),
-        });
+            records::Retry {
+                attempt,
+                scheduled_time: time(info.next_attempt_schedule_time)
+                    .or(past(info.scheduled_time))
+                    .unwrap_or(now),
+                interval: duration(info.current_retry_interval.as_ref()),
+                failure: info.last_failure.clone().map(Proto),
+                at: past(info.last_attempt_complete_time).unwrap_or(activity.first_scheduled_time),
+            },
+        );
     }
     let is_started = !matches!(info.state(), PendingActivityState::Scheduled | PendingActivityState::Paused);
     if let Some(time) = past(info.last_started_time).filter(|_| is_started) {
         let start = ActivityStart { time, identity: info.last_worker_identity.clone(), ..Default::default() };
-        tx.record(InternalRecord::ActivityStarted { scheduled_event_id, attempt, start });
+        tx.record_activity(scheduled_event_id, ActivityRecord::Started { attempt, start });
     }
     if let Some(time) = past(info.last_heartbeat_time) {
         let details = info.heartbeat_details.clone().map(Proto);
-        tx.record(InternalRecord::ActivityHeartbeat { scheduled_event_id, time, details });
+        tx.record_activity(scheduled_event_id, ActivityRecord::Heartbeat { time, details });
     }
     if info.paused {
         let paused = info.pause_info.clone().unwrap_or_default();
@@ -384,7 +386,7 @@ fn restore_activity(tx: &mut Transaction<'_>, info: &PendingActivityInfo) -> Res
         if let Some(PausedBy::Manual(manual)) = paused.paused_by {
             (pause.identity, pause.reason) = (manual.identity, manual.reason);
         }
-        tx.record(InternalRecord::ActivityPaused { scheduled_event_id, pause: Some(pause) });
+        tx.record_activity(scheduled_event_id, ActivityRecord::Paused(Some(pause)));
     }
     Ok(())
 }

@@ -68,12 +68,6 @@ pub fn add(
     request: &SignalWorkflowExecutionRequest,
     sender: Option<WorkflowExecution>,
 ) {
-    #[cfg(feature = "next-release")]
-    if tx.ctx.limits.feature_level >= 2 {
-        tx.record(crate::workflow::record::InternalRecord::SignalBytes(
-            prost::Message::encoded_len(request) as u64
-        ));
-    }
     let attributes =
         Attributes::WorkflowExecutionSignaledEventAttributes(WorkflowExecutionSignaledEventAttributes {
             signal_name: request.signal_name.clone(),

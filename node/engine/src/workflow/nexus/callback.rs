@@ -4,20 +4,18 @@
 //! operation, and is delivered like any other message between workflows. The others are sent by HTTP.
 
 use everlog_proto::api::{
-    common::v1::{Callback as ApiCallback, Link, Payload, Payloads, callback::Variant, link},
-    enums::v1::{CallbackState, EventType, TimeoutType},
+    common::v1::{Link, callback::Variant, link},
+    enums::v1::{EventType, TimeoutType},
     failure::v1::{
         ApplicationFailureInfo, CanceledFailureInfo, Failure, TerminatedFailureInfo, TimeoutFailureInfo,
         failure::FailureInfo,
     },
     history::v1::{HistoryEvent, history_event::Attributes},
-    update::v1::{Outcome as UpdateOutcome, outcome},
-    workflow::v1::{CallbackInfo, callback_info},
 };
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Attempts, Outcome, Resolution};
+use super::{Outcome, Resolution};
 use crate::{
     base::{
         codec::{self, Proto},
@@ -30,56 +28,14 @@ use crate::{
         execution::Execution,
     },
 };
-
-/// The callback URL of operations in this cluster.
-pub const SYSTEM_URL: &str = "temporal://system";
+pub use everlog_state::callback::{Callback, Delivery, DeliveryResult, End, OfUpdate, SYSTEM_URL};
+pub use everlog_state::workflow::callbacks::{is_triggered, pending};
 /// The header with the [`OperationRef`].
 pub const TOKEN_HEADER: &str = "temporal-callback-token";
 /// Separates the token from its signature, which the node adds and verifies.
 pub const SIGNATURE_MARK: char = '.';
 /// The header with the operation token, needed if the completion arrives before the start response.
 pub const OPERATION_TOKEN_HEADER: &str = "nexus-operation-token";
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Callback {
-    pub callback: Proto<ApiCallback>,
-    pub registered: Time,
-    pub attempts: Attempts,
-    pub resolution: Option<Resolution>,
-    /// The id of the request that attached the callback to an update, an activity or a running workflow.
-    pub request_id: String,
-    /// `None` if the callback waits for the workflow or activity to close.
-    pub update: Option<OfUpdate>,
-}
-
-/// The update that a callback waits for.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct OfUpdate {
-    pub id: String,
-    /// Once the update has an outcome, its key in the run's `update_ends`.
-    pub end: Option<u32>,
-}
-
-/// One attempt to deliver a callback.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Delivery {
-    /// The callback's index among those of its run.
-    pub index: u32,
-    /// The number of earlier failed attempts.
-    pub made: i32,
-    /// Whether the target is another server.
-    pub is_external: bool,
-}
-
-/// The result of a delivery attempt.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DeliveryResult {
-    pub index: u32,
-    pub at: Time,
-    pub failure: Option<Proto<Failure>>,
-    pub next_time: Time,
-    pub resolution: Option<Resolution>,
-}
 
 /// The callback token: identifies an operation in its completion.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -137,31 +93,6 @@ pub struct Completion {
     pub end: End,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum End {
-    Succeeded(Option<Proto<Payload>>),
-    Failed { failure: Box<Proto<Failure>>, canceled: bool },
-}
-
-impl End {
-    /// A success with the first of the result payloads.
-    pub fn with_result(result: Option<&Payloads>) -> End {
-        End::Succeeded(result.and_then(|result| result.payloads.first().cloned()).map(Proto))
-    }
-
-    pub fn with_failure(failure: Failure) -> End {
-        End::Failed { failure: Box::new(Proto(failure)), canceled: false }
-    }
-
-    pub fn of_update(outcome: Option<&UpdateOutcome>) -> End {
-        match outcome.and_then(|outcome| outcome.value.as_ref()) {
-            Some(outcome::Value::Success(result)) => End::with_result(Some(result)),
-            Some(outcome::Value::Failure(failure)) => End::with_failure(failure.clone()),
-            None => End::Succeeded(None),
-        }
-    }
-}
-
 /// A completion to send to another server by HTTP.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct HttpCompletion {
@@ -180,136 +111,49 @@ impl HttpCompletion {
     }
 }
 
-impl Callback {
-    pub fn new(callback: ApiCallback, registered: Time) -> Callback {
-        Callback { callback: Proto(callback), registered, ..Callback::default() }
-    }
-
-    pub fn url(&self) -> &str {
-        match &self.callback.variant {
-            Some(Variant::Nexus(nexus)) => &nexus.url,
-            _ => "",
-        }
-    }
-
-    pub fn header(&self, name: &str) -> &str {
-        let Some(Variant::Nexus(nexus)) = &self.callback.variant else { return "" };
-        let found = nexus.header.iter().find(|(key, _)| key.eq_ignore_ascii_case(name));
-        found.map_or("", |(_, value)| value)
-    }
-
-    pub fn is_of_this_cluster(&self) -> bool {
-        self.url() == SYSTEM_URL
-    }
-
-    pub fn waits_for(&self, update_id: &str) -> bool {
-        self.update.as_ref().is_some_and(|update| update.id == update_id && update.end.is_none())
-    }
-
-    /// The next attempt to make once the callback is triggered, or `None` if it is resolved.
-    pub fn delivery(&self, index: usize) -> Option<Delivery> {
-        let (index, made, is_external) = (index as u32, self.attempts.made, !self.is_of_this_cluster());
-        self.resolution.is_none().then_some(Delivery { index, made, is_external })
-    }
-
-    pub fn completion(&self, started: Time, closed: Time, link: link::Variant, end: End) -> Completion {
-        Completion {
-            operation: OperationRef::decode(self.header(TOKEN_HEADER)),
-            operation_token: self.header(OPERATION_TOKEN_HEADER).to_owned(),
-            started,
-            closed,
-            links: vec![Proto(Link { variant: Some(link), ..Default::default() })],
-            end,
-        }
-    }
-
-    pub fn apply_result(&mut self, result: &DeliveryResult) {
-        match result.resolution {
-            Some(Resolution::Succeeded) => self.attempts.succeed(result.at),
-            _ => self.attempts.fail(result.at, result.failure.clone(), result.next_time),
-        }
-        self.resolution = result.resolution;
-    }
-
-    pub fn info(&self, triggered: bool, now: Time) -> CallbackInfo {
-        let backs_off = self.resolution.is_none() && self.attempts.is_backing_off(now);
-        let state = match self.resolution {
-            Some(Resolution::Succeeded) => CallbackState::Succeeded,
-            Some(Resolution::Failed) => CallbackState::Failed,
-            None if !triggered => CallbackState::Standby,
-            None if backs_off => CallbackState::BackingOff,
-            None => CallbackState::Scheduled,
-        };
-        let trigger = match &self.update {
-            None => callback_info::trigger::Variant::WorkflowClosed(callback_info::WorkflowClosed {}),
-            Some(update) => callback_info::trigger::Variant::UpdateWorkflowExecutionCompleted(
-                callback_info::UpdateWorkflowExecutionCompleted { update_id: update.id.clone() },
-            ),
-        };
-        CallbackInfo {
-            callback: Some(self.callback.0.clone()),
-            trigger: Some(callback_info::Trigger { variant: Some(trigger) }),
-            registration_time: Some(self.registered.proto()),
-            state: state as i32,
-            attempt: self.attempts.made,
-            last_attempt_complete_time: self.attempts.last_complete_time.map(Time::proto),
-            last_attempt_failure: self.attempts.last_failure.clone().map(|failure| failure.0),
-            next_attempt_schedule_time: backs_off.then(|| self.attempts.next_time.proto()),
-            ..CallbackInfo::default()
-        }
+pub fn completion_with(
+    callback: &Callback,
+    started: Time,
+    closed: Time,
+    link: link::Variant,
+    end: End,
+) -> Completion {
+    Completion {
+        operation: OperationRef::decode(callback.header(TOKEN_HEADER)),
+        operation_token: callback.header(OPERATION_TOKEN_HEADER).to_owned(),
+        started,
+        closed,
+        links: vec![Proto(Link { variant: Some(link), ..Default::default() })],
+        end,
     }
 }
 
-impl Delivery {
-    /// Converts an outcome to a record, unless it belongs to an earlier attempt. The first attempt after the retention
-    /// period is the last, so that an unreachable receiver cannot keep a closed run forever.
-    pub fn attempted(
-        self,
-        callbacks: &[Callback],
-        outcome: &Outcome,
-        ctx: &DecisionContext<'_>,
-        at: Time,
-        retain_until: Option<Time>,
-    ) -> Option<DeliveryResult> {
-        let index = self.index;
-        if callbacks.get(index as usize)?.delivery(index as usize) != Some(self) {
-            return None;
-        }
-        let Outcome::Error { failure, retryable } = outcome else {
-            return Some(DeliveryResult {
-                index,
-                at,
-                failure: None,
-                next_time: at,
-                resolution: Some(Resolution::Succeeded),
-            });
-        };
-        let is_last = !retryable || retain_until.is_some_and(|until| until <= ctx.now);
-        let (failure, next_time) = (Some((**failure).clone()), next_time(ctx, self.made));
-        Some(DeliveryResult {
+/// Converts an outcome to a record, unless it belongs to an earlier attempt. The first attempt after the retention
+/// period is the last, so that an unreachable receiver cannot keep a closed run forever.
+pub fn attempted(
+    delivery: Delivery,
+    callbacks: &[Callback],
+    outcome: &Outcome,
+    ctx: &DecisionContext<'_>,
+    at: Time,
+    retain_until: Option<Time>,
+) -> Option<DeliveryResult> {
+    let index = delivery.index;
+    if callbacks.get(index as usize)?.delivery(index as usize) != Some(delivery) {
+        return None;
+    }
+    let Outcome::Error { failure, retryable } = outcome else {
+        return Some(DeliveryResult {
             index,
             at,
-            failure,
-            next_time,
-            resolution: is_last.then_some(Resolution::Failed),
-        })
-    }
-}
-
-/// Whether the outcome that a callback waits for exists. An update ends with its run at the latest, unless a reset
-/// moves it to another run.
-pub fn is_triggered(execution: &Execution, callback: &Callback) -> bool {
-    match &callback.update {
-        None => execution.nexus.end.is_some(),
-        Some(update) => update.end.is_some() || !(execution.is_running() || execution.is_ended_by_reset()),
-    }
-}
-
-/// The triggered callbacks that are not yet resolved.
-pub fn pending(execution: &Execution) -> impl Iterator<Item = (Delivery, &Callback)> {
-    let triggered =
-        execution.nexus.callbacks.iter().enumerate().filter(|(_, it)| is_triggered(execution, it));
-    triggered.filter_map(|(index, callback)| Some((callback.delivery(index)?, callback)))
+            failure: None,
+            next_time: at,
+            resolution: Some(Resolution::Succeeded),
+        });
+    };
+    let is_last = !retryable || retain_until.is_some_and(|until| until <= ctx.now);
+    let (failure, next_time) = (Some((**failure).clone()), next_time(ctx, delivery.made));
+    Some(DeliveryResult { index, at, failure, next_time, resolution: is_last.then_some(Resolution::Failed) })
 }
 
 /// The pending callbacks that may be in flight at `now`, longest overdue first.
@@ -348,13 +192,13 @@ pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completi
     });
     let Some(update) = &callback.update else {
         let (closed, end) = (execution.close_time?, end(execution.nexus.end.as_ref()?)?);
-        return Some(callback.completion(execution.start_time, closed, link, end));
+        return Some(completion_with(callback, execution.start_time, closed, link, end));
     };
     let (closed, end) = match update.end {
         Some(key) => (**execution.nexus.update_ends.get(&key)?).clone(),
         None => (execution.close_time?, End::with_failure(abandoned())),
     };
-    Some(callback.completion(callback.registered, closed, link, end))
+    Some(completion_with(callback, callback.registered, closed, link, end))
 }
 
 /// Converts a workflow's close event to the outcome of an operation.

@@ -1,22 +1,21 @@
 //! Applies the events and records of activities.
 
-use std::time::Duration;
-
-use everlog_proto::api::{
-    activity::v1::ActivityOptions,
-    common::v1::RetryPolicy,
-    failure::v1::Failure,
-    history::v1::{ActivityTaskCancelRequestedEventAttributes, ActivityTaskScheduledEventAttributes},
+use everlog_proto::api::history::v1::{
+    ActivityTaskCancelRequestedEventAttributes, ActivityTaskScheduledEventAttributes,
 };
 
 use super::pause;
+use crate::activity::ActivityRecord;
 use crate::{
-    base::{codec::Proto, heap, time::Time},
-    workflow::execution::{Activity, ActivityStart, Execution, Pause},
+    base::{codec::Proto, time::Time},
+    workflow::execution::{Activity, Execution},
 };
+use prost::Message;
 
-/// The memory up to which an input stays in the state, which saves a read at each dispatch. Part of the stored format.
+/// The size up to which an input stays in the state, which saves a read at each dispatch. Part of the stored format.
 const INLINE_INPUT_BYTES_MAX: usize = 2 << 10;
+/// Added to that size for each payload.
+const PAYLOAD_WEIGHT_BYTES: usize = 480;
 
 pub(super) fn scheduled(
     execution: &mut Execution,
@@ -25,8 +24,7 @@ pub(super) fn scheduled(
     at: Time,
 ) {
     let mut scheduled = attributes.clone();
-    let is_input_in_history =
-        heap::input_bytes(scheduled.input.as_ref(), scheduled.header.as_ref()) > INLINE_INPUT_BYTES_MAX;
+    let is_input_in_history = is_large(attributes);
     if is_input_in_history {
         (scheduled.input, scheduled.header) = (None, None);
     }
@@ -47,9 +45,10 @@ pub(super) fn cancel_requested(
     attributes: &ActivityTaskCancelRequestedEventAttributes,
     event_id: i64,
 ) {
-    change(execution, attributes.scheduled_event_id, |activity| {
+    // The worker may cancel an activity whose result is buffered.
+    if let Some(activity) = execution.activities.get_mut(&attributes.scheduled_event_id) {
         activity.cancel_requested_event_id = event_id;
-    });
+    }
 }
 
 pub(super) fn finished(execution: &mut Execution, scheduled_event_id: i64) {
@@ -59,83 +58,21 @@ pub(super) fn finished(execution: &mut Execution, scheduled_event_id: i64) {
     }
 }
 
-/// Changes an activity if it is pending.
-pub(super) fn change(execution: &mut Execution, scheduled_event_id: i64, change: impl FnOnce(&mut Activity)) {
-    if let Some(activity) = execution.activities.get_mut(&scheduled_event_id) {
-        change(activity);
+pub(super) fn apply(execution: &mut Execution, scheduled_event_id: i64, record: &ActivityRecord) {
+    let activity = execution.activities.get_mut(&scheduled_event_id);
+    activity.expect("a record changes only a pending activity").apply(record);
+
+    match record {
+        ActivityRecord::Paused(_) => pause::update_info(execution),
+        ActivityRecord::AttemptFailed { at, .. } => execution.latest = execution.latest.max(*at),
+        _ => {}
     }
 }
 
-pub(super) fn started(
-    execution: &mut Execution,
-    scheduled_event_id: i64,
-    attempt: i32,
-    start: &ActivityStart,
-) {
-    change(execution, scheduled_event_id, |activity| {
-        if activity.attempt == attempt {
-            activity.start(start);
-        }
-    });
-}
-
-/// Schedules the retry of a failed attempt.
-pub(super) fn schedule_retry(
-    activity: &mut Activity,
-    attempt: i32,
-    scheduled_time: Time,
-    interval: Duration,
-    failure: Option<&Proto<Failure>>,
-    at: Time,
-) {
-    activity.attempt = attempt;
-    activity.scheduled_time = scheduled_time;
-    activity.retry_interval = Some(interval);
-    activity.last_failure = failure.cloned();
-    activity.last_attempt_complete_time = Some(at);
-    activity.clear_attempt();
-}
-
-pub(super) fn paused(execution: &mut Execution, scheduled_event_id: i64, pause: Option<&Pause>) {
-    change(execution, scheduled_event_id, |activity| {
-        activity.pause = pause.cloned();
-        activity.stamp += 1;
-    });
-    pause::update_info(execution);
-}
-
-/// Restarts the attempt count at 1.
-pub(super) fn reset_attempts(activity: &mut Activity) {
-    if activity.attempt != 1 {
-        activity.attempt = 1;
-        activity.generation += 1;
-    }
-}
-
-/// Sets a new dispatch time and clears the last failure.
-pub(super) fn reschedule(activity: &mut Activity, scheduled_time: Time) {
-    activity.scheduled_time = scheduled_time;
-    activity.retry_interval = activity.last_attempt_complete_time.map(|ended| scheduled_time.since(ended));
-    activity.last_failure = None;
-    activity.stamp += 1;
-    activity.clear_attempt();
-}
-
-/// Replaces the options, saving the original ones the first time. Earlier offers become invalid.
-pub(super) fn set_options(activity: &mut Activity, options: &Proto<ActivityOptions>) {
-    if activity.original_options.is_none() {
-        activity.original_options = Some(Proto(activity.options()));
-    }
-    let scheduled = &mut activity.scheduled.0;
-    scheduled.task_queue = options.task_queue.clone();
-    scheduled.schedule_to_close_timeout = options.schedule_to_close_timeout;
-    scheduled.schedule_to_start_timeout = options.schedule_to_start_timeout;
-    scheduled.start_to_close_timeout = options.start_to_close_timeout;
-    scheduled.heartbeat_timeout = options.heartbeat_timeout;
-    if let (Some(policy), Some(new)) = (&mut scheduled.retry_policy, &options.retry_policy) {
-        let types = std::mem::take(&mut policy.non_retryable_error_types);
-        *policy = RetryPolicy { non_retryable_error_types: types, ..new.clone() };
-    }
-    scheduled.priority = options.priority.clone();
-    activity.stamp += 1;
+fn is_large(attributes: &ActivityTaskScheduledEventAttributes) -> bool {
+    let inputs = attributes.input.iter().map(|input| (input.encoded_len(), input.payloads.len()));
+    let headers = attributes.header.iter().map(|header| (header.encoded_len(), header.fields.len()));
+    let weight: usize =
+        inputs.chain(headers).map(|(bytes, payloads)| bytes + payloads * PAYLOAD_WEIGHT_BYTES).sum();
+    weight > INLINE_INPUT_BYTES_MAX
 }

@@ -4,10 +4,8 @@ use everlog_proto::api::common::v1::Callback as ApiCallback;
 
 use crate::{
     base::time::Time,
-    workflow::{
-        execution::Execution,
-        nexus::callback::{Callback, DeliveryResult, End, OfUpdate},
-    },
+    callback::{Callback, DeliveryResult, End, OfUpdate},
+    workflow::execution::Execution,
 };
 
 pub(super) fn attach_to_update(

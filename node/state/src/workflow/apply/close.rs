@@ -7,10 +7,8 @@ use everlog_proto::api::{
 
 use crate::{
     base::{codec::Proto, time::Time},
-    workflow::{
-        execution::{Execution, Externals},
-        nexus::callback::Callback,
-    },
+    callback::Callback,
+    workflow::execution::{Execution, Externals},
 };
 
 /// Drops the closing task's requests to cancel children. SDKs send them while a workflow unwinds, for example for Go's

@@ -12,10 +12,8 @@ use everlog_proto::api::{
 
 use crate::{
     base::{codec::Proto, event::event_type, time::Time},
-    workflow::{
-        execution::Execution,
-        nexus::{Attempts, NexusCancel, NexusOperation, Resolution},
-    },
+    nexus::{Attempts, NexusCancel, NexusOperation, Resolution},
+    workflow::execution::Execution,
 };
 
 pub(super) fn scheduled(

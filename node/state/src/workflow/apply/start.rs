@@ -14,10 +14,10 @@ use crate::{
         shared::Shared,
         time::{Time, duration, set_duration},
     },
+    callback::Callback,
     semaphore::Claim,
     workflow::{
         execution::{Execution, Visible},
-        nexus::callback::Callback,
         versioning,
     },
 };

@@ -12,10 +12,8 @@ use everlog_proto::api::{
 use super::{callback, request};
 use crate::{
     base::{codec::Proto, shared::Shared, time::Time},
-    workflow::{
-        execution::{AdmittedUpdate, Execution},
-        nexus::callback::End,
-    },
+    callback::End,
+    workflow::execution::{AdmittedUpdate, Execution},
 };
 
 pub(super) fn admitted(

@@ -16,6 +16,8 @@ use crate::base::{
     trie::{Item, Names, Summary},
 };
 
+use crate::base::key::WorkflowKey;
+
 /// A child workflow. Its input is dropped from the state once it has started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Child {
@@ -68,4 +70,18 @@ pub struct Parent {
     pub awaits_release: bool,
     /// The close event, kept until the parent has acknowledged it.
     pub report: Option<Shared<Proto<HistoryEvent>>>,
+}
+
+impl Child {
+    pub fn workflow(&self) -> WorkflowKey {
+        WorkflowKey::new(&self.initiated.namespace_id, &self.initiated.workflow_id)
+    }
+
+    pub fn policy(&self) -> ParentClosePolicy {
+        self.initiated.parent_close_policy()
+    }
+
+    pub fn is_started(&self) -> bool {
+        !self.run_id.is_empty()
+    }
 }

@@ -8,10 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::{codec::Proto, shared::Shared, time::Time},
-    workflow::nexus::{
-        NexusOperation,
-        callback::{Callback, End},
-    },
+    callback::{Callback, End},
+    nexus::NexusOperation,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -3,22 +3,19 @@
 //! Each part has a one-letter tag and a format version. To change a part, give it a new version and keep a match arm
 //! that decodes the old one. A new part needs only a new tag: older states get its default, which is never written.
 
-use std::{mem::take, sync::Arc};
+use std::mem::take;
 
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Execution;
-use crate::{
-    base::{
-        codec::{self, CodecError},
-        field::{PerItem, Visitor, Whole, fields},
-        heap,
-        key::RunKey,
-        overflow::{self, StateRow},
-        rows::{StoredState, execution_key},
-    },
-    visibility::{MEMO_TAG, RunState, Stored},
+use crate::base::{
+    codec::{self, CodecError},
+    field::{PerItem, Visitor, Whole, fields},
+    heap,
+    key::RunKey,
+    overflow::{self, MEMO_TAG},
+    rows::{StoredState, execution_key},
 };
 
 const KIND: u8 = b'X';
@@ -131,29 +128,8 @@ impl Execution {
             + self.nexus.callback_bytes()
     }
 
-    /// Reads the state of a run. One in the memtable is shared.
-    pub fn read(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
-        let key = execution_key(run);
-        overflow::read(&key, || Self::row(stored, &key), |from, to| stored.scan(from, to).collect()).ok()?
-    }
-
-    /// Like [`read`](Self::read), but the result may have only the [core](Self::decode_core).
-    pub fn read_core(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
-        match Self::row(stored, &execution_key(run))? {
-            StateRow::Decoded(state) => Some(state),
-            StateRow::Encoded(bytes) => Self::decode_core(&bytes).ok().map(Arc::new),
-        }
-    }
-
-    fn row(stored: &dyn Stored, key: &[u8]) -> Option<StateRow<Execution>> {
-        match stored.run_state(key)? {
-            RunState::Decoded(state) => state.downcast().ok().map(StateRow::Decoded),
-            RunState::Encoded(bytes) => Some(StateRow::Encoded(bytes.into())),
-        }
-    }
-
     /// Decodes a state row with only those overflow rows that may have a request id. `get` reads a row.
-    pub(crate) fn decode_for_request(
+    pub fn decode_for_request(
         run: &RunKey,
         row: &[u8],
         request_id: &str,
@@ -199,8 +175,6 @@ impl Execution {
         codec::append_part(&mut bytes, b'K', 1, &*self.skipping);
         codec::append_part(&mut bytes, b'L', 1, &self.claim);
         codec::append_part(&mut bytes, b'Y', 1, &self.external_payloads);
-        #[cfg(feature = "next-release")]
-        codec::append_part(&mut bytes, b'+', 1, &self.signal_bytes);
         bytes
     }
 
@@ -229,8 +203,6 @@ impl Execution {
                 (b'K', 1) => execution.skipping = codec::decode_body(body)?,
                 (b'L', 1) => execution.claim = codec::decode_body(body)?,
                 (b'Y', 1) => execution.external_payloads = codec::decode_body(body)?,
-                #[cfg(feature = "next-release")]
-                (b'+', 1) => execution.signal_bytes = codec::decode_body(body)?,
                 (kind, version) => return Err(CodecError::Version { kind, version }),
             }
         }

@@ -10,6 +10,7 @@ use everlog_proto::api::{
     },
 };
 
+use super::records;
 use crate::{
     base::time::{Time, proto_duration, set_duration},
     deployment::WorkerVersion,
@@ -81,7 +82,7 @@ fn options(activity: &Activity) -> ActivityOptions {
     let queue = activity.queue().to_owned();
     ActivityOptions {
         task_queue: Some(TaskQueue { name: queue.clone(), normal_name: queue, ..Default::default() }),
-        ..activity.options()
+        ..records::updatable(activity.options())
     }
 }
 

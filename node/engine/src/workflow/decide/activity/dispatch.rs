@@ -1,24 +1,26 @@
 //! Dispatch of activity attempts to workers.
 
 use everlog_proto::api::{
-    common::v1::{Priority, WorkflowExecution},
-    history::v1::history_event::Attributes,
+    common::v1::WorkflowExecution, history::v1::history_event::Attributes,
     workflowservice::v1::PollActivityTaskQueueResponse,
 };
 
+use crate::workflow::decide::claim::lacking_claim;
 use crate::{
     base::token::{TaskToken, TokenTask},
     deployment::WorkerVersion,
     semaphore::Holder,
     workflow::{
         decide::{Decided, workflow_task},
-        execution::{Activity, ActivityStart, Execution},
+        execution::{ActivityStart, Execution},
         record::{Event, InternalRecord, Record},
         reply::Reply,
         request::{StartActivityTask, TaskRouting},
         transaction::Transaction,
     },
 };
+use everlog_state::activity::ActivityRecord;
+pub use everlog_state::workflow::pending::priority;
 
 /// Records an offered attempt as started by a poller. Idempotent by the poll's request id.
 pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Decided {
@@ -50,7 +52,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
             let holder = Holder::Activity(request.scheduled_event_id);
             let priority_key = priority.as_ref().map_or(0, |priority| priority.priority_key);
             if let Some(claim) =
-                activity.lacking_claim(tx.execution.key(), holder, priority_key, tx.ctx.limits)
+                lacking_claim(activity, tx.execution.key(), holder, priority_key, tx.ctx.limits)
             {
                 tx.record(InternalRecord::Claim { holder, claim: Some(Box::new(claim)) });
                 return gone;
@@ -78,7 +80,7 @@ pub fn undo_start(tx: &mut Transaction<'_>, token: &TaskToken) {
     if tx.execution.is_running()
         && activity.is_some_and(|activity| activity.is_started_by(request_id, *started))
     {
-        tx.record(InternalRecord::ActivityReturned { scheduled_event_id: *scheduled_event_id });
+        tx.record_activity(*scheduled_event_id, ActivityRecord::Returned);
     }
 }
 
@@ -134,7 +136,7 @@ pub fn attach_input(task: &mut PollActivityTaskQueueResponse, scheduled: Event) 
 fn begin(tx: &mut Transaction<'_>, scheduled_event_id: i64, start: ActivityStart) {
     let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else { return };
     let attempt = activity.attempt;
-    tx.record(InternalRecord::ActivityStarted { scheduled_event_id, attempt, start });
+    tx.record_activity(scheduled_event_id, ActivityRecord::Started { attempt, start });
 }
 
 /// The poll response for the started attempt. The frontend fills in the namespace name.
@@ -168,9 +170,4 @@ fn task(execution: &Execution, scheduled_event_id: i64) -> Option<PollActivityTa
         priority: scheduled.priority.clone(),
         ..Default::default()
     })
-}
-
-/// The activity's effective priority: unset fields are inherited from the workflow.
-pub fn priority(execution: &Execution, activity: &Activity) -> Option<Priority> {
-    crate::base::fairness::inherit(execution.start.priority.as_ref(), activity.scheduled.priority.as_ref())
 }

@@ -13,16 +13,16 @@ use everlog_proto::api::{
     workflowservice::v1::{UpdateActivityOptionsRequest, update_activity_options_request},
 };
 
+use super::records;
 use super::{
     command::{normalised, priority_error},
     select::{Selector, find},
 };
 use crate::{
-    base::{codec::Proto, limits::Limits, reject::Reject, time::Time},
+    base::{limits::Limits, reject::Reject, time::Time},
     workflow::{
         decide::{Decided, retry},
         execution::{Activity, Execution},
-        record::InternalRecord,
         reply::Reply,
         transaction::Transaction,
     },
@@ -54,12 +54,12 @@ pub fn update(tx: &mut Transaction<'_>, request: &UpdateActivityOptionsRequest) 
     }
     let mut shown = ActivityOptions::default();
     for (scheduled_event_id, options, policy) in changed {
-        tx.record(InternalRecord::ActivityOptions { scheduled_event_id, options: Proto(options.clone()) });
+        records::set_options(tx, scheduled_event_id, options.clone());
         if let Some(activity) = tx.execution.activities.get(&scheduled_event_id)
             && activity.started.is_none()
         {
             let scheduled_time = next_attempt(activity);
-            tx.record(InternalRecord::ActivityRescheduled { scheduled_event_id, scheduled_time });
+            records::reschedule(tx, scheduled_event_id, scheduled_time);
         }
         shown = ActivityOptions { retry_policy: policy, ..options };
     }
@@ -77,7 +77,9 @@ pub fn current(execution: &Execution, request: &UpdateActivityOptionsRequest) ->
         Some(update_activity_options_request::Activity::Id(id)) => execution.activity_by_id(id),
         _ => None,
     };
-    Reply::ActivityOptions(Box::new(activity.map(|(_, activity)| activity.options()).unwrap_or_default()))
+    Reply::ActivityOptions(Box::new(
+        activity.map(|(_, activity)| records::updatable(activity.options())).unwrap_or_default(),
+    ))
 }
 
 /// The dispatch time of a waiting activity under its current options. Like Temporal, this computes the backoff from the
@@ -115,8 +117,8 @@ impl<'a> Change<'a> {
     /// The activity's options after the change.
     fn apply(&self, activity: &Activity) -> Result<ActivityOptions, Reject> {
         match self {
-            Change::Restore => Ok(activity.original_options()),
-            Change::Merge { from, fields } => merge(activity.options(), from, fields),
+            Change::Restore => Ok(records::updatable(activity.original_options())),
+            Change::Merge { from, fields } => merge(records::updatable(activity.options()), from, fields),
         }
     }
 }

@@ -8,13 +8,13 @@ use everlog_proto::api::workflowservice::v1::{
     PauseActivityRequest, UnpauseActivityRequest, pause_activity_request, unpause_activity_request,
 };
 
+use super::records;
 use super::select::{Selector, find, reschedule};
 use crate::{
     base::reject::Reject,
-    workflow::{
-        decide::Decided, execution::Pause, record::InternalRecord, reply::Reply, transaction::Transaction,
-    },
+    workflow::{decide::Decided, execution::Pause, reply::Reply, transaction::Transaction},
 };
+use everlog_state::activity::ActivityRecord;
 
 pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityRequest) -> Decided {
     let selector = match &request.activity {
@@ -36,7 +36,7 @@ pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityRequest) -> Decide
             reason: request.reason.clone(),
             request_id: request.request_id.clone(),
         };
-        tx.record(InternalRecord::ActivityPaused { scheduled_event_id, pause: Some(pause) });
+        tx.record_activity(scheduled_event_id, ActivityRecord::Paused(Some(pause)));
     }
     Ok(Some(Reply::Done))
 }
@@ -55,12 +55,12 @@ pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseActivityRequest) -> De
             continue;
         }
         let waits = activity.started.is_none();
-        tx.record(InternalRecord::ActivityPaused { scheduled_event_id, pause: None });
+        tx.record_activity(scheduled_event_id, ActivityRecord::Paused(None));
         if request.reset_attempts {
-            tx.record(InternalRecord::ActivityAttemptsReset { scheduled_event_id });
+            records::reset_attempts(tx, scheduled_event_id);
         }
         if request.reset_heartbeat {
-            tx.record(InternalRecord::ActivityHeartbeatCleared { scheduled_event_id });
+            tx.record_activity(scheduled_event_id, ActivityRecord::HeartbeatCleared);
         }
         if waits {
             reschedule(tx, scheduled_event_id, request.jitter.as_ref());

@@ -6,11 +6,13 @@
 
 use everlog_proto::api::workflowservice::v1::{ResetActivityRequest, reset_activity_request};
 
+use super::records;
 use super::select::{Selector, find, reschedule};
 use crate::{
     base::codec::Proto,
-    workflow::{decide::Decided, record::InternalRecord, reply::Reply, transaction::Transaction},
+    workflow::{decide::Decided, reply::Reply, transaction::Transaction},
 };
+use everlog_state::activity::ActivityRecord;
 
 pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityRequest) -> Decided {
     let selector = match &request.activity {
@@ -30,16 +32,19 @@ fn reset_one(tx: &mut Transaction<'_>, scheduled_event_id: i64, request: &ResetA
     let (waits, is_paused) = (activity.started.is_none(), activity.is_paused());
     let original = activity.original_options.clone().filter(|_| request.restore_original_options);
 
-    tx.record(InternalRecord::ActivityAttemptsReset { scheduled_event_id });
-    tx.record(InternalRecord::ActivityReset { scheduled_event_id, heartbeats: request.reset_heartbeat });
+    records::reset_attempts(tx, scheduled_event_id);
+    tx.record_activity(
+        scheduled_event_id,
+        ActivityRecord::ResetAnnounced { drops_heartbeat: request.reset_heartbeat },
+    );
     if let Some(Proto(original)) = original {
-        tx.record(InternalRecord::ActivityOptions { scheduled_event_id, options: Proto(original) });
+        records::set_options(tx, scheduled_event_id, original);
     }
     if is_paused && request.keep_paused {
         return;
     }
     if is_paused {
-        tx.record(InternalRecord::ActivityPaused { scheduled_event_id, pause: None });
+        tx.record_activity(scheduled_event_id, ActivityRecord::Paused(None));
     }
     if waits {
         reschedule(tx, scheduled_event_id, request.jitter.as_ref());

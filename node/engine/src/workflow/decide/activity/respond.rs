@@ -25,12 +25,12 @@ use crate::{
     workflow::{
         decide::{Decided, workflow_task::schedule_if_needed},
         execution::ActivityStart,
-        record::InternalRecord,
         reply::Reply,
         request::ActivityRef,
         transaction::Transaction,
     },
 };
+use everlog_state::activity::ActivityRecord;
 
 pub fn complete(
     tx: &mut Transaction<'_>,
@@ -143,7 +143,7 @@ pub fn heartbeat(
     record_progress(tx, attempt.scheduled_event_id, details.cloned());
     if attempt.start.identity.is_empty() && !identity.is_empty() {
         let (scheduled_event_id, identity) = (attempt.scheduled_event_id, identity.to_owned());
-        tx.record(InternalRecord::ActivityWorker { scheduled_event_id, identity });
+        tx.record_activity(scheduled_event_id, ActivityRecord::Worker(identity));
     }
     let Some(activity) = tx.execution.activities.get(&attempt.scheduled_event_id) else {
         return Err(Reject::activity_not_found());
@@ -245,17 +245,13 @@ fn end_attempt(tx: &mut Transaction<'_>, attempt: &Attempt, failure: Option<Fail
 fn restore_start(tx: &mut Transaction<'_>, attempt: &Attempt) {
     let Some(activity) = tx.execution.activities.get(&attempt.scheduled_event_id) else { return };
     if activity.started.is_none() {
-        let record = InternalRecord::ActivityStarted {
-            scheduled_event_id: attempt.scheduled_event_id,
-            attempt: activity.attempt,
-            start: attempt.start.clone(),
-        };
-        tx.record(record);
+        let record = ActivityRecord::Started { attempt: activity.attempt, start: attempt.start.clone() };
+        tx.record_activity(attempt.scheduled_event_id, record);
     }
 }
 
 fn record_progress(tx: &mut Transaction<'_>, scheduled_event_id: i64, details: Option<Proto<Payloads>>) {
-    tx.record(InternalRecord::ActivityHeartbeat { scheduled_event_id, time: tx.now(), details });
+    tx.record_activity(scheduled_event_id, ActivityRecord::Heartbeat { time: tx.now(), details });
 }
 
 fn is_too_large(tx: &Transaction<'_>, payloads: Option<&Payloads>) -> bool {

@@ -1,8 +1,9 @@
 //! Selection of activities for pause, unpause, reset and option updates.
 
+use super::records;
 use crate::{
     base::{reject::Reject, time::set_duration},
-    workflow::{record::InternalRecord, transaction::Transaction},
+    workflow::transaction::Transaction,
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -41,5 +42,5 @@ pub(super) fn reschedule(
     let jitter = set_duration(jitter).map_or(0, |jitter| jitter.as_nanos() as u64);
     let offset = if jitter == 0 { 0 } else { tx.ctx.rng() % jitter };
     let scheduled_time = tx.now() + std::time::Duration::from_nanos(offset);
-    tx.record(InternalRecord::ActivityRescheduled { scheduled_event_id, scheduled_time });
+    records::reschedule(tx, scheduled_event_id, scheduled_time);
 }

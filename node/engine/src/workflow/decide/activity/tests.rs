@@ -55,6 +55,7 @@ use crate::{
         transaction::Transaction,
     },
 };
+use everlog_state::activity::ActivityRecord;
 
 /// The start time of every scenario.
 const BEGIN: Time = Time(1_700_000_000_000_000_000);
@@ -118,8 +119,9 @@ impl Scenario {
         let reply = decide::decide(&mut tx, 1, &request)?.expect("an answer at once");
         let Transaction { execution, leader_state, records, .. } = tx;
         let mut applied = self.execution.clone();
+        let mut previous = None;
         for record in &records {
-            if let Some(line) = line(record) {
+            if let Some(line) = line(previous.replace(record), record) {
                 self.output.push_str(&line);
                 self.output.push('\n');
             }
@@ -393,31 +395,41 @@ fn failure(message: &str, info: ApplicationFailureInfo) -> Failure {
 }
 
 /// Prints an event or an activity record as one line. Other records are omitted.
-fn line(record: &Record) -> Option<String> {
+fn line(previous: Option<&Record>, record: &Record) -> Option<String> {
     Some(match record {
         Record::Event(event) | Record::Flushed(event) => {
             format!("{} {}", event.event.event_id, describe(&event.event))
         }
         Record::Internal(InternalRecord::Buffered(event)) => format!("~ {}", describe(event)),
-        Record::Internal(InternalRecord::ActivityStarted { scheduled_event_id, attempt, start }) => {
+        Record::Internal(InternalRecord::Activity(
+            scheduled_event_id,
+            ActivityRecord::Started { attempt, start },
+        )) => {
             format!(
                 "* started {scheduled_event_id} attempt={attempt} {} at={}",
                 start.identity,
                 since(start.time)
             )
         }
-        Record::Internal(InternalRecord::ActivityRetry {
+        Record::Internal(InternalRecord::Activity(
             scheduled_event_id,
-            attempt,
-            scheduled_time,
-            failure,
-            ..
-        }) => {
+            ActivityRecord::Retry { attempt, scheduled_time, .. },
+        )) => {
+            let Some(Record::Internal(InternalRecord::Activity(
+                _,
+                ActivityRecord::AttemptFailed { failure, .. },
+            ))) = previous
+            else {
+                panic!("a retry follows a failure")
+            };
             let failure = failure.as_ref().map_or("none".into(), |failure| summary(failure));
             let at = since(*scheduled_time);
             format!("* retry {scheduled_event_id} attempt={attempt} at={at} failure={failure}")
         }
-        Record::Internal(InternalRecord::ActivityHeartbeat { scheduled_event_id, time, details }) => {
+        Record::Internal(InternalRecord::Activity(
+            scheduled_event_id,
+            ActivityRecord::Heartbeat { time, details },
+        )) => {
             let details = details.as_ref().map_or("none".into(), |details| text(Some(details)));
             format!("* heartbeat {scheduled_event_id} at={} {details}", since(*time))
         }

@@ -11,9 +11,11 @@ use everlog_proto::api::{
 
 use super::failure;
 use crate::{
-    base::time::{Time, set_duration},
-    workflow::{execution::Activity, record::InternalRecord, transaction::Transaction},
+    base::time::Time,
+    workflow::{execution::Activity, transaction::Transaction},
 };
+use everlog_state::activity::ActivityRecord;
+pub use everlog_state::activity::all_deadlines;
 
 /// An expired timeout of one attempt. Timeouts fire ordered by time, then activity, then type
 /// (service/history/workflow/timer_sequence.go).
@@ -56,7 +58,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
     let ready =
         tx.execution.activities.due(now).filter(|(_, it)| it.is_backing_off() && it.scheduled_time <= now);
     for scheduled_event_id in ready.map(|(id, _)| *id).collect::<Vec<_>>() {
-        tx.record(InternalRecord::ActivityBackoffEnded { scheduled_event_id });
+        tx.record_activity(scheduled_event_id, ActivityRecord::BackoffEnded);
     }
     closed
 }
@@ -75,36 +77,6 @@ pub(crate) fn rank(kind: TimeoutType) -> u8 {
 pub(super) fn deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
     let paused = activity.is_paused();
     all_deadlines(activity).filter(move |_| !paused)
-}
-
-/// Like [`deadlines`], but ignoring a pause.
-pub(crate) fn all_deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
-    let scheduled = &activity.scheduled;
-    let after = |from: Time, timeout: Option<&prost_types::Duration>| {
-        set_duration(timeout).map(|timeout| from + timeout)
-    };
-    let schedule_to_start = match &activity.started {
-        None => after(activity.scheduled_time, scheduled.schedule_to_start_timeout.as_ref()),
-        Some(_) => None,
-    };
-    let (start_to_close, heartbeat) = match &activity.started {
-        None => (None, None),
-        Some(start) => {
-            let alive = activity.heartbeat_time.map_or(start.time, |beat| beat.max(start.time));
-            (
-                after(start.time, scheduled.start_to_close_timeout.as_ref()),
-                after(alive, scheduled.heartbeat_timeout.as_ref()),
-            )
-        }
-    };
-    [
-        (TimeoutType::ScheduleToClose, activity.expiration()),
-        (TimeoutType::ScheduleToStart, schedule_to_start),
-        (TimeoutType::StartToClose, start_to_close),
-        (TimeoutType::Heartbeat, heartbeat),
-    ]
-    .into_iter()
-    .filter_map(|(kind, at)| Some((kind, at?)))
 }
 
 fn time_out(tx: &mut Transaction<'_>, scheduled_event_id: i64, kind: TimeoutType) -> bool {

@@ -67,7 +67,8 @@ fn copies_of_one_history_share_no_row_and_no_request_id() {
         assert_eq!(import(&mut here, (id, run)), Ok(true));
     }
     let runs = here.tables.executions();
-    let sort_keys: BTreeSet<_> = runs.iter().map(|run| Row::of(run).sort_key()).collect();
+    let sort_keys: BTreeSet<_> =
+        runs.iter().map(|run| Row::of(run, crate::derived::Version::FIRST).sort_key()).collect();
     let request_ids: BTreeSet<_> = runs.iter().map(|run| derived_id(run.key(), 5, "signal")).collect();
     assert_eq!((sort_keys.len(), request_ids.len()), (COPIES, COPIES));
 }

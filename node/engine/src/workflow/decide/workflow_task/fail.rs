@@ -25,7 +25,7 @@ use crate::{
             update,
         },
         execution::Problems,
-        problem::error_text,
+        failures::error_text,
         record::InternalRecord,
         reply::Reply,
         request::TaskEnd,

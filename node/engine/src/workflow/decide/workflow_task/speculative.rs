@@ -27,6 +27,7 @@ use crate::{
         transaction::Transaction,
     },
 };
+pub use everlog_state::workflow::pending::stamp;
 
 /// The time for which a speculative task waits on a normal queue. It is then written, so that users can see it.
 const SCHEDULE_TO_START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,12 +60,6 @@ pub fn schedule_for_updates(tx: &mut Transaction<'_>) {
         written: false,
     });
     tx.leader_state.moved_to_normal = false;
-}
-
-/// Distinguishes a speculative task from others, which may have the same event ids.
-pub fn stamp(task: &WorkflowTask) -> u32 {
-    const NANOS_PER_MICRO: i64 = 1000;
-    (task.scheduled_time.0 / NANOS_PER_MICRO) as u32
 }
 
 /// The schedule-to-start deadline of a speculative task.

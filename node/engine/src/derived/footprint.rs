@@ -1,0 +1,220 @@
+//! The footprint of a state: the keys of its derived rows, and its contributions to counters.
+//!
+//! ```text
+//! f the rest of the state's key      the footprint
+//! ```
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use super::{
+    problem::{self, Group},
+    version::Version,
+};
+use crate::{
+    base::{
+        codec::{self, CodecError},
+        mutant::{self, Mutant},
+        rows::{self, Kind, Rows},
+        usage::{self, Amount},
+    },
+    visibility::index,
+};
+
+const KIND: u8 = b'f';
+const VERSION: u8 = 1;
+const SLOT_BYTES: usize = size_of::<u16>();
+/// The slot and the kind of a key.
+const HEAD_BYTES: usize = SLOT_BYTES + size_of::<Kind>();
+
+/// The two sections change at different times, and are replaced separately.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Footprint {
+    pub(super) version: Version,
+    /// Visibility and problems.
+    pub(super) listing: Section,
+    pub(super) usage: Section,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Section {
+    keys: Vec<PackedKey>,
+    pub(super) counts: Vec<(ByteBuf, Count)>,
+}
+
+/// The rows of a section, and its contributions by the key of their counter.
+#[derive(Default)]
+pub struct Derived {
+    pub(super) rows: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(super) counts: Vec<(ByteBuf, Count)>,
+}
+
+/// A contribution to a counter.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Count {
+    Usage(Amount),
+    Tally((bool, i32)),
+    Problem(Group),
+}
+
+/// A key without the bytes that it shares with the previous one: usually the namespace, and the run's sort key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct PackedKey {
+    head: [u8; HEAD_BYTES],
+    shared_prefix: u8,
+    middle: ByteBuf,
+    shared_suffix: u8,
+}
+
+/// The key of a state's footprint, or the prefix of those of all states with a prefix.
+pub(super) fn key(state_key: &[u8]) -> Vec<u8> {
+    let (slot, rest) = state_key.split_at(SLOT_BYTES);
+    [slot, &[Kind::Footprint as u8], rest].concat()
+}
+
+/// The inverse of [`key`].
+pub(super) fn state_key(key: &[u8]) -> Vec<u8> {
+    [&key[..SLOT_BYTES], &key[HEAD_BYTES..]].concat()
+}
+
+/// Deletes the derived rows of all states whose keys have this prefix. The states need not be readable.
+pub fn remove_all(rows: &mut impl Rows, state_prefix: &[u8]) -> Result<(), CodecError> {
+    let from = key(state_prefix);
+    let to = rows::end_of(&from);
+    for (key, row) in rows.scan(from, to) {
+        Footprint::decode(&row)?.remove(rows, key)?;
+    }
+    Ok(())
+}
+
+impl Footprint {
+    pub(super) fn empty(version: Version) -> Footprint {
+        Footprint { version, listing: Section::default(), usage: Section::default() }
+    }
+
+    /// Deletes the footprint under `key`, with all that it lists.
+    pub(super) fn remove(mut self, rows: &mut impl Rows, key: Vec<u8>) -> Result<(), CodecError> {
+        self.listing.replace(rows, Derived::default())?;
+        self.usage.replace(rows, Derived::default())?;
+        rows.delete(key);
+        Ok(())
+    }
+
+    /// The bytes for which the state is charged.
+    pub(super) fn charged_bytes(&self) -> u64 {
+        match self.usage.counts.first() {
+            Some((_, Count::Usage(amount))) => amount.bytes,
+            _ => 0,
+        }
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        codec::encode(KIND, VERSION, self)
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Footprint, CodecError> {
+        codec::decode(KIND, VERSION, bytes)
+    }
+}
+
+impl Section {
+    /// Replaces the rows and contributions of this section, and records the new ones.
+    pub(super) fn replace(&mut self, rows: &mut impl Rows, new: Derived) -> Result<(), CodecError> {
+        let mut old_keys = self.keys()?;
+        self.keys = pack(new.rows.keys());
+
+        for (key, value) in new.rows {
+            if !old_keys.remove(&key) {
+                rows.put_new(key, value);
+            } else if !value.is_empty() {
+                rows.put(key, value);
+            }
+        }
+        for key in old_keys {
+            if !(mutant::is(Mutant::IndexRowLeft) && key[SLOT_BYTES] == Kind::Index as u8) {
+                rows.delete(key);
+            }
+        }
+
+        replace_counts(rows, &self.counts, &new.counts)?;
+        self.counts = new.counts;
+        Ok(())
+    }
+
+    pub(super) fn keys(&self) -> Result<BTreeSet<Vec<u8>>, CodecError> {
+        let mut keys = BTreeSet::<Vec<u8>>::new();
+        for packed in &self.keys {
+            let previous = keys.last().map_or(&[][..], |key| &key[HEAD_BYTES..]);
+            let prefix = previous.get(..packed.shared_prefix.into()).ok_or(CodecError::Short)?;
+            let suffix_at =
+                previous.len().checked_sub(packed.shared_suffix.into()).ok_or(CodecError::Short)?;
+            keys.insert([&packed.head[..], prefix, &packed.middle, &previous[suffix_at..]].concat());
+        }
+        Ok(keys)
+    }
+}
+
+/// Packs keys that are in ascending order.
+fn pack<'a>(keys: impl Iterator<Item = &'a Vec<u8>>) -> Vec<PackedKey> {
+    let mut packed = Vec::new();
+    let mut previous = &[][..];
+    for key in keys {
+        let (&head, body) = key.split_first_chunk().expect("a key has a slot and a kind");
+        let shared_prefix = shared_bytes(body.iter().zip(previous));
+        let rest = &body[shared_prefix.into()..];
+        let shared_suffix = shared_bytes(rest.iter().rev().zip(previous.iter().rev()));
+        let middle = ByteBuf::from(&rest[..rest.len() - usize::from(shared_suffix)]);
+
+        packed.push(PackedKey { head, shared_prefix, middle, shared_suffix });
+        previous = body;
+    }
+    packed
+}
+
+fn shared_bytes<'a>(pairs: impl Iterator<Item = (&'a u8, &'a u8)>) -> u8 {
+    pairs.take(u8::MAX.into()).take_while(|(own, other)| own == other).count() as u8
+}
+
+fn replace_counts(
+    rows: &mut impl Rows,
+    old: &[(ByteBuf, Count)],
+    new: &[(ByteBuf, Count)],
+) -> Result<(), CodecError> {
+    // A state that grows is the frequent case, and needs only one write.
+    if let ([(old_key, Count::Usage(removed))], [(key, Count::Usage(added))]) = (old, new)
+        && old_key == key
+    {
+        usage::update(rows, key.to_vec(), *removed, *added);
+        return Ok(());
+    }
+
+    for (key, count) in old.iter().filter(|count| !new.contains(count)) {
+        count.subtract(rows, key.to_vec())?;
+    }
+    for (key, count) in new.iter().filter(|count| !old.contains(count)) {
+        count.add(rows, key.to_vec())?;
+    }
+    Ok(())
+}
+
+impl Count {
+    pub(super) fn add(&self, rows: &mut impl Rows, key: Vec<u8>) -> Result<(), CodecError> {
+        match self {
+            Count::Usage(amount) => usage::update(rows, key, Amount::default(), *amount),
+            Count::Tally(class) => index::add_to_tally(rows, key, *class, 1)?,
+            Count::Problem(group) => problem::rows::add_to_count(rows, key, group, 1)?,
+        }
+        Ok(())
+    }
+
+    fn subtract(&self, rows: &mut impl Rows, key: Vec<u8>) -> Result<(), CodecError> {
+        match self {
+            Count::Usage(amount) => usage::update(rows, key, *amount, Amount::default()),
+            Count::Tally(class) => index::add_to_tally(rows, key, *class, -1)?,
+            Count::Problem(group) => problem::rows::add_to_count(rows, key, group, -1)?,
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! Derived rows that other rules have written.
+
+use std::collections::BTreeSet;
+
+use super::{
+    Source, Version,
+    footprint::{self, Footprint},
+    rebuild::RebuildStep,
+    verify,
+};
+use crate::{
+    base::{
+        key::{SLOTS, SLOTS_PER_BLOCK, block},
+        limits::Limits,
+        rows::{self, Kind, Rows},
+    },
+    testing::{MemoryTables, Scenario},
+    workflow::execution::Execution,
+};
+
+const NEXT: Version = Version(Version::LATEST.0 + 1);
+
+/// A schedule, and enough paused runs in one block for several steps of a rebuild.
+fn paused_runs() -> Scenario {
+    let mut scenario = Scenario::new(Limits::default());
+    scenario.step("schedule job every=60s");
+    for _ in 0..40 {
+        scenario.step("start order");
+        scenario.step("terminate order");
+    }
+    scenario.step("start order");
+    scenario.step("pause-workflow order reason=holiday");
+    scenario
+}
+
+/// Replaces the derived rows of each run with ones that today's rules would not find.
+fn derive_by_other_rules(tables: &mut MemoryTables) {
+    for mut run in tables.executions() {
+        run.start_time.0 += 1;
+        run.history_bytes += 100_000;
+        if let Some(pause) = &mut run.pauses.workflow {
+            pause.reason = "another group".into();
+        }
+
+        let key = footprint::key(&run.state_key());
+        let mut footprint = Footprint::decode(&tables.get(&key).unwrap()).unwrap();
+        footprint.listing.replace(tables, run.listing(Version::FIRST)).unwrap();
+        footprint.usage.replace(tables, run.usage(Version::FIRST)).unwrap();
+        tables.put(key, footprint.encode());
+    }
+}
+
+/// Applies each step twice, as after a retry, and checks the rows in between.
+fn rebuild(tables: &mut MemoryTables) {
+    for block in (0..SLOTS).step_by(SLOTS_PER_BLOCK.into()) {
+        while let Some(step) = RebuildStep::next(tables, block, NEXT).unwrap() {
+            step.apply(tables).unwrap();
+            RebuildStep::decode(&step.encode()).unwrap().apply(tables).unwrap();
+            verify(tables.rows()).unwrap();
+        }
+    }
+}
+
+fn first_run(scenario: &Scenario) -> Execution {
+    scenario.tables.executions().remove(0)
+}
+
+#[test]
+fn a_rebuild_replaces_the_rows_of_other_rules_while_runs_change() {
+    let mut expected = paused_runs();
+    let mut changed = paused_runs();
+    derive_by_other_rules(&mut changed.tables);
+    assert!(changed.tables.rows() != expected.tables.rows());
+
+    for scenario in [&mut expected, &mut changed] {
+        let block = block(first_run(scenario).slot());
+        let first_step = RebuildStep::next(&scenario.tables, block, NEXT).unwrap().unwrap();
+        first_step.apply(&mut scenario.tables).unwrap();
+        scenario.step("unpause-workflow order");
+        assert_eq!(verify(scenario.tables.rows()), Ok(BTreeSet::from([Version::FIRST, NEXT])));
+        rebuild(&mut scenario.tables);
+    }
+
+    assert_eq!(verify(changed.tables.rows()), Ok(BTreeSet::from([NEXT])));
+    assert!(changed.tables.rows() == expected.tables.rows());
+}
+
+#[test]
+fn an_unreadable_state_stops_no_rebuild_and_leaves_no_rows_when_it_is_removed() {
+    let mut scenario = paused_runs();
+    let key = first_run(&scenario).state_key();
+    let tables = &mut scenario.tables;
+    tables.put(key.clone(), b"damaged".to_vec());
+    rebuild(tables);
+    assert_eq!(verify(tables.rows()), Ok(BTreeSet::from([Version::FIRST, NEXT])));
+
+    footprint::remove_all(tables, &key).unwrap();
+    tables.delete(key);
+    assert_eq!(verify(tables.rows()), Ok(BTreeSet::from([NEXT])));
+}
+
+#[test]
+fn the_check_finds_orphans_missing_rows_and_wrong_counters() {
+    let scenario = paused_runs();
+    for (kind, problem) in [(Kind::Footprint, "orphan"), (Kind::Problem, "missing"), (Kind::Usage, "wrong")] {
+        let mut all = scenario.tables.rows().clone();
+        all.retain(|key, _| key[rows::slot_start(0).len()] != kind as u8);
+        assert!(verify(&all).unwrap_err().contains(problem), "{kind:?}");
+    }
+}

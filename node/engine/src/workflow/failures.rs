@@ -1,0 +1,51 @@
+//! The failures that are worth reporting, and their texts.
+
+use everlog_proto::api::failure::v1::{Failure, failure::FailureInfo};
+
+use crate::base::text::truncated;
+use everlog_proto::api::enums::v1::ApplicationErrorCategory;
+use std::time::Duration;
+
+/// A call is reported as a problem after this many failures, and an activity also once its backoff is this long.
+pub const FAILURES_BEFORE_REPORT: i32 = 3;
+const BACKOFF_BEFORE_REPORT: Duration = Duration::from_secs(60);
+pub const ERROR_BYTES_MAX: usize = 1_000;
+
+/// The type and message of a failure and of its causes, in one text.
+pub fn error_text(failure: Option<&Failure>) -> String {
+    let mut text = String::new();
+    for failure in std::iter::successors(failure, |failure| failure.cause.as_deref()) {
+        let kind = match &failure.failure_info {
+            Some(FailureInfo::ApplicationFailureInfo(info)) => &*info.r#type,
+            _ => "",
+        };
+        for part in [kind, &failure.message] {
+            // A wrapper often repeats the message of its cause.
+            if text.len() < ERROR_BYTES_MAX && !text.contains(part) {
+                text += if text.is_empty() { "" } else { ": " };
+                text += &truncated(part, ERROR_BYTES_MAX);
+            }
+        }
+        // The cause of a timeout is the failure of an earlier attempt.
+        if matches!(failure.failure_info, Some(FailureInfo::TimeoutFailureInfo(_))) {
+            break;
+        }
+    }
+    truncated(&text, ERROR_BYTES_MAX)
+}
+
+/// Whether the application expects a failure, as code that polls does.
+pub fn is_benign(failure: &Failure) -> bool {
+    match &failure.failure_info {
+        Some(FailureInfo::ApplicationFailureInfo(info)) => {
+            info.category() == ApplicationErrorCategory::Benign
+        }
+        _ => false,
+    }
+}
+
+/// Whether an activity is a problem if it gets this `attempt` after a `failure` and a `backoff`.
+pub fn is_persistent(failure: Option<&Failure>, attempt: i32, backoff: Duration) -> bool {
+    failure.is_some_and(|failure| !is_benign(failure))
+        && (attempt > FAILURES_BEFORE_REPORT || backoff >= BACKOFF_BEFORE_REPORT)
+}

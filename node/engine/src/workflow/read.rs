@@ -1,0 +1,34 @@
+//! Reads the state of a run from the tables, outside of its shard.
+
+use std::sync::Arc;
+
+use crate::workflow::execution::Execution;
+use crate::{
+    base::{
+        key::RunKey,
+        overflow::{self, StateRow},
+        rows::execution_key,
+    },
+    visibility::{RunState, Stored},
+};
+
+/// Reads the state of a run. One in the memtable is shared.
+pub fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
+    let key = execution_key(run);
+    overflow::read(&key, || row(stored, &key), |from, to| stored.scan(from, to).collect()).ok()?
+}
+
+/// Like [`read`](Execution::read), but the result may have only the [core](Execution::decode_core).
+pub fn execution_core(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
+    match row(stored, &execution_key(run))? {
+        StateRow::Decoded(state) => Some(state),
+        StateRow::Encoded(bytes) => Execution::decode_core(&bytes).ok().map(Arc::new),
+    }
+}
+
+pub fn row(stored: &dyn Stored, key: &[u8]) -> Option<StateRow<Execution>> {
+    match stored.run_state(key)? {
+        RunState::Decoded(state) => state.downcast().ok().map(StateRow::Decoded),
+        RunState::Encoded(bytes) => Some(StateRow::Encoded(bytes.into())),
+    }
+}

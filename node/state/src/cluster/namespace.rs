@@ -1,0 +1,82 @@
+//! Namespaces and their search attributes.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use everlog_proto::api::enums::v1::NamespaceState;
+use serde::{Deserialize, Serialize};
+
+use crate::base::time::Time;
+
+/// The namespace of Temporal's system workflows. Clients expect it to exist.
+pub const SYSTEM_NAMESPACE: &str = "temporal-system";
+pub const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
+
+const SYSTEM_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// A namespace. Stored in records and snapshots, so its layout is frozen.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Namespace {
+    pub id: String,
+    pub name: String,
+    /// The API's `NamespaceState`.
+    pub state: i32,
+    pub description: String,
+    pub owner_email: String,
+    pub data: BTreeMap<String, String>,
+    /// How long closed runs are kept.
+    pub retention: Duration,
+    pub bad_binaries: BTreeMap<String, BadBinary>,
+    /// The custom search attributes, by their user-facing name.
+    pub search_attributes: BTreeMap<String, SearchAttribute>,
+    pub created: Time,
+    /// The most recent restore after a soft deletion.
+    pub restore: Option<Restore>,
+}
+
+/// The restore of a namespace. It is complete once committed, because pending work is computed from the state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Restore {
+    pub run_id: String,
+    pub at: Time,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BadBinary {
+    pub reason: String,
+    pub operator: String,
+    pub created: Time,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SearchAttribute {
+    /// The API's `IndexedValueType`.
+    pub value_type: i32,
+    /// The field that the attribute is an alias of, such as `Keyword01`. The API shows it.
+    pub field: String,
+}
+
+impl Namespace {
+    pub fn system(created: Time) -> Namespace {
+        Namespace {
+            id: SYSTEM_NAMESPACE_ID.to_owned(),
+            name: SYSTEM_NAMESPACE.to_owned(),
+            state: NamespaceState::Registered as i32,
+            description: "Temporal internal system namespace".to_owned(),
+            owner_email: "temporal-core@temporal.io".to_owned(),
+            data: BTreeMap::new(),
+            retention: SYSTEM_RETENTION,
+            bad_binaries: BTreeMap::new(),
+            search_attributes: BTreeMap::new(),
+            created,
+            restore: None,
+        }
+    }
+
+    pub fn is_soft_deleted(&self) -> bool {
+        self.state == NamespaceState::SoftDeleted as i32
+    }
+
+    pub fn is_deleted(&self) -> bool {
+        self.state == NamespaceState::Deleted as i32
+    }
+}

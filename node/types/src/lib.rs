@@ -1,0 +1,10 @@
+//! The vocabulary that all crates of a node share. It rarely changes, so an edit of the engine does not rebuild Raft.
+
+pub mod access;
+pub mod audit;
+pub mod budget;
+pub mod feature_level;
+pub mod key;
+pub mod limits;
+pub mod mutant;
+pub mod time;
