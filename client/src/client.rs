@@ -10,7 +10,8 @@ mod execution;
 mod handle;
 mod list;
 mod pool;
-mod profile;
+#[doc(hidden)]
+pub mod profile;
 mod schedule;
 mod standalone;
 mod start;

@@ -1,18 +1,19 @@
-//! A state machine that stores each entry as a row and counts them, so that replicas can be compared.
+//! A state machine for tests. It stores each entry as a row and counts them, so that replicas can be compared.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use everlog_raft_store::{Batch, KeyRange, Machine, Payload, Store, Value};
+
+use crate::{Batch, KeyRange, Machine, Payload, Store, Value};
 
 #[derive(Default)]
-pub(crate) struct Counting {
+pub struct Counting {
     diverges: AtomicBool,
 }
 
 impl Counting {
     /// Makes this replica write different rows than its peers from now on, as a faulty processor would.
-    pub(crate) fn diverge(&self) {
+    pub fn diverge(&self) {
         self.diverges.store(true, Ordering::Relaxed);
     }
 }
@@ -32,11 +33,11 @@ impl Machine for Counting {
 }
 
 /// Returns the number of entries that a group has ever applied, according to its rows.
-pub(crate) fn applied_entries(store: &Store, group: u64) -> u64 {
+pub fn applied_entries(store: &Store, group: u64) -> u64 {
     number(store.tables().get(&key(group, b"count")))
 }
 
-pub(crate) fn payload(text: &str) -> Payload {
+pub fn payload(text: &str) -> Payload {
     Payload::new(Bytes::from(text.to_owned()))
 }
 

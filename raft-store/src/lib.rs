@@ -20,6 +20,8 @@
 
 mod cipher;
 mod codec;
+#[cfg(feature = "testing")]
+pub mod counting_machine;
 mod damage;
 pub mod disk;
 mod force_new_cluster;

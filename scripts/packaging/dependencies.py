@@ -12,14 +12,14 @@ from pathlib import Path
 
 from project import DIST, HERE, LICENSE, ROOT, VERSION, manifest, run
 
-CONSOLE_NOTICE = ROOT / "node/src/admin/console/vendor/THIRD-PARTY.txt"
+CONSOLE_NOTICE = ROOT / "node/server/src/admin/console/vendor/THIRD-PARTY.txt"
 NOTICE_NAME = re.compile(r"(licen[cs]e|copying|copyright|notice)(?!.*\.rs$)", re.IGNORECASE)
 
 
 def crates() -> list[dict]:
     """Cargo's metadata of the third-party crates that are linked for any target."""
-    options = ["--locked", *(f"--features=everlog-node/{feature}" for feature in DIST["features"])]
-    tree = ["cargo", "tree", *options, "--package=everlog-node", "--edges=normal,no-proc-macro", "--prefix=none"]
+    options = ["--locked", *(f"--features=everlog-cli/{feature}" for feature in DIST["features"])]
+    tree = ["cargo", "tree", *options, "--package=everlog-cli", "--edges=normal,no-proc-macro", "--prefix=none"]
     lines = run(*tree, *(f"--target={target}" for target in DIST["targets"]))
     linked = set(re.findall(r"^(\S+) v(\S+)", lines, re.MULTILINE))
     packages = json.loads(run("cargo", "metadata", *options, "--format-version=1"))["packages"]
@@ -62,12 +62,12 @@ def sbom() -> str:
         | {"hashes": [{"alg": "SHA-256", "content": checksums[crate["name"], crate["version"]]}]}
         for crate in crates()
     ]
-    web_ui = re.search(r'UI_VERSION: &str = "(.+)"', (ROOT / "node/api/src/ui/bundle.rs").read_text())[1]
+    web_ui = re.search(r'UI_VERSION: &str = "(.+)"', (ROOT / "node/server/src/ui/bundle.rs").read_text())[1]
     document = {
         "bomFormat": "CycloneDX",
         "specVersion": "1.5",
         "version": 1,
-        "metadata": {"component": component("cargo", "everlog-node", VERSION, LICENSE) | {"type": "application"}},
+        "metadata": {"component": component("cargo", "everlog-cli", VERSION, LICENSE) | {"type": "application"}},
         "components": [*components, component("github", "temporalio/ui", f"v{web_ui}", "MIT")],
     }
     return json.dumps(document, indent=2) + "\n"

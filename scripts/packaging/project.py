@@ -19,4 +19,4 @@ def run(*command, **options) -> str:
 DIST = manifest("dist-workspace.toml")["dist"]
 PACKAGE = manifest("Cargo.toml")["workspace"]["package"]
 VERSION, LICENSE, REPOSITORY = PACKAGE["version"], PACKAGE["license"], PACKAGE["repository"]
-SUMMARY = manifest("node/dist.toml")["package"]["description"]
+SUMMARY = manifest("node/cli/dist.toml")["package"]["description"]

@@ -101,7 +101,7 @@ def debian(archive: Archive, shared: Files, out: Path):
     files = {
         "etc/everlog/everlog.toml": (HERE / "everlog.toml").read_bytes(),
         "usr/bin/everlog": archive.binary,
-        "usr/lib/systemd/system/everlog.service": (ROOT / "node/src/cli/init/everlog.service").read_bytes(),
+        "usr/lib/systemd/system/everlog.service": (ROOT / "node/cli/src/init/everlog.service").read_bytes(),
         "usr/share/doc/everlog/copyright": b"\n\n".join([LICENSE.encode(), *archive.licenses.values()]),
         **below("usr/share", shared),
     }

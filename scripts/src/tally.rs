@@ -282,13 +282,13 @@ mod tests {
     #[test]
     fn a_nextest_failure_counts_once() {
         let tally = read(&[
-            "        FAIL [   1.500s] (1/3) everlog-node::cluster kill::one",
+            "        FAIL [   1.500s] (1/3) everlog-cli::cluster kill::one",
             "    test kill::one ... FAILED",
             "    test result: FAILED. 0 passed; 1 failed; 0 ignored",
-            "        PASS [   2.000s] (2/3) everlog-node::cluster kill::two",
-            "     TIMEOUT [ 600.000s] (3/3) everlog-node::cluster kill::three",
+            "        PASS [   2.000s] (2/3) everlog-cli::cluster kill::two",
+            "     TIMEOUT [ 600.000s] (3/3) everlog-cli::cluster kill::three",
             "     Summary [ 601.000s] 3 tests run: 1 passed (1 slow), 1 failed, 1 timed out, 1400 skipped",
-            "        FAIL [   1.500s] (1/3) everlog-node::cluster kill::one",
+            "        FAIL [   1.500s] (1/3) everlog-cli::cluster kill::one",
         ]);
         assert_eq!(tally.to_string(), "1 passed, 2 failed, 0 skipped");
         assert_eq!(tally.failures, ["part: kill::one", "part: kill::three"]);

@@ -19,10 +19,10 @@ use crate::{
 pub const BUILD_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// The Cargo feature that enables everything optional in the server.
-pub const FULL: &str = "--features=everlog-node/full";
+pub const FULL: &str = "--features=everlog-cli/full";
 
 /// Selects all code. Every target then shares the features of its dependencies, so that each is built once.
-pub const ALL_CODE: [&str; 2] = ["--workspace", "--features=everlog-node/full,everlog-client/examples"];
+pub const ALL_CODE: [&str; 2] = ["--workspace", "--features=everlog-cli/full,everlog-client/examples"];
 /// The build that the full CI tests.
 pub const CI_BUILD: [&str; 3] = ["--profile=ci", ALL_CODE[0], ALL_CODE[1]];
 
@@ -42,7 +42,7 @@ pub fn ci_binary(workspace: &Workspace, name: &str) -> Result<PathBuf> {
 
 /// Builds the server as it is packaged, and returns its path.
 pub fn packaged_server(workspace: &Workspace) -> Result<PathBuf> {
-    binary(workspace, "everlog", &["--profile=dist", "--package=everlog-node", FULL])
+    binary(workspace, "everlog", &["--profile=dist", "--package=everlog-cli", FULL])
 }
 
 /// Runs `cargo build --bin NAME` with further arguments, and returns the path of the binary.

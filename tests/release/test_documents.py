@@ -34,7 +34,7 @@ def test_untested_block(block):
 
 def test_the_guide_quotes_the_test_of_the_kit():
     with blocks_of("docs/testing.md", "test_the_guide_quotes_the_test_of_the_kit") as take:
-        assert take("env.skip") in (ROOT / "client/testing/tests/scenarios/guide/subscription.rs").read_text()
+        assert take("env.skip") in (ROOT / "node/testing/tests/scenarios/guide/subscription.rs").read_text()
 
 
 def test_the_site_has_every_page():

@@ -1,6 +1,6 @@
 //! Connection settings from `temporal.toml` and `TEMPORAL_*` variables, as the official SDKs and the CLI read them.
 //!
-//! The `everlog` binary compiles this file too, through a symbolic link, so it uses nothing else of this crate.
+//! Public only for the `everlog` binary, which reads the same settings. It may change in any release.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -12,28 +12,27 @@ use serde::Deserialize;
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7233";
 
 /// Environment variables.
-pub(super) type Variables = BTreeMap<OsString, OsString>;
+pub type Variables = BTreeMap<OsString, OsString>;
 
 /// The settings that a profile and the variables add up to.
-pub(super) struct Config {
-    pub(super) addresses: Vec<String>,
-    pub(super) namespace: Option<String>,
-    pub(super) api_key: Option<String>,
-    pub(super) headers: BTreeMap<String, String>,
-    pub(super) tls: Tls,
-    pub(super) has_codec_server: bool,
+pub struct Config {
+    pub addresses: Vec<String>,
+    pub namespace: Option<String>,
+    pub api_key: Option<String>,
+    pub headers: BTreeMap<String, String>,
+    pub tls: Tls,
+    pub has_codec_server: bool,
 }
 
 /// TLS settings.
 #[derive(Clone, Default)]
-#[allow(dead_code, reason = "nothing reads them without the feature `tls`")]
-pub(crate) struct Tls {
+pub struct Tls {
     /// The CA certificate (PEM) that replaces the system's roots.
-    pub(crate) authority: Option<String>,
+    pub authority: Option<String>,
     /// The client certificate and its private key (PEM).
-    pub(crate) identity: Option<(String, String)>,
+    pub identity: Option<(String, String)>,
     /// The server name to verify, if it differs from the host of the address.
-    pub(crate) domain: Option<String>,
+    pub domain: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -76,7 +75,8 @@ struct CodecTable {
 }
 
 /// Loads a profile, by default that of `TEMPORAL_PROFILE`, and overrides it with the variables.
-pub(super) fn load(name: Option<&str>, variables: &Variables) -> Result<Config, String> {
+#[doc(hidden)]
+pub fn load(name: Option<&str>, variables: &Variables) -> Result<Config, String> {
     let selected = variable(variables, "TEMPORAL_PROFILE").map(|name| name.to_string_lossy());
     let mut profile = Profile::read(path(variables).unwrap_or_default(), name.or(selected.as_deref()))?;
     profile.grpc_meta =

@@ -25,7 +25,8 @@ fn the_readme_quotes_the_example() {
 
 #[test]
 fn the_readme_quotes_the_test_that_kills_leaders() {
-    let source = include_str!("../../testing/tests/scenarios/cluster.rs");
+    let source =
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../node/testing/tests/scenarios/cluster.rs"));
     let test = &source[source.find("#[everlog_testing::test").expect("a test")..];
     assert!(
         FRONT_PAGE.contains(&format!("```rust\n{test}```\n")),

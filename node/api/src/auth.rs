@@ -5,16 +5,6 @@
 //! log.
 
 pub mod api_key;
-#[cfg(feature = "server")]
-pub(crate) mod jws;
-#[cfg(feature = "server")]
-mod jwt;
-#[cfg(not(feature = "server"))]
-mod no_jwt;
-#[cfg(not(feature = "server"))]
-use no_jwt as jwt;
-#[cfg(feature = "server")]
-pub(crate) mod key_set;
 mod revocation;
 pub mod signature;
 
@@ -23,8 +13,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use everlog_common::{
     audit,
     config::{self, Mode},
+    remote::Remote,
     tenant::Tenant,
-    tls::Remote,
 };
 use everlog_engine::base::{
     access::{Permission, Principal, Role},
@@ -56,11 +46,33 @@ pub enum Requirement {
     Role(Role),
 }
 
+/// Verifies JSON Web Tokens. `everlog-server` implements it.
+#[tonic::async_trait]
+pub trait TokenVerifier: Send + Sync {
+    async fn verify(&self, token: &str) -> Result<Claims, Status>;
+}
+
+/// The public keys of a token's issuer.
+#[tonic::async_trait]
+pub trait IssuerKeys: Send + Sync {
+    /// Resolves once the signature of a verified token is no longer accepted.
+    async fn withdrawn(self: Arc<Self>, token: &str);
+}
+
+/// The claims of a verified token.
+pub struct Claims {
+    pub name: String,
+    pub permissions: Vec<String>,
+    pub groups: Vec<String>,
+    /// The key set that verified them.
+    pub keys: Arc<dyn IssuerKeys>,
+}
+
 pub struct Authenticator {
     /// Notified when this node applies a change of the API keys.
     keys_changed: Arc<Notify>,
     config: config::Auth,
-    jwt: Option<jwt::Verifier>,
+    jwt: Option<Box<dyn TokenVerifier>>,
 }
 
 /// The identity and permissions of the client that makes a call.
@@ -88,18 +100,13 @@ pub enum Credential {
 #[derive(Clone)]
 pub struct SignedToken {
     text: Arc<str>,
-    keys: Arc<jwt::KeySet>,
+    keys: Arc<dyn IssuerKeys>,
 }
 
 impl Authenticator {
-    /// Returns `None` if authorization is off.
-    pub fn new(config: Option<&config::Auth>) -> anyhow::Result<Option<Authenticator>> {
-        let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
-        Ok(Some(Authenticator {
-            jwt: jwt::Verifier::new(&config.jwt)?,
-            config,
-            keys_changed: Arc::default(),
-        }))
+    /// Without a verifier, every bearer token must be an API key.
+    pub fn new(config: config::Auth, jwt: Option<Box<dyn TokenVerifier>>) -> Authenticator {
+        Authenticator { jwt, config, keys_changed: Arc::default() }
     }
 
     /// Returns the caller's principal, permissions and credential. A token or key takes precedence over a certificate.
@@ -231,7 +238,7 @@ impl Caller {
     }
 
     /// Returns whether one of the caller's permissions suits, or roles are not enforced.
-    pub(crate) fn has(&self, suits: impl Fn(&Permission) -> bool) -> bool {
+    pub fn has(&self, suits: impl Fn(&Permission) -> bool) -> bool {
         match self {
             Caller::Checked { permissions, is_enforced: true, .. } => permissions.iter().any(suits),
             Caller::Checked { .. } | Caller::Trusted(_) => true,

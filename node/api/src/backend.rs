@@ -1,7 +1,7 @@
 //! The interface between the public API and the rest of the node: one small trait per role.
 //!
 //! Handlers decode, validate and route requests, and reach logs, shards and queues only through these traits. The
-//! node implements them in `server/backend.rs`; the tests of this crate use a fake.
+//! node implements them in `lifecycle/backend.rs`; the tests of this crate use a fake.
 //!
 //! | Trait          | Role                                                       |
 //! | -------------- | ---------------------------------------------------------- |
@@ -47,17 +47,17 @@ use crate::status;
 /// Handles to the roles of the node behind the API.
 #[derive(Clone)]
 pub struct Backend {
-    pub(crate) node: Arc<dyn LocalNode>,
-    pub(crate) shards: Arc<dyn Shards>,
-    pub(crate) metadata: Arc<dyn Metadata>,
-    pub(crate) matching: Arc<dyn Matching>,
-    pub(crate) load: Arc<dyn Load>,
-    pub(crate) versioning: Arc<dyn Versioning>,
-    pub(crate) usage: Arc<dyn Usage>,
-    pub(crate) waits: Arc<dyn Waits>,
-    pub(crate) workers: Arc<dyn Workers>,
-    pub(crate) visibility: Arc<dyn Visibility>,
-    pub(crate) event_log: Arc<dyn EventLog>,
+    pub node: Arc<dyn LocalNode>,
+    pub shards: Arc<dyn Shards>,
+    pub metadata: Arc<dyn Metadata>,
+    pub matching: Arc<dyn Matching>,
+    pub load: Arc<dyn Load>,
+    pub versioning: Arc<dyn Versioning>,
+    pub usage: Arc<dyn Usage>,
+    pub waits: Arc<dyn Waits>,
+    pub workers: Arc<dyn Workers>,
+    pub visibility: Arc<dyn Visibility>,
+    pub event_log: Arc<dyn EventLog>,
 }
 
 impl Backend {

@@ -126,7 +126,7 @@ pub(super) fn forwarded_metadata(headers: &HeaderMap) -> MetadataMap {
 }
 
 /// Parses the `grpc-timeout` header: up to eight digits and a unit.
-pub(super) fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
+pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     const DIGITS_MAX: usize = 8;
     let Some(value) = headers.get(GRPC_TIMEOUT) else { return Ok(None) };
     let malformed = || Status::internal("malformed grpc-timeout");

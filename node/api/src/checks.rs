@@ -4,19 +4,13 @@
 
 pub mod addresses;
 pub mod dynamic_config;
-pub(crate) mod footprint;
+pub mod footprint;
 pub(crate) mod ids;
 pub mod in_flight;
 pub mod nesting;
-#[cfg(not(feature = "server"))]
-pub(crate) mod no_url;
 pub mod pages;
 pub mod quota;
 pub mod rate;
 pub mod search_attributes;
-#[cfg(feature = "server")]
-pub(crate) mod url;
-#[cfg(not(feature = "server"))]
-pub(crate) use no_url as url;
 pub(crate) mod validate;
 pub mod version;

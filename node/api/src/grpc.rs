@@ -1,6 +1,6 @@
 //! The gRPC server: framing ([`wire`]), compression, metrics, and admission and dispatch ([`service`]).
 
-pub(crate) mod gzip;
+pub mod gzip;
 pub mod metrics;
 pub mod service;
 pub mod wire;

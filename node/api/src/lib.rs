@@ -1,4 +1,4 @@
-//! The public API of a node: Temporal's gRPC services, their HTTP transcoding, Nexus over HTTP, and the Web UI.
+//! The public API of a node: Temporal's gRPC services. `everlog-server` adds HTTP and the Web UI on top of it.
 //!
 //! Every call follows the same path:
 //!
@@ -12,15 +12,11 @@
 //! responses with history are assembled from stored bytes. This crate knows nothing about Raft logs, shard tasks or
 //! queues; it reaches them only through the traits in [`backend`].
 
-#![cfg_attr(not(feature = "server"), allow(dead_code, reason = "its users are left out"))]
-
 pub mod auth;
 pub mod backend;
 pub mod call;
 pub mod checks;
 pub mod grpc;
-#[cfg(feature = "server")]
-pub mod http;
 pub mod methods;
 pub mod nexus;
 pub mod proto;
@@ -29,15 +25,11 @@ pub mod route;
 pub mod shared;
 pub mod status;
 mod system_endpoint;
-#[cfg(feature = "server")]
-pub mod ui;
-#[cfg(feature = "server")]
-mod web;
 
 #[cfg(test)]
 mod scenarios;
-#[cfg(test)]
-mod testing;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 
 use std::sync::Arc;
 
@@ -48,7 +40,10 @@ pub use self::system_endpoint::SystemEndpoint;
 use self::{
     auth::Authenticator,
     backend::Backend,
-    checks::{dynamic_config::DynamicConfig, in_flight::InFlightBytes, pages::PageBuffers, quota::Quotas},
+    checks::{
+        addresses::UrlChecker, dynamic_config::DynamicConfig, in_flight::InFlightBytes, pages::PageBuffers,
+        quota::Quotas,
+    },
     grpc::service::{EventApi, InspectApi, OperatorApi, TestApi, WorkflowApi},
     shared::{Observer, Shared},
 };
@@ -63,6 +58,7 @@ impl Frontend {
     pub fn new(
         backend: Backend,
         authenticator: Option<Authenticator>,
+        url_checker: Option<Box<dyn UrlChecker>>,
         dynamic: Arc<DynamicConfig>,
         quotas: Arc<Quotas>,
         observer: Arc<dyn Observer>,
@@ -79,22 +75,24 @@ impl Frontend {
                 quotas,
                 large_requests: Default::default(),
                 authenticator,
+                url_checker,
             }),
         }
     }
 
-    /// Returns the gRPC services of the public port: the API and reflection. The node adds the health service.
-    pub fn routes(&self) -> anyhow::Result<Routes> {
-        #[cfg(feature = "server")]
-        let routes = self.reflection()?;
-        #[cfg(not(feature = "server"))]
-        let routes = Routes::default();
-        Ok(routes
+    /// The state that the calls of all protocols share.
+    pub fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
+    /// Adds the gRPC services of the public port to `routes`.
+    pub fn add_services(&self, routes: Routes) -> Routes {
+        routes
             .add_service(WorkflowApi::public(self.shared.clone()))
             .add_service(OperatorApi::public(self.shared.clone()))
             .add_service(EventApi::public(self.shared.clone()))
             .add_service(InspectApi::public(self.shared.clone()))
-            .add_service(TestApi::public(self.shared.clone())))
+            .add_service(TestApi::public(self.shared.clone()))
     }
 
     pub fn system_endpoint(&self) -> SystemEndpoint {

@@ -1,6 +1,6 @@
 //! Protobuf reflection for the public API: service names, descriptors, and the canonical JSON mapping.
 
-pub(crate) use everlog_proto::json::POOL;
+pub use everlog_proto::json::POOL;
 pub use everlog_proto::json::from_str as message_of_json;
 
 pub const WORKFLOW_SERVICE: &str = "temporal.api.workflowservice.v1.WorkflowService";

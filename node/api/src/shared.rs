@@ -3,8 +3,8 @@
 use std::{sync::Arc, time::Duration};
 
 use everlog_common::{
+    remote::Remote,
     tenant::{CallBudgets, Tenant},
-    tls::Remote,
 };
 use everlog_engine::{
     base::{access::Role, codec::Proto, reject::Reject, time::proto_duration},
@@ -18,6 +18,7 @@ use crate::{
     auth::{Authenticator, Caller, Requirement, signature::Signer},
     backend::{Backend, CallError, DEFAULT_NAMESPACE},
     checks::{
+        addresses::{NO_HTTP, UrlChecker},
         dynamic_config::{ApiLimits, DynamicConfig},
         in_flight::{InFlightBytes, LargeRequestLimiter},
         pages::PageBuffers,
@@ -63,6 +64,7 @@ pub struct Shared {
     pub rates: RateLimits,
     pub quotas: Arc<Quotas>,
     pub authenticator: Option<Authenticator>,
+    pub(crate) url_checker: Option<Box<dyn UrlChecker>>,
     pub calls: CallBudgets,
     pub in_flight: InFlightBytes,
     pub large_requests: LargeRequestLimiter,
@@ -75,7 +77,7 @@ impl Shared {
     }
 
     /// Holds a call back while a starting node may have outdated settings.
-    pub(crate) async fn wait_for_settings(&self) -> Result<(), Status> {
+    pub async fn wait_for_settings(&self) -> Result<(), Status> {
         if self.dynamic.is_loaded() {
             return Ok(());
         }
@@ -121,7 +123,7 @@ impl Shared {
 
     /// Returns the tenant of a call, and moves its charges there. That is `namespace`, if the caller has a role in it.
     /// `namespace` is empty while it is unknown, and `client` is `None` for a forwarded call.
-    pub(crate) fn tenant(
+    pub fn tenant(
         &self,
         caller: &Caller,
         client: Option<&Remote>,
@@ -141,7 +143,7 @@ impl Shared {
     }
 
     /// Runs `wait`, unless the caller loses `requirement` in `namespace` first.
-    pub(crate) async fn until_revoked<T>(
+    pub async fn until_revoked<T>(
         &self,
         caller: &Caller,
         requirement: Requirement,
@@ -154,6 +156,11 @@ impl Shared {
             denial = revoked => Err(denial),
             done = wait => Ok(done),
         }
+    }
+
+    /// Fails on a node that cannot send requests to URLs.
+    pub(crate) fn url_checker(&self) -> Result<&dyn UrlChecker, String> {
+        self.url_checker.as_deref().ok_or_else(|| NO_HTTP.to_owned())
     }
 
     pub fn signer(&self) -> Signer {
@@ -208,7 +215,7 @@ impl Shared {
     }
 
     /// Counts a call against the rate limits of its namespace and of the node.
-    pub(crate) fn check_rates(&self, namespace: &Namespace, class: Class) -> Result<(), Status> {
+    pub fn check_rates(&self, namespace: &Namespace, class: Class) -> Result<(), Status> {
         let (api, now) = (self.api(&namespace.name), self.backend.node.now());
         let admits = |id: &str, class, limit: &RateLimit| {
             self.rates.admit(id, class, limit.of_node(|| self.cluster().active_members().count()), now)

@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Weak};
 
-use everlog_common::tls::Remote;
+use everlog_common::remote::Remote;
 use everlog_engine::{
     base::codec::Proto,
     workflow::nexus::{Outcome, REQUEST_TIMEOUT, callback::OperationRef, links},

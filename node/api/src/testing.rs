@@ -64,40 +64,40 @@ use crate::{
     shared::{NoObserver, Shared},
 };
 
-pub(super) const NAMESPACE: &str = "default";
-pub(super) const NAMESPACE_ID: &str = "1d4e24a4-6d54-4b0f-8a54-4b3b1a9f0001";
-pub(super) const OTHER: &str = "other";
-pub(super) const OTHER_ID: &str = "1d4e24a4-6d54-4b0f-8a54-4b3b1a9f0002";
-pub(super) const RUN_ID: &str = "6b1d7c0a-53a1-4c0e-9d5e-2f3a4b5c6d7e";
+pub const NAMESPACE: &str = "default";
+pub const NAMESPACE_ID: &str = "1d4e24a4-6d54-4b0f-8a54-4b3b1a9f0001";
+pub const OTHER: &str = "other";
+pub const OTHER_ID: &str = "1d4e24a4-6d54-4b0f-8a54-4b3b1a9f0002";
+pub const RUN_ID: &str = "6b1d7c0a-53a1-4c0e-9d5e-2f3a4b5c6d7e";
 
 type Replies = dyn Fn(&WorkflowRequest) -> Result<Reply, CallError> + Send + Sync;
 
 /// A backend that records requests and returns scripted replies.
-pub(super) struct Fake {
+pub struct Fake {
     /// The results of successive `locate` calls. The last one repeats.
-    pub(super) places: Mutex<VecDeque<Place>>,
-    pub(super) replies: Box<Replies>,
-    pub(super) requests: Mutex<Vec<WorkflowRequest>>,
+    pub places: Mutex<VecDeque<Place>>,
+    pub replies: Box<Replies>,
+    pub requests: Mutex<Vec<WorkflowRequest>>,
     /// Requests to standalone activities and operations.
-    pub(super) standalone_requests: Mutex<Vec<StandaloneRequest>>,
+    pub standalone_requests: Mutex<Vec<StandaloneRequest>>,
     /// Responses to forwarded calls, in order.
-    pub(super) forwards: Mutex<VecDeque<Result<Bytes, Status>>>,
-    pub(super) forwarded: Mutex<Vec<(u64, &'static str, Bytes, MetadataMap)>>,
+    pub forwards: Mutex<VecDeque<Result<Bytes, Status>>>,
+    pub forwarded: Mutex<Vec<(u64, &'static str, Bytes, MetadataMap)>>,
     /// Whether forwarded calls hang forever.
-    pub(super) hangs: bool,
+    pub hangs: bool,
     /// Whether local calls run into their deadlines.
-    pub(super) is_slow: bool,
-    pub(super) is_low_on_disk: bool,
-    pub(super) is_low_on_memory: bool,
+    pub is_slow: bool,
+    pub is_low_on_disk: bool,
+    pub is_low_on_memory: bool,
     /// The history of every run: one list of event ids per row.
-    pub(super) rows: Vec<Vec<i64>>,
-    pub(super) task: Option<WorkflowTaskReply>,
-    pub(super) polls: Mutex<Vec<Poll>>,
-    pub(super) queries: Mutex<Vec<String>>,
+    pub rows: Vec<Vec<i64>>,
+    pub task: Option<WorkflowTaskReply>,
+    pub polls: Mutex<Vec<Poll>>,
+    pub queries: Mutex<Vec<String>>,
     /// Changed by the engine's own state machine, without a log.
-    pub(super) cluster: Mutex<Cluster>,
+    pub cluster: Mutex<Cluster>,
     /// Namespaces that were committed elsewhere, and become visible on this node only after a refresh.
-    pub(super) unapplied: Mutex<Vec<Namespace>>,
+    pub unapplied: Mutex<Vec<Namespace>>,
 }
 
 impl Default for Fake {
@@ -127,7 +127,7 @@ impl Default for Fake {
     }
 }
 
-pub(super) fn namespace(name: &str, id: &str) -> Namespace {
+pub fn namespace(name: &str, id: &str) -> Namespace {
     Namespace {
         id: id.to_owned(),
         name: name.to_owned(),
@@ -144,12 +144,12 @@ pub(super) fn namespace(name: &str, id: &str) -> Namespace {
 }
 
 /// Returns an event that has only its ids set.
-pub(super) fn event(event_id: i64) -> HistoryEvent {
+pub fn event(event_id: i64) -> HistoryEvent {
     HistoryEvent { event_id, task_id: 1000 + event_id, ..HistoryEvent::default() }
 }
 
 /// Returns a successful reply to `request`.
-pub(super) fn done(request: &WorkflowRequest) -> Reply {
+pub fn done(request: &WorkflowRequest) -> Reply {
     match request {
         WorkflowRequest::Signal(_) => Reply::Signaled { run_id: RUN_ID.to_owned() },
         _ => Reply::Done,
@@ -157,7 +157,7 @@ pub(super) fn done(request: &WorkflowRequest) -> Reply {
 }
 
 /// Returns a run with `events` events. Its history is in `Fake::rows`.
-pub(super) fn run(events: i64, status: WorkflowExecutionStatus) -> Execution {
+pub fn run(events: i64, status: WorkflowExecutionStatus) -> Execution {
     let key = WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID);
     Execution {
         next_event_id: events + 1,
@@ -168,7 +168,7 @@ pub(super) fn run(events: i64, status: WorkflowExecutionStatus) -> Execution {
 }
 
 /// Like [`run`], with a started workflow task.
-pub(super) fn with_started_task(events: i64, attempt: i32) -> StateReply {
+pub fn with_started_task(events: i64, attempt: i32) -> StateReply {
     let written = attempt == 1;
     let scheduled_event_id = if written { events } else { events + 1 };
     let task = WorkflowTask { scheduled_event_id, attempt, written, ..WorkflowTask::default() };
@@ -183,7 +183,7 @@ pub(super) fn with_started_task(events: i64, attempt: i32) -> StateReply {
     StateReply { execution: Arc::new(execution), started: Some(started), speculative: None, is_current: true }
 }
 
-pub(super) fn state(execution: Execution) -> Reply {
+pub fn state(execution: Execution) -> Reply {
     Reply::State(StateReply {
         execution: Arc::new(execution),
         started: None,
@@ -193,50 +193,51 @@ pub(super) fn state(execution: Execution) -> Reply {
 }
 
 impl Fake {
-    pub(super) fn serve(self) -> Server {
+    pub fn serve(self) -> Server {
         self.serve_with(DynamicConfig::default())
     }
 
-    pub(super) fn serve_with(self, dynamic: DynamicConfig) -> Server {
+    pub fn serve_with(self, dynamic: DynamicConfig) -> Server {
         let fake = Arc::new(self);
         dynamic.set_loaded();
         let dynamic = Arc::new(dynamic);
         let quotas = Arc::new(Quotas::new(dynamic.clone()));
-        let frontend = Frontend::new(Backend::new(fake.clone()), None, dynamic, quotas, Arc::new(NoObserver));
+        let frontend =
+            Frontend::new(Backend::new(fake.clone()), None, None, dynamic, quotas, Arc::new(NoObserver));
         Server { fake, shared: frontend.shared, headers: HashMap::new(), node: false }
     }
 }
 
 /// A frontend on a fake backend, with a client for it.
-pub(super) struct Server {
-    pub(super) fake: Arc<Fake>,
-    pub(super) shared: Arc<Shared>,
+pub struct Server {
+    pub fake: Arc<Fake>,
+    pub shared: Arc<Shared>,
     headers: HashMap<&'static str, String>,
     node: bool,
 }
 
 /// The error of a failed call.
 #[derive(Debug, PartialEq)]
-pub(super) struct Rejected {
-    pub(super) code: Code,
-    pub(super) message: String,
-    pub(super) headers: http::HeaderMap,
+pub struct Rejected {
+    pub code: Code,
+    pub message: String,
+    pub headers: http::HeaderMap,
 }
 
 impl Server {
     /// Adds a header to all calls.
-    pub(super) fn with(mut self, name: &'static str, value: &str) -> Server {
+    pub fn with(mut self, name: &'static str, value: &str) -> Server {
         self.headers.insert(name, value.to_owned());
         self
     }
 
     /// Makes calls arrive as if a peer had forwarded them.
-    pub(super) fn called_by_node(mut self) -> Server {
+    pub fn called_by_node(mut self) -> Server {
         self.node = true;
         self
     }
 
-    pub(super) async fn call<M: Message + Default>(
+    pub async fn call<M: Message + Default>(
         &self,
         method: &str,
         request: &impl Message,
@@ -245,7 +246,7 @@ impl Server {
         Ok(M::decode(response).expect("the response has the expected type"))
     }
 
-    pub(super) async fn call_raw(&self, method: &str, message: Bytes) -> Result<Bytes, Rejected> {
+    pub async fn call_raw(&self, method: &str, message: Bytes) -> Result<Bytes, Rejected> {
         let mut framed = BytesMut::new();
         framed.put_u8(0);
         framed.put_u32(message.len() as u32);
@@ -276,7 +277,7 @@ impl Server {
     }
 
     /// Makes a call and returns its error message, or an empty string on success.
-    pub(super) async fn rejection(&self, method: &str, request: &impl Message) -> String {
+    pub async fn rejection(&self, method: &str, request: &impl Message) -> String {
         match self.call_raw(method, request.encode_to_vec().into()).await {
             Ok(_) => String::new(),
             Err(rejected) => rejected.message,
@@ -568,7 +569,7 @@ impl EventLog for Fake {
 }
 
 /// Encodes and signs a task token.
-pub(crate) fn signed(token: &TaskToken) -> Vec<u8> {
+pub fn signed(token: &TaskToken) -> Vec<u8> {
     let mut bytes = token.encode();
     Signer::of(&Cluster::initial(1)).sign(&mut bytes);
     bytes

@@ -10,6 +10,8 @@ use std::{
 use anyhow::{Context, Result};
 use clap::Args;
 use everlog_engine::base::time::Time;
+use everlog_proto::cluster::{AuditRecord, ReadAuditLogReply, ReadAuditLogRequest};
+use everlog_runtime::services::audit::AuditCursor;
 use serde_json::json;
 
 use super::{
@@ -18,8 +20,6 @@ use super::{
     print_error,
     server::runtime,
 };
-use everlog_node::services::audit::AuditCursor;
-use everlog_proto::cluster::{AuditRecord, ReadAuditLogReply, ReadAuditLogRequest};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Failed reads to tolerate, since a shard may be electing a leader.

@@ -5,7 +5,13 @@ use std::{io::Write, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
+use everlog_common::{clock::Clock, config::Backup, encryption::Encryption};
 use everlog_proto::cluster::{BackupRequest, BackupStatusReply, BackupStatusRequest};
+use everlog_server::admin::backup::{
+    self,
+    file::{Header, Summary},
+    target::Target,
+};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
@@ -16,12 +22,6 @@ use super::{
     progress::Progress,
     server::{NodeOptions, runtime},
 };
-use everlog_common::{clock::Clock, config::Backup, encryption::Encryption};
-use everlog_node::admin::backup::{
-    self,
-    file::{Header, Summary},
-    target::Target,
-};
 
 /// Tolerated clock skew between this machine and a node.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
@@ -30,8 +30,24 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 pub(super) struct Options {
     #[command(flatten)]
     node: AnyNode,
-    #[command(flatten)]
-    keys: Encryption,
+    /// A file with one master key per line: 32 bytes in Base64. The first one encrypts.
+    #[arg(
+        long,
+        global = true,
+        default_value = "",
+        hide_default_value = true,
+        env = "EVERLOG__ENCRYPTION__KEY_FILE"
+    )]
+    key_file: String,
+    /// A shell command that prints the same.
+    #[arg(
+        long,
+        global = true,
+        default_value = "",
+        hide_default_value = true,
+        env = "EVERLOG__ENCRYPTION__KEY_COMMAND"
+    )]
+    key_command: String,
     #[command(flatten)]
     output: Output,
     #[command(subcommand)]
@@ -73,9 +89,10 @@ pub(super) struct Restore {
     output: Output,
 }
 
-pub(super) fn run(Options { node, keys, output, command }: Options) -> Result<()> {
+pub(super) fn run(Options { node, key_file, key_command, output, command }: Options) -> Result<()> {
     let runtime = runtime()?;
     let _within = runtime.enter();
+    let keys = Encryption { key_file, key_command };
     let keys = &match node.node_config()? {
         Some(config) if keys == Encryption::default() => config.encryption,
         _ => keys,

@@ -3,8 +3,6 @@
 mod options;
 // A symbolic link into the Rust client, which a server does not depend on.
 #[expect(dead_code, reason = "no command decodes payloads")]
-mod profile;
-
 use std::{
     net::ToSocketAddrs as _,
     path::PathBuf,
@@ -14,6 +12,9 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::Args;
+use everlog_client::client::profile;
+use everlog_common::{config::Config, limits::PEER_MESSAGE_BYTES_MAX};
+use everlog_server::tls;
 use http_body_util::BodyExt as _;
 use prost::Message;
 use tokio::time::{self, Instant, sleep};
@@ -21,7 +22,7 @@ use tonic::{Code, Request, Status, client::Grpc, metadata::AsciiMetadataValue};
 use tonic_prost::ProstCodec;
 
 use super::{node_file, print_error};
-use everlog_common::{config::Config, limits::PEER_MESSAGE_BYTES_MAX, tls};
+
 pub(super) use options::Connection;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,12 +11,16 @@ mod recover;
 mod transfers;
 mod vouch;
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
 
 use clap::{Args, Subcommand};
 use everlog_proto::cluster as proto;
+use everlog_raft::transport::STATUS_TIMEOUT;
+use everlog_runtime::admin::service::status_json;
 use serde_json::json;
 
 use super::{
@@ -25,8 +29,7 @@ use super::{
     output::Output,
     server::runtime,
 };
-use everlog_node::admin::service::status_json;
-use everlog_raft::transport::STATUS_TIMEOUT;
+
 pub(super) use members::members_json;
 
 /// How long to wait for a newly started node to listen.

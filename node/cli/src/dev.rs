@@ -12,15 +12,15 @@ use std::{
 };
 
 use clap::Args;
-use everlog_proto::api::enums::v1::IndexedValueType;
-
-use crate::cli::{reload::Hangups, run_node, runtime, signalled, start_log, stdin_closed};
 use everlog_api::backend::DEFAULT_NAMESPACE;
-use everlog_common::config::{self, Config, LogFormat, Member};
-use everlog_common::time_skipping::Skips;
-use everlog_node::{
-    runtime::cluster::Bootstrap, runtime::time_skipping::TestClock, server::application::Everlog,
+use everlog_common::{
+    config::{self, Config, LogFormat, Member},
+    time_skipping::Skips,
 };
+use everlog_proto::api::enums::v1::IndexedValueType;
+use everlog_runtime::drivers::{cluster::Bootstrap, time_skipping::TestClock};
+
+use crate::{reload::Hangups, run_node, runtime, signalled, start_log, stdin_closed};
 
 mod children;
 mod data_dir;
@@ -102,8 +102,8 @@ pub(super) struct Options {
     #[arg(long, default_value = "warn")]
     log_level: String,
     /// Log format.
-    #[arg(long, value_enum, default_value_t)]
-    log_format: LogFormat,
+    #[arg(long, value_parser = ["text", "json"], default_value = "text")]
+    log_format: String,
     /// Set a configuration key. Can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -157,7 +157,7 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
     let unchanged = configs[0].clone();
     hangups.reload(&runtime, configs[0].clone(), move || Ok(unchanged.clone()));
     if let [config] = configs.as_slice() {
-        let mut application = Everlog::default().with_bootstrap(options.bootstrap());
+        let mut application = everlog_server::application().with_bootstrap(options.bootstrap());
         if options.time_skipping {
             let skips = if options.unlocked { Skips::Always } else { Skips::Unlocked };
             application = application.with_time_skipping(TestClock::new(skips));
@@ -223,7 +223,7 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
     assignments.extend(options.set.iter().cloned());
     let mut configs = Vec::new();
     for node in 0..options.nodes {
-        let mut config = config::load(None, std::env::vars(), &assignments)?;
+        let mut config = everlog_server::config::load(None, std::env::vars(), &assignments)?;
         config.node_id = u64::from(node) + 1;
         config.data_dir =
             if options.nodes == 1 { data.to_owned() } else { data.join(format!("node-{}", node + 1)) };
@@ -243,7 +243,8 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         }
         config.peer.listen = chosen(port(options.peer_port, PORT_STEP, node)?)?;
         config.metrics.listen = chosen(port(options.metrics_port, 2 * PORT_STEP, node)?)?;
-        config.log = config::Log { format: options.log_format, level: options.log_level.clone() };
+        let format = if options.log_format == "json" { LogFormat::Json } else { LogFormat::Text };
+        config.log = config::Log { format, level: options.log_level.clone() };
         config.bootstrap_expect = usize::from(options.nodes);
         if options.nodes > 1 {
             config.peers = members.clone();

@@ -11,6 +11,7 @@ use std::{
 
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
+use everlog_api::{checks::dynamic_config, proto::EVENT_SERVICE};
 use everlog_engine::base::time::proto_duration;
 use everlog_proto::{
     api::enums::v1::EventType,
@@ -18,6 +19,7 @@ use everlog_proto::{
         Event, ReadEventsRequest, ReadEventsResponse, UpdateEventLogRequest, UpdateEventLogResponse,
     },
 };
+use everlog_server::http::json_of_event;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -27,7 +29,6 @@ use super::{
     output::Output,
     runtime,
 };
-use everlog_api::{checks::dynamic_config, http::json_of_event, proto::EVENT_SERVICE};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {

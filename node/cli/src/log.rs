@@ -130,7 +130,7 @@ struct Warnings;
 impl<S: Subscriber> Layer<S> for Warnings {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         if *event.metadata().level() <= Level::WARN {
-            everlog_node::admin::diagnostics::record_warning(event);
+            everlog_server::admin::diagnostics::record_warning(event);
         }
     }
 }

@@ -1,21 +1,20 @@
-//! The command-line interface.
+//! The `everlog` binary: the command-line interface.
 //!
 //! A command either runs a node (`dev`, `server`) or calls one (`cluster`); `config` prints the effective
 //! configuration, and `replay` tests a worker. Every failure is one line on standard error and a non-zero exit code.
 
-use std::io::Write as _;
-use std::path::PathBuf;
-use std::process::ExitCode;
+// `println!` panics on a closed pipe; `outln!` does not.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+use std::{io::Write as _, path::PathBuf, process::ExitCode};
 
 use clap::{Args, CommandFactory as _, Parser, Subcommand};
-
 use everlog_common::config::{self, Config};
-use everlog_node::server::Application as _;
-use everlog_node::server::application::Everlog;
+use everlog_runtime::lifecycle::Application as _;
 
 /// Like `println!`, but does not panic on a closed pipe, as with `everlog ... | head`.
 macro_rules! outln {
-    ($($text:tt)*) => { $crate::cli::print(format_args!("{}\n", format_args!($($text)*))) };
+    ($($text:tt)*) => { $crate::print(format_args!("{}\n", format_args!($($text)*))) };
 }
 
 mod audit;
@@ -52,6 +51,12 @@ mod version;
 
 pub(crate) use log::start_log;
 pub(crate) use server::{run_node, runtime, signalled, stdin_closed};
+
+/// With the system allocator, allocation took an eighth of a busy node's CPU time. jemalloc is configured in
+/// `.cargo/config.toml`; the environment variable `_RJEM_MALLOC_CONF` overrides that.
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Durable execution in one binary, without a database.
 #[derive(Debug, Parser)]
@@ -169,13 +174,13 @@ pub(crate) struct Layers {
 impl Layers {
     fn load(&self, more: &[String]) -> Result<Config, config::Error> {
         let assignments: Vec<String> = self.set.iter().chain(more).cloned().collect();
-        config::load(self.config.as_deref(), std::env::vars(), &assignments)
+        everlog_server::config::load(self.config.as_deref(), std::env::vars(), &assignments)
     }
 }
 
 /// Parses the arguments and runs the command.
-pub(crate) fn main() -> ExitCode {
-    everlog_node::admin::diagnostics::VERSION.get_or_init(|| version::VERSION.as_str());
+fn main() -> ExitCode {
+    everlog_server::admin::diagnostics::VERSION.get_or_init(|| version::VERSION.as_str());
     let cli = Cli::parse_from(temporal_compat::translate_args(std::env::args_os().collect()));
     let outcome = match cli.command {
         Command::Dev(options) => dev::run(options),
@@ -242,7 +247,7 @@ fn show(command: ConfigCommand) -> anyhow::Result<()> {
             output.result(serde_json::to_value(&config)?, config.to_toml()?);
         }
         ConfigCommand::Validate { layers, output } => {
-            let warnings = Everlog::default().check(&layers.load(&[])?)?;
+            let warnings = everlog_server::application().check(&layers.load(&[])?)?;
             warnings.iter().for_each(|warning| print_error(warning));
             output.result(
                 serde_json::json!({ "valid": true, "warnings": warnings }),

@@ -12,6 +12,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use everlog_proto::cluster::{ImportRunRequest, ListMetadataRequest, operator_client::OperatorClient};
+use everlog_server::http::json_line;
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
 use tonic::{Code, transport::Channel};
@@ -25,7 +26,6 @@ use super::{
     progress::Progress,
     runtime,
 };
-use everlog_api::http::json_line;
 use source::{DESCRIPTION_EXTENSION, Listed, Run, Selection, Source};
 
 /// Number of workflow ids that are processed concurrently.

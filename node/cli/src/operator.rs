@@ -11,12 +11,13 @@ use std::{
 
 use anyhow::Context as _;
 use clap::Args;
-use everlog_proto::cluster::{self as proto, operator_client::OperatorClient};
+use everlog_common::{config, tls::Tls};
+use everlog_proto::{cluster as proto, cluster::operator_client::OperatorClient};
+use everlog_raft::transport;
+use everlog_server::tls;
 use tonic::transport::Channel;
 
 use super::node_file;
-use everlog_common::{config, tls::Tls};
-use everlog_raft::transport;
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7333";
 /// Timeout of one request to a node.
@@ -49,10 +50,10 @@ pub(super) struct AnyNode {
     tls_ca: Option<PathBuf>,
 }
 
-static PEER_TLS: std::sync::OnceLock<std::sync::Arc<Tls>> = std::sync::OnceLock::new();
+static PEER_TLS: std::sync::OnceLock<std::sync::Arc<dyn Tls>> = std::sync::OnceLock::new();
 
 /// Sets the client certificate for calls to peer ports. Only the first certificate takes effect.
-pub(super) fn dial_with(tls: Option<std::sync::Arc<Tls>>) {
+pub(super) fn dial_with(tls: Option<std::sync::Arc<dyn Tls>>) {
     tls.map(|tls| PEER_TLS.get_or_init(|| tls));
 }
 
@@ -99,7 +100,7 @@ impl AnyNode {
                     authority,
                     names: Vec::new(),
                 };
-                dial_with(Tls::new(Some(&config), "h2")?);
+                dial_with(tls::endpoint(Some(&config), "h2")?);
                 "The node may not accept the certificate in --tls-cert. It must be valid, be signed by the nodes' \
                  CA and have a name that the peer port requires, like one from `everlog cert operator`. \
                  The node logs why it rejects a connection, at most once in ten seconds"

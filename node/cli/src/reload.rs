@@ -2,6 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use everlog_common::config::Config;
+use everlog_runtime::lifecycle::Application as _;
+use everlog_server::tls;
 use tokio::{
     runtime::Runtime,
     signal::unix::{Signal, SignalKind, signal},
@@ -9,8 +12,6 @@ use tokio::{
 use toml::Value;
 
 use super::log;
-use everlog_common::{config::Config, tls};
-use everlog_node::server::{self, Application as _, application::Everlog};
 
 /// The stream of SIGHUP signals.
 pub(super) struct Hangups(Signal);
@@ -48,8 +49,8 @@ impl Hangups {
 
 /// Validates everything, then applies the reloadable settings. Returns the changed keys that need a restart.
 fn apply(running: &Config, new: &Config) -> anyhow::Result<BTreeSet<String>> {
-    Everlog::default().check(new)?;
-    server::load_tls(running)?;
+    everlog_server::application().check(new)?;
+    tls::of_ports(running)?;
     let mut keys = BTreeSet::new();
     changed("", Some(&Value::try_from(running)?), Some(&Value::try_from(new)?), &mut keys);
     keys.remove("log.level");

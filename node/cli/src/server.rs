@@ -1,24 +1,20 @@
 //! `everlog server`: runs one node of a cluster.
 
-use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
-use std::process::Command;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{os::unix::process::CommandExt as _, path::PathBuf, process::Command, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use clap::Args;
+use everlog_common::{config::Config, memory::MemoryBudget, net::OsNetwork};
+use everlog_raft::groups;
+use everlog_runtime::{
+    lifecycle::{self, application::Everlog},
+    net::open_files,
+};
+use everlog_server::{join, tls, traces};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{Layers, reload::Hangups, start_log};
-use everlog_common::config::Config;
-use everlog_common::memory::MemoryBudget;
-use everlog_common::net::OsNetwork;
-use everlog_common::tls::Tls;
-use everlog_node::server::application::Everlog;
-use everlog_node::server::{self, join};
-use everlog_raft::groups;
 
 /// Keeps a node whose disk can neither be read nor written from restarting in a tight loop.
 const RESTART_AFTER: Duration = Duration::from_millis(500);
@@ -90,7 +86,7 @@ impl NodeOptions {
         flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join.clone()).to_string()));
         let config = self.layers.load(&flags)?;
         // Joining and recovery call other nodes before this one runs.
-        super::operator::dial_with(Tls::mutual(config.peer.tls.as_ref())?);
+        super::operator::dial_with(tls::mutual(config.peer.tls.as_ref())?);
         Ok(config)
     }
 }
@@ -120,7 +116,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
         // A cluster must not admit a node that cannot start.
         config.encryption.keys()?;
         if config.ui.listen.is_some() {
-            everlog_api::ui::check_variables()?;
+            everlog_server::ui::check_variables()?;
         }
         let mut stop = std::pin::pin!(stop);
         tokio::select! {
@@ -128,12 +124,12 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             joined = join::join(&config, Arc::new(OsNetwork)) => joined?,
             () = &mut stop => return Ok(()),
         }
-        run_node(join::with_assigned_id(config)?, Everlog::default(), stop).await
+        run_node(join::with_assigned_id(config)?, everlog_server::application(), stop).await
     });
     // Do not wait for tasks that are blocked on a hung disk.
     runtime.shutdown_background();
     match outcome {
-        Err(error) if error.is::<server::NeedsRepair>() => Err(restart(error)),
+        Err(error) if error.is::<lifecycle::NeedsRepair>() => Err(restart(error)),
         Err(error) if matches!(error.downcast_ref(), Some(groups::Error::Superseded)) => Err(restart(error)),
         outcome => outcome,
     }
@@ -177,7 +173,7 @@ pub(crate) async fn run_node(
     application: Everlog,
     stop: impl Future<Output = ()> + Send,
 ) -> anyhow::Result<()> {
-    let up = |node: &server::Node, addresses: &server::Addresses| {
+    let up = |node: &lifecycle::Node, addresses: &lifecycle::Addresses| {
         tracing::info!(
             node = node.identity.node_id,
             cluster = node.identity.cluster_id(),
@@ -193,13 +189,12 @@ pub(crate) async fn run_node(
         notify_systemd(NotifyState::Ready);
     };
     tokio::spawn(super::log::follow_cluster(application.dynamic()));
-    server::raise_open_files_limit();
-    let traces = everlog_common::traces::start(config.node_id).context("cannot start the trace exporter")?;
-    let outcome = server::run(config, Arc::new(application), up, stop).await;
-    if let Some(traces) = traces {
+    open_files::raise_open_files_limit();
+    let traces = traces::start(config.node_id).context("cannot start the trace exporter")?;
+    let outcome = lifecycle::run(config, Arc::new(application), up, stop).await;
+    if let Some(shutdown) = traces {
         // Losing the last spans is better than a longer wait.
-        let _ = tokio::time::timeout(TRACES_TIMEOUT, tokio::task::spawn_blocking(move || traces.shutdown()))
-            .await;
+        let _ = tokio::time::timeout(TRACES_TIMEOUT, tokio::task::spawn_blocking(shutdown)).await;
     }
     outcome?;
     tracing::info!("node stopped");

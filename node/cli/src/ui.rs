@@ -29,7 +29,7 @@ pub(super) fn run(Command::Install { temporal, dir, output }: Command) -> Result
     let dir = dir.unwrap_or_default();
     let path = runtime()?.block_on(async {
         tokio::select! {
-            path = everlog_api::ui::install(&temporal, &dir) => path,
+            path = everlog_server::ui::install(&temporal, &dir) => path,
             // Dropping the installation kills its child process.
             () = signalled() => Err(anyhow!("the installation was interrupted")),
         }

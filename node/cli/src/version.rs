@@ -1,6 +1,4 @@
 //! The version of this binary.
-//!
-//! A macro reads the commit. A build script would rebuild the package's library too, after every commit.
 
 use std::sync::LazyLock;
 
@@ -13,7 +11,7 @@ pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| match COMMIT {
 const COMMIT: &str = match (option_env!("EVERLOG_COMMIT"), env!("CARGO_MANIFEST_DIR").as_bytes()) {
     (Some(commit), _) => commit,
     // An unpacked or vendored crate has another directory name, and may be inside someone else's repository.
-    (None, [.., b'/', b'n', b'o', b'd', b'e']) => {
+    (None, [.., b'/', b'c', b'l', b'i']) => {
         git_version::git_version!(args = ["--always", "--abbrev=12", "--exclude=*"], fallback = "")
     }
     (None, _) => "",

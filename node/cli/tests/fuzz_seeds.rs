@@ -2,14 +2,9 @@
 //!
 //! A seed is a line `PATTERN => TEXT`. The response must contain the text, which shows that the parser was reached.
 
-#[path = "../../tests/fuzz/src/cost.rs"]
-pub mod cost;
-#[path = "../../tests/fuzz/src/node.rs"]
-pub mod node;
-#[path = "../../tests/fuzz/src/pattern.rs"]
-pub mod pattern;
-
 use std::{fs, hint::black_box, panic, process};
+
+use everlog_fuzz_harness::{cost, node, pattern};
 
 const TARGETS: [(&str, fn(&[u8]) -> String); 5] = [
     ("connection", node::connection),
@@ -35,7 +30,7 @@ fn every_seed_reaches_its_parser_and_has_a_linear_cost() {
     );
     let mut faults = Vec::new();
     for (name, target) in TARGETS {
-        let seeds = fs::read_to_string(format!("../tests/fuzz/seeds/{name}.txt")).expect("the seeds");
+        let seeds = fs::read_to_string(format!("../../tests/fuzz/seeds/{name}.txt")).expect("the seeds");
         for line in seeds.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (seed, expected) = line.split_once(" => ").unwrap_or((line, ""));
             let respond = || target(&pattern::expand(seed.as_bytes(), 2).0);

@@ -15,12 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{encryption::Encryption, limits::APPEND_BYTES_MAX, memory::MemoryBudget};
 
-#[cfg(feature = "server")]
-mod load;
 mod security;
 
-#[cfg(feature = "server")]
-pub use load::{ENVIRONMENT_PREFIX, load};
 pub use security::{Auth, Jwt, Mode, PEER_NAME, Tls};
 
 /// Maximum number of shards: every node pays for every idle group.
@@ -206,7 +202,6 @@ pub struct Log {
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq)]
-#[cfg_attr(feature = "server", derive(clap::ValueEnum))]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     #[default]
@@ -464,7 +459,6 @@ impl Config {
     }
 
     /// Renders the whole configuration as an equivalent file.
-    #[cfg(feature = "server")]
     pub fn to_toml(&self) -> Result<String, Error> {
         toml::to_string_pretty(self).map_err(|error| Error::Render(error.to_string()))
     }

@@ -21,32 +21,11 @@ const COMMAND_OUTPUT_BYTES_MAX: u64 = 1 << 20;
 
 /// The source of the master keys. If neither field is set, nothing is encrypted.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, PartialEq)]
-#[cfg_attr(feature = "server", derive(clap::Args))]
 #[serde(deny_unknown_fields, default)]
 pub struct Encryption {
     /// A file with one master key per line: 32 bytes in Base64. The first one encrypts.
-    #[cfg_attr(
-        feature = "server",
-        arg(
-            long,
-            global = true,
-            default_value = "",
-            hide_default_value = true,
-            env = "EVERLOG__ENCRYPTION__KEY_FILE"
-        )
-    )]
     pub key_file: String,
     /// A shell command that prints the same.
-    #[cfg_attr(
-        feature = "server",
-        arg(
-            long,
-            global = true,
-            default_value = "",
-            hide_default_value = true,
-            env = "EVERLOG__ENCRYPTION__KEY_COMMAND"
-        )
-    )]
     pub key_command: String,
 }
 

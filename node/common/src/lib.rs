@@ -1,5 +1,5 @@
-//! Shared infrastructure of a node: configuration, metrics, TLS, size limits, and the seams for the clock, the network
-//! and randomness.
+//! Shared infrastructure of a node: configuration, metrics, size limits, and the seams for the clock, the network,
+//! randomness, TLS and traces.
 
 use tokio::sync::watch;
 
@@ -11,25 +11,14 @@ pub mod limits;
 pub mod memory;
 pub mod metrics;
 pub mod net;
-#[cfg(not(feature = "server"))]
-pub mod no_tls;
 pub mod random;
-mod remote;
+pub mod remote;
 pub mod status;
 pub mod tenant;
 pub mod time_skipping;
 pub mod time_slice;
-#[cfg(feature = "server")]
 pub mod tls;
-#[cfg(not(feature = "server"))]
-pub use no_tls as tls;
-#[cfg(feature = "otlp")]
 pub mod traces;
-
-#[cfg(not(feature = "otlp"))]
-pub mod no_traces;
-#[cfg(not(feature = "otlp"))]
-pub use no_traces as traces;
 
 /// Resolves when the flag is true, or its sender is dropped.
 pub async fn wait_until_set(flag: &mut watch::Receiver<bool>) {

@@ -18,15 +18,16 @@ use std::{
 
 use everlog_client::{Client, ClientError, client::Connect};
 use everlog_common::{config::Config, net::memory::MemoryNetwork};
-use everlog_node::{runtime::cluster::namespace_request, server::application};
 use everlog_raft::data_dir::DataDir;
+use everlog_runtime::{drivers::cluster::namespace_request, lifecycle::application};
 use futures_util::future::BoxFuture;
 
-pub use self::error::Error;
 use self::{
     network::{Bridge, IP},
     node::Node,
 };
+
+pub use self::error::Error;
 
 /// The sizes of a log segment and of the log. They are smaller than a server's, since segments are preallocated and no
 /// follower needs old entries.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use everlog_common::config::Config;
-use everlog_node::server::{self, application::Everlog};
+use everlog_runtime::lifecycle::{self, application::Everlog};
 use tokio::{
     runtime::Builder,
     sync::{oneshot, watch},
@@ -36,7 +36,7 @@ pub(crate) struct Node {
 
 enum State {
     Opening,
-    Open(server::Node),
+    Open(lifecycle::Node),
     Stopped(Result<(), Error>),
 }
 
@@ -64,7 +64,7 @@ impl Node {
     }
 
     /// Waits until `probe` returns a value. Fails if the node stops, or with its failing checks after a timeout.
-    pub(crate) async fn until<T>(&self, probe: impl Fn(&server::Node) -> Option<T>) -> Result<T, Error> {
+    pub(crate) async fn until<T>(&self, probe: impl Fn(&lifecycle::Node) -> Option<T>) -> Result<T, Error> {
         let mut state = self.state.clone();
         // Crash recovery has no timeout.
         let _ = state.wait_for(|state| !matches!(state, State::Opening)).await;
@@ -132,7 +132,7 @@ fn run(
     let threads = thread::available_parallelism().map_or(0, usize::from).clamp(THREADS_MIN, THREADS_MAX);
     let runtime =
         Builder::new_multi_thread().worker_threads(threads).thread_name("everlog").enable_all().build()?;
-    let node = runtime.spawn(server::run(
+    let node = runtime.spawn(lifecycle::run(
         config,
         Arc::new(application),
         move |node, _| drop(report.send_replace(State::Open(node.clone()))),

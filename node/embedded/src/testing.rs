@@ -3,13 +3,12 @@
 use std::{net::SocketAddr, path::Path, sync::Arc};
 
 use everlog_client::client::Connect;
-pub use everlog_common::time_skipping::TimeSkipping;
 use everlog_common::{
     config::{Config, Member},
     net::memory::MemoryNetwork,
     time_skipping::Skips,
 };
-use everlog_node::{runtime::time_skipping::TestClock, server::application::Everlog};
+use everlog_runtime::{drivers::time_skipping::TestClock, lifecycle::application::Everlog};
 use futures_util::future::select_all;
 use tokio::sync::Mutex;
 
@@ -18,6 +17,8 @@ use crate::{
     network::{self, IP},
     node::Node,
 };
+
+pub use everlog_common::time_skipping::TimeSkipping;
 
 /// A cluster of one shard in this process. Dropping it stops the nodes.
 pub struct TestCluster {

@@ -17,7 +17,7 @@ const DISK_FULL_TIMEOUT: Duration = Duration::from_secs(10);
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The options of the store of a data directory.
-pub(crate) async fn options(config: &Config, dir: &DataDir) -> anyhow::Result<Options> {
+pub async fn options(config: &Config, dir: &DataDir) -> anyhow::Result<Options> {
     let key = data_key::of_dir(config, dir).await?;
     Ok(Options {
         key,
@@ -29,7 +29,7 @@ pub(crate) async fn options(config: &Config, dir: &DataDir) -> anyhow::Result<Op
 
 /// Opens the store in `path`, which is the data directory or its quarantine. Runs on a blocking thread, since crash
 /// recovery can take seconds.
-pub(crate) async fn open_store(
+pub async fn open_store(
     config: &Config,
     dir: &DataDir,
     path: &Path,
@@ -43,7 +43,7 @@ pub(crate) async fn open_store(
 }
 
 /// Flushes and closes the store.
-pub(crate) async fn close_store(store: &Arc<Store>, dir: &Path) -> anyhow::Result<()> {
+pub async fn close_store(store: &Arc<Store>, dir: &Path) -> anyhow::Result<()> {
     let store = store.clone();
     match spawn_blocking(move || store.close()).await? {
         Err(error) if error.is_full() => Err(disk_full(&error.to_string(), dir)),
@@ -94,7 +94,7 @@ pub(crate) fn damage(error: &anyhow::Error) -> Option<&StoreError> {
 }
 
 /// Whether an error indicates damaged data. Includes panics, since sled panics on some damaged files.
-pub(crate) fn is_damage(error: &anyhow::Error) -> bool {
+pub fn is_damage(error: &anyhow::Error) -> bool {
     let panicked = |cause: &(dyn std::error::Error + 'static)| {
         cause.downcast_ref::<tokio::task::JoinError>().is_some_and(tokio::task::JoinError::is_panic)
     };

@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
+use everlog_common::config::{Config, Error};
 use toml::{Table, Value};
-
-use super::{Config, Error};
 
 /// The prefix of the environment variables that set configuration keys.
 pub const ENVIRONMENT_PREFIX: &str = "EVERLOG__";

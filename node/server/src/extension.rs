@@ -1,17 +1,31 @@
-//! Wiring of the parts that an embedded node leaves out: operator commands, backups, the HTTP API and the Web UI.
+//! Wiring: implements the runtime's extension traits with the modules of this crate.
 
 use std::sync::Arc;
 
 use anyhow::Result;
 use axum::Router;
-use everlog_api::{Frontend, ui};
+use everlog_api::{
+    Frontend,
+    auth::Authenticator,
+    checks::{addresses::UrlChecker, dynamic_config::DynamicConfig},
+};
 use everlog_common::config::Config;
 use everlog_proto::cluster::{diagnostics_server::DiagnosticsServer, operator_server::OperatorServer};
 use everlog_raft::transport;
-use tokio::task::JoinHandle;
+use everlog_runtime::{
+    drivers::{context::NodeContext, nexus::call::OutboundHttp, rpc::Handlers},
+    lifecycle::{
+        Node,
+        application::Everlog,
+        extension::{Extension, Operations},
+        ports::{HttpPort, PortRoutes, PortsTls, Protocols},
+        supervisor::Supervisor,
+    },
+    services::erasure::Eraser,
+};
+use futures::future::BoxFuture;
 use tonic::service::Routes;
 
-use super::Node;
 use crate::{
     admin::{
         backup::{Backups, schedule, target::Target},
@@ -21,63 +35,104 @@ use crate::{
         operator::Operator,
         quarantine,
     },
-    runtime::{context::NodeContext, rpc::Handlers},
-    services::erasure::Eraser,
+    jwt, listener,
+    outbound::External,
+    tls, ui,
+    urls::Urls,
+    web,
 };
 
-pub(super) struct Operations {
-    backups: Arc<Backups>,
+/// Returns the application of `everlog server`: that of the runtime, with everything in this crate.
+pub fn application() -> Everlog {
+    Everlog::default().with_extension(Arc::new(Server))
 }
 
-impl Operations {
-    pub(super) fn check(config: &Config) -> Result<()> {
+struct Server;
+
+impl Protocols for Server {
+    fn load_tls(&self, config: &Config) -> Result<PortsTls> {
+        tls::of_ports(config)
+    }
+
+    fn serve_http(&self, port: HttpPort) -> BoxFuture<'static, ()> {
+        Box::pin(listener::serve(port))
+    }
+}
+
+impl Extension for Server {
+    fn check(&self, config: &Config) -> Result<()> {
         Target::new(&config.backup.target, &config.encryption)?;
         if config.ui.listen.is_some() {
             ui::check_variables()?;
         }
+        tls::of_ports(config)?;
+        self.authenticator(config)?;
         Ok(())
     }
 
-    pub(super) fn register(handlers: &mut Handlers, node: &Node, context: &NodeContext) -> Result<Self> {
+    fn authenticator(&self, config: &Config) -> Result<Option<Authenticator>> {
+        jwt::authenticator(config.auth.as_ref())
+    }
+
+    fn url_checker(&self) -> Box<dyn UrlChecker> {
+        Box::new(Urls)
+    }
+
+    fn outbound_http(&self, dynamic: Arc<DynamicConfig>) -> Arc<dyn OutboundHttp> {
+        Arc::new(External::new(dynamic))
+    }
+
+    fn register(&self, handlers: &mut Handlers, node: &Node, context: &NodeContext) -> Box<dyn Operations> {
         let backups = Arc::new(Backups::new(context.clone(), node.config.clone(), handlers));
         console::register(handlers, context, &backups);
         import::register(handlers, context);
         quarantine::register(handlers, context);
-        Ok(Operations { backups })
+        Box::new(ServerOperations { node: node.clone(), context: context.clone(), backups })
     }
+}
 
-    /// Returns the operator commands, the HTTP API and the Web UI.
-    pub(super) fn routes(
-        &self,
-        node: &Node,
-        context: &NodeContext,
-        frontend: &Frontend,
-        eraser: Eraser,
-    ) -> Result<(Routes, Router, Router)> {
-        let backups = self.backups.clone();
+struct ServerOperations {
+    node: Node,
+    context: NodeContext,
+    backups: Arc<Backups>,
+}
+
+impl Operations for ServerOperations {
+    fn routes(&self, frontend: &Frontend, eraser: Eraser) -> Result<PortRoutes> {
+        let ServerOperations { node, context, backups } = self;
         let console =
             Console { context: context.clone(), admin: node.admin.clone(), backups: backups.clone() };
-        let operator =
-            Operator { context: context.clone(), backups, eraser, disk_space: node.disk_space.clone() };
+        let operator = Operator {
+            context: context.clone(),
+            backups: backups.clone(),
+            eraser,
+            disk_space: node.disk_space.clone(),
+        };
         let operator = OperatorServer::new(operator).max_decoding_message_size(transport::MESSAGE_BYTES_MAX);
         let diagnostics = Diagnostics {
             context: context.clone(),
             config: node.config.clone(),
             metrics: node.metrics.clone(),
         };
+
         let ui = match node.config.ui.listen {
-            Some(_) => frontend.ui(&node.config.ui.assets)?.merge(console::routes(console, frontend)),
+            Some(_) => web::ui(frontend, &node.config.ui.assets)?.merge(console::routes(console, frontend)),
             None => Router::new(),
         };
-        Ok((Routes::new(operator).add_service(DiagnosticsServer::new(diagnostics)), frontend.http(), ui))
+        Ok(PortRoutes {
+            api: web::reflection(frontend)?,
+            http: web::http(frontend),
+            ui,
+            operator: Routes::new(operator).add_service(DiagnosticsServer::new(diagnostics)),
+        })
     }
 
-    /// Starts the scheduled backups, if they have a target.
-    pub(super) fn schedule_backups(self, node: &Node) -> Result<Option<JoinHandle<()>>> {
-        if node.config.backup.target.is_empty() {
-            return Ok(None);
+    fn spawn_tasks(&self, tasks: &mut Supervisor<'static>) -> Result<()> {
+        let Node { config, metrics, .. } = &self.node;
+        if !config.backup.target.is_empty() {
+            let target = Target::new(&config.backup.target, &config.encryption)?;
+            tasks.spawn("backup", schedule::run(self.backups.clone(), target, metrics.clone()));
         }
-        let target = Target::new(&node.config.backup.target, &node.config.encryption)?;
-        Ok(Some(tokio::spawn(schedule::run(self.backups, target, node.metrics.clone()))))
+        Ok(())
     }
 }

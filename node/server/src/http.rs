@@ -14,10 +14,21 @@ use std::{
 use axum::{body::Body, response::IntoResponse as _};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
+use everlog_api::{
+    auth::{Caller, Requirement},
+    call,
+    checks::{
+        addresses,
+        in_flight::{Receiving, Reservation},
+        version::SERVER_VERSION,
+    },
+    grpc::service,
+    shared::Shared,
+};
 use everlog_common::{
     limits::{FORWARDED_BYTES_MAX, OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX},
+    remote::Remote,
     tenant::Tenant,
-    tls::Remote,
 };
 use everlog_proto::{
     OPENAPI_V2_JSON_GZ, OPENAPI_V3_YAML_GZ,
@@ -29,22 +40,11 @@ use futures::StreamExt as _;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, header};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use prost_reflect::{DynamicMessage, FieldDescriptor, Value};
-use routes::{Found, ROUTES, Route};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::{
-    auth::{Caller, Requirement},
-    call,
-    checks::{
-        addresses,
-        in_flight::{Receiving, Reservation},
-        version::SERVER_VERSION,
-    },
-    grpc::service,
-    shared::Shared,
-};
+use routes::{Found, ROUTES, Route};
 
 mod events;
 #[cfg(feature = "fuzzing")]
@@ -321,7 +321,7 @@ fn encoded(
 
 /// Reads a whole request body, within the size limit and the timeout, reserving the bytes that arrive.
 async fn read(body: Body, reservation: &mut Reservation) -> Result<Bytes, Status> {
-    let (mut body, mut receiving) = (Limited::new(body, REQUEST_BYTES_MAX), Receiving::new());
+    let (mut body, mut receiving) = (Limited::new(body, REQUEST_BYTES_MAX), Receiving::default());
     let collecting = async {
         while let Some(frame) = body.frame().await {
             receiving.push(&frame?.into_data().unwrap_or_default(), reservation);

@@ -3,19 +3,20 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, anyhow, ensure};
+use everlog_common::{config::Config, net::Network};
 use everlog_engine::cluster::NodeInfo;
 use everlog_proto::cluster::{JoinRequest, StatusReply, StatusRequest};
-use futures::future::join_all;
-use tokio::time::timeout;
-use tonic::{Response, Status};
-
-use crate::admin::membership;
-use everlog_common::{config::Config, net::Network, tls::Tls};
 use everlog_raft::{
     data_dir::{DataDir, Origin, Timeline},
     groups,
     transport::{Dialer, STATUS_TIMEOUT},
 };
+use everlog_runtime::{admin::membership, lifecycle::check_ports};
+use futures::future::join_all;
+use tokio::time::timeout;
+use tonic::{Response, Status};
+
+use crate::tls;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,8 +39,8 @@ pub async fn join(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<
         return Ok(());
     }
     // A node that cannot start should not become a member.
-    super::check_ports(config, &*network)?;
-    let dialer = &Dialer::new(network, Tls::mutual(config.peer.tls.as_ref())?);
+    check_ports(config, &*network)?;
+    let dialer = &Dialer::new(network, tls::mutual(config.peer.tls.as_ref())?);
     let mut logged = vec![String::new(); addresses.len()];
     loop {
         for (address, logged) in addresses.iter().zip(&mut logged) {
@@ -68,7 +69,7 @@ async fn superseded_peers(config: &Config, network: Arc<dyn Network>) -> anyhow:
     if others.is_empty() || DataDir::origin(&config.data_dir)? != Origin::None {
         return Ok(Vec::new());
     }
-    let dialer = Dialer::new(network, Tls::mutual(config.peer.tls.as_ref())?);
+    let dialer = Dialer::new(network, tls::mutual(config.peer.tls.as_ref())?);
     let requests = others.iter().map(|other| timeout(STATUS_TIMEOUT, fetch_status(&dialer, &other.peer)));
     let answers = others.iter().zip(join_all(requests).await);
     let (addresses, found): (Vec<_>, Vec<_>) =

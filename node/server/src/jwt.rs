@@ -1,26 +1,21 @@
 //! Verifies JSON Web Tokens (RFC 7519) of the configured issuers.
 
+pub(crate) mod jws;
+pub(crate) mod key_set;
+
 use std::{sync::Arc, time::UNIX_EPOCH};
 
 use anyhow::Context;
+use everlog_api::auth::{Authenticator, Claims, TokenVerifier};
 use everlog_common::config;
 use serde::Deserialize;
 use serde_json::Value;
 use tonic::Status;
 
-use super::jws::Token;
-pub(super) use super::key_set::KeySet;
+use self::{jws::Token, key_set::KeySet};
 
 /// Tolerated clock skew between the issuer and this node.
 const LEEWAY_SECONDS: f64 = 5.0;
-
-pub(super) struct Claims {
-    pub(super) name: String,
-    pub(super) permissions: Vec<String>,
-    pub(super) groups: Vec<String>,
-    /// The key set that verified them.
-    pub(super) keys: Arc<KeySet>,
-}
 
 /// The only claims that are parsed before the signature is verified.
 #[derive(Deserialize)]
@@ -31,23 +26,29 @@ struct Validity {
     nbf: f64,
 }
 
-pub(super) struct Verifier {
+struct Verifier {
     issuers: Vec<(config::Jwt, Arc<KeySet>)>,
 }
 
-impl Verifier {
-    /// Returns `None` if there is no issuer.
-    pub(super) fn new(configs: &[config::Jwt]) -> anyhow::Result<Option<Verifier>> {
-        let mut issuers = Vec::new();
-        for config in configs {
-            let keys = KeySet::new(config)
-                .with_context(|| format!("cannot use {} as `auth.jwt.keys`", config.keys))?;
-            issuers.push((config.clone(), keys));
-        }
-        Ok((!issuers.is_empty()).then_some(Verifier { issuers }))
+/// Creates the authenticator of a node. Returns `None` if authorization is off.
+pub(crate) fn authenticator(config: Option<&config::Auth>) -> anyhow::Result<Option<Authenticator>> {
+    let Some(auth) = config.filter(|auth| auth.mode != config::Mode::Off) else { return Ok(None) };
+    if auth.jwt.is_empty() {
+        return Ok(Some(Authenticator::new(auth.clone(), None)));
     }
 
-    pub(super) async fn verify(&self, token: &str) -> Result<Claims, Status> {
+    let mut issuers = Vec::new();
+    for config in &auth.jwt {
+        let keys =
+            KeySet::new(config).with_context(|| format!("cannot use {} as `auth.jwt.keys`", config.keys))?;
+        issuers.push((config.clone(), keys));
+    }
+    Ok(Some(Authenticator::new(auth.clone(), Some(Box::new(Verifier { issuers })))))
+}
+
+#[tonic::async_trait]
+impl TokenVerifier for Verifier {
+    async fn verify(&self, token: &str) -> Result<Claims, Status> {
         let invalid = |why: &str| Status::unauthenticated(format!("token {why}"));
         let token =
             Token::parse(token).ok_or_else(|| invalid("is malformed, or its algorithm is unsupported"))?;

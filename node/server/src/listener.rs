@@ -2,14 +2,20 @@
 //!
 //! As on the gRPC port, every request gets a response, even during shutdown or after a panic in its handler.
 
+mod browser;
+
 use std::{panic::AssertUnwindSafe, time::Duration};
 
 use axum::{
-    Router,
     body::Body,
     extract::{Request, State},
     middleware::{self, Next},
     response::{IntoResponse, Response},
+};
+use everlog_common::wait_until_set;
+use everlog_runtime::{
+    lifecycle::ports::HttpPort,
+    net::calls::{self, Charged},
 };
 use futures::FutureExt as _;
 use http::{StatusCode, header};
@@ -20,11 +26,7 @@ use hyper_util::{
 use tokio::sync::watch;
 use tower::Service as _;
 
-use super::{
-    calls::{self, Charged},
-    connections::Connections,
-};
-use everlog_common::wait_until_set;
+use self::browser::Protection;
 
 /// Grace period on shutdown. A request that is still waiting then fails, so that the client retries elsewhere.
 const CALL_GRACE_PERIOD: Duration = Duration::from_secs(1);
@@ -40,19 +42,14 @@ struct Guard {
     stopping: watch::Receiver<bool>,
 }
 
-/// Serves until `stop` becomes true. Requests in flight are cancelled a grace period after `stopping` becomes true.
-pub(crate) async fn serve(
-    connections: Connections,
-    routes: Router,
-    stopping: watch::Receiver<bool>,
-    stop: watch::Receiver<bool>,
-) {
-    let routes = routes.layer(middleware::from_fn_with_state(Guard { stopping }, guard_request));
-    serve_unguarded(connections, routes, stop).await;
-}
+/// Serves a port until it is closed.
+pub(crate) async fn serve(port: HttpPort) {
+    let HttpPort { connections, routes, is_local, requires_tls, stopping, stop } = port;
+    let mut routes = Protection { is_local, requires_tls }.apply(routes);
+    if let Some(stopping) = stopping {
+        routes = routes.layer(middleware::from_fn_with_state(Guard { stopping }, guard_request));
+    }
 
-/// Like [`serve`], without the middleware. For the metrics port.
-pub(crate) async fn serve_unguarded(connections: Connections, routes: Router, stop: watch::Receiver<bool>) {
     let mut http = Builder::new(TokioExecutor::new()).http1_only();
     http.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_MAX).max_buf_size(HEADER_BYTES_MAX);
     let handler = move |request: http::Request<_>| {
@@ -85,13 +82,14 @@ async fn guard_request(State(guard): State<Guard>, request: Request, next: Next)
 }
 
 /// An error response in the API's JSON format.
-pub(super) fn rejected(status: StatusCode, code: u32, why: &str) -> Response {
+fn rejected(status: StatusCode, code: u32, why: &str) -> Response {
     let json = format!(r#"{{"code":{code},"message":"{why}"}}"#);
     (status, [(header::CONTENT_TYPE, "application/json")], Body::from(json)).into_response()
 }
 
 #[cfg(test)]
 mod tests {
+    use axum::Router;
     use http_body_util::BodyExt as _;
     use tower::Service as _;
 

@@ -9,6 +9,10 @@ use std::{
     time::Duration,
 };
 
+use everlog_api::{
+    checks::dynamic_config::DynamicConfig,
+    nexus::{self, content, failure, header},
+};
 use everlog_engine::{
     base::codec::Proto,
     workflow::{
@@ -29,21 +33,19 @@ use everlog_proto::{
     },
     prost::Message as _,
 };
+use everlog_runtime::{
+    drivers::{
+        nexus::call::{OutboundHttp, USER_AGENT, call_error, failed, is_retryable, known_links},
+        permits::{Permit, PermitPool, WeakMap},
+    },
+    net::open_files,
+};
 use http::{HeaderMap, StatusCode};
 use reqwest::{Client, Url, dns, redirect::Policy};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
-use super::call::{USER_AGENT, call_error, failed, is_retryable, known_links};
-use crate::{
-    net::open_files,
-    runtime::permits::{Permit, PermitPool, WeakMap},
-};
-use everlog_api::{
-    checks::{addresses, dynamic_config::DynamicConfig},
-    nexus::{self, content, failure, header},
-};
-use everlog_common::tls;
+use crate::{tls, urls};
 
 /// The response to a callback carries at most the reason for a rejection.
 const CALLBACK_RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -57,7 +59,7 @@ const DNS_LOOKUPS_MAX: usize = 64;
 static DNS_LOOKUPS: LazyLock<PermitPool> =
     LazyLock::new(|| PermitPool::new(DNS_LOOKUPS_MAX, DNS_LOOKUPS_MAX / 4));
 
-pub struct External {
+pub(crate) struct External {
     dynamic: Arc<DynamicConfig>,
     /// By receiver, without and with TLS. Built lazily, since a machine may have no root certificates.
     clients: [[OnceLock<Client>; 2]; 2],
@@ -113,7 +115,7 @@ fn permanent(message: impl Into<String>) -> Fault {
 }
 
 impl External {
-    pub fn new(dynamic: Arc<DynamicConfig>) -> External {
+    pub(crate) fn new(dynamic: Arc<DynamicConfig>) -> External {
         let capacity = open_files::outgoing_max();
         let permits = PermitPool::new(capacity, capacity.div_ceil(3));
         External { dynamic, clients: Default::default(), permits, namespaces: WeakMap::default(), capacity }
@@ -125,31 +127,6 @@ impl External {
         let own = self.namespaces.get_or_create(namespace, create);
         let permits = [own.acquire(origin).await, self.permits.acquire(origin).await];
         (permits, own)
-    }
-
-    /// Starts or cancels an operation at the endpoint with this URL.
-    pub async fn call(
-        &self,
-        url: &str,
-        message: &Message,
-        what: &CallOf,
-        request: Request,
-        within: Duration,
-        bytes_max: usize,
-    ) -> Outcome {
-        let called = async {
-            let (url, headers, body) = self.request(url, message, request)?;
-            let reply = self
-                .send(&message.from_namespace, Receiver::Endpoint, url, headers, body, within, bytes_max)
-                .await?;
-            match (what, reply.status.as_u16()) {
-                (CallOf::Cancel { .. }, 202) => Ok(Outcome::Accepted),
-                (CallOf::Start { .. }, 200 | 201 | nexus::UNSUCCESSFUL) => reply.started(bytes_max),
-                _ => reply.handler_error().map(|(_, failure, retryable)| failed(failure, retryable)),
-            }
-        };
-        let is_standalone = matches!(message.key, MessageKey::Operation(_));
-        called.await.unwrap_or_else(|fault| call_error(is_standalone, fault.message, fault.retryable))
     }
 
     fn request(
@@ -203,38 +180,6 @@ impl External {
         Ok(url.replace("{{.NamespaceName}}", &links::escaped(&message.from_namespace)))
     }
 
-    /// Delivers a completion callback for an execution in `namespace`.
-    pub async fn post(&self, namespace: &str, posted: &HttpCompletion) -> Outcome {
-        let sent = async {
-            // The callback of an update has not been checked, and the setting may have changed.
-            let url = addresses::check(&self.dynamic.api(namespace).callback_addresses, &posted.url)
-                .map_err(permanent)?;
-            let (headers, body) = completion(namespace, posted)?;
-            let reply = self
-                .send(
-                    namespace,
-                    Receiver::Callback,
-                    url,
-                    headers,
-                    body,
-                    REQUEST_TIMEOUT,
-                    CALLBACK_RESPONSE_BYTES_MAX,
-                )
-                .await?;
-            if reply.status.is_success() {
-                return Ok::<_, Fault>(Outcome::Accepted);
-            }
-            let (kind, failure, retryable) = reply.handler_error()?;
-            Ok(failed(rejection(&shortened(&kind), &shortened(&failure.message), retryable), retryable))
-        };
-        sent.await.unwrap_or_else(|Fault { message, retryable }| {
-            let info =
-                ApplicationFailureInfo { non_retryable: !retryable, ..ApplicationFailureInfo::default() };
-            let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
-            failed(Failure { message: shortened(&message), failure_info, ..Failure::default() }, retryable)
-        })
-    }
-
     async fn send(
         &self,
         namespace: &str,
@@ -286,6 +231,64 @@ impl External {
             .dns_resolver(Arc::new(Resolver));
         let client = if has_tls { builder } else { builder.no_proxy().tls_certs_only([]) }.build()?;
         Ok(cell.get_or_init(|| client))
+    }
+}
+
+#[tonic::async_trait]
+impl OutboundHttp for External {
+    async fn call(
+        &self,
+        url: &str,
+        message: &Message,
+        what: &CallOf,
+        request: Request,
+        within: Duration,
+        bytes_max: usize,
+    ) -> Outcome {
+        let called = async {
+            let (url, headers, body) = self.request(url, message, request)?;
+            let reply = self
+                .send(&message.from_namespace, Receiver::Endpoint, url, headers, body, within, bytes_max)
+                .await?;
+            match (what, reply.status.as_u16()) {
+                (CallOf::Cancel { .. }, 202) => Ok(Outcome::Accepted),
+                (CallOf::Start { .. }, 200 | 201 | nexus::UNSUCCESSFUL) => reply.started(bytes_max),
+                _ => reply.handler_error().map(|(_, failure, retryable)| failed(failure, retryable)),
+            }
+        };
+        let is_standalone = matches!(message.key, MessageKey::Operation(_));
+        called.await.unwrap_or_else(|fault| call_error(is_standalone, fault.message, fault.retryable))
+    }
+
+    async fn post(&self, namespace: &str, posted: &HttpCompletion) -> Outcome {
+        let sent = async {
+            // The callback of an update has not been checked, and the setting may have changed.
+            let url = urls::check_allowed(&self.dynamic.api(namespace).callback_addresses, &posted.url)
+                .map_err(permanent)?;
+            let (headers, body) = completion(namespace, posted)?;
+            let reply = self
+                .send(
+                    namespace,
+                    Receiver::Callback,
+                    url,
+                    headers,
+                    body,
+                    REQUEST_TIMEOUT,
+                    CALLBACK_RESPONSE_BYTES_MAX,
+                )
+                .await?;
+            if reply.status.is_success() {
+                return Ok::<_, Fault>(Outcome::Accepted);
+            }
+            let (kind, failure, retryable) = reply.handler_error()?;
+            Ok(failed(rejection(&shortened(&kind), &shortened(&failure.message), retryable), retryable))
+        };
+        sent.await.unwrap_or_else(|Fault { message, retryable }| {
+            let info =
+                ApplicationFailureInfo { non_retryable: !retryable, ..ApplicationFailureInfo::default() };
+            let failure_info = Some(FailureInfo::ApplicationFailureInfo(info));
+            failed(Failure { message: shortened(&message), failure_info, ..Failure::default() }, retryable)
+        })
     }
 }
 
@@ -431,6 +434,7 @@ impl HttpResponse {
 mod tests {
     use axum::{body::Body, response::Redirect, routing::post};
     use bytes::Bytes;
+    use futures::FutureExt as _;
 
     use super::*;
 
@@ -475,7 +479,6 @@ mod tests {
 
     #[test]
     fn a_namespace_leaves_permits_for_others_however_many_servers_it_calls() {
-        use futures::FutureExt as _;
         let external = External::new(Arc::default());
         let acquire =
             |namespace: &str, host: usize| external.acquire(namespace, &host.to_string()).now_or_never();
@@ -506,7 +509,9 @@ mod tests {
                 10_000,
             )
         };
-        let _all = external.permits.fill(&format!("http://localhost:{port}"));
+        let origin = format!("http://localhost:{port}");
+        let try_acquire = || tokio::task::unconstrained(external.permits.acquire(&origin)).now_or_never();
+        let _all = Vec::from_iter(std::iter::from_fn(try_acquire));
         let rejected = send("localhost", 50).await;
         assert!(rejected.is_err_and(|fault| fault.retryable && fault.message.starts_with("too many")));
         assert!(send("127.0.0.1", 60_000).await.is_ok_and(|reply| reply.status == StatusCode::OK));

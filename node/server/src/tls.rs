@@ -1,7 +1,5 @@
 //! TLS for one endpoint, with certificate files that are reloaded when they change.
 
-#[cfg(feature = "p521")]
-mod ecdsa;
 mod names;
 
 use std::{
@@ -15,7 +13,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use everlog_common::{
+    config::{self, Mode, PEER_NAME},
+    net::{Socket, Stream},
+    tls::Tls,
+};
 use everlog_engine::base::time::Time;
+use everlog_runtime::lifecycle::ports::PortsTls;
 use rustls::{
     ClientConfig, CommonState, RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
@@ -25,12 +29,8 @@ use tokio::time::Instant;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::oid_registry::{OID_NIST_EC_P521, OID_SIG_ECDSA_WITH_SHA512};
 
-use crate::config::{self, Mode, PEER_NAME};
-use crate::net::{Socket, Stream};
-pub use crate::remote::Remote;
-
 /// The end of an error about a key or a signature that this build cannot use.
-pub const WITHOUT_P521: &str =
+pub(crate) const WITHOUT_P521: &str =
     "this binary was built without the Cargo feature `p521`; build it with `--features full`";
 
 const READ_EVERY: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const READ_EVERY: Duration = Duration::from_secs(1);
 /// Counts the calls of [`reload`].
 static RELOADS: AtomicU64 = AtomicU64::new(0);
 
-pub struct Tls {
+struct ReloadingTls {
     config: config::Tls,
     protocol: &'static str,
     loaded: Mutex<Loaded>,
@@ -66,9 +66,11 @@ pub fn reload() {
 }
 
 /// Installs the cryptography provider. Must be called before any use of TLS; idempotent.
+///
+/// `ring` lacks the curve P-521 and ECDSA with SHA-512. AWS-LC has them, but takes much longer to build.
 pub fn prepare() {
     #[cfg(feature = "p521")]
-    use ecdsa::provider;
+    use rustls::crypto::aws_lc_rs::default_provider as provider;
     #[cfg(not(feature = "p521"))]
     use rustls::crypto::ring::default_provider as provider;
 
@@ -92,61 +94,72 @@ pub fn client_for(url: &str, timeout: Duration) -> Result<reqwest::Client> {
     Ok(client.no_proxy().tls_certs_only([]).build()?)
 }
 
-impl Tls {
-    /// Loads the files. Returns `None` if TLS is off. `protocol` is the ALPN name.
-    pub fn new(config: Option<&config::Tls>, protocol: &'static str) -> Result<Option<Arc<Tls>>> {
-        let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
-        prepare();
-        let files = read(&config)?;
-        let sides = load(&config, &files, protocol)
-            .with_context(|| format!("{} cannot be used", config.certificate.display()))?;
-        Ok(Some(Arc::new(Tls {
-            config,
-            protocol,
-            loaded: Mutex::new(Loaded {
-                sides,
-                expires: expires(&files),
-                files,
-                read: Instant::now(),
-                reloads: 0,
-            }),
-        })))
-    }
+/// Loads the files of all ports.
+pub fn of_ports(config: &config::Config) -> Result<PortsTls> {
+    Ok(PortsTls {
+        api: endpoint(config.api.tls.as_ref(), "h2")?,
+        web: endpoint(config.api.tls.as_ref(), "http/1.1")?,
+        metrics: endpoint(config.metrics.tls.as_ref(), "http/1.1")?,
+        peer: mutual(config.peer.tls.as_ref())?,
+    })
+}
 
-    /// Like [`Tls::new`], for mutual TLS between nodes.
-    pub fn mutual(config: Option<&config::Tls>) -> Result<Option<Arc<Tls>>> {
-        let mut config = config.cloned();
-        if let Some(config) = config.as_mut().filter(|config| config.names.is_empty()) {
-            config.names.push(PEER_NAME.to_owned());
-        }
-        Tls::new(config.as_ref(), "h2")
-    }
+/// Loads the files of one endpoint. Returns `None` if TLS is off. `protocol` is the ALPN name.
+pub fn endpoint(config: Option<&config::Tls>, protocol: &'static str) -> Result<Option<Arc<dyn Tls>>> {
+    let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
+    prepare();
+    let files = read(&config)?;
+    let sides = load(&config, &files, protocol)
+        .with_context(|| format!("{} cannot be used", config.certificate.display()))?;
+    Ok(Some(Arc::new(ReloadingTls {
+        config,
+        protocol,
+        loaded: Mutex::new(Loaded {
+            sides,
+            expires: expires(&files),
+            files,
+            read: Instant::now(),
+            reloads: 0,
+        }),
+    })))
+}
 
-    pub fn is_required(&self) -> bool {
+/// Like [`endpoint`], for mutual TLS between nodes.
+pub fn mutual(config: Option<&config::Tls>) -> Result<Option<Arc<dyn Tls>>> {
+    let mut config = config.cloned();
+    if let Some(config) = config.as_mut().filter(|config| config.names.is_empty()) {
+        config.names.push(PEER_NAME.to_owned());
+    }
+    endpoint(config.as_ref(), "h2")
+}
+
+#[tonic::async_trait]
+impl Tls for ReloadingTls {
+    fn is_required(&self) -> bool {
         self.config.mode == Mode::Required
     }
 
-    /// Returns the earliest expiry in the certificate chain in use, and the earliest among the certificate authorities.
-    pub fn expires(&self) -> [Option<Time>; 2] {
+    fn expires(&self) -> [Option<Time>; 2] {
         self.loaded().expires
     }
 
-    /// Performs the server's handshake. Also returns the names in the client's certificate.
-    pub async fn accept(&self, socket: Box<dyn Socket>) -> io::Result<(impl Stream + use<>, Arc<[String]>)> {
+    async fn accept(&self, socket: Box<dyn Socket>) -> io::Result<(Box<dyn Stream>, Arc<[String]>)> {
         let sides = self.loaded().sides.clone();
         let stream = sides.acceptor.accept(socket).await?;
         let names = self.check(&sides, stream.get_ref().1)?;
-        Ok((stream, names))
+        Ok((Box::new(stream), names))
     }
 
-    pub async fn connect(&self, host: &str, socket: Box<dyn Socket>) -> io::Result<impl Stream + use<>> {
+    async fn connect(&self, host: &str, socket: Box<dyn Socket>) -> io::Result<Box<dyn Stream>> {
         let host = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let sides = self.loaded().sides.clone();
         let stream = sides.connector.connect(host, socket).await?;
         self.check(&sides, stream.get_ref().1)?;
-        Ok(stream)
+        Ok(Box::new(stream))
     }
+}
 
+impl ReloadingTls {
     fn check(&self, sides: &Sides, connection: &CommonState) -> io::Result<Arc<[String]>> {
         let names = connection
             .peer_certificates()

@@ -61,7 +61,7 @@ impl Ui {
 
     /// Enables login if `TEMPORAL_AUTH_ENABLED` is set.
     #[cfg(feature = "oidc")]
-    pub(super) fn with_login(self, backend: &crate::backend::Backend) -> anyhow::Result<Ui> {
+    pub(super) fn with_login(self, backend: &everlog_api::backend::Backend) -> anyhow::Result<Ui> {
         let Some(login) = login::Login::new(backend)?.map(Arc::new) else { return Ok(self) };
         anyhow::ensure!(
             self.http.has_roles(),

@@ -3,10 +3,42 @@
 //! The `url` crate does the parsing. It is stricter than Go about hosts and ports (an empty host, port 99999), and
 //! whatever Temporal accepts must be accepted here, so only the errors that Go also reports are errors.
 
+use everlog_api::checks::addresses::{AllowedAddress, UrlChecker, matches};
 use url::{ParseError, Url};
 
-/// Returns the URL's scheme in lower case, or an empty string for a relative URL.
-pub(crate) fn scheme(text: &str) -> Result<String, String> {
+pub(crate) struct Urls;
+
+impl UrlChecker for Urls {
+    fn scheme(&self, url: &str) -> Result<String, String> {
+        scheme(url)
+    }
+
+    fn check_allowed(&self, rules: &[AllowedAddress], url: &str) -> Result<(), String> {
+        check_allowed(rules, url).map(drop)
+    }
+}
+
+/// Checks a URL against the first rule that matches its host. Callers must request the returned URL, because that is
+/// the one that was checked.
+pub(crate) fn check_allowed(rules: &[AllowedAddress], written: &str) -> Result<Url, String> {
+    let unknown = || format!("invalid url: url does not match any configured callback address: {written}");
+    let url = Url::parse(written)
+        .ok()
+        .filter(|url| ["http", "https"].contains(&url.scheme()))
+        .ok_or_else(unknown)?;
+    let host = url.host_str().unwrap_or_default();
+    let with_port = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
+    // `Url` drops the port if it is the scheme's default.
+    let names_port = url.port().is_some() || written.to_ascii_lowercase().contains(&with_port);
+    let address = if names_port { &with_port } else { host };
+    let rule = rules.iter().find(|rule| matches(&rule.pattern, address)).ok_or_else(unknown)?;
+    if url.scheme() == "http" && !rule.allows_insecure {
+        return Err(format!("invalid url: callback address does not allow insecure connections: {written}"));
+    }
+    Ok(url)
+}
+
+fn scheme(text: &str) -> Result<String, String> {
     parse_scheme(text).map_err(|reason| {
         let quoted = format!("{text:?}").replace("\\u{7f}", "\\x7f");
         format!("parse {quoted}: {reason}")
@@ -66,6 +98,9 @@ pub(crate) fn check_escapes(text: &str) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
+    use everlog_api::checks::addresses::allowed;
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -109,5 +144,29 @@ mod tests {
             scheme("http://host\x7f").unwrap_err(),
             r#"parse "http://host\x7f": net/url: invalid control character in URL"#
         );
+    }
+
+    #[test]
+    fn only_the_host_that_is_called_counts() {
+        let rules = json!([{ "Pattern": "*.good.test" }, { "pattern": "a*b*a:80", "allowInsecure": true }]);
+        let rules = allowed(&rules).unwrap();
+        for url in ["https://a.good.test/x", "https://A.b.GOOD.test", "http://aba:80", "http://a.b.a:80/"] {
+            assert!(check_allowed(&rules, url).is_ok() && check_allowed(&[], url).is_err(), "{url}");
+        }
+        for url in [
+            "http://a.good.test",
+            "ftp://a.good.test",
+            "https://good.test",
+            "https://a.good.test:1",
+            "https://a.good.test.evil.test",
+            "https://a.good.test@evil.test",
+            "https://evil.test\\@a.good.test",
+            "https://evil.test#.good.test",
+            "http://aa:80",
+            "http://aba:81/aba:80",
+        ] {
+            assert!(check_allowed(&rules, url).is_err(), "{url}");
+        }
+        assert!(allowed(&json!([{ "AllowInsecure": true }])).is_err());
     }
 }

@@ -2,8 +2,6 @@
 //!
 //! Cargo derives the file name of an artifact from its features and those of its dependencies, so a file that only one
 //! command produces is a second variant of a crate. `scripts/workspace-hack` exists to prevent that.
-//!
-//! The feature `shared-build` of the client does the same for a user's project, whose tests add `everlog-testing`.
 
 use std::collections::BTreeSet;
 
@@ -38,21 +36,7 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
             format!("features: `cargo {command}` rebuilds {rebuilt_names}; see scripts/workspace-hack");
         tally.check(rebuilt.is_empty(), failure);
     }
-    let (client, kit) = (crates(workspace, "everlog-client")?, crates(workspace, "everlog-testing")?);
-    let changed: Vec<_> = client.difference(&kit).collect();
-    tally.check(
-        changed.is_empty(),
-        format!("features: the test kit rebuilds {changed:?}; see `shared-build`"),
-    );
     Ok(tally)
-}
-
-/// The crates that a user of a package builds, each with its features.
-fn crates(workspace: &Workspace, package: &str) -> Result<BTreeSet<String>> {
-    let arguments =
-        ["tree", "--edges=normal,build", "--prefix=none", "--format={p} {f}", "--package", package];
-    let tree = output(&mut workspace.cargo(arguments))?;
-    Ok(tree.lines().map(|line| line.trim_end_matches("(*)").trim_end().to_owned()).collect())
 }
 
 /// The name of a library, and the file in `deps/` that has its hash.

@@ -25,7 +25,7 @@ pub fn sources(workspace: &Workspace, _: &[String]) -> Result<Tally> {
 pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let mut tally = sources(workspace, &[])?;
 
-    // Selected alone, so that the node is without its feature `server`.
+    // Selected alone, so that its dependencies have only the features that a user builds.
     let mut lean = workspace.cargo(["clippy", "--package=everlog-testing", "--", "-D", "warnings"]);
     tally.check(stream(&mut lean, BUILD_TIMEOUT, |_| {})?.success(), "lint: clippy of the embedded node");
 

@@ -77,7 +77,7 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let unlisted = unlisted_dependencies(workspace)?;
     tally.check(unlisted.is_empty(), format!("purity: {ENGINE} depends on {}", unlisted.join(", ")));
     let effects = tree_effects(workspace)?;
-    let served = tree(workspace, "everlog-node")?;
+    let served = tree(workspace, "everlog-cli")?;
     tally.check(
         TESTING_ONLY.iter().all(|name| !served.contains(*name)),
         "purity: the server is built with the engine's feature `testing`",

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// `worker_process` is only the entry point of a child process.
-const IGNORED: &str = "not binary_id(everlog-node::cluster) & not test(/::worker_process$/)";
+const IGNORED: &str = "not binary_id(everlog-cli::cluster) & not test(/::worker_process$/)";
 
 pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let mut ignored = tools::nextest(workspace)?;

@@ -7,7 +7,7 @@
 //! - `cargo run` and `cargo test` select it as a member of the workspace;
 //! - `cargo test -p NAME` reaches it as a dev-dependency of `NAME`.
 //!
-//! It is never a normal dependency. Published crates and `cargo build -p everlog-node`, which builds packages,
+//! It is never a normal dependency. Published crates and `cargo build -p everlog-cli`, which builds packages,
 //! therefore get no test-only feature such as tokio's `test-util`.
 //!
 //! `cargo x features` checks that the union is complete.

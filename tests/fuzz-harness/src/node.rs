@@ -16,7 +16,7 @@ use std::{
 
 use bytes::Bytes;
 use everlog_common::config::Config;
-use everlog_node::server::{self, Addresses, application::Everlog};
+use everlog_runtime::lifecycle::{self, Addresses};
 use http_body_util::{BodyExt as _, Full};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -77,9 +77,9 @@ async fn run() -> Addresses {
     let config: Config =
         toml::from_str(&CONFIG.replace("DIRECTORY", &directory.to_string_lossy())).expect("a configuration");
     let (listens, listening) = oneshot::channel();
-    let exit = tokio::spawn(server::run(
+    let exit = tokio::spawn(lifecycle::run(
         config,
-        Arc::new(Everlog::default()),
+        Arc::new(everlog_server::application()),
         |node, addresses| drop(listens.send((node.clone(), addresses.clone()))),
         std::future::pending(),
     ));

@@ -1,6 +1,5 @@
-//! The fixtures of the fuzz targets. `node/tests/fuzz_seeds.rs` includes all but `store`.
+//! The fixtures of the fuzz targets.
 
-pub mod cost;
-pub mod node;
-pub mod pattern;
 pub mod store;
+
+pub use everlog_fuzz_harness::{cost, node};

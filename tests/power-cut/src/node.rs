@@ -6,7 +6,6 @@ use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use everlog_common::config::Config;
-use everlog_node::server::{self, application::Everlog};
 use everlog_proto::api::{
     common::v1::{WorkflowExecution, WorkflowType},
     enums::v1::EventType,
@@ -16,6 +15,7 @@ use everlog_proto::api::{
         workflow_service_client::WorkflowServiceClient,
     },
 };
+use everlog_runtime::lifecycle;
 use futures::{FutureExt as _, future::try_join};
 use rand::{RngExt, rngs::StdRng};
 use tokio::sync::oneshot;
@@ -130,7 +130,7 @@ fn config(dir: &Path) -> Config {
 /// Starts a node, runs `work` once it is ready, and stops it.
 fn with_node(dir: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Result<()> {
     let (up, is_up) = oneshot::channel();
-    let up = |node: &server::Node, addresses: &server::Addresses| {
+    let up = |node: &lifecycle::Node, addresses: &lifecycle::Addresses| {
         drop(up.send((node.health.clone(), addresses.api)))
     };
     let working = async {
@@ -147,7 +147,7 @@ fn with_node(dir: &Path, work: impl AsyncFnOnce(Client) -> Result<()>) -> Result
         tokio::time::timeout(RUN_TIMEOUT, working).await.map_err(|_| anyhow!("the node did not serve"))?
     };
     let stop = async { is_done.await.unwrap_or_default() };
-    let node = server::run(config(dir), Arc::new(Everlog::default()), up, stop);
+    let node = lifecycle::run(config(dir), Arc::new(everlog_server::application()), up, stop);
     let ((), worked) = tokio::runtime::Runtime::new()?.block_on(try_join(node, working.map(Ok)))?;
     worked
 }

@@ -48,7 +48,7 @@ impl Caller {
         let (authenticator, key) = match (authenticator, credential) {
             (Some(authenticator), Some(Credential::Key(key))) => (authenticator, key),
             (_, Some(Credential::Token(token))) => {
-                token.keys.withdrawn(&token.text).await;
+                token.keys.clone().withdrawn(&token.text).await;
                 // Workers exit when they are denied, and this one may have a newer token by now.
                 return Status::unavailable(
                     "the token's signing key is no longer valid; retry with a new token",

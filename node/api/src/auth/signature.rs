@@ -11,7 +11,6 @@ use everlog_engine::{
 use ring::hmac;
 
 const SIGNATURE_BYTES: usize = 32;
-#[cfg(feature = "oidc")]
 const SESSION_TAG: &[u8] = b"session:";
 
 /// Signs and verifies tokens. Each kind of token starts with a different tag, so one cannot be used as another.
@@ -34,15 +33,13 @@ impl Signer {
     }
 
     /// Returns the cookie in which a browser keeps its refresh token.
-    #[cfg(feature = "oidc")]
-    pub(crate) fn session_cookie(&self, refresh_token: &str) -> String {
+    pub fn session_cookie(&self, refresh_token: &str) -> String {
         let mut cookie = [SESSION_TAG, refresh_token.as_bytes()].concat();
         self.sign(&mut cookie);
         URL_SAFE_NO_PAD.encode(cookie)
     }
 
-    #[cfg(feature = "oidc")]
-    pub(crate) fn refresh_token(&self, session_cookie: &str) -> Option<String> {
+    pub fn refresh_token(&self, session_cookie: &str) -> Option<String> {
         let signed = URL_SAFE_NO_PAD.decode(session_cookie).ok()?;
         String::from_utf8(self.verified(&signed)?.strip_prefix(SESSION_TAG)?.to_vec()).ok()
     }

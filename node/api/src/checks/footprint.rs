@@ -65,7 +65,7 @@ pub(crate) fn of_encoded<M: Name>(message: &[u8]) -> usize {
 }
 
 /// Returns the memory of a decoded message, with its contents.
-pub(crate) fn of_decoded<M: Name>(message: &M) -> usize {
+pub fn of_decoded<M: Name>(message: &M) -> usize {
     let encoded = Message::encode_to_vec(message);
     encoded.len() + of_encoded::<M>(&encoded)
 }

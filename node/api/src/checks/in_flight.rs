@@ -66,14 +66,16 @@ pub struct Reservation {
 
 /// A request body that is being received. If it exceeds the budget, the rest is discarded, and the error is returned
 /// only at its end: a response that overtakes its request can make h2 or an HTTP/1 client drop the connection.
-pub(crate) struct Receiving(Result<BytesMut, Status>);
+pub struct Receiving(Result<BytesMut, Status>);
 
-impl Receiving {
-    pub(crate) fn new() -> Receiving {
+impl Default for Receiving {
+    fn default() -> Receiving {
         Receiving(Ok(BytesMut::new()))
     }
+}
 
-    pub(crate) fn push(&mut self, data: &[u8], reservation: &mut Reservation) {
+impl Receiving {
+    pub fn push(&mut self, data: &[u8], reservation: &mut Reservation) {
         let Ok(received) = &mut self.0 else { return };
         match reservation.add(data.len()) {
             Ok(()) => received.extend_from_slice(data),
@@ -81,7 +83,7 @@ impl Receiving {
         }
     }
 
-    pub(crate) fn finish(self) -> Result<Bytes, Status> {
+    pub fn finish(self) -> Result<Bytes, Status> {
         self.0.map(BytesMut::freeze)
     }
 }

@@ -27,7 +27,7 @@ const CAPACITY_BYTES_MIN: usize = 256;
 
 /// A malformed frame. The texts are those of the Go library that Temporal uses.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum GzipError {
+pub enum GzipError {
     #[error("gzip: invalid header")]
     Header,
     #[error("gzip: invalid checksum")]
@@ -45,7 +45,7 @@ thread_local! {
 
 /// Decompresses a gzip frame. Stops soon after `bytes_max`: a longer result is incomplete and only signals that the
 /// message is too large.
-pub(crate) fn decompress(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, GzipError> {
+pub fn decompress(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, GzipError> {
     let deflated = after_header(frame)?;
     let expected = announced_length(deflated).min(deflated.len().saturating_mul(EXPANSION_EXPECTED_MAX));
     // One byte of spare capacity lets the first pass reach the end of the stream.
@@ -73,7 +73,7 @@ pub(crate) fn decompress(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, Gzip
 }
 
 /// Compresses `message` and appends the gzip frame to `frame`.
-pub(crate) fn compress(message: &[u8], frame: &mut Vec<u8>) {
+pub fn compress(message: &[u8], frame: &mut Vec<u8>) {
     frame.extend(HEADER);
     DEFLATE.with_borrow_mut(|deflate| {
         deflate.reset();

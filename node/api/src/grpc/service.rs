@@ -7,7 +7,7 @@
 mod admission;
 mod foreign_token;
 mod methods;
-pub(crate) mod stream;
+pub mod stream;
 
 use std::{
     convert::Infallible,
@@ -20,8 +20,8 @@ use std::{
 use bytes::Bytes;
 use everlog_common::{
     limits::{FORWARDED_BYTES_MAX, OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX},
+    remote::Remote,
     tenant::{INCLUDED_BYTES, Tenant},
-    tls::Remote,
     traces,
 };
 use everlog_engine::{base::access::Role, cluster::Namespace};
@@ -155,7 +155,7 @@ impl Api {
 }
 
 /// Authenticates the caller of the method at `path`, in preparation for [`invoke`].
-pub(crate) async fn caller(
+pub async fn caller(
     shared: &Shared,
     path: &str,
     headers: &HeaderMap,
@@ -166,7 +166,7 @@ pub(crate) async fn caller(
 }
 
 /// Invokes a method without gRPC framing, given its full path and the headers and message of the equivalent gRPC call.
-pub(crate) async fn invoke(
+pub async fn invoke(
     shared: Arc<Shared>,
     caller: Caller,
     remote: Remote,

@@ -68,7 +68,7 @@ pub async fn read(
     reservation: &mut Reservation,
 ) -> Result<Bytes, Status> {
     let mut body = body;
-    let (mut receiving, mut received_bytes) = (Receiving::new(), 0);
+    let (mut receiving, mut received_bytes) = (Receiving::default(), 0);
     let (mut prefix, mut length) = ([0; PREFIX_BYTES], None);
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|status| Status::cancelled(status.to_string()))?;

@@ -7,14 +7,7 @@ use everlog_engine::{
 use everlog_proto::api::common::v1::{Callback, callback};
 use tonic::Status;
 
-use crate::{
-    auth::Requirement,
-    call::Scope,
-    checks::{
-        addresses::{self, AllowedAddress},
-        url,
-    },
-};
+use crate::{auth::Requirement, call::Scope, checks::addresses::AllowedAddress};
 
 /// Validates and authorizes callbacks, and converts their header names to lower case.
 pub(crate) fn prepare(scope: &Scope, callbacks: &mut [Callback], is_enabled: bool) -> Result<(), Status> {
@@ -94,16 +87,7 @@ fn check(
             return rejected(message);
         }
         if let Some(allowed) = allowed.filter(|_| nexus.url != SYSTEM_URL) {
-            match url::scheme(&nexus.url) {
-                Err(fault) => return rejected(format!("invalid callback url: {fault}")),
-                Ok(scheme) if scheme != "http" && scheme != "https" => {
-                    return rejected(format!(
-                        "invalid url: unknown scheme: {}",
-                        nexus.url.replace(' ', "%20")
-                    ));
-                }
-                Ok(_) => addresses::check(allowed, &nexus.url).map_err(Status::invalid_argument)?,
-            };
+            check_url(scope, allowed, &nexus.url).map_err(Status::invalid_argument)?;
         }
         let bytes: usize = nexus.header.iter().map(|(name, value)| name.len() + value.len()).sum();
         if bytes > header_bytes_max {
@@ -115,6 +99,17 @@ fn check(
         nexus.header = header.into_iter().map(|(name, value)| (name.to_lowercase(), value)).collect();
     }
     Ok(())
+}
+
+fn check_url(scope: &Scope, allowed: &[AllowedAddress], url: &str) -> Result<(), String> {
+    let invalid = |fault: String| format!("invalid callback url: {fault}");
+    let checker = scope.call.shared.url_checker().map_err(invalid)?;
+
+    let scheme = checker.scheme(url).map_err(invalid)?;
+    if scheme != "http" && scheme != "https" {
+        return Err(format!("invalid url: unknown scheme: {}", url.replace(' ', "%20")));
+    }
+    checker.check_allowed(allowed, url)
 }
 
 fn rejected<T>(message: impl Into<String>) -> Result<T, Status> {

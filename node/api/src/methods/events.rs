@@ -22,7 +22,7 @@ use tonic::Status;
 use crate::{
     backend::{HistoryRead, Order},
     call::Call,
-    methods::history::Token,
+    methods::history_token::Token,
     replay::Technique,
     route::RouteError,
     shared::Shared,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everlog_engine::{
-    base::{codec, key::WorkflowKey},
+    base::key::WorkflowKey,
     workflow::{
         decide::{retry::run_timeout_failure, workflow_task::unwritten_events},
         execution::Execution,
@@ -31,79 +31,25 @@ use everlog_proto::api::{
     },
 };
 use prost::Message;
-use serde::{Deserialize, Serialize};
 use tonic::Status;
 
-use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     backend::{HistoryRead, Order},
     call::{CallResult, Scope},
     checks::validate,
     methods::{
         events::{Page, first_page, read_page, with_message},
+        history_token::{BACKWARD, FORWARD, Token},
         workflow::{call_local, call_local_within, unexpected},
     },
     replay::Technique,
+    route::{Retry, RouteError, to_leader},
 };
 
 /// The field number of `history` in both responses.
 const HISTORY: u32 = 1;
 /// A long poll returns this long before the caller's deadline.
 pub(crate) const LONG_POLL_MARGIN: Duration = Duration::from_secs(1);
-
-/// A history page token: the position of the next page.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Token {
-    run_id: String,
-    next: i64,
-    order: u8,
-    /// In the history of a replay, the last event to return.
-    replay_end: Option<i64>,
-    /// Whether the first page came with a workflow task.
-    is_of_task: bool,
-}
-
-const TOKEN_KIND: u8 = b'P';
-const TOKEN_VERSION: u8 = 1;
-const FORWARD: u8 = 0;
-const BACKWARD: u8 = 1;
-
-impl Token {
-    pub(crate) fn forward(run_id: &str, next: i64) -> Token {
-        Token { run_id: run_id.to_owned(), next, order: FORWARD, replay_end: None, is_of_task: false }
-    }
-
-    pub(crate) fn of_replay(self, replay_end: Option<i64>) -> Token {
-        Token { replay_end, ..self }
-    }
-
-    pub(crate) fn of_task(self, is_of_task: bool) -> Token {
-        Token { is_of_task, ..self }
-    }
-
-    fn backward(run_id: &str, next: i64) -> Token {
-        Token { run_id: run_id.to_owned(), next, order: BACKWARD, replay_end: None, is_of_task: false }
-    }
-
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        codec::encode(TOKEN_KIND, TOKEN_VERSION, self)
-    }
-
-    /// Decodes a request's token, if it has one. The token must match the request's run id and direction.
-    fn from_request(bytes: &[u8], run_id: &str, order: u8) -> Result<Option<Token>, Status> {
-        if bytes.is_empty() {
-            return Ok(None);
-        }
-        let token: Option<Token> = codec::decode(TOKEN_KIND, TOKEN_VERSION, bytes).ok();
-        let Some(token) = token.filter(|token| token.order == order && token.next > 0) else {
-            return Err(Status::invalid_argument("Invalid NextPageToken."));
-        };
-        if !run_id.is_empty() && run_id != token.run_id {
-            return Err(Status::invalid_argument("RunId in the request does not match the NextPageToken."));
-        }
-        Ok(Some(token))
-    }
-}
 
 pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRequest) -> CallResult {
     let execution = validate::execution(request.execution.as_ref())?;
@@ -387,18 +333,4 @@ fn anonymous(state: &StateReply) -> Vec<HistoryEvent> {
         }
     }
     events
-}
-
-#[cfg(test)]
-mod tests {
-    use everlog_engine::testing::{Sampler, check_golden};
-
-    use super::*;
-
-    #[test]
-    fn the_token_encoding_is_stable() {
-        const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/history-token-1.bin");
-        let decode = |bytes: &[u8]| codec::decode(TOKEN_KIND, TOKEN_VERSION, bytes);
-        check_golden(PATH, Sampler::make::<Token>, Token::encode, decode);
-    }
 }

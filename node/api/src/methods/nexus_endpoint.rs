@@ -8,7 +8,7 @@ use everlog_engine::{
 };
 use everlog_proto::{
     api::{
-        nexus::v1::{self as nexus, endpoint_target::Variant},
+        nexus::{v1 as nexus, v1::endpoint_target::Variant},
         operatorservice::v1::{
             CreateNexusEndpointRequest, CreateNexusEndpointResponse, DeleteNexusEndpointRequest,
             DeleteNexusEndpointResponse, GetNexusEndpointRequest, GetNexusEndpointResponse,
@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use crate::{
     call::{Call, CallResult, encode},
-    checks::{url, validate},
+    checks::validate,
     status,
 };
 
@@ -151,7 +151,7 @@ async fn checked(call: &Call, spec: Option<nexus::EndpointSpec>) -> Result<Endpo
             EndpointTarget::Worker { namespace_id, queue: worker.task_queue }
         }
         Variant::External(external) => {
-            errors.extend(url_error(&external.url));
+            errors.extend(url_error(call, &external.url));
             EndpointTarget::External { url: external.url }
         }
     };
@@ -190,14 +190,14 @@ fn name_errors(name: &str) -> Vec<String> {
     errors
 }
 
-fn url_error(text: &str) -> Option<String> {
+fn url_error(call: &Call, text: &str) -> Option<String> {
     if text.is_empty() {
         return Some("empty target URL".into());
     }
     if text.len() > URL_BYTES_MAX {
         return Some(format!("target URL length exceeds limit of {URL_BYTES_MAX}"));
     }
-    match url::scheme(text) {
+    match call.shared.url_checker().and_then(|checker| checker.scheme(text)) {
         Err(fault) => Some(format!("invalid target URL: {fault}")),
         Ok(scheme) if scheme != "http" && scheme != "https" => {
             Some(format!("invalid target URL scheme: {scheme:?}, expected http or https"))

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use everlog_common::random;
 use everlog_proto::api::{
-    enums::v1::{TaskQueueKind, TaskQueueType},
+    common::v1::WorkerVersionStamp,
+    deployment::v1::WorkerDeploymentOptions,
+    enums::v1::{TaskQueueKind, TaskQueueType, WorkerVersioningMode},
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{
         PollActivityTaskQueueRequest, PollActivityTaskQueueResponse, PollNexusTaskQueueRequest,
@@ -17,12 +19,12 @@ use everlog_proto::api::{
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::route::{Retry, to_leader};
 use crate::{
     backend::{POLL_ID, Poll},
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{events, history::LONG_POLL_MARGIN, workflow_task::worker_version},
+    methods::{events, history::LONG_POLL_MARGIN},
+    route::{Retry, to_leader},
 };
 
 /// The minimum poll timeout. With a shorter one, the poll would return before a task could arrive.
@@ -181,4 +183,39 @@ fn version_stamp(
         build_id: capabilities.build_id.clone(),
         use_versioning: capabilities.use_versioning,
     }
+}
+
+pub(crate) fn worker_version(
+    scope: &Scope,
+    stamp: Option<&WorkerVersionStamp>,
+    deployment: Option<&WorkerDeploymentOptions>,
+    queue: Option<&TaskQueue>,
+) -> Result<(), Status> {
+    let (build_id, use_versioning) =
+        stamp.map_or(("", false), |stamp| (stamp.build_id.as_str(), stamp.use_versioning));
+    let nameless =
+        |queue: &TaskQueue| queue.kind == TaskQueueKind::Sticky as i32 && queue.normal_name.is_empty();
+    if queue.is_some_and(nameless) && (use_versioning || deployment.is_some()) {
+        return Err(Status::invalid_argument(
+            "NormalName must be set on sticky queue when UseVersioning is true or DeploymentOptions are set.",
+        ));
+    }
+    if use_versioning && build_id.is_empty() {
+        return Err(Status::invalid_argument("WorkerVersionStamp must be present if UseVersioning is true."));
+    }
+    if build_id.len() > scope.call.shared.api(&scope.namespace.name).build_id_bytes_max {
+        return Err(Status::invalid_argument(
+            "Build ID exceeds configured limit.workerBuildIdSize, use a shorter build ID.",
+        ));
+    }
+    let Some(deployment) = deployment else { return Ok(()) };
+    let versioned = deployment.worker_versioning_mode == WorkerVersioningMode::Versioned as i32;
+    if versioned && (deployment.deployment_name.is_empty() || deployment.build_id.is_empty()) {
+        return Err(Status::invalid_argument("Deployment name and build id must be set together."));
+    }
+    if versioned {
+        crate::methods::deployment::check_name("WorkerDeploymentName", &deployment.deployment_name, scope)?;
+        crate::methods::deployment::check_name("BuildID", &deployment.build_id, scope)?;
+    }
+    Ok(())
 }

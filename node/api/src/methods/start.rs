@@ -21,7 +21,11 @@ use tonic::Status;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{callbacks, events, search_attributes, time_skipping, workflow},
+    methods::{
+        callbacks, events,
+        links::{event_link, request_link},
+        search_attributes, time_skipping, workflow,
+    },
     route::{Retry, to_leader},
 };
 
@@ -213,39 +217,5 @@ pub(crate) fn start_link(scope: &Scope, workflow_id: &str, started: &Started) ->
                 ..Default::default()
             }),
         ),
-    }
-}
-
-/// Returns a link that refers to an event by the id of the request that caused it.
-pub(crate) fn request_link(
-    scope: &Scope,
-    workflow_id: &str,
-    run_id: &str,
-    request_id: &str,
-    event_type: EventType,
-) -> Link {
-    let reference = link::workflow_event::RequestIdReference {
-        request_id: request_id.to_owned(),
-        event_type: event_type as i32,
-        ..Default::default()
-    };
-    event_link(scope, workflow_id, run_id, link::workflow_event::Reference::RequestIdRef(reference))
-}
-
-fn event_link(
-    scope: &Scope,
-    workflow_id: &str,
-    run_id: &str,
-    reference: link::workflow_event::Reference,
-) -> Link {
-    Link {
-        variant: Some(link::Variant::WorkflowEvent(link::WorkflowEvent {
-            namespace: scope.namespace.name.clone(),
-            workflow_id: workflow_id.to_owned(),
-            run_id: run_id.to_owned(),
-            reference: Some(reference),
-            ..Default::default()
-        })),
-        ..Default::default()
     }
 }

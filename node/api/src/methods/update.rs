@@ -37,7 +37,7 @@ use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::{
-        callbacks, events::read_page, history::LONG_POLL_MARGIN, start::request_link, workflow::unexpected,
+        callbacks, events::read_page, history::LONG_POLL_MARGIN, links::request_link, workflow::unexpected,
     },
     status,
 };

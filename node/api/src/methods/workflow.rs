@@ -22,7 +22,7 @@ use crate::route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::start::request_link,
+    methods::links::request_link,
 };
 
 /// The default identity and reason of a termination.

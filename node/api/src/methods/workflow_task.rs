@@ -19,11 +19,9 @@ use everlog_engine::{
 };
 use everlog_proto::api::{
     command::v1::{Command, command::Attributes},
-    common::v1::WorkerVersionStamp,
     deployment::v1::WorkerDeploymentOptions,
-    enums::v1::{TaskQueueKind, TaskQueueType, VersioningBehavior, WorkerVersioningMode},
+    enums::v1::{TaskQueueType, VersioningBehavior, WorkerVersioningMode},
     failure::v1::{ApplicationFailureInfo, Failure, ServerFailureInfo, failure::FailureInfo},
-    taskqueue::v1::TaskQueue,
     workflowservice::v1::{
         RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskFailedRequest,
         RespondWorkflowTaskFailedResponse,
@@ -61,7 +59,7 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
         request.sticky_attributes.as_ref().and_then(|sticky| sticky.worker_task_queue.as_ref());
     #[allow(deprecated)]
     let stamp = request.worker_version_stamp.as_ref();
-    worker_version(&scope, stamp, request.deployment_options.as_ref(), sticky_queue)?;
+    poll::worker_version(&scope, stamp, request.deployment_options.as_ref(), sticky_queue)?;
     let behaves = request.versioning_behavior != VersioningBehavior::Unspecified as i32;
     if behaves && WorkerVersion::of_worker(request.deployment_options.as_ref()).is_none() {
         return Err(Status::invalid_argument(
@@ -279,41 +277,6 @@ fn truncated(failure: Failure) -> Failure {
 
 /// Validates the version information that a worker sends.
 #[allow(deprecated)]
-pub(crate) fn worker_version(
-    scope: &Scope,
-    stamp: Option<&WorkerVersionStamp>,
-    deployment: Option<&WorkerDeploymentOptions>,
-    queue: Option<&TaskQueue>,
-) -> Result<(), Status> {
-    let (build_id, use_versioning) =
-        stamp.map_or(("", false), |stamp| (stamp.build_id.as_str(), stamp.use_versioning));
-    let nameless =
-        |queue: &TaskQueue| queue.kind == TaskQueueKind::Sticky as i32 && queue.normal_name.is_empty();
-    if queue.is_some_and(nameless) && (use_versioning || deployment.is_some()) {
-        return Err(Status::invalid_argument(
-            "NormalName must be set on sticky queue when UseVersioning is true or DeploymentOptions are set.",
-        ));
-    }
-    if use_versioning && build_id.is_empty() {
-        return Err(Status::invalid_argument("WorkerVersionStamp must be present if UseVersioning is true."));
-    }
-    if build_id.len() > scope.call.shared.api(&scope.namespace.name).build_id_bytes_max {
-        return Err(Status::invalid_argument(
-            "Build ID exceeds configured limit.workerBuildIdSize, use a shorter build ID.",
-        ));
-    }
-    let Some(deployment) = deployment else { return Ok(()) };
-    let versioned = deployment.worker_versioning_mode == WorkerVersioningMode::Versioned as i32;
-    if versioned && (deployment.deployment_name.is_empty() || deployment.build_id.is_empty()) {
-        return Err(Status::invalid_argument("Deployment name and build id must be set together."));
-    }
-    if versioned {
-        crate::methods::deployment::check_name("WorkerDeploymentName", &deployment.deployment_name, scope)?;
-        crate::methods::deployment::check_name("BuildID", &deployment.build_id, scope)?;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use everlog_proto::prost::Message;

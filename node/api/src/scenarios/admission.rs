@@ -1,27 +1,27 @@
 //! Admission: namespaces, task tokens, rate limits, and malformed requests.
 
+use everlog_common::status::RpcStatus;
 use everlog_engine::base::{
     key::WorkflowKey,
     token::{TaskToken, TokenTask},
 };
-use everlog_proto::api::{
-    common::v1::{WorkflowExecution, WorkflowType},
-    enums::v1::NamespaceState,
-    errordetails::v1::NamespaceNotFoundFailure,
-    failure::v1::Failure,
-    taskqueue::v1::TaskQueue,
-    workflowservice::v1::*,
+use everlog_proto::{
+    api::{
+        common::v1::{WorkflowExecution, WorkflowType},
+        enums::v1::NamespaceState,
+        errordetails::v1::NamespaceNotFoundFailure,
+        failure::v1::Failure,
+        taskqueue::v1::TaskQueue,
+        workflowservice::v1::*,
+    },
+    prost::Message,
 };
-use everlog_proto::prost::Message;
-use http_body_util::BodyExt as _;
 use tonic::{Code, Status};
 
 use crate::{
     checks::dynamic_config::DynamicConfig,
-    http::Http,
     testing::{Fake, NAMESPACE, NAMESPACE_ID, OTHER, RUN_ID, namespace, signed},
 };
-use everlog_common::status::RpcStatus;
 
 pub(super) fn start() -> StartWorkflowExecutionRequest {
     StartWorkflowExecutionRequest {
@@ -213,24 +213,16 @@ async fn the_deadline_is_enforced() {
 }
 
 #[tokio::test]
-async fn deep_nesting_is_rejected_at_every_entry_point() {
+async fn deep_nesting_is_rejected_from_clients_and_peers() {
     let mut cause = Failure::default();
-    let mut json = "{}".to_owned();
     for _ in 0..99 {
         cause = Failure { cause: Some(Box::new(cause)), ..Failure::default() };
-        json = format!("{{\"cause\":{json}}}");
     }
     let request = StartWorkflowExecutionRequest { continued_failure: Some(cause), ..start() };
     let text = "the request has more than 88 messages nested inside each other";
     assert_eq!(Fake::default().serve().rejection("StartWorkflowExecution", &request).await, text);
     let node = Fake::default().serve().called_by_node();
     assert_eq!(node.rejection("StartWorkflowExecution", &request).await, text);
-
-    let http = Http::new(Fake::default().serve().shared);
-    let body = format!("{{\"continuedFailure\":{json}}}");
-    let request = http::Request::post("/api/v1/namespaces/default/workflows/w").body(body.into()).unwrap();
-    let response = http.serve(request).await.into_body().collect().await.unwrap().to_bytes();
-    assert_eq!(response, format!("{{\"code\":3,\"message\":\"{text}\"}}"));
 }
 
 #[tokio::test]
@@ -297,17 +289,6 @@ async fn the_rate_limits_of_the_node_and_of_the_cluster_apply() {
             );
         }
         assert_eq!(limited, [false, true, of_other], "{key}");
-    }
-}
-
-#[tokio::test]
-async fn http_is_served_only_for_the_allowed_hosts() {
-    let (dynamic, _) = DynamicConfig::read([("frontend.httpAllowedHosts", r#"["*.shop:7243"]"#)]).unwrap();
-    let api = Http::new(Fake::default().serve_with(dynamic).shared);
-    for (host, expected) in [("eu.shop:7243", 200), ("eu.shop", 403), ("", 403)] {
-        let request = http::Request::get("/api/v1/system-info").header("host", host);
-        let response = api.clone().serve(request.body(axum::body::Body::empty()).unwrap()).await;
-        assert_eq!(response.status().as_u16(), expected, "{host}");
     }
 }
 

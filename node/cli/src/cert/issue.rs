@@ -20,7 +20,7 @@ const AUTHORITY: &str = "ca";
 const AUTHORITY_DAYS: u16 = 3_650;
 const DAY: Duration = Duration::from_secs(86_400);
 
-pub(in crate::cli) fn run(Options { holder, name, hosts, dir, days, output }: Options) -> Result<()> {
+pub(crate) fn run(Options { holder, name, hosts, dir, days, output }: Options) -> Result<()> {
     let had_authority = files(&dir, AUTHORITY)[0].exists();
     issue(&dir, holder, &name, hosts, days)?;
     if !had_authority {
@@ -38,13 +38,7 @@ pub(in crate::cli) fn run(Options { holder, name, hosts, dir, days, output }: Op
 }
 
 /// Writes `NAME.pem` and `NAME.key` to the directory of a certificate authority.
-pub(in crate::cli) fn issue(
-    dir: &Path,
-    holder: Holder,
-    name: &str,
-    mut hosts: Vec<String>,
-    days: u16,
-) -> Result<()> {
+pub(crate) fn issue(dir: &Path, holder: Holder, name: &str, mut hosts: Vec<String>, days: u16) -> Result<()> {
     ensure!(
         !["", AUTHORITY, PEER_NAME].contains(&name) && !name.contains('/'),
         "the name is empty, reserved or contains a slash; choose another name"

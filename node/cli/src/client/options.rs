@@ -4,13 +4,13 @@ use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 use anyhow::{Error, Result};
 use clap::Args;
+use everlog_client::client::profile::{self, Variables};
 use everlog_common::config::{Config, Mode};
 
-use super::profile::{self, Variables};
-use crate::cli::node_file;
+use crate::node_file;
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct Connection {
+pub(crate) struct Connection {
     /// The server's gRPC address. With several addresses, a failed call is retried on the next one. Defaults to
     /// TEMPORAL_ADDRESS, the profile, or 127.0.0.1:7233.
     #[arg(long, global = true, value_name = "HOST:PORT,..", value_delimiter = ',')]
@@ -40,7 +40,7 @@ pub(in crate::cli) struct Connection {
 
 impl Connection {
     /// Uses these addresses, unless a server was named.
-    pub(in crate::cli) fn or_addresses(self, address: Vec<String>) -> Connection {
+    pub(crate) fn or_addresses(self, address: Vec<String>) -> Connection {
         if self.address.is_empty() && self.profile.is_none() { Connection { address, ..self } } else { self }
     }
 

@@ -4,7 +4,7 @@ use anyhow::{Result, anyhow, ensure};
 use everlog_proto::cluster::EraseRequest;
 
 use super::{NodeReport, fetch_statuses, to_anyhow};
-use crate::cli::{operator::dialer, output::Output};
+use crate::{operator::dialer, output::Output};
 
 /// Erases one node after the other, so that a quorum keeps its full speed.
 pub(super) async fn run(address: &str, output: Output) -> Result<()> {

@@ -20,7 +20,7 @@ use super::{
     call, fetch_status, fetch_statuses, select,
     transfers::{Replica, Transfers, fetch_sizes},
 };
-use crate::cli::{
+use crate::{
     format::table,
     output::Output,
     progress::{Progress, print_above},
@@ -143,7 +143,7 @@ pub(super) async fn number(address: &str, target: &Target) -> Result<NodeId> {
 }
 
 /// The output of `members --json`.
-pub(in crate::cli) async fn members_json(address: &str) -> Result<Value> {
+pub(crate) async fn members_json(address: &str) -> Result<Value> {
     Ok(View::fetch(address).await?.describe().await.0)
 }
 

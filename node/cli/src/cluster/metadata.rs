@@ -5,7 +5,7 @@ use everlog_proto::cluster::{DeleteMetadataRequest, ListMetadataRequest, metadat
 use serde_json::json;
 
 use super::call;
-use crate::cli::{format, output::Output};
+use crate::{format, output::Output};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {

@@ -2,11 +2,11 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use everlog_raft::data_dir::{DataDir, Origin};
+use everlog_server::{admin::backup::restore, join};
 
 use super::{fetch_status, list};
-use crate::cli::{output::Output, server::NodeOptions};
-use everlog_node::{admin::backup::restore, server::join};
-use everlog_raft::data_dir::{DataDir, Origin};
+use crate::{output::Output, server::NodeOptions};
 
 #[derive(Debug, Args)]
 pub(super) struct Options {

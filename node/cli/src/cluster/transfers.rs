@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use everlog_proto::cluster::{MemberStatus, ReplicaSize, ReplicaSizesRequest};
 use everlog_raft::transport::STATUS_TIMEOUT;
 
-use crate::cli::operator::dialer;
+use crate::operator::dialer;
 
 /// A shard, and a node that should have it.
 pub(super) type Replica = (usize, u64);

@@ -6,7 +6,7 @@ use clap::Args;
 use everlog_proto::cluster::{VouchRequest, loss::Kind};
 
 use super::{connect, fetch_statuses, members, to_anyhow};
-use crate::cli::output::Output;
+use crate::output::Output;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {

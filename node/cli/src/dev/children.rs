@@ -1,19 +1,22 @@
 //! A supervisor that runs several nodes as child processes.
 
-use std::fs;
-use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Stdio;
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    process::Stdio,
+    time::{Duration, Instant},
+};
 
 use anyhow::Context as _;
+use everlog_common::{config::Config, wait_until_set};
 use everlog_proto::cluster::StatusRequest;
-use tokio::process::{Child, ChildStdin, Command};
-use tokio::task::JoinSet;
-
-use everlog_common::config::{Config, ENVIRONMENT_PREFIX};
-use everlog_common::wait_until_set;
 use everlog_raft::transport;
 use everlog_raft_store::disk;
+use everlog_server::config::ENVIRONMENT_PREFIX;
+use tokio::{
+    process::{Child, ChildStdin, Command},
+    task::JoinSet,
+};
 
 /// The configuration file that is written into each node's data directory.
 const CONFIG_FILE: &str = "everlog.toml";
@@ -62,7 +65,7 @@ pub(super) async fn run(
     stop.send_replace(true);
     while let Some(exited) = nodes.join_next().await {
         if let Ok(Err(error)) = exited {
-            crate::cli::print_error(&format!("{error:#}"));
+            crate::print_error(&format!("{error:#}"));
         }
     }
     outcome
@@ -80,17 +83,17 @@ pub(super) async fn announce_ready(configs: &[Config]) -> anyhow::Result<()> {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
         }
         let scheme = if configs[0].api.tls.is_some() { "https" } else { "http" };
-        if everlog_api::ui::is_available(&configs[0].ui.assets) {
+        if everlog_server::ui::is_available(&configs[0].ui.assets) {
             outln!("web ui  {scheme}://{address}");
         }
-        outln!("console {scheme}://{address}{}", everlog_api::ui::CONSOLE);
+        outln!("console {scheme}://{address}{}", everlog_server::ui::CONSOLE);
     }
     outln!("ready");
     std::future::pending().await
 }
 
 async fn is_ready(address: SocketAddr) -> bool {
-    let Ok(mut client) = crate::cli::operator::dialer().admin_client(&address.to_string()).await else {
+    let Ok(mut client) = crate::operator::dialer().admin_client(&address.to_string()).await else {
         return false;
     };
     let status = tokio::time::timeout(transport::STATUS_TIMEOUT, client.status(StatusRequest {})).await;

@@ -54,7 +54,7 @@ impl DataDir {
         if self.lock.take().is_some()
             && let Err(error) = fs::remove_file(self.path.join(LOCK_FILE))
         {
-            crate::cli::print_error(&format!(
+            crate::print_error(&format!(
                 "{} may be deleted by a later command: {error}",
                 self.path.display()
             ));
@@ -85,7 +85,7 @@ impl Drop for DataDir {
             && self.path.exists()
             && let Err(error) = fs::remove_dir_all(&self.path)
         {
-            crate::cli::print_error(&format!(
+            crate::print_error(&format!(
                 "cannot remove the temporary directory {}: {error}",
                 self.path.display()
             ));

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use everlog_common::clock::Clock;
 use everlog_proto::events::v1::Event;
+use everlog_server::{http::json_of_event, tls};
 use ring::{digest, hmac};
 
 use super::{Checkpoint, Sink};
-use crate::cli::client::Backoff;
-use everlog_api::http::json_of_event;
-use everlog_common::{clock::Clock, tls};
+use crate::client::Backoff;
 
 const BATCH_EVENTS_MAX: i32 = 100;
 const POST_TIMEOUT: Duration = Duration::from_secs(30);

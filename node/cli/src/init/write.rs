@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use everlog_api::auth::api_key;
 
 use super::{Host, Options};
-use crate::cli::{
+use crate::{
     cert::{DAYS, Holder, issue},
     key::ADMINISTRATOR,
     server::quoted,
@@ -23,7 +23,7 @@ const PUBLIC: u32 = 0o644;
 const SECRET: u32 = 0o600;
 const EXECUTABLE: u32 = 0o755;
 
-pub(in crate::cli) fn run(options: Options) -> Result<()> {
+pub(crate) fn run(options: Options) -> Result<()> {
     let Options { hosts, balancer, dir, output, .. } = &options;
     for (index, host) in hosts.iter().enumerate() {
         let name = host.name();

@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use self::report::Report;
-use crate::cli::{
+use crate::{
     client::{Client, TIMEOUT},
     format::printable,
     progress::print_above,
@@ -91,7 +91,7 @@ struct Stratum {
 }
 
 pub(crate) fn run(options: Options) -> Result<()> {
-    crate::cli::runtime()?.block_on(check(options))
+    crate::runtime()?.block_on(check(options))
 }
 
 async fn check(options: Options) -> Result<()> {

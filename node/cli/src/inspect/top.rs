@@ -15,7 +15,7 @@ use everlog_proto::inspect::v1::{
 };
 
 use super::Inspector;
-use crate::cli::{
+use crate::{
     format::{bytes, count, duration, table},
     runtime,
 };
@@ -32,7 +32,7 @@ const SLOW_BACKLOG_AGE: Duration = Duration::from_secs(2);
 const RATE_HEADERS: [&str; 4] = ["READS/S", "WRITES/S", "EVENTS/S", "HISTORY/S"];
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct Options {
+pub(crate) struct Options {
     /// Show only this task queue, and why it is slow.
     #[arg(long, value_name = "NAME")]
     task_queue: Option<String>,
@@ -46,7 +46,7 @@ pub(in crate::cli) struct Options {
     common: super::Options,
 }
 
-pub(in crate::cli) fn run(Options { task_queue, limit, once, common }: Options) -> Result<()> {
+pub(crate) fn run(Options { task_queue, limit, once, common }: Options) -> Result<()> {
     runtime()?.block_on(async {
         let (inspector, terminal) = (common.connect()?, Term::buffered_stdout());
         let request = GetTopRequest {

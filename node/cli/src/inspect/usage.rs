@@ -6,7 +6,7 @@ use anyhow::Result;
 use everlog_engine::base::time;
 use everlog_proto::inspect::v1::{GetUsageRequest, GetUsageResponse, NamespaceUsage, NodeUsage};
 
-use crate::cli::{
+use crate::{
     format::{bytes, count, duration, table},
     runtime,
 };
@@ -14,7 +14,7 @@ use crate::cli::{
 /// The number of workflow types in the text. JSON has all that the API returns.
 const TYPES_MAX: usize = 20;
 
-pub(in crate::cli) fn run(options: super::Options) -> Result<()> {
+pub(crate) fn run(options: super::Options) -> Result<()> {
     let inspector = options.connect()?;
     let request = GetUsageRequest { namespace: inspector.namespace_or_all() };
     let response = runtime()?.block_on(inspector.call("GetUsage", &request))?;

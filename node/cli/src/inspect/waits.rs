@@ -12,7 +12,7 @@ use everlog_engine::base::{text::truncated, time::proto_duration};
 use everlog_proto::inspect::v1::*;
 
 use super::check_complete;
-use crate::cli::{
+use crate::{
     format::{count, duration, printable, table},
     runtime,
 };
@@ -21,7 +21,7 @@ use crate::cli::{
 const DETAIL_BYTES_MAX: usize = 60;
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct Why {
+pub(crate) struct Why {
     /// The id of the workflow.
     workflow_id: String,
     /// A run other than the latest.
@@ -32,7 +32,7 @@ pub(in crate::cli) struct Why {
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct Problems {
+pub(crate) struct Problems {
     /// List a backlog, a rate limit or a concurrency limit once its oldest waiter has this age.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_age)]
     min_age: Duration,
@@ -41,7 +41,7 @@ pub(in crate::cli) struct Problems {
 }
 
 #[derive(Debug, Args)]
-pub(in crate::cli) struct Limits {
+pub(crate) struct Limits {
     /// One limit, to list its holders and waiters: queue:TASK_QUEUE, key:CONCURRENCY_KEY or type:WORKFLOW_TYPE.
     name: Option<String>,
     #[command(flatten)]
@@ -52,7 +52,7 @@ fn parse_age(text: &str) -> Result<Duration, &'static str> {
     dynamic_config::duration(&text.into())
 }
 
-pub(in crate::cli) fn why(Why { workflow_id, run_id, options }: Why) -> Result<()> {
+pub(crate) fn why(Why { workflow_id, run_id, options }: Why) -> Result<()> {
     let inspector = options.connect()?;
     let (namespace, run_id) = (inspector.namespace(), run_id.unwrap_or_default());
     let context = format!("cannot explain workflow {workflow_id:?} in namespace {namespace:?}");
@@ -64,7 +64,7 @@ pub(in crate::cli) fn why(Why { workflow_id, run_id, options }: Why) -> Result<(
     Ok(())
 }
 
-pub(in crate::cli) fn problems(Problems { min_age, options }: Problems) -> Result<()> {
+pub(crate) fn problems(Problems { min_age, options }: Problems) -> Result<()> {
     let inspector = options.connect()?;
     let request = ListProblemsRequest {
         namespace: inspector.namespace_or_all(),
@@ -75,7 +75,7 @@ pub(in crate::cli) fn problems(Problems { min_age, options }: Problems) -> Resul
     check_complete(&response.unavailable_shards)
 }
 
-pub(in crate::cli) fn limits(Limits { name, options }: Limits) -> Result<()> {
+pub(crate) fn limits(Limits { name, options }: Limits) -> Result<()> {
     let inspector = options.connect()?;
     let request = ListConcurrencyLimitsRequest {
         namespace: inspector.namespace_or_all(),

@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
+use everlog_api::proto::{WORKFLOW_SERVICE, message_of_json};
 use everlog_engine::base::{
     event::{event_type, is_close},
     time::Time,
@@ -22,13 +23,12 @@ use everlog_proto::api::{
         ListSchedulesResponse, ListWorkflowExecutionsRequest, ListWorkflowExecutionsResponse,
     },
 };
+use everlog_server::admin::import::EVENTS_MAX;
 
-use crate::cli::{
+use crate::{
     client::{Client, TIMEOUT},
     replay::files_in,
 };
-use everlog_api::proto::{WORKFLOW_SERVICE, message_of_json};
-use everlog_node::admin::import::EVENTS_MAX;
 
 /// Not `json`, because replay tools treat all such files in a directory as histories.
 pub(super) const DESCRIPTION_EXTENSION: &str = "description";

@@ -13,7 +13,7 @@ use everlog_cluster_tests::{
 
 const WORKFLOWS: u64 = 12;
 const TIMEOUT: Duration = Duration::from_secs(60);
-const ALERTS: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/alerts.yml"));
+const ALERTS: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/alerts.yml"));
 
 async fn wait_total(cluster: &Cluster, metric: &str, label: &str, expected: u64) -> Result<()> {
     let began = Instant::now();

@@ -125,7 +125,8 @@ fn dev_servers_serve_every_file_of_the_console_side_by_side() {
     });
     for (mut server, address, _data) in servers {
         for dir in ["", "/views", "/vendor"] {
-            let files = std::fs::read_dir(format!("{}/src/admin/console{dir}", env!("CARGO_MANIFEST_DIR")));
+            let files =
+                std::fs::read_dir(format!("{}/../server/src/admin/console{dir}", env!("CARGO_MANIFEST_DIR")));
             for file in files.expect("a directory").flatten().filter(|file| file.path().is_file()) {
                 let path = format!("/everlog{dir}/{}", file.file_name().display()).replace("/index.html", "");
                 let (mut connection, mut response) =

@@ -3,18 +3,15 @@
 //! The tests of Raft itself are in the crate `everlog-raft`. Nothing here asserts a duration.
 
 mod harness;
-#[path = "../../raft/tests/cluster/machine.rs"]
-mod machine;
 
-use std::fs;
-use std::sync::Arc;
+use std::{fs, sync::Arc};
 
 use everlog_common::config::Config;
-use everlog_node::server::{self, Application, Node, Services};
 use everlog_proto::cluster as proto;
-use everlog_raft_store::Machine;
+use everlog_raft_store::{Machine, counting_machine::applied_entries};
+use everlog_runtime::lifecycle::{self, Application, Node, Services};
+
 use harness::{Bare, Cluster, TIMEOUT, wait_until};
-use machine::applied_entries;
 
 /// A failed transfer costs an election, so the target is checked first.
 #[test]
@@ -59,7 +56,9 @@ impl Application for Dying {
     }
 
     fn start(&self, node: Node) -> anyhow::Result<Services> {
-        Ok(Services { died: Box::pin(async { "the only task".to_owned() }), ..self.0.start(node)? })
+        let mut services = self.0.start(node)?;
+        services.tasks.spawn("the only task", async {});
+        Ok(services)
     }
 }
 
@@ -75,7 +74,7 @@ async fn a_node_exits_when_its_application_dies() {
     let data = tempfile::tempdir().expect("a directory");
     let config =
         on_free_ports(Config { data_dir: data.path().to_owned(), bootstrap_expect: 1, ..Config::default() });
-    let node = server::run(config, Arc::new(Dying(Bare::default())), |_, _| {}, std::future::pending());
+    let node = lifecycle::run(config, Arc::new(Dying(Bare::default())), |_, _| {}, std::future::pending());
     let why =
         tokio::time::timeout(TIMEOUT, node).await.expect("it exits").expect_err("with an error").to_string();
     assert!(why.contains("the only task"), "{why}");

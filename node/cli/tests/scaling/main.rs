@@ -26,7 +26,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// The allocator counts for the whole process.
 static ALONE: Mutex<()> = Mutex::const_new(());
 static DOCUMENT: LazyLock<String> =
-    LazyLock::new(|| fs::read_to_string("../docs/scaling.md").expect("the document"));
+    LazyLock::new(|| fs::read_to_string("../../docs/scaling.md").expect("the document"));
 
 const N: u64 = 60;
 const ROUNDS_MAX: usize = 8;

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use everlog_cluster_tests::api::with_deadline;
 use everlog_common::config::Config;
 use everlog_engine::base::key;
-use everlog_node::server::{self, application::Everlog};
 use everlog_proto::{PUBLIC_DESCRIPTORS, Raw};
 use everlog_raft_store::{Tables, Traffic};
+use everlog_runtime::lifecycle;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
 use tempfile::TempDir;
@@ -56,7 +56,7 @@ const CONFIG: &str = r#"
 
 /// The methods for clients and for operators, by name.
 pub(crate) fn methods() -> BTreeMap<String, MethodDescriptor> {
-    let cluster = protox::compile(["cluster.proto"], [concat!(env!("CARGO_MANIFEST_DIR"), "/../proto")]);
+    let cluster = protox::compile(["cluster.proto"], [concat!(env!("CARGO_MANIFEST_DIR"), "/../../proto")]);
     let mut pool = DescriptorPool::decode(PUBLIC_DESCRIPTORS).expect("valid descriptors");
     pool.add_file_descriptor_set(cluster.expect("a valid file")).expect("valid descriptors");
     let services =
@@ -100,9 +100,9 @@ impl Node {
         let config =
             Config { data_dir: data.path().to_owned(), ..toml::from_str(CONFIG).expect("a configuration") };
         let ((stop, stopped), (listens, listening)) = (oneshot::channel(), oneshot::channel());
-        let exit = tokio::spawn(server::run(
+        let exit = tokio::spawn(lifecycle::run(
             config,
-            Arc::new(Everlog::default()),
+            Arc::new(everlog_server::application()),
             |node, addresses| drop(listens.send((node.clone(), [addresses.api, addresses.peer]))),
             async { stopped.await.unwrap_or_default() },
         ));

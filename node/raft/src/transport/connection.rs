@@ -35,17 +35,17 @@ pub const HEADERS_BYTES_MAX: u32 = 8 << 20;
 #[derive(Clone)]
 pub struct Dialer {
     network: Arc<dyn Network>,
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<dyn Tls>>,
 }
 
 impl Dialer {
     /// Returns a dialer that presents the certificate of `tls`, if there is one.
-    pub fn new(network: Arc<dyn Network>, tls: Option<Arc<Tls>>) -> Self {
+    pub fn new(network: Arc<dyn Network>, tls: Option<Arc<dyn Tls>>) -> Self {
         Self { network, tls }
     }
 
     /// Like [`Dialer::new`], over TCP.
-    pub fn tcp(tls: Option<Arc<Tls>>) -> Self {
+    pub fn tcp(tls: Option<Arc<dyn Tls>>) -> Self {
         Self::new(Arc::new(OsNetwork), tls)
     }
 
@@ -90,7 +90,7 @@ impl Dialer {
         let connect = || self.network.connect(host, uri.port_u16().unwrap_or_default());
         if let Some(tls) = &self.tls {
             match tls.connect(host, connect().await?).await {
-                Ok(stream) => return Ok(Box::new(stream)),
+                Ok(stream) => return Ok(stream),
                 Err(error) if tls.is_required() => return Err(error),
                 Err(why) => tracing::warn!(%uri, %why, "connecting to a node without TLS"),
             }

@@ -11,9 +11,9 @@ use everlog_raft::transport::Peers;
 use everlog_raft_store::{Store, disk::sim::SimDisk};
 use tokio::{runtime::Runtime, time::Instant};
 
-use crate::machine::{applied_entries, payload};
 use crate::node::Node;
 use crate::time::{STEP, Stores, paused_runtime};
+use everlog_raft_store::counting_machine::{applied_entries, payload};
 
 /// The longest wait for anything, in simulated time.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,7 +4,6 @@
 
 mod harness;
 mod leadership;
-mod machine;
 mod node;
 mod recovery;
 mod replication;

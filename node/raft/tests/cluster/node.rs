@@ -20,8 +20,8 @@ use hyper_util::{server::conn::auto, service::TowerToHyperService};
 use tokio::{sync::watch, task::JoinSet};
 use tonic::{Status, service::Routes};
 
-use crate::machine::Counting;
 use crate::time::Stores;
+use everlog_raft_store::counting_machine::Counting;
 
 pub(crate) struct Node {
     pub(crate) dir: Arc<DataDir>,

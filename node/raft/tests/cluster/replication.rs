@@ -7,7 +7,7 @@ use everlog_raft::groups::{ProposeError, ReadError, Step};
 use everlog_raft_store::{Payload, disk::DataDisk as _};
 
 use crate::harness::Cluster;
-use crate::machine::{applied_entries, payload};
+use everlog_raft_store::counting_machine::{applied_entries, payload};
 
 #[test]
 fn a_single_node_serves_without_an_election_timeout() {

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
 
 use self::plan::{Change, GroupConfig, Transition, View};
-use crate::runtime::{
+use crate::drivers::{
     barrier,
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,

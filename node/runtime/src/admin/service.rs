@@ -14,7 +14,7 @@ use super::health::shards_served;
 use crate::storage::disk_space::DiskSpace;
 use everlog_common::config::Member;
 use everlog_common::metrics::HealthChecks;
-use everlog_common::tls::Remote;
+use everlog_common::remote::Remote;
 use everlog_raft::data_dir::DataDir;
 use everlog_raft::groups::{self, Group, Groups, Obstacles, TransferError};
 use everlog_raft::health::NodeHealth;

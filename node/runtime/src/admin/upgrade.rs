@@ -12,7 +12,7 @@ use everlog_engine::{
 };
 use tokio::time::{Instant, sleep};
 
-use crate::runtime::{
+use crate::drivers::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
 };

@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use everlog_common::{audit, traces::ShardSpan};
+use everlog_common::{
+    audit,
+    traces::{self, ShardSpan},
+};
 use everlog_engine::{
     base::{audit::AuditedCall, key::RunKey, reject::Reject},
     entity::{Entity, EntityRequest},
@@ -46,7 +49,7 @@ pub fn channel(shard: u16) -> (ShardHandle, Inbox) {
 /// A request, with the trace and the audit record of its call.
 pub(super) struct Submission {
     pub request: EntityRequest,
-    pub span: Option<Box<ShardSpan>>,
+    pub span: Option<Box<dyn ShardSpan>>,
     pub audited: Option<Box<AuditedCall>>,
 }
 
@@ -55,7 +58,7 @@ pub(super) enum Message {
         call: Call,
         request: EntityRequest,
         reply: oneshot::Sender<Result<Reply, Reject>>,
-        span: Option<Box<ShardSpan>>,
+        span: Option<Box<dyn ShardSpan>>,
         audited: Option<Box<AuditedCall>>,
     },
     /// A request that needs history. It returns as a `Request` once that has been read.
@@ -119,7 +122,7 @@ impl ShardHandle {
             audited.event.entity = format!("{noun} {id}");
         }
 
-        let submission = Submission { request, span: ShardSpan::begin(self.id), audited };
+        let submission = Submission { request, span: traces::begin_shard(self.id), audited };
         if !needs_history(&submission.request) {
             return self.submit(submission).await;
         }

@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use everlog_api::SystemEndpoint;
+use everlog_common::audit;
 use everlog_engine::{
     base::{
         audit::AuditedCall,
@@ -31,19 +33,17 @@ use everlog_proto::api::enums::v1::{
     CancelExternalWorkflowExecutionFailedCause, SignalExternalWorkflowExecutionFailedCause,
     StartChildWorkflowExecutionFailedCause,
 };
+use serde::{Deserialize, Serialize};
 
 use super::{
     context::NodeContext,
     limits::NamespaceLimits,
-    nexus::{self, external::External, worker_commands::WorkerCommands},
+    nexus::{self, call::OutboundHttp, worker_commands::WorkerCommands},
     overrides,
     permits::PermitPool,
     rpc::{Handlers, rpcs},
     shares::SharedBudget,
 };
-use everlog_api::{SystemEndpoint, checks::dynamic_config::DynamicConfig};
-use everlog_common::audit;
-use serde::{Deserialize, Serialize};
 
 /// Maximum number of messages in flight from one node. Others wait for a permit.
 const IN_FLIGHT_MAX: usize = 1536;
@@ -74,7 +74,7 @@ pub struct Messenger {
     /// The memory of the messages that wait or are in flight, and apart from it that of calls.
     bytes: SharedBudget,
     call_bytes: SharedBudget,
-    external: Arc<External>,
+    outbound: Option<Arc<dyn OutboundHttp>>,
     worker_commands: Arc<WorkerCommands>,
     /// Set later, because the API is created after the shards.
     system: Arc<OnceLock<SystemEndpoint>>,
@@ -84,12 +84,11 @@ impl Messenger {
     pub fn new(
         context: NodeContext,
         limits: Arc<NamespaceLimits>,
-        dynamic: Arc<DynamicConfig>,
+        outbound: Option<Arc<dyn OutboundHttp>>,
         bytes_max: usize,
     ) -> Messenger {
         let permits = Arc::new(PermitPool::for_namespaces(IN_FLIGHT_MAX));
         let call_permits = Arc::new(PermitPool::for_namespaces(CALLS_IN_FLIGHT_MAX));
-        let external = Arc::new(External::new(dynamic));
         Messenger {
             context,
             limits,
@@ -97,7 +96,7 @@ impl Messenger {
             call_permits,
             bytes: SharedBudget::new(bytes_max),
             call_bytes: SharedBudget::new(bytes_max),
-            external,
+            outbound,
             worker_commands: Arc::default(),
             system: Arc::default(),
         }
@@ -217,13 +216,16 @@ impl Messenger {
             }
             Body::NexusCall(call) => {
                 let limits = self.limits.of(&message.from.workflow.namespace_id);
-                nexus::call::make(&self.context, &self.external, &limits, message, call).await
+                nexus::call::make(&self.context, self.outbound.as_deref(), &limits, message, call).await
             }
             Body::NexusCompletion(completion) if completion.operation.is_none() => {
                 let failure = callback::rejection("BAD_REQUEST", "invalid callback token", false);
                 Called::Error { failure: Box::new(Proto(failure)), retryable: false }
             }
-            Body::Post(posted) => Box::pin(self.external.post(&message.from_namespace, posted)).await,
+            Body::Post(posted) => match &self.outbound {
+                Some(http) => http.post(&message.from_namespace, posted).await,
+                None => nexus::call::without_http(false),
+            },
             _ => return None,
         };
         Some(Outcome::Nexus(Box::new(outcome)))

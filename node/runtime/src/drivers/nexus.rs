@@ -4,12 +4,6 @@
 //! passed, and the caller retries. Delivery is therefore at least once; workers deduplicate by request id.
 
 pub mod call;
-#[cfg(feature = "server")]
-pub mod external;
-#[cfg(not(feature = "server"))]
-pub mod no_external;
-#[cfg(not(feature = "server"))]
-pub use no_external as external;
 pub mod worker_commands;
 
 use std::time::Duration;

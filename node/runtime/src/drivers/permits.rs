@@ -26,7 +26,7 @@ pub struct PermitPool {
 }
 
 /// Values that are created on demand, and dropped with their last user.
-pub(super) struct WeakMap<T>(Mutex<HashMap<String, Weak<T>>>);
+pub struct WeakMap<T>(Mutex<HashMap<String, Weak<T>>>);
 
 impl<T> Default for WeakMap<T> {
     fn default() -> WeakMap<T> {
@@ -35,7 +35,7 @@ impl<T> Default for WeakMap<T> {
 }
 
 impl<T> WeakMap<T> {
-    pub(super) fn get_or_create(&self, key: &str, create: impl FnOnce() -> T) -> Arc<T> {
+    pub fn get_or_create(&self, key: &str, create: impl FnOnce() -> T) -> Arc<T> {
         let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(value) = values.get(key).and_then(Weak::upgrade) {
             return value;
@@ -70,7 +70,7 @@ impl Semaphores {
 }
 
 impl PermitPool {
-    pub(super) fn new(capacity: usize, key_max: usize) -> PermitPool {
+    pub fn new(capacity: usize, key_max: usize) -> PermitPool {
         let all = Semaphores::new(capacity, capacity.div_ceil(RESERVED_DIVISOR));
         PermitPool { capacity, key_max, all, shares: WeakMap::default() }
     }
@@ -93,7 +93,7 @@ impl PermitPool {
 
     /// Acquires all permits that a key can get without waiting.
     #[cfg(test)]
-    pub(super) fn fill(&self, key: &str) -> Vec<Permit> {
+    fn fill(&self, key: &str) -> Vec<Permit> {
         use futures::FutureExt as _;
         let try_acquire = || tokio::task::unconstrained(self.acquire(key)).now_or_never();
         std::iter::from_fn(try_acquire).collect()

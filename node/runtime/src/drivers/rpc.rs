@@ -5,7 +5,7 @@
 //!
 //! On the wire, a request is its length-prefixed method name followed by its bincode, and a reply is the bincode of a
 //! `Result<Reply, Reject>`. Adjacent releases run side by side, so both are versioned like stored records, and every
-//! method has a golden file in `golden/rpc/`.
+//! method has a golden file in `golden/rpc/` of the crate that defines it.
 //!
 //! A call is attempted once. [`Reject::Unavailable`] leaves open whether it took effect; idempotent requests are
 //! repeated with a [`Retry`](super::retry::Retry).
@@ -31,8 +31,9 @@ use tonic::Status;
 
 use super::{metrics::WorkMetrics, router::Router};
 
-const KIND: u8 = b'I';
-const VERSION: u8 = 2;
+/// The first two bytes of a request or a reply.
+pub const KIND: u8 = b'I';
+pub const VERSION: u8 = 2;
 
 /// A request between nodes. Implement it with [`rpcs!`].
 pub trait Rpc: Serialize + DeserializeOwned + Send + Sync + 'static {
@@ -44,9 +45,10 @@ pub trait Rpc: Serialize + DeserializeOwned + Send + Sync + 'static {
 }
 
 /// Pairs request types with their reply types, and tests their wire formats against golden files.
+#[macro_export]
 macro_rules! rpcs {
     ($($request:ident => $reply:ty $(, batched = $is_batched:literal)?;)+) => {
-        $(impl $crate::runtime::rpc::Rpc for $request {
+        $(impl $crate::drivers::rpc::Rpc for $request {
             type Reply = $reply;
             const METHOD: &'static str = stringify!($request);
             $(const IS_BATCHED: bool = $is_batched;)?
@@ -54,11 +56,20 @@ macro_rules! rpcs {
 
         #[test]
         fn wire_formats_are_stable() {
-            $($crate::runtime::rpc::check_wire_format::<$request>();)+
+            use everlog_engine::base::codec;
+            use everlog_engine::testing::{Sampler, check_golden};
+            use $crate::drivers::rpc::{KIND, VERSION};
+
+            $(check_golden(
+                &format!("{}/golden/rpc/{}-{VERSION}.bin", env!("CARGO_MANIFEST_DIR"), stringify!($request)),
+                Sampler::make,
+                |exchange: &($request, $reply)| codec::encode(KIND, VERSION, exchange),
+                |bytes| codec::decode(KIND, VERSION, bytes),
+            );)+
         }
     };
 }
-pub(crate) use rpcs;
+pub use rpcs;
 
 type Reply<R> = Result<<R as Rpc>::Reply, Reject>;
 type Handler<R> = Arc<dyn Fn(R) -> BoxFuture<'static, Reply<R>> + Send + Sync>;
@@ -215,16 +226,6 @@ fn encode_reply<R: Rpc>(reply: &Reply<R>) -> Bytes {
 
 fn decode_reply<R: Rpc>(bytes: &[u8]) -> Result<Reply<R>, CodecError> {
     codec::decode(KIND, VERSION, bytes)
-}
-
-/// Compares samples of a request and of its reply with the method's golden file.
-#[cfg(test)]
-pub fn check_wire_format<R: Rpc<Reply: std::fmt::Debug> + std::fmt::Debug>() {
-    use everlog_engine::testing::{Sampler, check_golden};
-
-    let path = format!("{}/golden/rpc/{}-{VERSION}.bin", env!("CARGO_MANIFEST_DIR"), R::METHOD);
-    let encode = |exchange: &(R, R::Reply)| codec::encode(KIND, VERSION, exchange);
-    check_golden(&path, Sampler::make, encode, |bytes| codec::decode(KIND, VERSION, bytes));
 }
 
 #[cfg(test)]

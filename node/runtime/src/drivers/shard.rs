@@ -93,7 +93,7 @@ struct Driver {
     environment: Environment,
     calls: BTreeMap<Call, oneshot::Sender<Result<Reply, Reject>>>,
     /// The spans of traced calls.
-    spans: BTreeMap<Call, Box<ShardSpan>>,
+    spans: BTreeMap<Call, Box<dyn ShardSpan>>,
     /// For those spans: the commit that triggered this iteration.
     commit: Option<Commit>,
     proposals: FuturesOrdered<BoxFuture<'static, (u64, Result<Option<Commit>, ProposeError>)>>,

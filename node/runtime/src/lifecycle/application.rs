@@ -11,7 +11,6 @@ use std::{
 
 use everlog_api::{
     Frontend,
-    auth::Authenticator,
     backend::Backend,
     checks::{
         dynamic_config::{Document, DynamicConfig},
@@ -26,17 +25,23 @@ use everlog_common::{
 use everlog_engine::shard::ShardMemory;
 use everlog_raft::{groups::Leadership, transport};
 use everlog_raft_store::Machine;
-use futures::{FutureExt as _, future::BoxFuture};
-use tokio::{sync::watch, task::JoinHandle};
+use tokio::sync::watch;
 
-use super::{Application, Node, Services, backend::NodeBackend, expiry::Expiring, operations::Operations};
+use super::{
+    Application, Node, Services,
+    backend::NodeBackend,
+    expiry::Expiring,
+    extension::{self, Extension},
+    ports::{PortRoutes, Protocols},
+    supervisor::Supervisor,
+};
 use crate::{
     admin::{
         health,
         membership::{self, Reconciler},
         upgrade,
     },
-    runtime::{
+    drivers::{
         barrier,
         cluster::{self, Bootstrap},
         context::NodeContext,
@@ -59,14 +64,13 @@ use crate::{
     storage::data_key,
 };
 
-/// A background task, with a name for the log.
-type Task = (&'static str, JoinHandle<()>);
-
 /// The application that a node runs.
 #[derive(Default)]
 pub struct Everlog {
     machine: OnceLock<Arc<StateMachine>>,
     dynamic: Arc<DynamicConfig>,
+    /// Set on a server.
+    extension: Option<Arc<dyn Extension>>,
     /// Set on a time-skipping test server.
     test_clock: Option<TestClock>,
     bootstrap: Bootstrap,
@@ -78,6 +82,10 @@ pub struct Everlog {
 }
 
 impl Everlog {
+    pub fn with_extension(self, extension: Arc<dyn Extension>) -> Everlog {
+        Everlog { extension: Some(extension), ..self }
+    }
+
     /// Makes this a test server, whose clock skips ahead whenever no work is in flight.
     pub fn with_time_skipping(self, clock: TestClock) -> Everlog {
         Everlog { test_clock: Some(clock), ..self }
@@ -112,64 +120,69 @@ impl Everlog {
         self.machine.get_or_init(|| Arc::new(machine().with_dynamic(self.dynamic()))).clone()
     }
 
-    fn spawn_tasks(&self, node: &Node, context: &NodeContext, matching: &Matching) -> Vec<Task> {
-        let (config, context) = (&node.config, || context.clone());
+    /// Spawns the background tasks that need no state of a service.
+    fn spawn_tasks(
+        &self,
+        node: &Node,
+        context: &NodeContext,
+        matching: &Matching,
+        tasks: &mut Supervisor<'static>,
+    ) {
+        let Node { config, metrics, .. } = node;
+        let context = || context.clone();
         let reconciler = Reconciler {
             context: context(),
             config: config.clone(),
             dir: node.dir.clone(),
             node_health: node.node_health.clone(),
         };
-        let mut tasks: Vec<(&str, BoxFuture<'static, ()>)> = vec![
-            ("bootstrap", cluster::bootstrap(context(), self.bootstrap.clone()).boxed()),
-            ("history limit", history_limit::wake_paused(context()).boxed()),
-            ("membership", reconciler.run(node.stopping.clone()).boxed()),
-            (
-                "upgrade",
-                upgrade::raise_when_due(context(), Duration::from_secs(config.upgrade_after_seconds)).boxed(),
-            ),
-            ("lost task", matching::return_lost_tasks(context()).boxed()),
-            ("backlog metrics", matching.clone().report_backlogs().boxed()),
-            ("drainage", drainage::watch(context()).boxed()),
-            ("limit metrics", limit_metrics::report(context(), node.metrics.clone()).boxed()),
-            ("drainage report", drainage::report_used_again(context()).boxed()),
-            ("workflow metrics", visibility::report_open_workflows(context(), node.metrics.clone()).boxed()),
-            ("usage metrics", usage::report(context(), node.metrics.clone()).boxed()),
-            ("key rotation", data_key::keep_wrapped(Config::clone(config)).boxed()),
-            ("audit writer", audit::write_buffered(context()).boxed()),
-            (
-                "audit retention",
-                audit::expire(context(), Duration::from_hours(24) * config.audit_days).boxed(),
-            ),
-            ("event log retention", event_log::expire(context()).boxed()),
-            ("batch", batches::supervise(context()).boxed()),
-            ("namespace purge", deletion::purge_namespaces(context(), node.metrics.clone()).boxed()),
-            match &self.test_clock {
-                Some(clock) => {
-                    let skip =
-                        time_skipping::skip(clock.clone(), node.groups.clone(), context().shards.clone());
-                    ("time skipping", skip.boxed())
-                }
-                None => ("retention", retention::enforce(context()).boxed()),
-            },
-        ];
+        let upgrade_after = Duration::from_secs(config.upgrade_after_seconds);
+
+        // It returns if the initial contents are invalid, and the node then never becomes ready.
+        tasks.spawn_finite("initial namespaces", cluster::bootstrap(context(), self.bootstrap.clone()));
+        tasks.spawn_finite("upgrade", upgrade::raise_when_due(context(), upgrade_after));
+        tasks.spawn("history limit", history_limit::wake_paused(context()));
+        tasks.spawn("membership", reconciler.run(node.stopping.clone()));
+        tasks.spawn("lost tasks", matching::return_lost_tasks(context()));
+        tasks.spawn("backlog metrics", matching.clone().report_backlogs());
+        tasks.spawn("drainage", drainage::watch(context()));
+        tasks.spawn("limit metrics", limit_metrics::report(context(), metrics.clone()));
+        tasks.spawn("drainage report", drainage::report_used_again(context()));
+        tasks.spawn("workflow metrics", visibility::report_open_workflows(context(), metrics.clone()));
+        tasks.spawn("usage metrics", usage::report(context(), metrics.clone()));
+        tasks.spawn("key rotation", data_key::keep_wrapped(Config::clone(config)));
+        tasks.spawn("audit writer", audit::write_buffered(context()));
+        tasks.spawn("event log retention", event_log::expire(context()));
+        tasks.spawn("batches", batches::supervise(context()));
+        tasks.spawn("namespace purge", deletion::purge_namespaces(context(), metrics.clone()));
+
+        if config.audit_days > 0 {
+            let retention = Duration::from_hours(24) * config.audit_days;
+            tasks.spawn("audit retention", audit::expire(context(), retention));
+        }
+        if let Some(clock) = &self.test_clock {
+            let skip = time_skipping::skip(clock.clone(), node.groups.clone(), context().shards.clone());
+            tasks.spawn("time skipping", skip);
+        } else {
+            tasks.spawn("retention", retention::enforce(context()));
+        }
         if self.has_only_own_workers {
-            tasks.push(("orphaned activity", orphans::time_out(context(), context().clock.time()).boxed()));
+            tasks.spawn_finite("orphaned activities", orphans::time_out(context(), context().clock.time()));
         }
         for group in node.groups.iter() {
             let follow = follow_leader(context(), matching.clone(), group.id() as u16, group.leadership());
-            tasks.push(("queue ownership", follow.boxed()));
+            tasks.spawn("queue ownership", follow);
         }
-        tasks.into_iter().map(|(name, task)| (name, tokio::spawn(task))).collect()
     }
 }
 
 impl Application for Everlog {
     fn check(&self, config: &Config) -> anyhow::Result<Vec<String>> {
-        Operations::check(config)?;
+        match &self.extension {
+            Some(extension) => extension.check(config)?,
+            None => extension::check_not_needed(config)?,
+        }
         config.encryption.keys()?;
-        super::load_tls(config)?;
-        Authenticator::new(config.auth.as_ref())?;
         Ok([dynamic_config(config)?.warnings, config.security_warnings()].concat())
     }
 
@@ -182,11 +195,16 @@ impl Application for Everlog {
         self.network.clone().unwrap_or_else(|| Arc::new(OsNetwork))
     }
 
+    fn protocols(&self) -> Option<Arc<dyn Protocols>> {
+        Some(self.extension.clone()?)
+    }
+
     fn machine(&self, config: &Config) -> Arc<dyn Machine> {
         self.state_machine(config)
     }
 
     fn start(&self, node: Node) -> anyhow::Result<Services> {
+        let extension = self.extension.as_deref();
         let tables = node.store.tables();
         let machine = self.state_machine(&node.config);
         machine.load(&tables)?;
@@ -225,7 +243,7 @@ impl Application for Everlog {
         let workers = workers::register(&mut handlers, &context, &matching);
         top::register(&mut handlers, &context, &matching);
         let samples = time_series::register(&mut handlers);
-        let operations = Operations::register(&mut handlers, &node, &context)?;
+        let operations = extension.map(|extension| extension.register(&mut handlers, &node, &context));
         let storage = usage::Storage {
             dir: node.dir.clone(),
             store: node.store.clone(),
@@ -260,8 +278,8 @@ impl Application for Everlog {
         let limits =
             Arc::new(NamespaceLimits::new(context.clone(), dynamic.clone(), self.test_clock.is_some()));
         let (budget, shards) = (node.memory.budget, context.shards.len());
-        let messenger =
-            Messenger::new(context.clone(), limits.clone(), dynamic.clone(), budget.message_bytes());
+        let outbound = extension.map(|extension| extension.outbound_http(dynamic.clone()));
+        let messenger = Messenger::new(context.clone(), limits.clone(), outbound, budget.message_bytes());
         let (machine, router) = (context.machine.clone(), context.router.clone());
         let world = NodeWorld { tables, limits, machine, router, pinned_bytes: budget.pinned_bytes() };
         let prefetcher = Arc::new(Prefetcher::new(context.clone(), world.clone(), budget.prefetched_bytes()));
@@ -283,17 +301,20 @@ impl Application for Everlog {
             };
             shard::start(environment, inbox);
         }
-        let mut tasks = self.spawn_tasks(&node, &context, &matching);
-        tasks.push(("draft sweep", tokio::spawn(prefetcher.sweep())));
+
+        let mut tasks = Supervisor::default();
+        supervise_drivers(context.shards.clone(), matching.clone(), &mut tasks);
+        self.spawn_tasks(&node, &context, &matching, &mut tasks);
+        tasks.spawn("draft sweep", prefetcher.sweep());
         let eraser = Eraser::new(context.clone(), node.dir.clone(), &node.metrics);
         if self.test_clock.is_none() {
             let period = Duration::from_secs(node.config.store.erase_seconds);
-            tasks.push(("erasure", tokio::spawn(eraser.clone().run(period))));
+            tasks.spawn("erasure", eraser.clone().run(period));
         }
-        tasks.push(("time series", tokio::spawn(samples.record(context.clone(), node.disk_space.clone()))));
+        tasks.spawn("time series", samples.record(context.clone(), node.disk_space.clone()));
         let (groups, peers) = (node.groups.clone(), node.peers.clone());
         let served = move || health::shards_served(&groups, &peers);
-        tasks.push(("settings", tokio::spawn(settings::load(context.clone(), values, served))));
+        tasks.spawn_finite("settings", settings::load(context.clone(), values, served));
 
         let (stop, stopping) = watch::channel(false);
         let backend = Arc::new(NodeBackend {
@@ -306,27 +327,40 @@ impl Application for Everlog {
             stopping,
             check_initialized: Box::new(initialized),
         });
-        tasks.push(("usage samples", tokio::spawn(usage.sample())));
-        tasks.push(("quota usage", tokio::spawn(quotas.clone().measure(backend.clone()))));
-        let authenticator = Authenticator::new(node.config.auth.as_ref())?;
+        tasks.spawn("usage samples", usage.sample());
+        tasks.spawn("quota usage", quotas.clone().measure(backend.clone()));
+
+        let authenticator = match extension {
+            Some(extension) => extension.authenticator(&node.config)?,
+            None => None,
+        };
         if let Some(authenticator) = &authenticator {
-            tokio::spawn(authenticator.watch_keys(view));
+            tasks.spawn("key revocation", authenticator.watch_keys(view));
         }
-        let frontend =
-            Frontend::new(Backend::new(backend), authenticator, dynamic, quotas, context.metrics.api.clone());
+        let frontend = Frontend::new(
+            Backend::new(backend),
+            authenticator,
+            extension.map(Extension::url_checker),
+            dynamic,
+            quotas,
+            context.metrics.api.clone(),
+        );
         messenger.install(frontend.system_endpoint());
-        let (operator, http, ui) = operations.routes(&node, &context, &frontend, eraser)?;
-        tasks.extend(operations.schedule_backups(&node)?.map(|task| ("backup", task)));
+
+        let mut routes = PortRoutes::default();
+        if let Some(operations) = operations {
+            routes = operations.routes(&frontend, eraser)?;
+            operations.spawn_tasks(&mut tasks)?;
+        }
+        routes.api = frontend.add_services(routes.api);
+
         Ok(Services {
-            api: frontend.routes()?,
-            http,
-            ui,
-            operator,
+            routes,
             handlers: transport::Handlers {
                 internal: handlers,
                 forward: Arc::new(frontend.forwarded_routes()),
             },
-            died: Box::pin(first_failure(context.shards.clone(), matching.clone(), tasks)),
+            tasks,
             flush: Box::pin(audit::flush(context)),
             drain: Box::new(move || {
                 stop.send_replace(true);
@@ -375,30 +409,12 @@ fn initialized(
     }
 }
 
-/// Resolves with the name of the first driver that exits, or of the first background task that panics. The node must
-/// stop then: a shard without its driver would stay leader and answer nothing.
-async fn first_failure(shards: Vec<ShardHandle>, matching: Matching, tasks: Vec<Task>) -> String {
-    let shards = shards.into_iter().enumerate().map(|(id, shard)| {
-        async move {
-            shard.closed().await;
-            format!("shard {id}")
-        }
-        .boxed()
-    });
-    let matching = async move {
-        matching.closed().await;
-        "a matching driver".to_owned()
-    };
-    let tasks = tasks.into_iter().map(|(name, task)| {
-        async move {
-            if !task.await.is_err_and(|error| error.is_panic()) {
-                std::future::pending::<()>().await;
-            }
-            format!("the {name} task")
-        }
-        .boxed()
-    });
-    futures::future::select_all(shards.chain([matching.boxed()]).chain(tasks)).await.0
+/// Stops the node when a driver exits: a shard without its driver would stay leader and answer nothing.
+fn supervise_drivers(shards: Vec<ShardHandle>, matching: Matching, tasks: &mut Supervisor<'static>) {
+    for (id, shard) in shards.into_iter().enumerate() {
+        tasks.add(&format!("shard {id}"), async move { shard.closed().await });
+    }
+    tasks.add("matching", async move { matching.closed().await });
 }
 
 /// Reads Temporal's dynamic configuration keys. Unknown keys yield warnings, since they may come from a Temporal setup.

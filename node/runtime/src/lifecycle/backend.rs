@@ -42,7 +42,7 @@ use tonic::{Status, metadata::MetadataMap};
 
 use super::Node;
 use crate::{
-    runtime::{
+    drivers::{
         cluster,
         context::NodeContext,
         history,

@@ -59,7 +59,7 @@ impl Expiry {
         self.sources.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(source));
     }
 
-    pub(super) fn add_certificates(&self, port: &'static str, tls: Option<Arc<Tls>>) {
+    pub(super) fn add_certificates(&self, port: &'static str, tls: Option<Arc<dyn Tls>>) {
         let Some(tls) = tls else { return };
         self.add(move || {
             let found = ["certificate", "authority"].into_iter().zip(tls.expires());

@@ -49,7 +49,7 @@ pub(super) struct Opening<'a> {
     pub(super) metrics: &'a Metrics,
     pub(super) health: &'a HealthChecks,
     pub(super) connection_metrics: &'a ConnectionMetrics,
-    pub(super) peer_tls: Option<Arc<Tls>>,
+    pub(super) peer_tls: Option<Arc<dyn Tls>>,
     pub(super) peer_connections_max: usize,
 }
 

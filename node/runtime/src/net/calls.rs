@@ -13,8 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use everlog_common::{
+    remote::Remote,
     tenant::{Account, Permit},
-    tls::Remote,
 };
 use futures::future::Either;
 use http::{Request, Response, Version};
@@ -33,7 +33,7 @@ const EVICTED: &str = "too many unauthenticated calls are in flight on this node
 const UNREAD: &str = "the response was dropped, because too many earlier ones are unread; retry later";
 
 /// Serves a request with `handler`. `unavailable` builds an error response in the port's protocol.
-pub(crate) fn serve<R, B, F, H>(
+pub fn serve<R, B, F, H>(
     mut request: Request<R>,
     unavailable: fn(&str) -> Response<B>,
     handler: H,
@@ -131,7 +131,7 @@ impl Payer {
 }
 
 /// A response body whose data is charged until the connection has written it.
-pub(crate) struct Charged<B> {
+pub struct Charged<B> {
     body: B,
     payer: Option<Payer>,
     /// The size and the charge of a body that is already in memory.
@@ -151,7 +151,7 @@ impl AsRef<[u8]> for ChargedData {
 }
 
 impl<B> Charged<B> {
-    pub(crate) fn free(body: B) -> Self {
+    pub fn free(body: B) -> Self {
         Self { body, payer: None, prepaid: None, _call: None }
     }
 }

@@ -49,8 +49,8 @@ use super::guard::WatchPermits;
 use super::unauthenticated::{Metered, Unauthenticated, Usage};
 use everlog_common::metrics::Metrics;
 use everlog_common::net::{Listener, Socket, Stream};
-use everlog_common::tls::{Remote, Tls};
 use everlog_common::wait_until_set;
+use everlog_common::{remote::Remote, tls::Tls};
 
 /// Maximum time until a new connection has sent its preamble.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,8 +74,8 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A listening port with its connection slots.
-pub(crate) struct Connections {
-    tls: Option<Arc<Tls>>,
+pub struct Connections {
+    tls: Option<Arc<dyn Tls>>,
     age: Duration,
     listener: Box<dyn Listener>,
     slots: Arc<Slots>,
@@ -84,7 +84,7 @@ pub(crate) struct Connections {
 /// The state needed to serve a connection.
 #[derive(Clone)]
 struct ConnectionServer<Handler> {
-    tls: Option<Arc<Tls>>,
+    tls: Option<Arc<dyn Tls>>,
     age: Duration,
     http: Builder<TokioExecutor>,
     handler: Handler,
@@ -180,7 +180,7 @@ impl Connections {
         Self { listener, slots, age: Duration::ZERO, tls: None }
     }
 
-    pub(crate) fn with_tls(self, tls: Option<Arc<Tls>>) -> Self {
+    pub(crate) fn with_tls(self, tls: Option<Arc<dyn Tls>>) -> Self {
         Self { tls, ..self }
     }
 
@@ -197,7 +197,7 @@ impl Connections {
 
     /// Serves requests until `stop` becomes true, then waits for all connections to close. Connections beyond the limit
     /// receive the response from `rejection`.
-    pub(crate) async fn serve<Handler, ResponseFuture, B>(
+    pub async fn serve<Handler, ResponseFuture, B>(
         self,
         http: Builder<TokioExecutor>,
         handler: Handler,
@@ -302,7 +302,7 @@ where
             Remote { address: Some(from), ..Remote::default() },
         );
         let accepted = match &self.tls {
-            Some(tls) if first == TLS_HANDSHAKE => Box::pin(tls.accept(socket)).await,
+            Some(tls) if first == TLS_HANDSHAKE => tls.accept(socket).await,
             Some(tls) if tls.is_required() => Err(io::Error::other("the client does not use TLS")),
             _ => return Ok((Box::new(socket), remote)),
         };

@@ -16,7 +16,7 @@ use tower::{Layer as _, Service as _};
 use super::calls::{self, Charged};
 use super::connections::Connections;
 use super::guard::Guard;
-use everlog_common::{limits::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, tenant::Tenant, tls::Remote};
+use everlog_common::{limits::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, remote::Remote, tenant::Tenant};
 use everlog_raft::transport::{
     CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
 };

@@ -78,7 +78,7 @@ pub fn raise_open_files_limit() {
 }
 
 /// Maximum number of concurrent requests to external servers: a quarter of the reserve.
-pub(crate) fn outgoing_max() -> usize {
+pub fn outgoing_max() -> usize {
     ((limit() / RESERVE_DIVISOR).min(RESERVED_MAX) / 4).max(1) as usize
 }
 

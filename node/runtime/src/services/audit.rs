@@ -14,7 +14,7 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::runtime::{
+use crate::drivers::{
     barrier,
     cluster::CLUSTER_SHARD,
     context::NodeContext,

@@ -22,7 +22,7 @@ use tokio::{
 
 use self::job::{Action, Input, Job, JobId};
 use super::visibility;
-use crate::runtime::{
+use crate::drivers::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
     lookup, overrides,

@@ -24,7 +24,7 @@ use super::{
     batches::{self, CONCURRENCY_MAX, OPERATION_TIMEOUT},
     visibility::{self, ListQuery},
 };
-use crate::runtime::{
+use crate::drivers::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
     rpc::{Handlers, rpcs},

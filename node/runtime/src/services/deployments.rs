@@ -19,7 +19,7 @@ use everlog_proto::api::{enums::v1::TaskQueueType, taskqueue::v1::TaskQueueVersi
 use serde::{Deserialize, Serialize};
 
 use super::drainage;
-use crate::runtime::{
+use crate::drivers::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
     matching::{Matching, QueueName},

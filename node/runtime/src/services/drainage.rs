@@ -16,7 +16,7 @@ use everlog_proto::api::enums::v1::VersionDrainageStatus;
 use serde::{Deserialize, Serialize};
 
 use super::visibility::{self, ListQuery};
-use crate::runtime::{
+use crate::drivers::{
     cluster::CLUSTER_SHARD,
     context::NodeContext,
     retry::Retry,

@@ -14,7 +14,7 @@ use everlog_raft_store::threads::spawn_blocking;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, sleep};
 
-use crate::runtime::{barrier, cluster::CLUSTER_SHARD, context::NodeContext, retry::Retry};
+use crate::drivers::{barrier, cluster::CLUSTER_SHARD, context::NodeContext, retry::Retry};
 
 /// The least time that followers get to receive the entries that an erasure purges.
 const LOG_GRACE_MIN: Duration = Duration::from_secs(2);

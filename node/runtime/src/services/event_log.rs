@@ -17,7 +17,7 @@ use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use super::audit;
-use crate::runtime::{
+use crate::drivers::{
     cluster,
     context::NodeContext,
     lookup,

@@ -10,7 +10,7 @@ use everlog_engine::{base::reject::Reject, cluster::Namespace, visibility::Store
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use crate::runtime::{context::NodeContext, lookup, retry::Retry, rpc::Rpc, scan::CountingReader};
+use crate::drivers::{context::NodeContext, lookup, retry::Retry, rpc::Rpc, scan::CountingReader};
 
 /// Outlasts most elections.
 const RETRY: Retry = Retry::within(Duration::from_secs(2));

@@ -20,7 +20,7 @@ use super::{
     batches::{self, OPERATION_TIMEOUT},
     visibility::{self, ListQuery},
 };
-use crate::runtime::{
+use crate::drivers::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
     rpc::{Handlers, rpcs},

@@ -16,7 +16,7 @@ use everlog_raft_store::threads::spawn_blocking;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 
-use crate::runtime::{
+use crate::drivers::{
     context::NodeContext,
     metrics::{limit_label, namespace_name},
 };

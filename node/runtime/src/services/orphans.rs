@@ -34,7 +34,7 @@ use everlog_raft_store::Tables;
 use futures::future::join_all;
 
 use super::visibility::{self, ListQuery};
-use crate::runtime::{cluster, context::NodeContext, decoded::read_state, readers::Class};
+use crate::drivers::{cluster, context::NodeContext, decoded::read_state, readers::Class};
 
 const PAGE_RUNS: usize = 256;
 const RETRY_AFTER: Duration = Duration::from_millis(500);
@@ -44,13 +44,12 @@ const OPEN_RUNS: [(ListKind, &str); 3] = [
     (ListKind::Activities, "ExecutionStatus = 'Running'"),
 ];
 
-/// Times out the attempts that were started `before`. Like every task of a node, it never returns.
+/// Times out the attempts that were started `before`.
 pub async fn time_out(context: NodeContext, before: Time) {
     while let Err(reject) = sweep(&context, before).await {
         tracing::debug!(?reject, "cannot search for the activities of the last process; will retry");
         tokio::time::sleep(RETRY_AFTER).await;
     }
-    std::future::pending().await
 }
 
 async fn sweep(context: &NodeContext, before: Time) -> Result<(), Reject> {

@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use self::sweeper::{Action, Input, Observed, Sweeper};
 use super::{deletion, visibility};
-use crate::runtime::{
+use crate::drivers::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
 };

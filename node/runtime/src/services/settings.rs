@@ -17,7 +17,7 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::runtime::{
+use crate::drivers::{
     cluster::{self, CLUSTER_SHARD},
     context::NodeContext,
     retry::Retry,

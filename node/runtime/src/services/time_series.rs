@@ -15,7 +15,7 @@ use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    runtime::{
+    drivers::{
         context::NodeContext,
         rpc::{Handlers, rpcs},
     },

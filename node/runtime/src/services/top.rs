@@ -17,7 +17,7 @@ use everlog_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::{
+use crate::drivers::{
     context::NodeContext,
     load::{Amounts, Busiest, Row, Starts, Work},
     matching::Matching,

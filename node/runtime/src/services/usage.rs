@@ -30,7 +30,7 @@ use self::growth::{Disk, Growth, Samples, Series};
 pub use self::{histories::largest_histories, quota::stored_bytes};
 use super::gather;
 use crate::{
-    runtime::{
+    drivers::{
         context::NodeContext,
         metrics::namespace_label,
         rpc::{Handlers, rpcs},

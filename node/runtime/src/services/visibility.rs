@@ -38,7 +38,7 @@ use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use crate::runtime::{
+use crate::drivers::{
     context::NodeContext,
     metrics::namespace_label,
     readers::Class,

@@ -9,7 +9,7 @@ mod problems;
 
 pub use self::{explain::explain, limits::concurrency_limits, problems::problems};
 use super::gather;
-use crate::runtime::{context::NodeContext, matching::Matching, rpc::Handlers};
+use crate::drivers::{context::NodeContext, matching::Matching, rpc::Handlers};
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) {
     explain::register(handlers, context, matching);

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::{
+use crate::drivers::{
     context::NodeContext,
     matching::Matching,
     rpc::{Handlers, rpcs},

@@ -7,8 +7,6 @@
 mod bucket;
 mod cut;
 pub mod file;
-#[cfg(not(feature = "object-store"))]
-mod no_bucket;
 pub mod restore;
 pub mod schedule;
 mod sealed;
@@ -24,8 +22,16 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
+use everlog_api::status::of_reject;
+use everlog_common::{config::Config, encryption::Encryption};
 use everlog_engine::base::{backup_mark::MARKS_MAX, reject::Reject};
+use everlog_raft::data_dir::FORMAT_VERSION;
 use everlog_raft_store::threads::{block_on, spawn_blocking};
+use everlog_runtime::{
+    admin::membership::NO_QUORUM,
+    drivers::{barrier, context::NodeContext, retry::Retry, rpc::Handlers},
+    services::audit,
+};
 use futures::{
     StreamExt as _, TryStreamExt as _,
     future::{join_all, try_join_all},
@@ -45,15 +51,6 @@ use self::{
     file::{Base, Header},
     source::{HoldProposals, MarkBackup, Page, PinTables, ReadBackupPage, UnpinTables},
 };
-use super::membership::NO_QUORUM;
-use crate::{
-    runtime::{barrier, context::NodeContext, retry::Retry, rpc::Handlers},
-    services::audit,
-};
-use everlog_api::status::of_reject;
-use everlog_common::config::Config;
-use everlog_common::encryption::Encryption;
-use everlog_raft::data_dir::FORMAT_VERSION;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Abort if the client reads nothing for this long, because pinned tables hold memory and disk space.

@@ -8,22 +8,25 @@ use axum::{
     response::{IntoResponse, Redirect},
     routing::{get, post},
 };
+use everlog_api::{Frontend, status::of_reject};
 use everlog_engine::cluster::{Member, Request};
 use everlog_proto::cluster::{StatusRequest, admin_server::Admin as _};
+use everlog_runtime::{
+    admin::{
+        membership::{self, plan::Change},
+        service::{self, Admin},
+    },
+    drivers::{
+        context::NodeContext,
+        rpc::{Handlers, rpcs},
+    },
+};
 use http::{HeaderMap, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{
-    backup::{BackupStatus, Backups, schedule},
-    membership::{self, plan::Change},
-    service::{self, Admin},
-};
-use crate::runtime::{
-    context::NodeContext,
-    rpc::{Handlers, rpcs},
-};
-use everlog_api::{Frontend, status::of_reject, ui};
+use super::backup::{BackupStatus, Backups, schedule};
+use crate::{ui, web};
 
 /// CSRF protection: a browser does not send a custom header in a cross-site request.
 const ACTION_HEADER: &str = "x-everlog-action";
@@ -97,7 +100,7 @@ pub fn routes(console: Console, frontend: &Frontend) -> axum::Router {
     let api = axum::Router::new()
         .route("/everlog/cluster", get(cluster))
         .route("/everlog/{action}/{node}", post(run_action));
-    let mut routes = frontend.for_operators(api.with_state(console));
+    let mut routes = web::for_operators(frontend, api.with_state(console));
     for &(name, content) in FILES {
         let headers = [
             (header::CONTENT_TYPE, ui::content_type(name)),

@@ -9,16 +9,15 @@ use std::{
 };
 
 use everlog_common::{clock::Clock, config::Config, metrics::Metrics};
-use everlog_proto::cluster::{self as proto, diagnostics_server};
+use everlog_proto::{cluster as proto, cluster::diagnostics_server};
 use everlog_raft_store::{Machine as _, threads::spawn_blocking};
+use everlog_runtime::drivers::context::NodeContext;
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 use tracing::{
     Event,
     field::{Field, Visit},
 };
-
-use crate::runtime::context::NodeContext;
 
 const REDACTED: &str = "[redacted]";
 /// The configuration keys and sections whose text is only names, addresses and paths.

@@ -3,6 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use everlog_api::checks::{nesting, search_attributes::check_value};
+use everlog_common::audit::{current_call, on_behalf};
 use everlog_engine::{
     base::{
         audit::{AuditEvent, AuditedCall},
@@ -20,22 +22,21 @@ use everlog_engine::{
         request::Request,
     },
 };
-use everlog_proto::api::{
-    history::v1::{HistoryEvent, history_event::Attributes},
-    workflow::v1::PendingActivityInfo,
+use everlog_proto::{
+    api::{
+        history::v1::{HistoryEvent, history_event::Attributes},
+        workflow::v1::PendingActivityInfo,
+    },
+    cluster::ImportRunRequest,
 };
 use everlog_raft_store::threads::spawn_blocking;
-use prost::Message as _;
-use serde::{Deserialize, Serialize};
-
-use crate::runtime::{
+use everlog_runtime::drivers::{
     cluster,
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
-use everlog_api::checks::{nesting, search_attributes::check_value};
-use everlog_common::audit::{current_call, on_behalf};
-use everlog_proto::cluster::ImportRunRequest;
+use prost::Message as _;
+use serde::{Deserialize, Serialize};
 
 /// Maximum number of events of a run. A decoded event takes 2 KB of memory, however small its encoding.
 pub const EVENTS_MAX: usize = 1 << 17;

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use everlog_api::status::{low_disk_space, of_reject};
-use everlog_common::{audit::on_behalf, tls::Remote};
+use everlog_common::{audit::on_behalf, remote::Remote};
 use everlog_engine::{
     base::{
         access::Principal,
@@ -16,24 +16,26 @@ use everlog_engine::{
     },
     cluster::{ApiKey, Member, MemberState, NodeInfo, ObjectName, Reply, Request as Change},
 };
-use everlog_proto::cluster::{self as proto, member::State, metadata_object::Kind, operator_server};
-use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
-use tonic::{Request, Response, Status};
-
-use super::{
-    backup::Backups,
-    import,
-    membership::{self, plan},
-    quarantine, settings, upgrade,
+use everlog_proto::{
+    cluster as proto,
+    cluster::{member::State, metadata_object::Kind, operator_server},
 };
-use crate::{
-    runtime::{cluster, context::NodeContext},
+use everlog_runtime::{
+    admin::{
+        membership::{self, plan},
+        upgrade,
+    },
+    drivers::{cluster, context::NodeContext},
     services::{
         audit::{self, AuditCursor},
         erasure::Eraser,
     },
     storage::disk_space::DiskSpace,
 };
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use tonic::{Request, Response, Status};
+
+use super::{backup::Backups, import, quarantine, settings};
 
 type Replied<T> = Result<Response<T>, Status>;
 

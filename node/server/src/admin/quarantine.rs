@@ -14,12 +14,8 @@ use everlog_engine::{
 use everlog_proto::cluster::{
     EntityName, ListQuarantineReply, QuarantinedEntity, change_quarantine_request::Action,
 };
-use futures::future::{join, join_all};
-use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
-
-use crate::{
-    runtime::{
+use everlog_runtime::{
+    drivers::{
         barrier, cluster,
         context::NodeContext,
         retry::Retry,
@@ -27,6 +23,9 @@ use crate::{
     },
     services::audit,
 };
+use futures::future::{join, join_all};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 /// Time that an operator waits for a shard to have a leader and to reply.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);

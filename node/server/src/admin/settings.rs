@@ -9,13 +9,13 @@ use everlog_engine::{
     base::reject::Reject,
     cluster::{Cluster, Reply, Request, SettingChange, SettingName, SettingsEdit, StoredSettings},
 };
-use everlog_proto::cluster::{
-    self as proto, change_settings_reply, change_settings_request::Change, setting::Source,
+use everlog_proto::{
+    cluster as proto,
+    cluster::{change_settings_reply, change_settings_request::Change, setting::Source},
 };
-
-use super::membership;
-use crate::{
-    runtime::{cluster, context::NodeContext, retry::Retry},
+use everlog_runtime::{
+    admin::membership,
+    drivers::{cluster, context::NodeContext, retry::Retry},
     services::settings,
 };
 

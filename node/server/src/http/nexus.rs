@@ -8,7 +8,15 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use bytes::Bytes;
-use everlog_common::{audit::on_behalf, tenant::Tenant, tls::Remote};
+use everlog_api::{
+    auth::{Caller, Requirement},
+    backend::{NexusTaskOutcome, namespace_state},
+    checks::{footprint, quota::Growth, rate::Class},
+    nexus::{self, content, failure, header},
+    shared::Shared,
+    status,
+};
+use everlog_common::{audit::on_behalf, remote::Remote, tenant::Tenant};
 use everlog_engine::{
     base::{access::Role, audit::AuditedCall, codec::Proto, go_duration, time::Time},
     cluster::{EndpointTarget, Namespace},
@@ -23,9 +31,12 @@ use everlog_proto::{
         common::v1::Payload,
         enums::v1::{NamespaceState, NexusHandlerErrorRetryBehavior as Retry},
         failure::v1::failure::FailureInfo,
-        nexus::v1::{
-            self as api, CancelOperationRequest, Failure as NexusFailure, StartOperationRequest, request,
-            response, start_operation_response::Variant,
+        nexus::{
+            v1 as api,
+            v1::{
+                CancelOperationRequest, Failure as NexusFailure, StartOperationRequest, request, response,
+                start_operation_response::Variant,
+            },
         },
     },
     prost::Message as _,
@@ -35,14 +46,6 @@ use serde_json::json;
 use tonic::{Code, Status};
 
 use super::{parameter, unescape};
-use crate::{
-    auth::{Caller, Requirement},
-    backend::{NexusTaskOutcome, namespace_state},
-    checks::{footprint, quota::Growth, rate::Class},
-    nexus::{self, content, failure, header},
-    shared::Shared,
-    status,
-};
 
 const REQUIREMENT: Requirement = Requirement::Role(Role::Write);
 /// The maximum time to wait for a worker.

@@ -10,7 +10,7 @@ use super::{
     json::{self, Reader, field_of, scalar_of_text},
     routes::{Body, Route, set, variable},
 };
-use crate::checks::url::check_escapes;
+use crate::urls::check_escapes;
 
 /// Builds the request message of `route`. `values` are the path variables, still percent-encoded.
 pub(super) fn message(

@@ -1,6 +1,7 @@
 //! HTTP responses: content negotiation, and messages and errors as JSON.
 
 use axum::body::Body;
+use everlog_api::proto::POOL;
 use everlog_common::status::RpcStatus;
 use everlog_proto::prost::Message as _;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -8,7 +9,6 @@ use prost_reflect::DynamicMessage;
 use tonic::{Code, Status};
 
 use super::{json, request::parameter};
-use crate::proto::POOL;
 
 /// The JSON dialect of a request and its response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,13 +2,13 @@
 
 use std::{collections::HashMap, sync::LazyLock};
 
+use everlog_api::proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, POOL, WORKFLOW_SERVICE};
 use http::Method;
 use prost_reflect::{
     Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, MethodDescriptor, Value,
 };
 
 use super::json::{Scalar, field_of, scalar_of_text};
-use crate::proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, POOL, WORKFLOW_SERVICE};
 
 /// The method option that defines HTTP bindings.
 const ANNOTATION: &str = "google.api.http";

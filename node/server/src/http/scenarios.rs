@@ -1,6 +1,9 @@
 //! Scenario tests of the HTTP API against the fake backend.
 
 use axum::body::Body as Bytes;
+use everlog_api::{
+    backend::CallError, checks::dynamic_config::DynamicConfig, grpc::service, proto::POOL, testing::Fake,
+};
 use everlog_engine::{base::reject::Reject, workflow::request::Request as WorkflowRequest};
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
@@ -12,7 +15,6 @@ use super::{
     response,
     routes::{Body, ROUTES, set},
 };
-use crate::{backend::CallError, grpc::service, proto::POOL, testing::Fake};
 
 /// A value that needs escaping in both paths and queries.
 const HARD: &str = "a/b &c=d%é+";
@@ -136,8 +138,8 @@ async fn an_unknown_method_is_not_implemented() {
     let path = "/temporal.api.workflowservice.v1.WorkflowService/Nothing";
     let requests = service::invoke(
         shared,
-        crate::auth::Caller::Trusted(None),
-        everlog_common::tls::Remote::default(),
+        everlog_api::auth::Caller::Trusted(None),
+        everlog_common::remote::Remote::default(),
         path,
         &HeaderMap::new(),
         Vec::new().into(),
@@ -167,4 +169,27 @@ fn every_detail_of_an_error_is_known() {
         let read = json::Reader::new(&text, false).message(&status, part).expect("it is read");
         assert_eq!(json::write(&read, true).as_deref(), Ok(text.as_str()));
     }
+}
+
+#[tokio::test]
+async fn http_is_served_only_for_the_allowed_hosts() {
+    let (dynamic, _) = DynamicConfig::read([("frontend.httpAllowedHosts", r#"["*.shop:7243"]"#)]).unwrap();
+    let api = Http::new(Fake::default().serve_with(dynamic).shared);
+    for (host, expected) in [("eu.shop:7243", 200), ("eu.shop", 403), ("", 403)] {
+        let request = http::Request::get("/api/v1/system-info").header("host", host);
+        let response = api.clone().serve(request.body(axum::body::Body::empty()).unwrap()).await;
+        assert_eq!(response.status().as_u16(), expected, "{host}");
+    }
+}
+
+#[tokio::test]
+async fn deep_nesting_is_rejected() {
+    let json = (0..99).fold("{}".to_owned(), |json, _| format!("{{\"cause\":{json}}}"));
+    let text = "the request has more than 88 messages nested inside each other";
+
+    let http = Http::new(Fake::default().serve().shared);
+    let body = format!("{{\"continuedFailure\":{json}}}");
+    let request = http::Request::post("/api/v1/namespaces/default/workflows/w").body(body.into()).unwrap();
+    let response = http.serve(request).await.into_body().collect().await.unwrap().to_bytes();
+    assert_eq!(response, format!("{{\"code\":3,\"message\":\"{text}\"}}"));
 }

@@ -1,14 +1,17 @@
 //! JSON Web Signatures in compact serialization (RFC 7515), and the public keys that verify them (RFC 7517).
 //!
-//! Neither `jsonwebtoken` nor `openidconnect` can verify ES512. Only asymmetric algorithms exist here, and a token
-//! cannot supply its own key.
+//! `ring` verifies the signatures, or AWS-LC in a build with P-521. `jsonwebtoken` is not used, because it has neither
+//! ES512 nor a backend on `ring`. Only asymmetric algorithms exist here, and a token cannot supply its own key.
 
-use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 #[cfg(feature = "p521")]
-use p521::ecdsa::signature::Verifier as _;
-use ring::signature::{self as algorithms, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use aws_lc_rs::signature as algorithms;
+use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
+#[cfg(not(feature = "p521"))]
+use ring::signature as algorithms;
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
+
+use self::algorithms::{RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 
@@ -78,9 +81,7 @@ impl Token<'_> {
             (Algorithm::Es256, Material::P256(key)) => curve(key, &algorithms::ECDSA_P256_SHA256_FIXED),
             (Algorithm::Es384, Material::P384(key)) => curve(key, &algorithms::ECDSA_P384_SHA384_FIXED),
             #[cfg(feature = "p521")]
-            (Algorithm::Es512, Material::P521(key)) => {
-                p521::ecdsa::Signature::from_slice(signature).is_ok_and(|it| key.verify(message, &it).is_ok())
-            }
+            (Algorithm::Es512, Material::P521(key)) => curve(key, &algorithms::ECDSA_P521_SHA512_FIXED),
             (Algorithm::Ed25519, Material::Ed25519(key)) => curve(key, &algorithms::ED25519),
             _ => false,
         }
@@ -97,7 +98,7 @@ enum Material {
     P256(Vec<u8>),
     P384(Vec<u8>),
     #[cfg(feature = "p521")]
-    P521(p521::ecdsa::VerifyingKey),
+    P521(Vec<u8>),
     Ed25519(Vec<u8>),
 }
 
@@ -120,9 +121,7 @@ impl Key {
             ("EC", Some("P-256")) => Material::P256(point(32)?),
             ("EC", Some("P-384")) => Material::P384(point(48)?),
             #[cfg(feature = "p521")]
-            ("EC", Some("P-521")) => {
-                Material::P521(p521::ecdsa::VerifyingKey::from_sec1_bytes(&point(66)?).ok()?)
-            }
+            ("EC", Some("P-521")) => Material::P521(point(66)?),
             ("OKP", Some("Ed25519")) => Material::Ed25519(bytes("x")?),
             _ => return None,
         };

@@ -9,10 +9,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use everlog_common::{
-    config,
-    tls::{self, WITHOUT_P521},
-};
+use everlog_api::auth::IssuerKeys;
+use everlog_common::config;
 use serde_json::Value;
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
@@ -21,6 +19,7 @@ use tokio::{
 use tonic::Status;
 
 use super::jws::{Key, Token};
+use crate::tls::{self, WITHOUT_P521};
 
 /// The pause between two fetches, however many tokens name an unknown key.
 pub(crate) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
@@ -101,17 +100,6 @@ impl KeySet {
         is_signed.then_some(()).ok_or_else(|| Status::unauthenticated("token is not signed by its issuer"))
     }
 
-    /// Resolves once the signature of a verified token is no longer accepted.
-    pub(super) async fn withdrawn(self: &Arc<Self>, token: &str) {
-        loop {
-            tokio::time::sleep(self.refresh.min(REVERIFY_INTERVAL_MAX)).await;
-            let Some(token) = Token::parse(token) else { return };
-            if self.verify(&token).await.is_err() {
-                return;
-            }
-        }
-    }
-
     fn cache(&self) -> Cache {
         self.cache.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -137,6 +125,19 @@ impl KeySet {
         match &self.client {
             Some(client) => body_of(client.get(&self.source).send().await?.error_for_status()?).await,
             None => Ok(tokio::fs::read(&self.source).await?),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl IssuerKeys for KeySet {
+    async fn withdrawn(self: Arc<Self>, token: &str) {
+        loop {
+            tokio::time::sleep(self.refresh.min(REVERIFY_INTERVAL_MAX)).await;
+            let Some(token) = Token::parse(token) else { return };
+            if self.verify(&token).await.is_err() {
+                return;
+            }
         }
     }
 }

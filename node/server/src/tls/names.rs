@@ -3,13 +3,12 @@
 //! X.509 applies a DNS name constraint only to DNS alternative names. The configuration does not distinguish types of
 //! names, so the same text in a common name, a URI or an email address would bypass it. Here it applies to all of them.
 
+use everlog_common::config::PEER_NAME;
 use rustls::pki_types::CertificateDer;
 use x509_parser::{
     certificate::X509Certificate,
     extensions::{GeneralName, GeneralSubtree, NameConstraints},
 };
-
-use crate::config::PEER_NAME;
 
 /// The maximum of names times constraints in one chain.
 const COMPARISONS_MAX: usize = 100_000;

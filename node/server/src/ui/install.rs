@@ -63,7 +63,7 @@ async fn extract(cli: &Path) -> Result<Vec<u8>> {
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()?;
-    everlog_common::tls::prepare();
+    crate::tls::prepare();
     let client = Client::builder().no_proxy().redirect(Policy::none()).tls_certs_only([]).build()?;
     let root: Url = format!("http://127.0.0.1:{ui_port}/").parse()?;
     while client.get(root.clone()).send().await.is_err() {

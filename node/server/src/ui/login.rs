@@ -17,7 +17,12 @@ use base64::{
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
 };
 use cookie::{Cookie, CookieBuilder, SameSite};
-use everlog_common::tls::{self, Remote};
+use everlog_api::{
+    auth::{api_key, signature::Signer},
+    backend::Backend,
+    checks::rate::{Class, Rate, RateLimits},
+};
+use everlog_common::remote::Remote;
 use futures::{
     FutureExt as _,
     future::{BoxFuture, Shared},
@@ -30,12 +35,7 @@ use url::Url;
 
 use self::provider::{Granted, Provider, Registration};
 use super::{csrf, is_set, variable};
-use crate::{
-    auth::{api_key, key_set::FETCH_INTERVAL_MIN, signature::Signer},
-    backend::Backend,
-    checks::rate::{Class, Rate, RateLimits},
-    http::parameter,
-};
+use crate::{http::parameter, jwt::key_set::FETCH_INTERVAL_MIN, tls};
 
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The user's data is split into cookies of this size, which the UI reads as soon as it loads.

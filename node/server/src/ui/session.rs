@@ -7,11 +7,12 @@ use axum::{
     body::Body,
     response::{IntoResponse as _, Redirect},
 };
+use everlog_api::auth::Caller;
 use everlog_engine::base::access::Role;
 use http::{HeaderMap, Response, StatusCode, Uri};
 use serde_json::{Value, json};
 
-use crate::{auth::Caller, http::parameter};
+use crate::http::parameter;
 
 /// The path of the console.
 pub const CONSOLE: &str = "/everlog";

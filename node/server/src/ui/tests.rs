@@ -1,11 +1,12 @@
 //! Tests of the Web UI port, without a browser.
 
 use axum::body::Body;
+use everlog_api::testing::Fake;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 
 use super::{Assets, Ui, markdown::rendered};
-use crate::{http::Http, testing::Fake};
+use crate::http::Http;
 
 struct Port {
     ui: Ui,

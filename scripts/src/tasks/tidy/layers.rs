@@ -14,20 +14,46 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-common", &["everlog-engine", "everlog-proto", "everlog-raft-store"]),
     ("everlog-raft", &["everlog-common", "everlog-engine", "everlog-proto", "everlog-raft-store"]),
     ("everlog-api", &["everlog-common", "everlog-engine", "everlog-proto"]),
-    ("everlog-embedded", &["everlog-client", "everlog-common", "everlog-node", "everlog-raft"]),
+    (
+        "everlog-runtime",
+        &[
+            "everlog-api",
+            "everlog-common",
+            "everlog-engine",
+            "everlog-proto",
+            "everlog-raft",
+            "everlog-raft-store",
+        ],
+    ),
+    (
+        "everlog-server",
+        &[
+            "everlog-api",
+            "everlog-common",
+            "everlog-engine",
+            "everlog-proto",
+            "everlog-raft",
+            "everlog-raft-store",
+            "everlog-runtime",
+        ],
+    ),
+    ("everlog-embedded", &["everlog-client", "everlog-common", "everlog-raft", "everlog-runtime"]),
     ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-embedded"]),
     // It runs nodes as processes, and links none of their code.
     ("everlog-demo", &["everlog-client", "everlog-proto"]),
     (
-        "everlog-node",
+        "everlog-cli",
         &[
             "everlog-api",
+            "everlog-client",
             "everlog-common",
             "everlog-demo",
             "everlog-engine",
             "everlog-proto",
             "everlog-raft",
             "everlog-raft-store",
+            "everlog-runtime",
+            "everlog-server",
         ],
     ),
     ("everlog-scripts", &[]),
@@ -48,13 +74,18 @@ const EDGES: &[(&str, &[&str])] = &[
             "everlog-cluster-tests",
             "everlog-common",
             "everlog-engine",
-            "everlog-node",
             "everlog-proto",
             "everlog-raft",
             "everlog-raft-store",
+            "everlog-runtime",
+            "everlog-server",
         ],
     ),
-    ("everlog-power-cut", &["everlog-common", "everlog-node", "everlog-proto", "everlog-raft-store"]),
+    (
+        "everlog-power-cut",
+        &["everlog-common", "everlog-proto", "everlog-raft-store", "everlog-runtime", "everlog-server"],
+    ),
+    ("everlog-fuzz-harness", &["everlog-common", "everlog-runtime", "everlog-server"]),
 ];
 
 /// The one program with unsafe code, which the lints of the workspace forbid: it interposes functions of the C library.
@@ -64,7 +95,7 @@ const INHERITED: &[&str] =
     &["version.workspace = true", "edition.workspace = true", "license.workspace = true"];
 
 /// The directories whose crates are not published.
-const UNPUBLISHED: &[&str] = &["benches/", "scripts/", "tests/"];
+const UNPUBLISHED: &[&str] = &["scripts/", "tests/"];
 
 pub fn manifests(texts: &[Text]) -> Findings {
     let mut findings = Findings::new();

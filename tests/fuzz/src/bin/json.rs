@@ -4,7 +4,7 @@
 
 use std::sync::LazyLock;
 
-use everlog_api::http::fuzzing::transcode;
+use everlog_server::http::fuzzing::transcode;
 use prost_reflect::{DescriptorPool, MessageDescriptor};
 
 /// A request with fields of most kinds: payloads, maps, enums, durations and nested messages.

@@ -3,17 +3,17 @@
 use std::{io::Write as _, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use everlog_node::{
+use everlog_proto::cluster::BackupRequest;
+use everlog_raft::data_dir::DataDir;
+use everlog_raft_store::{disk::sim::SimDisk, threads};
+use everlog_server::{
     admin::backup::{
         file::Header,
         restore::{self, Accepted},
         target::Target,
     },
-    server::join,
+    join,
 };
-use everlog_proto::cluster::BackupRequest;
-use everlog_raft::data_dir::DataDir;
-use everlog_raft_store::{disk::sim::SimDisk, threads};
 use futures::{TryStreamExt as _, future::join_all};
 use tokio::time::sleep;
 use tonic::{Response, Status};

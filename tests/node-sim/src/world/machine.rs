@@ -17,12 +17,10 @@ use everlog_common::{
     random,
 };
 use everlog_engine::base::time::Time;
-use everlog_node::{
-    runtime::cluster::Bootstrap,
-    server::{self, application::Everlog, join},
-};
 use everlog_proto::api::enums::v1::IndexedValueType;
 use everlog_raft_store::{Store, disk::sim::SimDisk, threads::lock};
+use everlog_runtime::{drivers::cluster::Bootstrap, lifecycle};
+use everlog_server::join;
 use tokio::{runtime::Handle, sync::oneshot, time::sleep};
 use turmoil::Sim;
 
@@ -276,18 +274,18 @@ impl Machine {
             ("EverlogConcurrencyLimit", IndexedValueType::Int),
         ];
         let search_attributes = attributes.map(|(name, kind)| (name.to_owned(), kind.into())).into();
-        let application = Everlog::default()
+        let application = everlog_server::application()
             .with_bootstrap(Bootstrap { search_attributes, ..Bootstrap::default() })
             .with_network(network)
             .with_clock(clock);
-        let listens = |node: &server::Node, _: &server::Addresses| {
+        let listens = |node: &lifecycle::Node, _: &lifecycle::Addresses| {
             if let Some(process) = &mut self.state().process {
                 process.health = Some((node.health.clone(), node.cluster_health.clone()));
                 process.store = Arc::downgrade(&node.store);
             }
         };
         let stop = async { stopped.await.unwrap_or_default() };
-        server::run(join::with_assigned_id(config)?, Arc::new(application), listens, stop).await
+        lifecycle::run(join::with_assigned_id(config)?, Arc::new(application), listens, stop).await
     }
 }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use everlog_common::tls::Remote;
+use everlog_common::remote::Remote;
 use everlog_proto::events::v1::ReadEventsRequest;
 use futures::{StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, header::AUTHORIZATION};
@@ -20,7 +20,7 @@ use crate::{
     status,
 };
 
-pub(crate) const PATH: &str = "/everlog.events.v1.EventService/StreamEvents";
+pub const PATH: &str = "/everlog.events.v1.EventService/StreamEvents";
 /// The maximum number of streams per namespace and node. Each may hold a page in memory.
 const STREAMS_MAX: usize = 100;
 /// The maximum size of the request and credentials, which a stream keeps for its lifetime.
@@ -34,7 +34,7 @@ struct PageEnd {
 }
 
 /// Returns the stream of encoded pages. The first page does not wait for events; an error terminates the stream.
-pub(crate) async fn pages(
+pub async fn pages(
     shared: Arc<Shared>,
     remote: Remote,
     headers: &HeaderMap,

@@ -7,7 +7,7 @@ use everlog_api::proto::complete_json;
 use everlog_proto::inspect::v1::{ReplayOutcome, ReplayWorkflowResponse};
 use serde_json::{Value, json};
 
-use crate::cli::format::{count, printable, table};
+use crate::format::{count, printable, table};
 
 /// The text names so many runs of each workflow type and outcome. The JSON names all.
 const RUNS_SHOWN_MAX: usize = 10;

@@ -1,22 +1,30 @@
 //! Nodes in this process, each on a runtime of its own. Dropping the runtime kills the node, and leaves its directory.
 
-use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, mpsc};
-use std::time::{Duration, Instant};
+use std::{
+    net::{SocketAddr, TcpListener},
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU16, Ordering},
+        mpsc,
+    },
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use everlog_common::config::{Config, Member};
-use everlog_node::server::{self, Application, Node, Services};
-use everlog_raft::groups::{Group, Leadership};
-use everlog_raft::transport::{Handlers, InternalHandler};
-use everlog_raft_store::Machine;
+use everlog_raft::{
+    groups::{Group, Leadership},
+    transport::{Handlers, InternalHandler},
+};
+use everlog_raft_store::{
+    Machine,
+    counting_machine::{Counting, payload},
+};
+use everlog_runtime::lifecycle::{self, Application, Node, Services};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::{Status, service::Routes};
-
-use super::machine::{Counting, payload};
 
 /// Turns a hang into a failure. No test should come near it.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -34,14 +42,11 @@ impl Application for Bare {
 
     fn start(&self, _node: Node) -> anyhow::Result<Services> {
         Ok(Services {
-            api: Routes::default(),
-            http: axum::Router::new(),
-            ui: axum::Router::new(),
-            operator: Routes::default(),
+            routes: Default::default(),
             handlers: Handlers { internal: Arc::new(Bare::default()), forward: Arc::new(Routes::default()) },
             drain: Box::new(|| Box::pin(async {})),
             flush: Box::pin(async {}),
-            died: Box::pin(std::future::pending()),
+            tasks: Default::default(),
         })
     }
 }
@@ -182,7 +187,7 @@ impl Running {
                     std::future::pending().await
                 }
             };
-            let outcome = server::run(
+            let outcome = lifecycle::run(
                 config,
                 Arc::new(application),
                 move |node, _| {

@@ -15,7 +15,7 @@ use everlog_engine::{
 };
 use everlog_raft::groups::Wanted;
 
-use crate::{admin::health::QUORUM_ADVICE, runtime::cluster::CLUSTER_SHARD};
+use crate::{admin::health::QUORUM_ADVICE, drivers::cluster::CLUSTER_SHARD};
 
 /// The Raft configuration of one shard, as this node knows it.
 #[derive(Clone, Debug, Default)]

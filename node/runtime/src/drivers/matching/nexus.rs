@@ -21,7 +21,7 @@ use everlog_proto::api::workflowservice::v1::PollNexusTaskQueueResponse;
 use prost::Message as _;
 use tokio::sync::oneshot;
 
-use crate::runtime::nexus::{NexusDispatch, format_timeout};
+use crate::drivers::nexus::{NexusDispatch, format_timeout};
 use everlog_api::backend::NexusTaskOutcome;
 
 /// The memory of a request and of the task that waits for it, besides its encoded size.

@@ -8,7 +8,7 @@ use everlog_engine::{
 use serde::{Deserialize, Serialize};
 
 use super::Matching;
-use crate::runtime::rpc::{Handlers, rpcs};
+use crate::drivers::rpc::{Handlers, rpcs};
 
 /// The wire form of an unversioned [`QueueKey`].
 #[derive(Clone, Debug, Serialize, Deserialize)]

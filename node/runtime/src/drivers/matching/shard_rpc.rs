@@ -25,7 +25,7 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 
 use super::DispatchedTask;
-use crate::runtime::{
+use crate::drivers::{
     cluster,
     context::NodeContext,
     rpc::{Handlers, rpcs},

@@ -2,14 +2,20 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use everlog_api::{
+    auth::signature::Signer,
+    backend::NexusTaskOutcome,
+    checks::addresses::NO_HTTP,
+    nexus::{failure, written_link},
+};
 use everlog_engine::{
     base::{codec::Proto, limits::Limits},
     cluster::EndpointTarget,
     workflow::{
-        message::Message,
+        message::{Message, MessageKey},
         nexus::{
             Call, CallOf, Outcome, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MIN,
-            callback::{OperationRef, SYSTEM_URL, TOKEN_HEADER},
+            callback::{HttpCompletion, OperationRef, SYSTEM_URL, TOKEN_HEADER},
             links, null,
         },
     },
@@ -29,26 +35,39 @@ use everlog_proto::{
     prost::Message as _,
 };
 
-use super::{NexusDispatch, dispatch, external::External, format_timeout};
-use crate::runtime::{cluster, context::NodeContext};
-use everlog_api::{
-    auth::signature::Signer,
-    backend::NexusTaskOutcome,
-    nexus::{failure, written_link},
-};
+use super::{NexusDispatch, dispatch, format_timeout};
+use crate::drivers::{cluster, context::NodeContext};
 
 /// The user agent that handlers see; the same as Temporal's.
-pub(super) const USER_AGENT: &str = "temporalio/server";
+pub const USER_AGENT: &str = "temporalio/server";
 /// The part of a request's timeout that is reserved for the round trip to the worker.
 const ROUND_TRIP_MARGIN: Duration = Duration::from_secs(1);
 /// Handler error types that are not retryable by default, according to the Nexus specification.
 const NON_RETRYABLE_ERRORS: [&str; 6] =
     ["BAD_REQUEST", "UNAUTHENTICATED", "UNAUTHORIZED", "NOT_FOUND", "NOT_IMPLEMENTED", "CONFLICT"];
 
+/// Sends HTTP requests to other servers. `everlog-server` implements it.
+#[tonic::async_trait]
+pub trait OutboundHttp: Send + Sync {
+    /// Starts or cancels an operation at the endpoint with this URL.
+    async fn call(
+        &self,
+        url: &str,
+        message: &Message,
+        what: &CallOf,
+        request: Request,
+        within: Duration,
+        bytes_max: usize,
+    ) -> Outcome;
+
+    /// Delivers a completion callback for an execution in `namespace`.
+    async fn post(&self, namespace: &str, posted: &HttpCompletion) -> Outcome;
+}
+
 /// Makes one attempt of a call. The caller's state machine decides whether to retry.
 pub async fn make(
     context: &NodeContext,
-    external: &External,
+    outbound: Option<&dyn OutboundHttp>,
     limits: &Limits,
     message: &Message,
     call: &Call,
@@ -91,9 +110,10 @@ pub async fn make(
             };
             outcome(&call.what, dispatch(context, task).await, limits.blob_bytes_max)
         }
-        EndpointTarget::External { url } => {
-            Box::pin(external.call(url, message, &call.what, request, within, limits.blob_bytes_max)).await
-        }
+        EndpointTarget::External { url } => match outbound {
+            Some(http) => http.call(url, message, &call.what, request, within, limits.blob_bytes_max).await,
+            None => without_http(matches!(message.key, MessageKey::Operation(_))),
+        },
     }
 }
 
@@ -224,11 +244,11 @@ fn started(start: StartOperationResponse, caller: &OperationRef, blob_bytes_max:
 }
 
 /// Converts the links to workflow events and to activities, and drops all others.
-pub(super) fn known_links(links: &[NexusLink]) -> Vec<Proto<Link>> {
+pub fn known_links(links: &[NexusLink]) -> Vec<Proto<Link>> {
     links.iter().filter_map(links::from_nexus).map(Proto).collect()
 }
 
-pub(super) fn is_retryable(kind: &str, behavior: Retry) -> bool {
+pub fn is_retryable(kind: &str, behavior: Retry) -> bool {
     match behavior {
         Retry::Retryable => true,
         Retry::NonRetryable => false,
@@ -246,12 +266,18 @@ fn handler_error(kind: &str, message: &str) -> Outcome {
     failed(failure, is_retryable(kind, Retry::Unspecified))
 }
 
+/// The outcome of an HTTP request on an embedded node. It is retryable, so that pending calls and callbacks go out once
+/// the directory is under `everlog server`.
+pub(crate) fn without_http(is_standalone: bool) -> Outcome {
+    call_error(is_standalone, NO_HTTP.to_owned(), true)
+}
+
 fn too_large(caller: &OperationRef) -> Outcome {
     call_error(caller.is_standalone(), "http: response body too large".into(), false)
 }
 
 /// A failure of the call itself. Workflows see it as an application failure, as on Temporal.
-pub(super) fn call_error(is_standalone: bool, message: String, retryable: bool) -> Outcome {
+pub fn call_error(is_standalone: bool, message: String, retryable: bool) -> Outcome {
     let non_retryable = !retryable;
     let info = match is_standalone {
         true => FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable, ..Default::default() }),
@@ -264,6 +290,6 @@ pub(super) fn call_error(is_standalone: bool, message: String, retryable: bool) 
     failed(Failure { message, failure_info: Some(info), ..Failure::default() }, retryable)
 }
 
-pub(super) fn failed(failure: Failure, retryable: bool) -> Outcome {
+pub fn failed(failure: Failure, retryable: bool) -> Outcome {
     Outcome::Error { failure: Box::new(Proto(failure)), retryable }
 }

@@ -11,7 +11,7 @@ use everlog_proto::api::{
 };
 
 use super::{NexusDispatch, dispatch};
-use crate::runtime::{context::NodeContext, permits::PermitPool};
+use crate::drivers::{context::NodeContext, permits::PermitPool};
 
 const SERVICE: &str = "temporal.api.nexusservices.workerservice.v1.WorkerService";
 const OPERATION: &str = "ExecuteCommands";

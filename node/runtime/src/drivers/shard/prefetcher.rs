@@ -22,7 +22,7 @@ use everlog_engine::{
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit, oneshot};
 
 use super::world::NodeWorld;
-use crate::runtime::{context::NodeContext, mailbox::Submission, permits::WeakMap, readers::Class};
+use crate::drivers::{context::NodeContext, mailbox::Submission, permits::WeakMap, readers::Class};
 
 /// Interval of the search for drafts that a former leader has left.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);

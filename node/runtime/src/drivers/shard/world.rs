@@ -18,7 +18,7 @@ use everlog_engine::{
 };
 use everlog_raft_store::Tables;
 
-use crate::runtime::{
+use crate::drivers::{
     decoded::{read_state, state_row},
     limits::NamespaceLimits,
     router::Router,

@@ -7,7 +7,7 @@ use everlog_proto::inspect::v1::{HistorySize, ListLargestHistoriesResponse};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    runtime::{
+    drivers::{
         context::NodeContext,
         rpc::{Handlers, rpcs},
     },

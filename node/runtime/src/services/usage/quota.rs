@@ -15,7 +15,7 @@ use everlog_engine::{
 use everlog_raft_store::{Tables, threads::spawn_blocking};
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::{
+use crate::drivers::{
     barrier,
     context::NodeContext,
     rpc::{Handlers, rpcs},

@@ -18,7 +18,7 @@ use everlog_raft_store::Tables;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::{
+use crate::drivers::{
     context::NodeContext,
     decoded::read_state,
     lookup,

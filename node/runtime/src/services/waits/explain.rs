@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{gather, limits};
-use crate::runtime::{
+use crate::drivers::{
     barrier,
     context::NodeContext,
     matching::Matching,

@@ -15,7 +15,7 @@ use everlog_proto::{
 use serde::{Deserialize, Serialize};
 
 use super::gather;
-use crate::runtime::{
+use crate::drivers::{
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };

@@ -12,7 +12,7 @@ use everlog_proto::inspect::v1::ListProblemsResponse;
 use serde::{Deserialize, Serialize};
 
 use super::gather;
-use crate::runtime::{
+use crate::drivers::{
     context::NodeContext,
     matching::Matching,
     rpc::{Handlers, rpcs},

@@ -29,7 +29,7 @@ pub(super) struct Bucket {
 impl Bucket {
     /// `location` is a URL such as `s3://bucket/dir`. Credentials come from the environment.
     pub(super) fn open(location: &str) -> Result<Self> {
-        everlog_common::tls::prepare();
+        crate::tls::prepare();
         let variables = std::env::vars().filter(|(name, _)| VARIABLES.iter().any(|it| name.starts_with(it)));
         let url: reqwest::Url = location.parse().with_context(|| format!("{location} is not a URL"))?;
         ensure!(["s3", "gs", "az"].contains(&url.scheme()), "{location} is not an s3://, gs:// or az:// URL");

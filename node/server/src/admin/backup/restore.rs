@@ -6,19 +6,19 @@
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
 use everlog_engine::cluster::{self, ApiKey, Member, MemberState, Record};
+use everlog_raft::data_dir::{DataDir, Origin};
 use everlog_raft_store::{
     Machine as _, Payload, Restore, Salvaged, Store,
     threads::{block_on, spawn_blocking},
 };
+use everlog_runtime::{admin::membership, drivers::state_machine::StateMachine, storage};
 
 use super::{
     file::{Reader, Summary},
     target::Target,
 };
-use crate::{admin::membership, runtime::state_machine::StateMachine, storage};
-use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
-use everlog_raft::data_dir::{DataDir, Origin};
 
 /// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may differ from the
 /// backup's. Returns the files that were restored, and the API keys that are valid again.

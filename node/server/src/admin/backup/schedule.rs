@@ -6,11 +6,11 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use anyhow::{Result, ensure};
 use everlog_common::metrics::Metrics;
 use everlog_raft_store::threads::{block_on, spawn_blocking};
+use everlog_runtime::{drivers::cluster::CLUSTER_SHARD, services::audit};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::time::sleep;
 
 use super::{BackupStatus, Backups, Cut, file::Header, target::Target};
-use crate::{runtime::cluster::CLUSTER_SHARD, services::audit};
 
 const FIRST_CHECK_AFTER: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);

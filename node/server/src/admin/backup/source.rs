@@ -14,6 +14,10 @@ use everlog_raft_store::{
     Export, View,
     threads::{block_on, spawn_blocking},
 };
+use everlog_runtime::drivers::{
+    context::NodeContext,
+    rpc::{Handlers, rpcs},
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,
@@ -22,10 +26,6 @@ use tokio::{
 };
 
 use super::{CHUNKS_AHEAD, READER_TIMEOUT, file::End};
-use crate::runtime::{
-    context::NodeContext,
-    rpc::{Handlers, rpcs},
-};
 
 /// A page ends with the chunk that exceeds this size, or after this time: an increment may scan for long between two.
 const PAGE_BYTES: usize = 1 << 20;

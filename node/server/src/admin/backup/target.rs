@@ -22,8 +22,6 @@ use everlog_raft_store::{Inventory, Verifier};
 
 #[cfg(feature = "object-store")]
 use super::bucket::Bucket;
-#[cfg(not(feature = "object-store"))]
-use super::no_bucket::Bucket;
 
 /// A chain ends once it is this many times larger than the stored data, unless it is small. That limits the time of a
 /// restore and the size of the target, and adds at most half to the bytes that are uploaded.
@@ -58,14 +56,30 @@ pub struct Target {
 
 enum Medium {
     Directory(PathBuf),
+    #[cfg(feature = "object-store")]
     Bucket(Bucket),
+}
+
+impl Medium {
+    #[cfg(feature = "object-store")]
+    fn of_url(location: &str) -> Result<Medium> {
+        Bucket::open(location).map(Medium::Bucket)
+    }
+
+    #[cfg(not(feature = "object-store"))]
+    fn of_url(location: &str) -> Result<Medium> {
+        anyhow::bail!(
+            "cannot use {location}: this binary was built without the Cargo feature `object-store`; \
+             build it with `--features full`, or use a local directory"
+        )
+    }
 }
 
 impl Target {
     /// `location` is a path, or a URL such as `s3://bucket/dir`.
     pub fn new(location: &str, encryption: &Encryption) -> Result<Target> {
         let medium = if location.contains("://") {
-            Medium::Bucket(Bucket::open(location)?)
+            Medium::of_url(location)?
         } else {
             Medium::Directory(location.into())
         };
@@ -126,6 +140,7 @@ impl Target {
                 File::open(dir)?.sync_all()?;
                 Ok(summary)
             }
+            #[cfg(feature = "object-store")]
             Medium::Bucket(bucket) => {
                 let mut spool = tempfile::tempfile().with_context(|| {
                     let dir = std::env::temp_dir();
@@ -157,6 +172,7 @@ impl Target {
             Medium::Directory(dir) => {
                 files(dir, SUFFIX)?.map(|(name, metadata)| (name, metadata.len())).collect()
             }
+            #[cfg(feature = "object-store")]
             Medium::Bucket(bucket) => {
                 let named = bucket.list()?.into_iter();
                 named.filter(|(name, _)| name.starts_with(PREFIX) && name.ends_with(SUFFIX)).collect()
@@ -185,6 +201,7 @@ impl Target {
                 let bytes = file.metadata()?.len();
                 Ok((Box::new(file), bytes))
             }
+            #[cfg(feature = "object-store")]
             Medium::Bucket(bucket) => bucket.get(name),
         }
     }
@@ -278,6 +295,7 @@ impl Target {
     pub(super) fn remove(&self, name: &str) -> Result<()> {
         match &self.medium {
             Medium::Directory(dir) => Ok(fs::remove_file(dir.join(name))?),
+            #[cfg(feature = "object-store")]
             Medium::Bucket(bucket) => bucket.delete(name),
         }
     }

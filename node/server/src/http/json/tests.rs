@@ -1,11 +1,12 @@
 //! Round trips between messages and JSON, for every type of the API and for shorthand payloads.
 
+use everlog_api::proto::POOL;
 use everlog_proto::prost::Message as _;
 use expect_test::expect;
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MapKey, MessageDescriptor, Value};
 
 use super::*;
-use crate::{http::routes::ROUTES, proto::POOL};
+use crate::http::routes::ROUTES;
 
 fn read(kind: &str, text: &str) -> Result<DynamicMessage, String> {
     let kind = POOL.get_message_by_name(kind).expect("a type of the API");

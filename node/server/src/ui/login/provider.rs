@@ -21,7 +21,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use url::Url;
 
-use crate::auth::{
+use crate::jwt::{
     jws::Token,
     key_set::{KeySet, body_of},
 };

@@ -1,0 +1,22 @@
+//! The parts of a node that an embedded one leaves out: TLS, JSON Web Tokens, the HTTP API, the Web UI, outgoing HTTP,
+//! backups, operator commands and the export of traces.
+//!
+//! `everlog-runtime` reaches them only through traits. [`application`] connects the two.
+
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+pub mod admin;
+pub mod config;
+mod extension;
+pub mod http;
+pub mod join;
+mod jwt;
+mod listener;
+mod outbound;
+pub mod tls;
+pub mod traces;
+pub mod ui;
+mod urls;
+mod web;
+
+pub use extension::application;
