@@ -32,13 +32,13 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} `{{ $labels.name }}` of {{ $labels.instance }} expires within 30 days. Replace it."
       - alert: EverlogDataDamaged
-        expr: store_damaged == 1
+        expr: everlog_store_damaged == 1
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has damaged data that is not repaired yet. See `everlog cluster status`."
       - alert: EverlogErasureOverdue
         # The default of `store.erase_seconds`.
-        expr: time() - store_erased_timestamp_seconds > 86400
+        expr: time() - everlog_store_erased_timestamp_seconds > 86400
         for: 1h
         labels: { severity: warning }
         annotations:
@@ -62,7 +62,7 @@ groups:
         annotations:
           summary: "Nodes run different versions. Finish or roll back the upgrade; `everlog cluster status` lists the versions."
       - alert: EverlogReplicaLagging
-        expr: max by (peer) (raft_peer_lag) > 10000
+        expr: max by (peer) (everlog_raft_peer_lag) > 10000
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -78,13 +78,13 @@ groups:
         annotations:
           summary: "A workflow or another entity is quarantined. See `everlog cluster quarantine list`."
       - alert: EverlogDiskFilling
-        expr: disk_free_bytes / disk_size_bytes < 0.2
+        expr: everlog_disk_free_bytes / everlog_disk_size_bytes < 0.2
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has less than 20 % free disk space."
       - alert: EverlogRejectingNewWork
-        expr: rejecting_new_work == 1
+        expr: everlog_rejecting_new_work == 1
         labels: { severity: critical }
         annotations:
           summary: "New work is rejected because disks are nearly full. Free disk space."
@@ -106,7 +106,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses over 70 % of its file descriptors. Raise its open file limit."
       - alert: EverlogBackupOverdue
-        expr: time() - max(backup_last_success_timestamp_seconds) > 2 * max(backup_interval_seconds)
+        expr: time() - max(everlog_backup_last_success_timestamp_seconds) > 2 * max(everlog_backup_interval_seconds)
         for: 15m
         labels: { severity: critical }
         annotations:

@@ -161,8 +161,8 @@ impl Metrics {
     }
 }
 
-/// Counters with these prefixes are ours and end in `_total`. The others are Temporal's and do not.
-const OWN_PREFIXES: [&str; 3] = ["everlog_", "raft_", "store_"];
+/// Counters with this prefix are ours and end in `_total`. The others are Temporal's and do not.
+const OWN_PREFIX: &str = "everlog_";
 
 /// Converts OpenMetrics text to the classic Prometheus format, in which a counter may have any name.
 fn classic(open_metrics: &str) -> String {
@@ -173,7 +173,7 @@ fn classic(open_metrics: &str) -> String {
         if let Some((_, text)) = split_after("# HELP ") {
             help = text;
         } else if let Some((name, kind)) = split_after("# TYPE ") {
-            let is_own = OWN_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+            let is_own = name.starts_with(OWN_PREFIX);
             let suffix = if kind == "counter" && is_own { "_total" } else { "" };
             counter = (kind == "counter" && !is_own).then_some(name);
             let _ = writeln!(text, "# HELP {name}{suffix} {help}\n# TYPE {name}{suffix} {kind}");
@@ -196,70 +196,78 @@ impl Default for Metrics {
 impl RaftMetrics {
     fn register(&self, registry: &mut Registry) {
         registry.register(
-            "raft_is_leader",
+            "everlog_raft_is_leader",
             "1 if this node is the leader of the shard",
             self.is_leader.clone(),
         );
         registry.register(
-            "raft_is_replica",
+            "everlog_raft_is_replica",
             "1 if this node has a replica of the shard",
             self.is_replica.clone(),
         );
-        registry.register("raft_term", "The shard's term", self.term.clone());
+        registry.register("everlog_raft_term", "The shard's term", self.term.clone());
         registry.register(
-            "raft_commit_index",
+            "everlog_raft_commit_index",
             "Index of the last committed entry",
             self.commit_index.clone(),
         );
         registry.register(
-            "raft_applied_index",
+            "everlog_raft_applied_index",
             "Index of the last applied entry",
             self.applied_index.clone(),
         );
-        registry.register("raft_apply_lag", "Entries committed and not yet applied", self.apply_lag.clone());
-        registry.register("raft_snapshot_index", "Last index in the snapshot", self.snapshot_index.clone());
         registry.register(
-            "raft_snapshot_sent_bytes",
+            "everlog_raft_apply_lag",
+            "Entries committed and not yet applied",
+            self.apply_lag.clone(),
+        );
+        registry.register(
+            "everlog_raft_snapshot_index",
+            "Last index in the snapshot",
+            self.snapshot_index.clone(),
+        );
+        registry.register(
+            "everlog_raft_snapshot_sent_bytes",
             "Bytes of snapshots sent",
             self.snapshot_sent_bytes.clone(),
         );
         registry.register(
-            "raft_snapshot_received_bytes",
+            "everlog_raft_snapshot_received_bytes",
             "Bytes of snapshots received",
             self.snapshot_received_bytes.clone(),
         );
         registry.register(
-            "raft_purged_index",
+            "everlog_raft_purged_index",
             "Last index that was purged from the log",
             self.purged_index.clone(),
         );
         registry.register(
-            "raft_peer_lag",
+            "everlog_raft_peer_lag",
             "Entries by which a follower lags its leader",
             self.peer_lag.clone(),
         );
         registry.register(
-            "raft_leader_changes",
+            "everlog_raft_leader_changes",
             "Changes of leader seen by this node",
             self.leader_changes.clone(),
         );
-        registry.register("raft_proposals", "Entries proposed by this node", self.proposals.clone());
+        registry.register("everlog_raft_proposals", "Entries proposed by this node", self.proposals.clone());
         registry.register(
-            "raft_proposals_failed",
+            "everlog_raft_proposals_failed",
             "Proposals rejected, or lost with an unknown outcome",
             self.proposals_failed.clone(),
         );
         registry.register(
-            "raft_proposals_pending",
+            "everlog_raft_proposals_pending",
             "Proposals without an outcome yet",
             self.proposals_pending.clone(),
         );
         registry.register(
-            "raft_read_indexes",
+            "everlog_raft_read_indexes",
             "Rounds that confirmed a leader for reads",
             self.read_indexes.clone(),
         );
-        registry.register("raft_link_messages", "Messages sent to peers", self.link_messages.clone());
+        registry.register("everlog_raft_link_messages", "Messages sent to peers", self.link_messages.clone());
     }
 }
 
@@ -290,7 +298,7 @@ mod tests {
         metrics.round_waited("start");
         metrics.log_entries(5);
         let text = metrics.text();
-        assert!(text.contains("raft_term{shard=\"3\"} 7"), "{text}");
+        assert!(text.contains("everlog_raft_term{shard=\"3\"} 7"), "{text}");
         assert!(text.contains("everlog_rounds_waited_total{kind=\"start\"} 2"), "{text}");
         assert!(text.contains("everlog_log_entries_total 5"), "{text}");
         assert!(text.contains("# TYPE everlog_log_entries_total counter"), "{text}");

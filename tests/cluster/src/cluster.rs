@@ -220,7 +220,7 @@ impl Cluster {
         let mut leaders = BTreeMap::new();
         for node in &self.nodes {
             let Ok(scrape) = metrics::read(&node.addresses.metrics).await else { continue };
-            for (labels, value) in scrape.all("raft_is_leader") {
+            for (labels, value) in scrape.all("everlog_raft_is_leader") {
                 if let (Some(shard), true) = (metrics::label(labels, "shard"), value == 1.0) {
                     leaders.extend(shard.parse::<u64>().ok().map(|shard| (shard, node.id)));
                 }

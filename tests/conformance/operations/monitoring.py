@@ -26,7 +26,7 @@ class Prometheus:
         rules += "      - { alert: Watching, expr: count(up) == 3, for: 4s }\n"
         # The free space of this machine's disk must not fire an alert.
         if t.nodes[0].data.is_relative_to(t.directory):
-            rules = rules.replace("expr: disk_free_bytes", "expr: 1 + disk_free_bytes")
+            rules = rules.replace("expr: everlog_disk_free_bytes", "expr: 1 + everlog_disk_free_bytes")
         targets = [node.metrics for node in t.bootstrap(*settings)]
         config = {
             "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},

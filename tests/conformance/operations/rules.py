@@ -6,7 +6,7 @@ import re
 from . import ALERTS, case
 
 CHECKS = ("started", "bootstrapped", "namespaces", "applied", "leaders", "recovered", "member", "joined", "disk")
-BACKUP = "backup_last_success_timestamp_seconds"
+BACKUP = "everlog_backup_last_success_timestamp_seconds"
 AGE, UNPOLLED = "approximate_backlog_age_seconds", "everlog_backlog_without_workers"
 ERRORS, CLOCK = 'service_errors service_name="frontend"', 'everlog_node_unhealthy kind="clock"'
 OLD, NEW = 'everlog_build_info version="1"', 'everlog_build_info version="2"'
@@ -26,17 +26,17 @@ HEALTHY = {
     LEADERS: 0,
     REPLICAS: 0,
     EXPIRY: 31 * 86400,
-    "store_damaged": 0,
+    "everlog_store_damaged": 0,
     "up": 1,
-    'raft_peer_lag peer="2"': 100,
+    'everlog_raft_peer_lag peer="2"': 100,
     "everlog_replica_divergences_total": 0,
     "everlog_quarantined_entities": 0,
-    "disk_free_bytes": 25,
-    "disk_size_bytes": 100,
-    "rejecting_new_work": 0,
+    "everlog_disk_free_bytes": 25,
+    "everlog_disk_size_bytes": 100,
+    "everlog_rejecting_new_work": 0,
     "process_open_fds": 60,
     "process_max_fds": 100,
-    "backup_interval_seconds": 3600,
+    "everlog_backup_interval_seconds": 3600,
     'service_requests service_name="frontend"': "0+100",
     'service_requests service_name="matching"': "0+1000",
     ERRORS: "0+1",
@@ -60,16 +60,16 @@ FAULTS = [
     ("ShardWithoutLeader", {LEADERS: 1}),
     ("UnderReplicated", {REPLICAS: 1}),
     ("CredentialExpiring", {EXPIRY: 29 * 86400}),
-    ("DataDamaged", {"store_damaged": 1}),
+    ("DataDamaged", {"everlog_store_damaged": 1}),
     ("NodeRecovering", {check("recovered"): 1}),
     ("NodeOutOfService", {check("member"): 1}),
     ("NodeOutOfService", {check("joined"): 1}),
     ("VersionsMixed", {OLD: "_", NEW: 1}),
-    ("ReplicaLagging", {'raft_peer_lag peer="2"': 20000}),
+    ("ReplicaLagging", {'everlog_raft_peer_lag peer="2"': 20000}),
     ("ReplicasDiverged", {"everlog_replica_divergences_total": "0 1"}),
     ("EntityQuarantined", {"everlog_quarantined_entities": 1}),
-    ("DiskFilling", {"disk_free_bytes": 15}),
-    ("RejectingNewWork", {"rejecting_new_work": 1}),
+    ("DiskFilling", {"everlog_disk_free_bytes": 15}),
+    ("RejectingNewWork", {"everlog_rejecting_new_work": 1}),
     ("DiskUnhealthy", {check("disk"): 1}),
     ("ClockSkew", {CLOCK: 1}),
     ("HighFileDescriptorUsage", {"process_open_fds": 80}),

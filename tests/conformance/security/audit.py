@@ -42,7 +42,7 @@ def audit_equals_history(site):
 
     def leads(node):
         lines = wire.over_http(node.metrics, "GET", "/metrics")[2].decode().splitlines()
-        return sum(float(it.split()[-1]) for it in lines if it.startswith("raft_is_leader"))
+        return sum(float(it.split()[-1]) for it in lines if it.startswith("everlog_raft_is_leader"))
 
     with Load(callers, step) as load:
         load.flow()

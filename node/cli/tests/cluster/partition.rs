@@ -255,5 +255,8 @@ async fn write_isolated(watched: &Watched, isolated: Api, id: &str, cut: Instant
 async fn terms(cluster: &Cluster) -> Result<BTreeMap<String, u64>> {
     let scrape = metrics::read(&cluster.nodes[0].addresses.metrics).await?;
     let shard = |labels| metrics::label(labels, "shard").map(str::to_owned);
-    Ok(scrape.all("raft_term").filter_map(|(labels, term)| Some((shard(labels)?, term as u64))).collect())
+    Ok(scrape
+        .all("everlog_raft_term")
+        .filter_map(|(labels, term)| Some((shard(labels)?, term as u64)))
+        .collect())
 }

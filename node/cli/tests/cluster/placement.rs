@@ -63,7 +63,7 @@ async fn a_zone_is_lost_and_then_the_quorum() -> Result<()> {
     start(0..30).await?;
     admin::grow(&mut cluster, &[4, 5]).await?;
     // All five have shard 0.
-    let has_moved = async || Ok(cluster.total("raft_is_replica", "").await? == 3 * SHARDS + 2);
+    let has_moved = async || Ok(cluster.total("everlog_raft_is_replica", "").await? == 3 * SHARDS + 2);
     until("former replicas have given up their rows", has_moved).await?;
 
     // Three of five nodes are down, but each shard still has two of its three replicas.

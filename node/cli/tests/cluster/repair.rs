@@ -217,8 +217,8 @@ async fn is_intact(cluster: &Cluster) -> bool {
     for node in cluster.running() {
         let Ok(metrics) = metrics::read(&node.addresses.metrics).await else { return false };
         let value = |name| metrics.all(name).map(|(_, value)| value).sum::<f64>();
-        if value("store_scrub_passes_total") == 0.0
-            || value("store_damaged") > 0.0
+        if value("everlog_store_scrub_passes_total") == 0.0
+            || value("everlog_store_damaged") > 0.0
             || !readiness(cluster, node.id).await.0
         {
             return false;
@@ -230,8 +230,10 @@ async fn is_intact(cluster: &Cluster) -> bool {
 /// The applied index of each shard on a node.
 async fn applied_indexes(cluster: &Cluster, id: usize) -> Result<BTreeMap<String, u64>> {
     let metrics = metrics::read(&cluster.nodes[id - 1].addresses.metrics).await?;
-    let indexes: BTreeMap<_, _> =
-        metrics.all("raft_applied_index").map(|(shard, index)| (shard.to_owned(), index as u64)).collect();
+    let indexes: BTreeMap<_, _> = metrics
+        .all("everlog_raft_applied_index")
+        .map(|(shard, index)| (shard.to_owned(), index as u64))
+        .collect();
     ensure!(!indexes.is_empty(), "node {id} reports no applied index");
     Ok(indexes)
 }

@@ -11,36 +11,42 @@ use super::Metrics;
 type Metric = (&'static str, &'static str, fn(&StoreMetrics) -> u64);
 
 const COUNTERS: [Metric; 11] = [
-    ("raft_log_syncs", "Times the log was synced to disk", |it| it.log_syncs),
-    ("raft_log_bytes", "Bytes written to the log", |it| it.log_bytes),
-    ("store_checkpoints", "Checkpoints made", |it| it.checkpoints),
-    ("store_checkpoints_failed", "Checkpoints that failed", |it| it.checkpoints_failed),
-    ("store_checkpoint_rows", "Rows written by checkpoints", |it| it.checkpoint_rows),
-    ("store_checkpoint_bytes", "Bytes written by checkpoints", |it| it.checkpoint_bytes),
-    ("store_compacted_bytes", "Bytes written by compaction", |it| it.compacted_bytes),
-    ("store_history_copied_bytes", "Bytes of history copied to reclaim space", |it| it.history_copied_bytes),
-    ("store_history_opens", "Sled databases that were opened for reading", |it| it.history_opens),
-    ("store_scrubbed_bytes", "Bytes that the scrub has verified", |it| it.scrubbed_bytes),
-    ("store_scrub_passes", "Complete passes of the scrub", |it| it.scrub_passes),
+    ("everlog_raft_log_syncs", "Times the log was synced to disk", |it| it.log_syncs),
+    ("everlog_raft_log_bytes", "Bytes written to the log", |it| it.log_bytes),
+    ("everlog_store_checkpoints", "Checkpoints made", |it| it.checkpoints),
+    ("everlog_store_checkpoints_failed", "Checkpoints that failed", |it| it.checkpoints_failed),
+    ("everlog_store_checkpoint_rows", "Rows written by checkpoints", |it| it.checkpoint_rows),
+    ("everlog_store_checkpoint_bytes", "Bytes written by checkpoints", |it| it.checkpoint_bytes),
+    ("everlog_store_compacted_bytes", "Bytes written by compaction", |it| it.compacted_bytes),
+    ("everlog_store_history_copied_bytes", "Bytes of history copied to reclaim space", |it| {
+        it.history_copied_bytes
+    }),
+    ("everlog_store_history_opens", "Sled databases that were opened for reading", |it| it.history_opens),
+    ("everlog_store_scrubbed_bytes", "Bytes that the scrub has verified", |it| it.scrubbed_bytes),
+    ("everlog_store_scrub_passes", "Complete passes of the scrub", |it| it.scrub_passes),
 ];
 
 const GAUGES: [Metric; 8] = [
-    ("raft_log_segments", "Segments of the log on disk", |it| it.log_segments),
-    ("store_memtable_bytes", "Bytes of rows that no checkpoint has written yet", |it| it.memtable_bytes),
-    ("store_sstables", "SSTables on disk", |it| it.sstables),
-    ("store_sstable_bytes", "Bytes of the SSTables", |it| it.sstable_bytes),
-    ("store_history_generations", "sled databases that hold histories", |it| it.history_generations),
-    ("store_history_bytes", "Bytes of the sled databases", |it| it.history_bytes),
-    ("store_scrub_last_pass_timestamp_seconds", "Time at which the last pass of the scrub ended", |it| {
-        it.scrub_ended
+    ("everlog_raft_log_segments", "Segments of the log on disk", |it| it.log_segments),
+    ("everlog_store_memtable_bytes", "Bytes of rows that no checkpoint has written yet", |it| {
+        it.memtable_bytes
     }),
-    ("store_damaged", "1 while known damage awaits repair", |it| it.damaged),
+    ("everlog_store_sstables", "SSTables on disk", |it| it.sstables),
+    ("everlog_store_sstable_bytes", "Bytes of the SSTables", |it| it.sstable_bytes),
+    ("everlog_store_history_generations", "sled databases that hold histories", |it| it.history_generations),
+    ("everlog_store_history_bytes", "Bytes of the sled databases", |it| it.history_bytes),
+    (
+        "everlog_store_scrub_last_pass_timestamp_seconds",
+        "Time at which the last pass of the scrub ended",
+        |it| it.scrub_ended,
+    ),
+    ("everlog_store_damaged", "1 while known damage awaits repair", |it| it.damaged),
 ];
 
 /// Registers the metrics of a node's store.
 pub fn report(metrics: &Metrics, store: Arc<Store>) {
     let fault = metrics.add(
-        "store_fault",
+        "everlog_store_fault",
         "1 while the store cannot accept writes, as on a full disk",
         <Gauge>::default(),
     );

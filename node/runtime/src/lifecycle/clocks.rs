@@ -65,7 +65,7 @@ pub async fn synchronize(
 ) {
     let offsets = Family::<PeerLabel, Gauge<f64, AtomicU64>>::default();
     let help = "Seconds by which a peer's clock is ahead of this node's";
-    metrics.register(|registry| registry.register("clock_offset_seconds", help, offsets.clone()));
+    metrics.register(|registry| registry.register("everlog_clock_offset_seconds", help, offsets.clone()));
     let me = peers.identity().node_id;
     let mut samples = BTreeMap::<u64, ClockSample>::new();
     let mut steering = Steering::new();

@@ -34,7 +34,7 @@ pub struct Eraser {
 impl Eraser {
     pub fn new(context: NodeContext, dir: Arc<DataDir>, metrics: &Metrics) -> Eraser {
         let help = "Data that was deleted before this time is in no file of the store; in seconds since the Unix epoch";
-        let erased = metrics.add("store_erased_timestamp_seconds", help, <Gauge>::default());
+        let erased = metrics.add("everlog_store_erased_timestamp_seconds", help, <Gauge>::default());
         erased.set(dir.erased_seconds().unwrap_or_default());
         Eraser { context, dir, erased }
     }

@@ -87,10 +87,10 @@ pub async fn watch(
     metrics: &Metrics,
 ) {
     let gauge = |name: &str, help: &str| metrics.add(name, help, <Gauge>::default());
-    let size = gauge("disk_size_bytes", "Size of the data directory's file system");
-    let free = gauge("disk_free_bytes", "Free space on the data directory's file system");
+    let size = gauge("everlog_disk_size_bytes", "Size of the data directory's file system");
+    let free = gauge("everlog_disk_free_bytes", "Free space on the data directory's file system");
     let rejecting =
-        gauge("rejecting_new_work", "1 while new work is rejected, since the disks are nearly full");
+        gauge("everlog_rejecting_new_work", "1 while new work is rejected, since the disks are nearly full");
     let mut is_warned = false;
     loop {
         let (path, was_low) = (dir.clone(), disk_space.is_low_locally());

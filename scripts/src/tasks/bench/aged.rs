@@ -84,12 +84,14 @@ fn everlog(workspace: &Workspace, bench: &Bench, days_at_once: u32, settings: &[
     println!("    writing the histories, {days_at_once} of {DAYS} days at a time");
     let subject = bench.start(Kind::Everlog { nodes: 1 }, settings)?;
     bench.load.accounts(&subject, bench.options.workflows, DAYS, days_at_once)?;
-    let checkpoints = subject.metric("store_checkpoints_total")?;
+    let checkpoints = subject.metric("everlog_store_checkpoints_total")?;
     drop(subject);
 
     // The scrub that follows a start reads at a fixed rate, whatever the calls need.
     let mut subject = bench.restart()?;
-    let read = || anyhow::Ok(subject.sum(read_bytes)? as f64 - subject.metric("store_scrubbed_bytes_total")?);
+    let read = || {
+        anyhow::Ok(subject.sum(read_bytes)? as f64 - subject.metric("everlog_store_scrubbed_bytes_total")?)
+    };
     let read_before = read()?;
     let cpu_before = subject.sum(cpu_seconds)?;
     let calls = bench.load.live_calls(&subject)?;

@@ -70,9 +70,10 @@ mod tests {
     #[test]
     fn metrics_are_found_by_name_and_label() {
         let scrape = parse(
-            "# HELP raft_is_leader x\nraft_is_leader{shard=\"3\",node=\"1\"} 1\nraft_term{shard=\"3\"} 7\nplain 2.5\n",
+            "# HELP everlog_raft_is_leader x\neverlog_raft_is_leader{shard=\"3\",node=\"1\"} 1\n\
+             everlog_raft_term{shard=\"3\"} 7\nplain 2.5\n",
         );
-        let leaders: Vec<_> = scrape.all("raft_is_leader").collect();
+        let leaders: Vec<_> = scrape.all("everlog_raft_is_leader").collect();
         assert_eq!(leaders.len(), 1);
         assert_eq!(
             (label(leaders[0].0, "shard"), label(leaders[0].0, "node"), leaders[0].1),

@@ -21,14 +21,14 @@ const RETRY_AFTER: Duration = Duration::from_secs(300);
 pub async fn run(backups: Arc<Backups>, mut target: Target, metrics: Metrics) {
     let (config, every_seconds) = (&backups.config.backup, backups.config.backup.every_seconds);
     metrics.add(
-        "backup_last_success_timestamp_seconds",
+        "everlog_backup_last_success_timestamp_seconds",
         "Time of the latest backup, in seconds since the Unix epoch",
         backups.newest.clone(),
     );
     let failures =
         metrics.add("everlog_backups_failed", "Scheduled backups that failed", <Counter>::default());
     metrics
-        .add("backup_interval_seconds", "Configured interval between backups", <Gauge>::default())
+        .add("everlog_backup_interval_seconds", "Configured interval between backups", <Gauge>::default())
         .set(every_seconds as i64);
     *backups.status() = BackupStatus { target: config.target.clone(), every_seconds, ..Default::default() };
     let mut pause = FIRST_CHECK_AFTER;
