@@ -1,8 +1,7 @@
 //! A retrying client for the public API of Everlog or of any other Temporal-compatible server.
 
 mod options;
-// A symbolic link into the Rust client, which a server does not depend on.
-#[expect(dead_code, reason = "no command decodes payloads")]
+
 use std::{
     net::ToSocketAddrs as _,
     path::PathBuf,

@@ -18,7 +18,7 @@ pub enum TaskError {
 
 /// A set of named tasks.
 ///
-/// Tasks that are *added* are polled by [`Supervisor::run`], in the order in which they wake, so they may borrow and are
+/// Tasks that are *added* are polled by [`Supervisor::run`], in a deterministic order. They may borrow, and are
 /// cancelled when the shutdown begins. Those that are *spawned* start at once, and continue while the node drains.
 #[derive(Default)]
 pub struct Supervisor<'a> {
