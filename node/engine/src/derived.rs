@@ -13,7 +13,7 @@ mod list;
 pub mod problem;
 pub mod rebuild;
 #[cfg(test)]
-mod scenarios;
+pub(crate) mod scenarios;
 pub mod size;
 mod source;
 #[cfg(any(test, feature = "testing"))]

@@ -18,6 +18,7 @@ use expect_test::{Expect, expect};
 
 use super::*;
 use crate::base::limits::Limits;
+use crate::base::time::Time;
 
 /// Runs the requests in order, and checks after each that the entry and the rows round-trip.
 fn check(mut cluster: Cluster, requests: Vec<Request>, expected: Expect) -> Cluster {

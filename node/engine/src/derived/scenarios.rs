@@ -17,8 +17,18 @@ use crate::{
     testing::{MemoryTables, Scenario},
     workflow::execution::Execution,
 };
+use super::source;
+use crate::visibility::Row;
 
 const NEXT: Version = Version(Version::LATEST.0 + 1);
+
+/// Replaces a visibility row that has no state, for the tests of queries.
+pub(crate) fn replace_row(tables: &mut MemoryTables, slot: u16, old: Option<&Row>, new: Option<&Row>) {
+    let [old, new] = [old, new].map(|row| row.map(|row| source::visibility(slot, row)).unwrap_or_default());
+    let mut section = footprint::Section::default();
+    section.replace(&mut MemoryTables::default(), old).unwrap();
+    section.replace(tables, new).unwrap();
+}
 
 /// A schedule, and enough paused runs in one block for several steps of a rebuild.
 fn paused_runs() -> Scenario {

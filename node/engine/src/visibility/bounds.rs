@@ -11,6 +11,7 @@ use crate::{
     testing::MemoryTables,
     visibility::ValueType,
 };
+use crate::derived::scenarios::replace_row;
 
 const NAMESPACE: &str = "n";
 const PAGE: usize = 100;
@@ -54,7 +55,7 @@ fn load(runs: u64) -> MemoryTables {
             search_attributes: [("Customer".to_owned(), Bytes::from(payload))].into(),
             ..Row::default()
         };
-        index::replace(&mut tables, slot(NAMESPACE, &row.workflow_id), None, Some(&row)).unwrap();
+        replace_row(&mut tables, slot(NAMESPACE, &row.workflow_id), None, Some(&row));
     }
     tables
 }
@@ -170,7 +171,7 @@ fn a_run_has_few_short_index_rows_and_is_found_by_every_keyword() {
         let keys = index::keys(0, &row);
         assert!(keys.len() <= 1 + index::INDEXED_TEXTS_MAX + names.len(), "{} rows", keys.len());
         assert!(keys.iter().all(|key| key.len() < 100));
-        index::replace(&mut tables, 0, None, Some(&row)).unwrap();
+        replace_row(&mut tables, 0, None, Some(&row));
     }
     let attributes = names.iter().map(|name| (name.clone(), ValueType::KeywordList)).collect();
     for name in &names {
@@ -198,7 +199,7 @@ fn a_sorted_page_reads_few_rows_or_is_rejected() {
             close_time: Some(if number == 3 { 600 } else { number } * HOUR),
             ..Row::default()
         };
-        index::replace(&mut tables, 0, None, Some(&row)).unwrap();
+        replace_row(&mut tables, 0, None, Some(&row));
     }
     let first = |query: &str| {
         let filter =

@@ -372,7 +372,7 @@ mod tests {
         other.enums.values_mut().for_each(|variants| variants.reverse());
         assert!(!today.extends(&other));
         let mut other = today.clone();
-        other.fields = [r#"Inner::One 1 ["b", "a"]"#.to_owned()].into();
+        other.fields = [(r#"Inner::One 1 ["b", "a"]"#.to_owned(), Vec::new())].into();
         assert!(!today.extends(&other));
     }
 }

@@ -1,0 +1,225 @@
+//! A retrying client for the public API of Everlog or of any other Temporal-compatible server.
+
+mod options;
+
+use std::{
+    net::ToSocketAddrs as _,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use clap::Args;
+use everlog_client::client::profile;
+use everlog_common::{config::Config, limits::PEER_MESSAGE_BYTES_MAX};
+use everlog_server::tls;
+use http_body_util::BodyExt as _;
+use prost::Message;
+use tokio::time::{self, Instant, sleep};
+use tonic::{Code, Request, Status, client::Grpc, metadata::AsciiMetadataValue};
+use tonic_prost::ProstCodec;
+
+use super::{node_file, print_error};
+
+pub(super) use options::Connection;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECT_ADVICE: &str = "Check that the server is running, that --address or the profile names its gRPC port, \
+                              and whether it needs --tls or --tls-ca-path";
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a call is retried, unless the command runs indefinitely.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Args)]
+pub(super) struct Server {
+    #[command(flatten)]
+    connection: Connection,
+    /// A node's configuration file, from which the addresses and the CA certificate are taken.
+    #[arg(long, global = true, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+pub(super) struct Client {
+    pub namespace: String,
+    /// Whether a flag, a variable or the profile named the namespace.
+    pub has_namespace: bool,
+    /// The timeout of each attempt.
+    pub call_timeout: Duration,
+    endpoints: Vec<Endpoint>,
+    /// The index of the endpoint that a call tries first.
+    preferred: AtomicUsize,
+    /// Whether any endpoint has ever responded. Until then, a wrong address is likelier than an outage.
+    has_connected: AtomicBool,
+    authorization: Option<AsciiMetadataValue>,
+}
+
+struct Endpoint {
+    url: String,
+    /// The URL, with the name that TLS verifies as its host.
+    origin: http::Uri,
+    http: reqwest::Client,
+}
+
+impl Server {
+    pub(super) fn client(self) -> Result<Client> {
+        self.connection.client(node_file::read(self.config.as_deref())?.as_ref())
+    }
+}
+
+impl Connection {
+    /// Builds a client, which connects on its first call. `node` is the configuration of one of the servers.
+    pub(super) fn client(self, node: Option<&Config>) -> Result<Client> {
+        tls::prepare();
+        let config = self.resolve(node, std::env::vars_os().collect())?;
+        let endpoint = |url: &String| {
+            Endpoint::new(url, &config, node).with_context(|| format!("cannot connect to `{url}`"))
+        };
+        let endpoints = config.addresses.iter().map(endpoint).collect::<Result<_>>()?;
+        let authorization = config.api_key.map(|key| format!("Bearer {key}").parse::<AsciiMetadataValue>());
+        Ok(Client {
+            has_namespace: config.namespace.is_some(),
+            namespace: config.namespace.unwrap_or_else(|| "default".into()),
+            call_timeout: CALL_TIMEOUT,
+            endpoints,
+            preferred: AtomicUsize::new(0),
+            has_connected: AtomicBool::new(false),
+            authorization: authorization.transpose().context("the API key is malformed")?,
+        })
+    }
+}
+
+impl Endpoint {
+    fn new(url: &str, config: &profile::Config, node: Option<&Config>) -> Result<Endpoint> {
+        let mut origin: http::Uri = url.parse()?;
+        let mut headers = http::HeaderMap::new();
+        for (name, value) in &config.headers {
+            headers.insert(name.parse::<http::HeaderName>()?, value.parse()?);
+        }
+        let builder = reqwest::Client::builder().http2_prior_knowledge().connect_timeout(CONNECT_TIMEOUT);
+        let mut builder = builder.no_proxy().default_headers(headers);
+        if let Some(authority) = &config.tls.authority {
+            builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(authority.as_bytes())?);
+        } else if origin.scheme_str() != Some("https") {
+            builder = builder.tls_certs_only([]);
+        } else {
+            // The file does not name the issuer of the API's certificate: one of its authorities, or a public one.
+            let sections = node.into_iter().flat_map(|node| [&node.api.tls, &node.peer.tls]).flatten();
+            for path in sections.flat_map(|tls| &tls.authority) {
+                let pem = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+                builder = builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(&pem)?);
+            }
+        }
+        if let Some((certificate, key)) = &config.tls.identity {
+            builder =
+                builder.identity(reqwest::Identity::from_pem(format!("{certificate}\n{key}").as_bytes())?);
+        }
+        if let Some(name) = &config.tls.domain {
+            let (host, port) = (origin.host().unwrap_or_default(), origin.port_u16().unwrap_or(443));
+            // A host that does not resolve fails when it is called, so that the others can be used.
+            let addresses: Vec<_> =
+                format!("{host}:{port}").to_socket_addrs().into_iter().flatten().collect();
+            builder = builder.resolve_to_addrs(name, &addresses);
+            origin = format!("https://{name}:{port}").parse()?;
+        }
+        Ok(Endpoint { url: url.to_owned(), origin, http: builder.build()? })
+    }
+}
+
+impl Client {
+    /// Calls an idempotent method, and retries transient errors until every address was tried and `timeout` has
+    /// elapsed. If no server has ever responded, it fails after one round, unless `timeout` is [`Duration::MAX`].
+    pub(super) async fn call<Response: Message + Default + 'static>(
+        &self,
+        service: &str,
+        method: &str,
+        request: &(impl Message + Clone + 'static),
+        timeout: Duration,
+    ) -> Result<Response, Status> {
+        let (began, mut backoff) = (Instant::now(), Backoff::default());
+        let (mut index, count) = (self.preferred.load(Ordering::Relaxed), self.endpoints.len());
+        let mut errors = Vec::new();
+        loop {
+            let endpoint = &self.endpoints[index];
+            let called = time::timeout(
+                self.call_timeout,
+                self.attempt(endpoint, format!("/{service}/{method}"), request.clone()),
+            );
+            let status = match called
+                .await
+                .unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
+            {
+                Err(status) if is_transient(status.code()) => status,
+                answer => return answer,
+            };
+            index = (index + 1) % count;
+            self.preferred.store(index, Ordering::Relaxed);
+            errors.push(format!("{}: {}", endpoint.url, status.message()));
+            if errors.len() < count {
+                continue;
+            }
+            let why = std::mem::take(&mut errors).join("; ");
+            if timeout != Duration::MAX && !self.has_connected.load(Ordering::Relaxed) {
+                return Err(Status::unavailable(format!("cannot reach {why}. {CONNECT_ADVICE}")));
+            }
+            if began.elapsed() >= timeout {
+                return Err(if count == 1 { status } else { Status::new(status.code(), why) });
+            }
+            backoff.wait(&why).await;
+        }
+    }
+
+    async fn attempt<Response: Message + Default + 'static>(
+        &self,
+        endpoint: &Endpoint,
+        path: String,
+        message: impl Message + 'static,
+    ) -> Result<Response, Status> {
+        let send = |request: http::Request<tonic::body::Body>| async move {
+            let lost = |error: reqwest::Error| {
+                Status::unavailable(anyhow::Error::new(error).root_cause().to_string())
+            };
+            let (head, body) = request.into_parts();
+            let request = endpoint.http.post(head.uri.to_string()).headers(head.headers);
+            let response = request.body(body.collect().await?.to_bytes()).send().await.map_err(lost)?;
+            self.has_connected.store(true, Ordering::Relaxed);
+            Ok::<_, Status>(http::Response::<reqwest::Body>::from(response))
+        };
+        let mut request = Request::new(message);
+        request.set_timeout(self.call_timeout);
+        if let Some(authorization) = &self.authorization {
+            request.metadata_mut().insert("authorization", authorization.clone());
+            // Temporal Cloud needs this header to route a request with an API key.
+            if let Ok(namespace) = self.namespace.parse::<AsciiMetadataValue>() {
+                request.metadata_mut().insert("temporal-namespace", namespace);
+            }
+        }
+        let grpc = Grpc::with_origin(tower::service_fn(send), endpoint.origin.clone());
+        let mut grpc = grpc.max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
+        let path = path.try_into().map_err(|_| Status::internal("invalid method path"))?;
+        Ok(grpc.unary(request, path, ProstCodec::default()).await?.into_inner())
+    }
+}
+
+/// Whether an error is retryable. A broken connection can surface as any of these codes.
+fn is_transient(code: Code) -> bool {
+    use Code::*;
+    matches!(
+        code,
+        Unavailable | DeadlineExceeded | ResourceExhausted | Cancelled | Unknown | Internal | Aborted
+    )
+}
+
+/// Exponential backoff between attempts.
+#[derive(Default)]
+pub(super) struct Backoff(Duration);
+
+impl Backoff {
+    pub(super) async fn wait(&mut self, why: &str) {
+        self.0 = (self.0 * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        print_error(&format!("{why}; retrying in {:?}", self.0));
+        sleep(self.0).await;
+    }
+}

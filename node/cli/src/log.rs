@@ -1,0 +1,171 @@
+//! Logging: a reloadable filter, and deduplication of repeated warnings and errors.
+
+use std::{
+    collections::HashMap,
+    fmt::Write as _,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+    time::{Duration, Instant},
+};
+
+use tracing::{Event, Level, Subscriber, callsite::Identifier, field::Field};
+use tracing_subscriber::{
+    EnvFilter, Layer, Registry,
+    filter::LevelFilter,
+    layer::{Context, SubscriberExt as _},
+    reload,
+    util::SubscriberInitExt as _,
+};
+
+use everlog_api::checks::dynamic_config::DynamicConfig;
+use everlog_common::config::{self, LogFormat};
+
+/// A line is logged again once it has not occurred for this long.
+const DEDUP_WINDOW: Duration = Duration::from_secs(10);
+const LINES_MAX: usize = 1_000;
+
+static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+static LEVELS: Mutex<Levels> = Mutex::new(Levels { of_node: String::new(), of_cluster: String::new() });
+
+/// The two values of `log.level`. That of the cluster applies, unless it is empty.
+pub(super) struct Levels {
+    pub of_node: String,
+    pub of_cluster: String,
+}
+
+/// Builds the filter for a `log.level`. Noisy dependencies are silenced unless the level names them.
+pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
+    // `EnvFilter` would parse a misspelled level as a crate name, and then log nothing.
+    let is_misspelt =
+        level.chars().all(|it| it.is_ascii_alphabetic()) && level.parse::<LevelFilter>().is_err();
+    anyhow::ensure!(
+        !is_misspelt,
+        "log.level `{level}` is not one of off, error, warn, info, debug and trace"
+    );
+    let filter =
+        EnvFilter::try_new(level).map_err(|error| anyhow::anyhow!("log.level `{level}`: {error}"))?;
+    // openraft logs one failure once per group, in-flight write and layer; the node itself reports why a group has
+    // stopped. The connection layer logs protocol errors with the remote address, and rejected connections are routine.
+    let quiet = ["openraft=off", "h2=error", "hyper=warn", "tower=warn", "sled=warn"];
+    quiet
+        .into_iter()
+        .filter(|quiet| !level.contains(quiet.split('=').next().unwrap_or_default()))
+        .try_fold(filter, |filter, quiet| Ok(filter.add_directive(quiet.parse()?)))
+}
+
+/// Installs the logger, which writes to standard error. Later calls, as in tests, have no effect.
+pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
+    let (filter, handle) = reload::Layer::new(filter(&log.level)?);
+    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
+    let lines = match log.format {
+        LogFormat::Text => lines.with_target(false).boxed(),
+        LogFormat::Json => lines.json().boxed(),
+    };
+    if tracing_subscriber::registry()
+        .with(filter)
+        .with(Dedup::default())
+        .with(Warnings)
+        .with(lines)
+        .try_init()
+        .is_ok()
+    {
+        FILTER.get_or_init(|| handle);
+        LEVELS.lock().unwrap_or_else(PoisonError::into_inner).of_node.clone_from(&log.level);
+    }
+    Ok(())
+}
+
+pub(super) fn change_level(change: impl FnOnce(&mut Levels)) -> anyhow::Result<()> {
+    let Some(handle) = FILTER.get() else { return Ok(()) };
+    let mut levels = LEVELS.lock().unwrap_or_else(PoisonError::into_inner);
+    change(&mut levels);
+    Ok(handle.reload(filter(if levels.of_cluster.is_empty() {
+        &levels.of_node
+    } else {
+        &levels.of_cluster
+    })?)?)
+}
+
+/// Applies the cluster's `log.level`. Never returns.
+pub(super) async fn follow_cluster(dynamic: Arc<DynamicConfig>) {
+    let follow = dynamic.follow(|settings| {
+        if let Err(error) = change_level(|levels| levels.of_cluster = settings.log_level.to_string()) {
+            tracing::error!("cannot apply the cluster's log level: {error:#}");
+        }
+    });
+    follow.await;
+}
+
+/// Drops a warning or error that duplicates a recent one, as from a retry or from another shard.
+#[derive(Default)]
+struct Dedup {
+    last_seen: Mutex<HashMap<(Identifier, String), Instant>>,
+}
+
+impl Dedup {
+    fn is_new(&self, event: &Event<'_>, now: Instant) -> bool {
+        let mut text = String::new();
+        event.record(&mut |field: &Field, value: &dyn std::fmt::Debug| {
+            if !matches!(field.name(), "group" | "shard") {
+                let _ = write!(text, "{value:?} ");
+            }
+        });
+        let mut last_seen = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
+        if last_seen.len() >= LINES_MAX {
+            last_seen.clear();
+        }
+        last_seen.insert((event.metadata().callsite(), text), now).is_none_or(|at| now - at >= DEDUP_WINDOW)
+    }
+}
+
+impl<S: Subscriber> Layer<S> for Dedup {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        *event.metadata().level() > Level::WARN || self.is_new(event, Instant::now())
+    }
+}
+
+/// Keeps the warnings and errors that are logged, for debug bundles.
+struct Warnings;
+
+impl<S: Subscriber> Layer<S> for Warnings {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() <= Level::WARN {
+            everlog_server::admin::diagnostics::record_warning(event);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Seek as _};
+
+    use super::*;
+
+    #[test]
+    fn a_misspelt_level_is_rejected() {
+        assert_eq!(
+            ["warn", "warning", "info,h2=debug"].map(|level| filter(level).is_ok()),
+            [true, false, true]
+        );
+    }
+
+    #[test]
+    fn repeated_warnings_are_logged_once() {
+        let mut file = tempfile::tempfile().unwrap();
+        let lines = tracing_subscriber::fmt::layer().with_writer(file.try_clone().unwrap());
+        let log = tracing_subscriber::registry().with(filter("info").unwrap()).with(Dedup::default());
+        tracing::subscriber::with_default(log.with(lines), || {
+            for (node, group) in [(2, 0), (2, 1), (3, 0), (2, 0)] {
+                tracing::error!(target: "openraft::core::raft_core", group, "storage error");
+                tracing::warn!(node, group, "no answer");
+                tracing::info!(group, "new leader");
+            }
+        });
+        let mut text = String::new();
+        file.rewind().and_then(|()| file.read_to_string(&mut text)).unwrap();
+        assert_eq!(
+            ["storage error", "no answer", "new leader"].map(|it| text.matches(it).count()),
+            [0, 2, 4]
+        );
+    }
+}

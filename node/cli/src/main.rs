@@ -1,0 +1,259 @@
+//! The `everlog` binary: the command-line interface.
+//!
+//! A command either runs a node (`dev`, `server`) or calls one (`cluster`); `config` prints the effective
+//! configuration, and `replay` tests a worker. Every failure is one line on standard error and a non-zero exit code.
+
+// `println!` panics on a closed pipe; `outln!` does not.
+#![warn(clippy::print_stdout, clippy::print_stderr)]
+
+use std::{io::Write as _, path::PathBuf, process::ExitCode};
+
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
+use everlog_common::config::{self, Config};
+use everlog_runtime::lifecycle::Application as _;
+
+/// Like `println!`, but does not panic on a closed pipe, as with `everlog ... | head`.
+macro_rules! outln {
+    ($($text:tt)*) => { $crate::print(format_args!("{}\n", format_args!($($text)*))) };
+}
+
+mod audit;
+mod backup;
+mod cert;
+mod client;
+mod cluster;
+mod cursor_file;
+mod debug;
+#[cfg(feature = "demo")]
+mod demo;
+mod dev;
+mod events;
+mod format;
+mod init;
+mod inspect;
+mod key;
+mod log;
+mod manual;
+mod migrate;
+mod node_file;
+mod operator;
+mod output;
+mod progress;
+mod reload;
+mod replay;
+mod server;
+mod settings;
+mod temporal_compat;
+#[cfg(test)]
+mod tests;
+mod ui;
+mod version;
+
+pub(crate) use log::start_log;
+pub(crate) use server::{run_node, runtime, signalled, stdin_closed};
+
+/// With the system allocator, allocation took an eighth of a busy node's CPU time. jemalloc is configured in
+/// `.cargo/config.toml`; the environment variable `_RJEM_MALLOC_CONF` overrides that.
+#[cfg(all(feature = "jemalloc", target_os = "linux"))]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// Durable execution in one binary, without a database.
+#[derive(Debug, Parser)]
+#[command(name = "everlog", version = version::VERSION.as_str(), propagate_version = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run a development server: one node, or a small local cluster.
+    Dev(dev::Options),
+    /// Run a fault-tolerance demo: three nodes, two workers, a hundred workflows, and kill -9.
+    #[cfg(feature = "demo")]
+    Demo(everlog_demo::Options),
+    /// Run a demo worker. Started by `everlog demo`.
+    #[cfg(feature = "demo")]
+    #[command(hide = true)]
+    DemoWorker(everlog_demo::WorkerOptions),
+    /// Write the certificates, configuration, systemd units and load balancer file of a secure three-node cluster.
+    Init(init::Options),
+    /// Run one node of a cluster.
+    Server(server::Options),
+    /// Explain what a workflow waits for, since when, and what would help.
+    Why(inspect::waits::Why),
+    /// List everything that is stuck, grouped by cause, with the filter that selects each group.
+    Problems(inspect::waits::Problems),
+    /// Show the stored bytes of namespaces and workflow types, their growth, and when the disks will be full.
+    Usage(inspect::Options),
+    /// List the holders and waiters of concurrency limits.
+    Limits(inspect::waits::Limits),
+    /// Inspect and manage a running cluster.
+    Cluster(cluster::Options),
+    /// Show the busiest namespaces, workflow types, task queues and workflows, and the largest histories.
+    Top(inspect::top::Options),
+    /// Create, list and verify backups.
+    Backup(backup::Options),
+    /// Restore a backup as the first node of a new cluster.
+    Restore(backup::Restore),
+    /// Issue a TLS certificate, creating a certificate authority (CA) if needed.
+    Cert(cert::Options),
+    /// Create, list and revoke API keys.
+    Key(key::Options),
+    /// Print the audit log.
+    Audit(audit::Options),
+    /// Stream a namespace's event log: workflow starts, closes, failures, signals and schedule actions.
+    Events(events::Options),
+    /// Import running and closed workflows from another server or from files.
+    Import(migrate::Import),
+    /// Export workflows to files.
+    Export(migrate::Export),
+    /// Replay open workflows on the workers of a new build, and name the runs that it would break.
+    CheckVersion(inspect::check_version::Options),
+    /// Replay recorded histories against a worker to detect nondeterminism.
+    Replay(replay::Options),
+    /// Collect information for a bug report.
+    Debug {
+        #[command(subcommand)]
+        command: debug::Command,
+    },
+    /// Print the completion script for a shell.
+    Completion {
+        /// The shell. For example, add `source <(everlog completion bash)` to ~/.bashrc.
+        shell: clap_complete::Shell,
+    },
+    /// Write a man page for each command.
+    Man {
+        /// Output directory, such as ~/.local/share/man/man1.
+        dir: PathBuf,
+    },
+    /// Install the Web UI, for a binary that was built from source. Packages include it.
+    Ui {
+        #[command(subcommand)]
+        command: ui::Command,
+    },
+    /// Read and change the cluster's settings, or print and validate a node's configuration.
+    Config {
+        #[command(subcommand)]
+        command: ConfigCommand,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+enum ConfigCommand {
+    #[command(flatten)]
+    Settings(settings::Command),
+    /// Print a node's effective configuration, including defaults.
+    Show {
+        #[command(flatten)]
+        layers: Layers,
+        #[command(flatten)]
+        output: output::Output,
+    },
+    /// Validate a node's configuration.
+    Validate {
+        #[command(flatten)]
+        layers: Layers,
+        #[command(flatten)]
+        output: output::Output,
+    },
+}
+
+/// The sources of the configuration.
+#[derive(Debug, Args)]
+pub(crate) struct Layers {
+    /// Path to the TOML configuration file.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Set a configuration key, such as `raft.shards=4`. Overrides the file and the environment. Can be repeated.
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    set: Vec<String>,
+}
+
+impl Layers {
+    fn load(&self, more: &[String]) -> Result<Config, config::Error> {
+        let assignments: Vec<String> = self.set.iter().chain(more).cloned().collect();
+        everlog_server::config::load(self.config.as_deref(), std::env::vars(), &assignments)
+    }
+}
+
+/// Parses the arguments and runs the command.
+fn main() -> ExitCode {
+    everlog_server::admin::diagnostics::VERSION.get_or_init(|| version::VERSION.as_str());
+    let cli = Cli::parse_from(temporal_compat::translate_args(std::env::args_os().collect()));
+    let outcome = match cli.command {
+        Command::Dev(options) => dev::run(options),
+        #[cfg(feature = "demo")]
+        Command::Demo(options) => demo::run(&options),
+        #[cfg(feature = "demo")]
+        Command::DemoWorker(options) => demo::work(options),
+        Command::Init(options) => init::run(options),
+        Command::Server(options) => server::run(options),
+        Command::Why(options) => inspect::waits::why(options),
+        Command::Problems(options) => inspect::waits::problems(options),
+        Command::Usage(options) => inspect::usage::run(options),
+        Command::Limits(options) => inspect::waits::limits(options),
+        Command::Cluster(options) => cluster::run(options),
+        Command::Backup(options) => backup::run(options),
+        Command::Top(options) => inspect::top::run(options),
+        Command::Restore(options) => backup::restore(options),
+        Command::Cert(options) => cert::run(options),
+        Command::Key(options) => key::run(options),
+        Command::Audit(options) => audit::run(options),
+        Command::Events(options) => events::run(options),
+        Command::Import(options) => migrate::import(options),
+        Command::Export(options) => migrate::export(options),
+        Command::CheckVersion(options) => inspect::check_version::run(options),
+        Command::Replay(options) => replay::run(options),
+        Command::Debug { command } => debug::run(command),
+        Command::Completion { shell } => manual::completion(Cli::command(), shell),
+        Command::Man { dir } => manual::man(Cli::command(), &dir),
+        Command::Ui { command } => ui::run(command),
+        Command::Config { command } => show(command),
+    };
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_error(&describe(&error));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Joins an error and its causes. Some libraries quote the cause in each layer; it is included once.
+fn describe(error: &anyhow::Error) -> String {
+    let causes = error.chain().skip(1).map(ToString::to_string);
+    causes.fold(
+        error.to_string(),
+        |text, cause| if text.contains(&cause) { text } else { format!("{text}: {cause}") },
+    )
+}
+
+pub(crate) fn print_error(what: &str) {
+    progress::print_above(format_args!("everlog: {what}"));
+}
+
+pub(crate) fn print(text: std::fmt::Arguments<'_>) {
+    let mut output = std::io::stdout().lock();
+    let _ = output.write_fmt(text).and_then(|()| output.flush());
+}
+
+fn show(command: ConfigCommand) -> anyhow::Result<()> {
+    match command {
+        ConfigCommand::Settings(command) => settings::run(command)?,
+        ConfigCommand::Show { layers, output } => {
+            let config = layers.load(&[])?;
+            output.result(serde_json::to_value(&config)?, config.to_toml()?);
+        }
+        ConfigCommand::Validate { layers, output } => {
+            let warnings = everlog_server::application().check(&layers.load(&[])?)?;
+            warnings.iter().for_each(|warning| print_error(warning));
+            output.result(
+                serde_json::json!({ "valid": true, "warnings": warnings }),
+                "the configuration is valid",
+            );
+        }
+    }
+    Ok(())
+}

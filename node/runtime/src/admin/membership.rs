@@ -1,0 +1,355 @@
+//! Cluster membership: adding, draining and removing nodes. This is the driver; the decisions are in [`plan`].
+//!
+//! An operator or a joining node only changes the member list in the cluster metadata. Every node reconciles with that
+//! list: it connects to the members, and reconfigures the groups that it leads by joint consensus. The leader of shard
+//! 0 records in the list when all groups have finished.
+
+pub mod plan;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use everlog_common::config::Config;
+use everlog_engine::{
+    base::reject::Reject,
+    cluster::{Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Reply, Request},
+    entity::entry::Entry,
+};
+use everlog_raft::{
+    data_dir::DataDir,
+    groups::{Group, Step},
+    health::{Cause, Grade, NodeHealth},
+    transport::{self, Source},
+};
+use everlog_raft_store::{Payload, threads::spawn_blocking};
+use futures::future::{join_all, join3};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::watch, time::sleep};
+
+use self::plan::{Change, GroupConfig, Transition, View};
+use crate::drivers::{
+    barrier,
+    cluster::{self, CLUSTER_SHARD},
+    context::NodeContext,
+    retry::Retry,
+    rpc::{Handlers, rpcs},
+    state_machine::ClusterView,
+};
+
+pub const NO_QUORUM: &str = "this node cannot reach a quorum. Start the other nodes; if they are lost permanently, see \
+                             `everlog cluster recover --help`";
+const RECONCILE_EVERY: Duration = Duration::from_millis(250);
+/// Consecutive failures of the reconciliation after which a warning is logged.
+const WARN_AFTER_FAILURES: usize = 40;
+/// Safe for every change: a repeated join replaces the first one, and the others are idempotent.
+const CHANGE_RETRY: Retry = Retry::LEADER_CHANGE.backing_off_to(RECONCILE_EVERY).timed_from_first_failure();
+
+/// Reports a member's current name and addresses. Any node accepts it, and forwards it to the leader of shard 0.
+#[derive(Debug, Serialize, Deserialize)]
+struct AnnounceMember(NodeInfo);
+
+/// Succeeds if the committed configuration of the shard no longer contains the node.
+#[derive(Debug, Serialize, Deserialize)]
+struct ConfirmLeft {
+    shard: u16,
+    node: NodeId,
+}
+
+rpcs! {
+    AnnounceMember => ();
+    ConfirmLeft => ();
+}
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, AnnounceMember(node)| {
+        check_address(&node)?;
+        // This can only fail for a malformed address.
+        let _ = context.peers.learn(node.id, &node.peer_address, Source::Announcement);
+        commit(&context, Request::Announce { node }).await.map(drop)
+    });
+    handlers.add(context, async |context, ConfirmLeft { shard, node }| {
+        barrier::read_index(&context, shard).await?;
+        let members = context.group(shard)?.membership();
+        let has_left = members.is_stable() && !members.has(node);
+        has_left
+            .then_some(())
+            .ok_or_else(|| Reject::Unavailable(format!("node {node} is still in shard {shard}")))
+    });
+}
+
+/// The name of a state in the CLI and the console.
+pub fn state_name(state: MemberState) -> &'static str {
+    match state {
+        MemberState::Learner => "joining",
+        MemberState::Voter => "voter",
+        MemberState::Draining => "drained",
+        MemberState::Leaving | MemberState::Removed => "leaving",
+    }
+}
+
+/// This node's entry for the member list.
+pub fn describe(config: &Config) -> NodeInfo {
+    let me = config.me();
+    let name = if config.name.is_empty() { me.peer.clone() } else { config.name.clone() };
+    NodeInfo {
+        id: me.id,
+        name,
+        zone: config.zone.clone(),
+        peer_address: me.peer,
+        public_address: me.api,
+        feature_level: FEATURE_LEVEL,
+    }
+}
+
+/// Checks a change against the nodes that are live now, and commits it to the member list.
+pub async fn change(context: &NodeContext, change: Change) -> Result<Reply, Reject> {
+    if let Change::Join(node) = &change {
+        check_address(node)?;
+    }
+    let live = live_nodes(context).await;
+    let cluster = context.cluster.borrow().clone();
+    commit(context, view(context, &cluster).admit(change, live)?).await
+}
+
+/// Commits a request to the cluster metadata. Outlasts a leader change, but fails at once without a quorum.
+pub async fn commit(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
+    tokio::select! {
+        biased;
+        () = context.peers.cut_off() => Err(Reject::Unavailable(NO_QUORUM.into())),
+        decided = CHANGE_RETRY.run(|| cluster::decide(context, request.clone())) => decided,
+    }
+}
+
+/// Fails unless every shard has a quorum of live voters.
+pub async fn check_quorums(context: &NodeContext) -> Result<(), Reject> {
+    let live = live_nodes(context).await;
+    let cluster = context.cluster.borrow().clone();
+    view(context, &cluster).check_quorums(&live, "cannot change the membership")
+}
+
+/// The `/readyz` check that fails until this node is a voter in all of its shards.
+pub fn has_joined(view: ClusterView, me: NodeId) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
+    move || {
+        let members = &view.borrow().members;
+        let has_joined =
+            members.is_empty() || members.get(&me).is_some_and(|me| me.state != MemberState::Learner);
+        if has_joined { Ok(()) } else { Err("this node is still receiving its shards".to_owned()) }
+    }
+}
+
+fn check_address(node: &NodeInfo) -> Result<(), Reject> {
+    transport::endpoint(&node.peer_address)
+        .map(drop)
+        .map_err(|error| Reject::InvalidArgument(error.to_string()))
+}
+
+fn view<'a>(context: &NodeContext, cluster: &'a Cluster) -> View<'a> {
+    let config = |group: &Group| {
+        let members = group.membership();
+        GroupConfig { is_stable: members.is_stable(), voters: members.voters, learners: members.learners }
+    };
+    View { cluster, groups: context.groups.iter().map(config).collect() }
+}
+
+/// The nodes that count towards a quorum right now.
+async fn live_nodes(context: &NodeContext) -> Vec<NodeId> {
+    let mut others = context.peers.statuses().await;
+    others.retain(|_, status| !status.recovering && !status.draining);
+    let is_recovering = context.groups.recovering().borrow().is_some();
+    others.into_keys().chain((!is_recovering).then_some(context.me())).collect()
+}
+
+/// The background task that reconciles this node with the member list.
+pub struct Reconciler {
+    pub context: NodeContext,
+    pub config: Arc<Config>,
+    pub dir: Arc<DataDir>,
+    pub node_health: NodeHealth,
+}
+
+impl Reconciler {
+    /// Runs until `stopping` becomes true.
+    pub async fn run(self, mut stopping: watch::Receiver<bool>) {
+        // Three loops, because reconfiguring and announcing wait for nodes that must be connected first.
+        tokio::select! {
+            _ = join3(self.track_members(), self.reconfigure(), self.announce()) => {}
+            () = everlog_common::wait_until_set(&mut stopping) => {}
+        }
+    }
+
+    async fn track_members(&self) {
+        let (mut saved, mut is_failing) = (BTreeMap::new(), false);
+        loop {
+            let cluster = self.context.cluster.borrow().clone();
+            self.connect(&cluster);
+            if cluster.members != saved {
+                match self.save(&cluster).await {
+                    Ok(()) => (saved, is_failing) = (cluster.members.clone(), false),
+                    Err(_) if std::mem::replace(&mut is_failing, true) => {}
+                    Err(error) => tracing::warn!("cannot save the members in the data directory: {error:#}"),
+                }
+            }
+            sleep(RECONCILE_EVERY).await;
+        }
+    }
+
+    /// Updates the connections and this node's health from the list.
+    fn connect(&self, cluster: &Cluster) {
+        let peers = &self.context.peers;
+        peers.identity().observe_feature_level(cluster.feature_level);
+        peers.set_voters(self.context.groups.iter().map(Group::voters).collect());
+        for Member { info, state, .. } in cluster.members.values() {
+            if *state == MemberState::Removed {
+                peers.forget(info.id);
+            } else if let Err(error) = peers.learn(info.id, &info.peer_address, Source::Members) {
+                tracing::debug!(node = info.id, %error, "a member has no valid address");
+            }
+        }
+        let why = match cluster.members.get(&self.context.me()).map(|me| me.state) {
+            Some(MemberState::Draining) => {
+                Some("the node is drained; undo that with `everlog cluster resume`")
+            }
+            Some(MemberState::Leaving | MemberState::Removed) => Some("the node is leaving the cluster"),
+            Some(MemberState::Learner | MemberState::Voter) | None => None,
+        };
+        self.node_health.set(Cause::Operator, why.map(|why| (Grade::Unhealthy, why.to_owned())));
+    }
+
+    /// Saves the members in the data directory, where the next start finds them before the store is open.
+    async fn save(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        let voters = cluster.members.values().filter(|member| member.votes());
+        let voters = voters.map(|member| (member.info.id, member.info.peer_address.clone())).collect();
+        let removed = cluster.members.values().filter(|member| member.state == MemberState::Removed);
+        let (removed, dir) = (removed.map(|member| member.info.id).collect(), self.dir.clone());
+        Ok(spawn_blocking(move || dir.remember_members(voters, removed)).await??)
+    }
+
+    /// Keeps this node's entry in the list correct. It goes through all peers, because a leader cannot reach a node
+    /// whose address has changed.
+    async fn announce(&self) {
+        let (context, me) = (&self.context, describe(&self.config));
+        // After a crash, this node's copy of the list may be stale or empty until a leader reaches it.
+        let mut is_confirmed = context.peers.known().is_empty();
+        loop {
+            sleep(RECONCILE_EVERY).await;
+            // While this node is unreachable, its peers may have learned another address for it.
+            is_confirmed &= self.node_health.check(Cause::Network).is_ok();
+            if is_confirmed
+                && context.cluster.borrow().members.get(&me.id).is_none_or(|listed| listed.info == me)
+            {
+                continue;
+            }
+            let announce = |node| context.rpc.call(node, AnnounceMember(me.clone()));
+            for reply in join_all(context.peers.reached().into_iter().chain([me.id]).map(announce)).await {
+                if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) = reply {
+                    return tracing::error!(why, "the cluster rejects the name or the address of this node");
+                }
+                is_confirmed |= reply.is_ok();
+            }
+        }
+    }
+
+    async fn reconfigure(&self) {
+        let mut failures = 0;
+        loop {
+            let result = self.step_groups().await.and(self.record_progress().await);
+            failures = if result.is_ok() { 0 } else { failures + 1 };
+            if let (Err(error), WARN_AFTER_FAILURES) = (result, failures) {
+                tracing::warn!(?error, "a membership change is stuck; see `everlog cluster status`");
+            }
+            sleep(RECONCILE_EVERY).await;
+        }
+    }
+
+    /// Takes the next step in each group that this node leads.
+    async fn step_groups(&self) -> Result<(), Reject> {
+        let context = &self.context;
+        if self.steps(&BTreeSet::new()).is_empty() {
+            return Ok(());
+        }
+        let statuses = context.peers.statuses().await;
+        let is_healthy = |node: &NodeId| {
+            statuses.get(node).is_some_and(|it| {
+                it.initialized
+                    && it.reachable_peers.contains(&context.me())
+                    && !(it.recovering || it.draining || it.low_disk_space)
+            })
+        };
+        // A stale list could bring back a node that has left.
+        cluster::refresh(context).await?;
+        let unhealthy =
+            context.cluster.borrow().members.keys().copied().filter(|node| !is_healthy(node)).collect();
+        let changes = self.steps(&unhealthy).into_iter().map(|(group, step)| async move {
+            group.change_members(step, &context.peers).await?;
+            // A former member deletes its rows only when it learns of a later entry, and the shard may be idle.
+            drop(group.propose(group.leadership().borrow().term, Payload::new(Entry::default().encode())));
+            Ok(())
+        });
+        join_all(changes).await.into_iter().collect::<Result<(), _>>().map_err(Reject::Unavailable)
+    }
+
+    fn steps(&self, unhealthy: &BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
+        let cluster = self.context.cluster.borrow().clone();
+        let view = view(&self.context, &cluster);
+        let step = |group: &Group| {
+            group.membership().next_step(&view.wanted(group.id() as u16, unhealthy)?, self.context.me())
+        };
+        let led = self.context.groups.iter().filter(|group| group.leadership().borrow().is_me);
+        led.filter_map(|group| Some((group, step(group)?))).collect()
+    }
+
+    /// Records in the list how far the groups have come, if this node is the leader of shard 0.
+    async fn record_progress(&self) -> Result<(), Reject> {
+        let context = &self.context;
+        if !context.router.is_leader(CLUSTER_SHARD) {
+            return Ok(());
+        }
+        let cluster = context.cluster.borrow().clone();
+        if cluster.members.is_empty() {
+            return self.enroll(&cluster).await;
+        }
+        let name = |node| cluster.members.get(&node).map(|member| &member.info.name);
+        for transition in view(context, &cluster).transitions() {
+            match transition {
+                Transition::Promote(node) => {
+                    cluster::decide_as_leader(context, Request::Promote { node }).await?;
+                    tracing::info!(
+                        node,
+                        name = name(node),
+                        "a node has joined, and votes in all of its shards"
+                    );
+                }
+                Transition::ConfirmLeft(node) => {
+                    for shard in context.router.shards() {
+                        context.rpc.call_leader(shard, ConfirmLeft { shard, node }).await?;
+                    }
+                    cluster::decide_as_leader(context, Request::Left { node }).await?;
+                    tracing::info!(node, name = name(node), "a node has left the cluster");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Creates the list of a new cluster from its initial Raft configuration.
+    async fn enroll(&self, cluster: &Cluster) -> Result<(), Reject> {
+        let info = |(id, member): (NodeId, everlog_raft_store::Member)| NodeInfo {
+            id,
+            name: member.peer_address.clone(),
+            zone: String::new(),
+            peer_address: member.peer_address,
+            public_address: member.api_address,
+            feature_level: cluster.feature_level,
+        };
+        let voters = self.context.groups.members().into_iter().map(info).collect();
+        cluster::decide_as_leader(
+            &self.context,
+            Request::SetReplicas { replicas: self.config.raft.replicas },
+        )
+        .await?;
+        cluster::decide_as_leader(&self.context, Request::Enroll { voters }).await.map(drop)
+    }
+}

@@ -1,0 +1,443 @@
+//! Wiring: creates the drivers, registers all RPC handlers, and starts the background tasks and the public API.
+
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use everlog_api::{
+    Frontend,
+    backend::Backend,
+    checks::{
+        dynamic_config::{Document, DynamicConfig},
+        quota::Quotas,
+    },
+};
+use everlog_common::{
+    clock::Clock,
+    config::Config,
+    net::{Network, OsNetwork},
+};
+use everlog_engine::shard::ShardMemory;
+use everlog_raft::{groups::Leadership, transport};
+use everlog_raft_store::Machine;
+use tokio::sync::watch;
+
+use super::{
+    Application, Node, Services,
+    backend::NodeBackend,
+    expiry::Expiring,
+    extension::{self, Extension},
+    ports::{PortRoutes, Protocols},
+    supervisor::Supervisor,
+};
+use crate::{
+    admin::{
+        health,
+        membership::{self, Reconciler},
+        upgrade,
+    },
+    drivers::{
+        barrier,
+        cluster::{self, Bootstrap},
+        context::NodeContext,
+        history,
+        limits::NamespaceLimits,
+        lookup,
+        mailbox::{self, ShardHandle},
+        matching::{self, Matching},
+        messenger::{self, Messenger},
+        rpc::Handlers,
+        schedule_calls,
+        shard::{self, Environment, NodeWorld, Prefetcher},
+        state_machine::{ClusterView, StateMachine},
+        time_skipping::{self, TestClock},
+    },
+    services::{
+        audit, batches, deletion, deployments, drainage, erasure::Eraser, event_log, history_limit,
+        limit_metrics, orphans, retention, settings, time_series, top, usage, visibility, waits, workers,
+    },
+    storage::data_key,
+};
+
+/// The application that a node runs.
+#[derive(Default)]
+pub struct Everlog {
+    machine: OnceLock<Arc<StateMachine>>,
+    dynamic: Arc<DynamicConfig>,
+    /// Set on a server.
+    extension: Option<Arc<dyn Extension>>,
+    /// Set on a time-skipping test server.
+    test_clock: Option<TestClock>,
+    bootstrap: Bootstrap,
+    /// Set on an embedded node.
+    network: Option<Arc<dyn Network>>,
+    has_only_own_workers: bool,
+    /// Set in a simulation.
+    clock: Option<Clock>,
+}
+
+impl Everlog {
+    pub fn with_extension(self, extension: Arc<dyn Extension>) -> Everlog {
+        Everlog { extension: Some(extension), ..self }
+    }
+
+    /// Makes this a test server, whose clock skips ahead whenever no work is in flight.
+    pub fn with_time_skipping(self, clock: TestClock) -> Everlog {
+        Everlog { test_clock: Some(clock), ..self }
+    }
+
+    pub fn with_bootstrap(self, bootstrap: Bootstrap) -> Everlog {
+        Everlog { bootstrap, ..self }
+    }
+
+    /// Replaces TCP for all ports and peers.
+    pub fn with_network(self, network: Arc<dyn Network>) -> Everlog {
+        Everlog { network: Some(network), ..self }
+    }
+
+    /// Declares whether all workers are in this process, so that no earlier activity attempt can still finish.
+    pub fn with_only_own_workers(self, has_only_own_workers: bool) -> Everlog {
+        Everlog { has_only_own_workers, ..self }
+    }
+
+    /// Replaces the system clock.
+    pub fn with_clock(self, clock: Clock) -> Everlog {
+        Everlog { clock: Some(clock), ..self }
+    }
+
+    /// The cluster's settings, as the node applies them.
+    pub fn dynamic(&self) -> Arc<DynamicConfig> {
+        self.dynamic.clone()
+    }
+
+    fn state_machine(&self, config: &Config) -> Arc<StateMachine> {
+        let machine = || StateMachine::new(config.raft.shards as u16, self.test_clock.clone());
+        self.machine.get_or_init(|| Arc::new(machine().with_dynamic(self.dynamic()))).clone()
+    }
+
+    /// Spawns the background tasks that need no state of a service.
+    fn spawn_tasks(
+        &self,
+        node: &Node,
+        context: &NodeContext,
+        matching: &Matching,
+        tasks: &mut Supervisor<'static>,
+    ) {
+        let Node { config, metrics, .. } = node;
+        let context = || context.clone();
+        let reconciler = Reconciler {
+            context: context(),
+            config: config.clone(),
+            dir: node.dir.clone(),
+            node_health: node.node_health.clone(),
+        };
+        let upgrade_after = Duration::from_secs(config.upgrade_after_seconds);
+
+        // It returns if the initial contents are invalid, and the node then never becomes ready.
+        tasks.spawn_finite("initial namespaces", cluster::bootstrap(context(), self.bootstrap.clone()));
+        tasks.spawn_finite("upgrade", upgrade::raise_when_due(context(), upgrade_after));
+        tasks.spawn("history limit", history_limit::wake_paused(context()));
+        tasks.spawn("membership", reconciler.run(node.stopping.clone()));
+        tasks.spawn("lost tasks", matching::return_lost_tasks(context()));
+        tasks.spawn("backlog metrics", matching.clone().report_backlogs());
+        tasks.spawn("drainage", drainage::watch(context()));
+        tasks.spawn("limit metrics", limit_metrics::report(context(), metrics.clone()));
+        tasks.spawn("drainage report", drainage::report_used_again(context()));
+        tasks.spawn("workflow metrics", visibility::report_open_workflows(context(), metrics.clone()));
+        tasks.spawn("usage metrics", usage::report(context(), metrics.clone()));
+        tasks.spawn("key rotation", data_key::keep_wrapped(Config::clone(config)));
+        tasks.spawn("audit writer", audit::write_buffered(context()));
+        tasks.spawn("event log retention", event_log::expire(context()));
+        tasks.spawn("batches", batches::supervise(context()));
+        tasks.spawn("namespace purge", deletion::purge_namespaces(context(), metrics.clone()));
+
+        if config.audit_days > 0 {
+            let retention = Duration::from_hours(24) * config.audit_days;
+            tasks.spawn("audit retention", audit::expire(context(), retention));
+        }
+        if let Some(clock) = &self.test_clock {
+            let skip = time_skipping::skip(clock.clone(), node.groups.clone(), context().shards.clone());
+            tasks.spawn("time skipping", skip);
+        } else {
+            tasks.spawn("retention", retention::enforce(context()));
+        }
+        if self.has_only_own_workers {
+            tasks.spawn_finite("orphaned activities", orphans::time_out(context(), context().clock.time()));
+        }
+        for group in node.groups.iter() {
+            let follow = follow_leader(context(), matching.clone(), group.id() as u16, group.leadership());
+            tasks.spawn("queue ownership", follow);
+        }
+    }
+}
+
+impl Application for Everlog {
+    fn check(&self, config: &Config) -> anyhow::Result<Vec<String>> {
+        match &self.extension {
+            Some(extension) => extension.check(config)?,
+            None => extension::check_not_needed(config)?,
+        }
+        config.encryption.keys()?;
+        Ok([dynamic_config(config)?.warnings, config.security_warnings()].concat())
+    }
+
+    fn clock(&self) -> Clock {
+        let skipping = self.test_clock.as_ref().map(|clock| clock.time().clock());
+        skipping.or(self.clock.as_ref()).cloned().unwrap_or_default()
+    }
+
+    fn network(&self) -> Arc<dyn Network> {
+        self.network.clone().unwrap_or_else(|| Arc::new(OsNetwork))
+    }
+
+    fn protocols(&self) -> Option<Arc<dyn Protocols>> {
+        Some(self.extension.clone()?)
+    }
+
+    fn machine(&self, config: &Config) -> Arc<dyn Machine> {
+        self.state_machine(config)
+    }
+
+    fn start(&self, node: Node) -> anyhow::Result<Services> {
+        let extension = self.extension.as_deref();
+        let tables = node.store.tables();
+        let machine = self.state_machine(&node.config);
+        machine.load(&tables)?;
+        let view = machine.cluster();
+        let initialized = initialized(view.clone(), self.bootstrap.clone());
+        node.health.check("namespaces", initialized.clone());
+        node.health.check("joined", membership::has_joined(view.clone(), node.config.node_id));
+        watch_health(&node, &view);
+        let Document { values, warnings, .. } = dynamic_config(&node.config)?;
+        for warning in [warnings, node.config.security_warnings()].concat() {
+            tracing::warn!("{warning}");
+        }
+        let (dynamic, checked) = (self.dynamic(), self.dynamic());
+        node.health.check("settings", move || match checked.is_loaded() {
+            true => Ok(()),
+            false => Err("the node has not caught up with the cluster's settings".to_owned()),
+        });
+        machine.report(&node.metrics);
+        let (shards, inboxes): (Vec<_>, Vec<_>) =
+            node.groups.iter().map(|it| mailbox::channel(it.id() as u16)).unzip();
+        let (groups, peers, clock) = (node.groups.clone(), node.peers.clone(), node.clock.clone());
+        let quotas = Arc::new(Quotas::new(dynamic.clone()));
+        let context = NodeContext::new(
+            groups,
+            peers,
+            tables.clone(),
+            machine,
+            shards,
+            clock,
+            quotas.clone(),
+            &node.metrics,
+        );
+
+        let mut handlers = Handlers::default();
+        let matching = matching::start(context.clone(), node.memory.budget, &mut handlers);
+        let workers = workers::register(&mut handlers, &context, &matching);
+        top::register(&mut handlers, &context, &matching);
+        let samples = time_series::register(&mut handlers);
+        let operations = extension.map(|extension| extension.register(&mut handlers, &node, &context));
+        let storage = usage::Storage {
+            dir: node.dir.clone(),
+            store: node.store.clone(),
+            space: node.disk_space.clone(),
+            reserve_bytes: node.config.store.free_bytes_min,
+        };
+        let usage = usage::register(&mut handlers, &context, storage);
+        waits::register(&mut handlers, &context, &matching);
+        deployments::register(&mut handlers, &context, &matching);
+        visibility::register(&mut handlers, &context, &node.metrics);
+        for register in [
+            audit::register,
+            barrier::register,
+            batches::register,
+            cluster::register,
+            deletion::register,
+            drainage::register,
+            event_log::register,
+            history::register,
+            history_limit::register,
+            lookup::register,
+            membership::register,
+            messenger::register,
+            schedule_calls::register,
+            settings::register,
+        ] {
+            register(&mut handlers, &context);
+        }
+        let handlers = Arc::new(handlers);
+        context.rpc.connect(&handlers);
+
+        let limits =
+            Arc::new(NamespaceLimits::new(context.clone(), dynamic.clone(), self.test_clock.is_some()));
+        let (budget, shards) = (node.memory.budget, context.shards.len());
+        let outbound = extension.map(|extension| extension.outbound_http(dynamic.clone()));
+        let messenger = Messenger::new(context.clone(), limits.clone(), outbound, budget.message_bytes());
+        let (machine, router) = (context.machine.clone(), context.router.clone());
+        let world = NodeWorld { tables, limits, machine, router, pinned_bytes: budget.pinned_bytes() };
+        let prefetcher = Arc::new(Prefetcher::new(context.clone(), world.clone(), budget.prefetched_bytes()));
+        let memory_limits = ShardMemory {
+            offered_bytes: budget.offered_bytes() / shards,
+            cached_bytes: budget.workflow_cache_bytes() / shards,
+        };
+        for (group, inbox) in node.groups.iter().zip(inboxes) {
+            let environment = Environment {
+                id: group.id() as u16,
+                group: group.clone(),
+                world: world.clone(),
+                prefetcher: prefetcher.clone(),
+                matching: matching.clone(),
+                messenger: messenger.clone(),
+                context: context.clone(),
+                metrics: node.metrics.clone(),
+                memory_limits,
+            };
+            shard::start(environment, inbox);
+        }
+
+        let mut tasks = Supervisor::default();
+        supervise_drivers(context.shards.clone(), matching.clone(), &mut tasks);
+        self.spawn_tasks(&node, &context, &matching, &mut tasks);
+        tasks.spawn("draft sweep", prefetcher.sweep());
+        let eraser = Eraser::new(context.clone(), node.dir.clone(), &node.metrics);
+        if self.test_clock.is_none() {
+            let period = Duration::from_secs(node.config.store.erase_seconds);
+            tasks.spawn("erasure", eraser.clone().run(period));
+        }
+        tasks.spawn("time series", samples.record(context.clone(), node.disk_space.clone()));
+        let (groups, peers) = (node.groups.clone(), node.peers.clone());
+        let served = move || health::shards_served(&groups, &peers);
+        tasks.spawn_finite("settings", settings::load(context.clone(), values, served));
+
+        let (stop, stopping) = watch::channel(false);
+        let backend = Arc::new(NodeBackend {
+            node: node.clone(),
+            context: context.clone(),
+            queues: matching.clone(),
+            workers,
+            usage: usage.clone(),
+            time: self.test_clock.as_ref().map(|clock| clock.time().clone()),
+            stopping,
+            check_initialized: Box::new(initialized),
+        });
+        tasks.spawn("usage samples", usage.sample());
+        tasks.spawn("quota usage", quotas.clone().measure(backend.clone()));
+
+        let authenticator = match extension {
+            Some(extension) => extension.authenticator(&node.config)?,
+            None => None,
+        };
+        if let Some(authenticator) = &authenticator {
+            tasks.spawn("key revocation", authenticator.watch_keys(view));
+        }
+        let frontend = Frontend::new(
+            Backend::new(backend),
+            authenticator,
+            extension.map(Extension::url_checker),
+            dynamic,
+            quotas,
+            context.metrics.api.clone(),
+        );
+        messenger.install(frontend.system_endpoint());
+
+        let mut routes = PortRoutes::default();
+        if let Some(operations) = operations {
+            routes = operations.routes(&frontend, eraser)?;
+            operations.spawn_tasks(&mut tasks)?;
+        }
+        routes.api = frontend.add_services(routes.api);
+
+        Ok(Services {
+            routes,
+            handlers: transport::Handlers {
+                internal: handlers,
+                forward: Arc::new(frontend.forwarded_routes()),
+            },
+            tasks,
+            flush: Box::pin(audit::flush(context)),
+            drain: Box::new(move || {
+                stop.send_replace(true);
+                Box::pin(async move { matching.drain().await })
+            }),
+        })
+    }
+}
+
+/// Adds the cluster health checks that depend on the cluster metadata.
+fn watch_health(node: &Node, view: &ClusterView) {
+    let (groups, peers, cluster) = (node.groups.clone(), node.peers.clone(), view.clone());
+    node.cluster_health.check("replicas", move || {
+        if groups.recovering().borrow().is_some() {
+            return Err("a node is recovering, so its replicas do not count yet".to_owned());
+        }
+        let wanted = cluster.borrow().replication_factor();
+        health::check_replicas(&groups, &peers, wanted)
+    });
+    let cluster = view.clone();
+    node.cluster_health.check("settings", move || settings::check_files(&cluster.borrow()));
+    let cluster = view.clone();
+    node.expiry.add(move || {
+        let keys = cluster.borrow().api_keys.clone();
+        keys.values()
+            .map(|key| Expiring { at: key.expires, kind: "api_key", name: key.name.clone() })
+            .collect()
+    });
+}
+
+/// The readiness check that waits for the initial namespaces, since clients use them at once. It latches, so deleting
+/// such a namespace later does not affect readiness.
+fn initialized(
+    view: ClusterView,
+    bootstrap: Bootstrap,
+) -> impl Fn() -> Result<(), String> + Clone + Send + Sync + 'static {
+    let initialized = Arc::new(AtomicBool::new(false));
+    move || {
+        if !initialized.load(Ordering::Relaxed) && bootstrap.is_complete(&view.borrow()) {
+            initialized.store(true, Ordering::Relaxed);
+        }
+        match initialized.load(Ordering::Relaxed) {
+            true => Ok(()),
+            false => Err("the first namespace is not registered yet".to_owned()),
+        }
+    }
+}
+
+/// Stops the node when a driver exits: a shard without its driver would stay leader and answer nothing.
+fn supervise_drivers(shards: Vec<ShardHandle>, matching: Matching, tasks: &mut Supervisor<'static>) {
+    for (id, shard) in shards.into_iter().enumerate() {
+        tasks.add(&format!("shard {id}"), async move { shard.closed().await });
+    }
+    tasks.add("matching", async move { matching.closed().await });
+}
+
+/// Reads Temporal's dynamic configuration keys. Unknown keys yield warnings, since they may come from a Temporal setup.
+fn dynamic_config(config: &Config) -> anyhow::Result<Document> {
+    let pairs = config.dynamic.iter().map(|(key, value)| {
+        let text = value.as_str().map_or_else(|| serde_json::json!(value).to_string(), str::to_owned);
+        (key.clone(), text)
+    });
+    Ok(Document::read(pairs)?)
+}
+
+/// A task queue is owned by the leader of its shard. When that changes, all shards offer the queue's tasks again.
+async fn follow_leader(
+    context: NodeContext,
+    matching: Matching,
+    shard: u16,
+    mut leadership: watch::Receiver<Leadership>,
+) {
+    let slots: Arc<BTreeSet<u16>> = Arc::new(context.slots().of(shard).iter().copied().collect());
+    while leadership.changed().await.is_ok() {
+        matching.moved().await;
+        for shard in &context.shards {
+            shard.queues_moved(slots.clone());
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! The gRPC servers of the API port and the peer port.
+
+use std::convert::Infallible;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::sync::watch;
+use tonic::Status;
+use tonic::codec::CompressionEncoding;
+use tonic::service::Routes;
+use tonic_health::ServingStatus;
+use tower::{Layer as _, Service as _};
+
+use super::calls::{self, Charged};
+use super::connections::Connections;
+use super::guard::Guard;
+use everlog_common::{limits::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, remote::Remote, tenant::Tenant};
+use everlog_raft::transport::{
+    CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
+};
+
+/// Interval at which readiness is copied to the gRPC health service.
+const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
+/// The service names that clients health-check. The empty name is the server as a whole.
+const HEALTH_SERVICES: [&str; 3] = [
+    "",
+    "temporal.api.workflowservice.v1.WorkflowService",
+    "temporal.api.operatorservice.v1.OperatorService",
+];
+
+/// HTTP/2 keepalive: an idle connection is pinged at this interval, and closed if the ping times out. Clients built on
+/// gRPC's C core check for pings only every five seconds.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Shorter for peers, to detect a dead node sooner.
+const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Maximum concurrent streams on a client connection; further calls queue in the client. Most calls are long polls, and
+/// the calls queued after them are the ones that would complete them, so this is far above hyper's default of 200.
+///
+/// h2 closes a connection whose small unread frames exceed half of its window, at 256 bytes each.
+const CONNECTION_CALLS_MAX: u32 = 20_000;
+const _: () = assert!(CONNECTION_CALLS_MAX * 256 < CONNECTION_WINDOW_BYTES / 2);
+/// Maximum number of streams that a client has reset before the node accepted them. More count as a rapid reset attack.
+const PENDING_RESETS_MAX: usize = 500;
+/// Maximum number of frames for already reset streams over the life of a connection. More close the connection.
+const LATE_FRAMES_MAX: usize = 20_000;
+
+/// Returns the HTTP/2 settings of a gRPC port.
+pub(crate) fn grpc(keepalive_interval: Duration, keepalive_timeout: Duration) -> Builder<TokioExecutor> {
+    let mut http = Builder::new(TokioExecutor::new()).http2_only();
+    http.http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(keepalive_interval)
+        .keep_alive_timeout(keepalive_timeout)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(HEADERS_BYTES_MAX);
+    http
+}
+
+/// The response to a client beyond the port's connection limit.
+pub(crate) fn full() -> http::Response<tonic::body::Body> {
+    unavailable("this node is at its connection limit, try another one")
+}
+
+fn unavailable(why: &str) -> http::Response<tonic::body::Body> {
+    Status::unavailable(why).into_http()
+}
+
+/// Serves the public API and the health service until `stop` becomes true. Calls in flight are cancelled a grace period
+/// after `stopping` becomes true.
+pub(crate) async fn serve(
+    connections: Connections,
+    api: Routes,
+    health: HealthChecks,
+    stopping: watch::Receiver<bool>,
+    stop: watch::Receiver<bool>,
+) {
+    let (reporter, service) = tonic_health::server::health_reporter();
+    // Temporal's SDKs compress all requests.
+    let service =
+        service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip);
+    let routes = api.add_service(service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX));
+    let reporting = tokio::spawn(async move {
+        let mut reported = None;
+        loop {
+            let status = if health.ready().0 { ServingStatus::Serving } else { ServingStatus::NotServing };
+            // Each report is sent to every `Watch` stream.
+            if reported.replace(status) != Some(status) {
+                for name in HEALTH_SERVICES {
+                    reporter.set_service_status(name, status).await;
+                }
+            }
+            tokio::time::sleep(HEALTH_INTERVAL).await;
+        }
+    });
+    let service = StripPeerHeaders.layer(Guard::new(stopping).layer(routes.prepare()));
+    let handler = move |request: http::Request<_>| {
+        let mut service = service.clone();
+        calls::serve(request.map(tonic::body::Body::new), unavailable, move |request| service.call(request))
+    };
+    let mut http = grpc(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT);
+    http.http2()
+        .max_concurrent_streams(CONNECTION_CALLS_MAX)
+        .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        .max_local_error_reset_streams(LATE_FRAMES_MAX);
+    connections.serve(http, handler, || full().map(Charged::free), stop).await;
+    reporting.abort();
+}
+
+/// Serves the peer port until `stop` becomes true.
+pub(crate) async fn serve_peers(connections: Connections, routes: Routes, stop: watch::Receiver<bool>) {
+    let mut http = grpc(PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT);
+    // One connection carries Raft traffic and all forwarded calls of a node, which has already limited them.
+    http.http2()
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .max_concurrent_streams(None)
+        .max_pending_accept_reset_streams(usize::MAX)
+        .max_local_error_reset_streams(None);
+    let routes = routes.prepare();
+    let handler = move |request: http::Request<_>| {
+        // The TLS handshake has already authenticated the caller.
+        if let Some(remote) = request.extensions().get::<Remote>() {
+            // If the port is full, the next call tries again.
+            let _ = remote.slot.accept(&Tenant::Administrator);
+        }
+        routes.clone().call(request.map(tonic::body::Body::new))
+    };
+    connections.serve(http, handler, full, stop).await;
+}
+
+/// Strips the headers that only nodes may set: a client call that is marked as forwarded would bypass routing.
+#[derive(Clone, Copy, Debug)]
+struct StripPeerHeaders;
+
+#[derive(Clone, Debug)]
+struct WithoutPeerHeaders<S>(S);
+
+impl<S> tower::Layer<S> for StripPeerHeaders {
+    type Service = WithoutPeerHeaders<S>;
+
+    fn layer(&self, inner: S) -> WithoutPeerHeaders<S> {
+        WithoutPeerHeaders(inner)
+    }
+}
+
+impl<S, B> tower::Service<http::Request<B>> for WithoutPeerHeaders<S>
+where
+    S: tower::Service<http::Request<B>, Error = Infallible>,
+{
+    type Response = S::Response;
+    type Error = S::Error;
+    type Future = S::Future;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, mut request: http::Request<B>) -> S::Future {
+        for name in [CLUSTER_ID, TARGET, FROM, FORWARDED] {
+            request.headers_mut().remove(name);
+        }
+        self.0.call(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use tonic::{Code, Request};
+    use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+
+    use super::*;
+    use crate::net::connections::ConnectionMetrics;
+    use crate::net::port::Port;
+    use everlog_common::metrics::Metrics;
+
+    #[tokio::test]
+    async fn an_old_connection_is_replaced_and_its_calls_continue() {
+        let (port, metrics) = (
+            Port::bind(&crate::net::port::tcp(), "api", ([127, 0, 0, 1], 0).into()).expect("a port"),
+            Metrics::new(),
+        );
+        let endpoint = everlog_raft::transport::endpoint(&port.address().to_string()).expect("an address");
+        let connections = port
+            .listen(10, &ConnectionMetrics::new(&metrics))
+            .expect("it listens")
+            .with_age(Duration::from_secs(2));
+        let (health, (_running, stop)) = (HealthChecks::default(), watch::channel(false));
+        tokio::spawn(serve(connections, Routes::default(), health.clone(), stop.clone(), stop));
+        let mut client = HealthClient::new(endpoint.connect_lazy());
+        let mut updates = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
+        let replaced = async {
+            while !metrics.text().contains("everlog_connections{port=\"api\"} 2") {
+                tokio::time::sleep(HEALTH_INTERVAL).await;
+                // A call that races with the connection's close may fail; clients retry it.
+                let _ = client.check(HealthCheckRequest::default()).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), replaced).await.expect("a second connection");
+        health.check("ready", || Err(String::new()));
+        while updates.message().await.expect("lives").expect("a status").status != 2 {}
+    }
+
+    #[tokio::test]
+    async fn oversized_metadata_fails_only_its_own_call() {
+        let port = Port::bind(&crate::net::port::tcp(), "api", ([127, 0, 0, 1], 0).into()).expect("a port");
+        let address = port.address();
+        let connections = port.listen(10, &ConnectionMetrics::new(&Metrics::new())).expect("it listens");
+        let (health, ready) = (HealthChecks::default(), Arc::new(AtomicBool::new(true)));
+        let is_ready = ready.clone();
+        health.check("ready", move || is_ready.load(Ordering::Relaxed).then_some(()).ok_or_else(String::new));
+        let (_running, stop) = watch::channel(false);
+        tokio::spawn(serve(connections, Routes::default(), health, stop.clone(), stop));
+        let channel =
+            everlog_raft::transport::endpoint(&address.to_string()).expect("an address").connect_lazy();
+        let mut client = HealthClient::new(channel);
+        // A stream that stays open on the same connection throughout.
+        let mut updates = client.watch(HealthCheckRequest::default()).await.expect("a stream").into_inner();
+        assert_eq!(updates.message().await.expect("lives").expect("a status").status, 1);
+        for (bytes, code) in [
+            (20_000, Code::Ok),
+            (70_000, Code::Ok),
+            (2_000_000, Code::Ok),
+            (5_000_000, Code::ResourceExhausted),
+        ] {
+            let mut request = Request::new(HealthCheckRequest::default());
+            request.metadata_mut().insert("authorization", "x".repeat(bytes).parse().expect("ASCII"));
+            let response = client.check(request).await;
+            assert_eq!(response.map_or_else(|status| status.code(), |_| Code::Ok), code, "{bytes}");
+        }
+        ready.store(false, Ordering::Relaxed);
+        // The old status may be repeated before the new one.
+        while updates.message().await.expect("lives").expect("a status").status != 2 {}
+    }
+}

@@ -1,0 +1,42 @@
+//! Applies a shortened retention period to runs that have already closed, in the namespaces that opt in with
+//! `retention.applyToClosedWorkflows`: the driver of the [`Sweeper`].
+
+mod sweeper;
+
+use tokio::time::{Instant, sleep};
+
+use self::sweeper::{Action, Input, Observed, Sweeper};
+use super::{deletion, visibility};
+use crate::drivers::{
+    cluster::{self, CLUSTER_SHARD},
+    context::NodeContext,
+};
+
+/// Runs forever, on every node.
+pub async fn enforce(context: NodeContext) {
+    let (started, mut sweeper, mut input) = (Instant::now(), Sweeper::default(), Input::Done);
+    loop {
+        let cluster = context.cluster.borrow().clone();
+        let observed = Observed {
+            cluster: &cluster,
+            dynamic: context.machine.dynamic(),
+            now: context.clock.time(),
+            uptime: started.elapsed(),
+            may_delete: context.router.is_leader(CLUSTER_SHARD) && context.clock.is_certain(),
+        };
+        let result = match sweeper.step(&observed, input) {
+            Action::Sleep(pause) => {
+                sleep(pause).await;
+                Ok(Input::Done)
+            }
+            Action::Refresh => cluster::refresh(&context).await.map(|()| Input::Done),
+            Action::List { query, after, limit } => {
+                visibility::list(&context, &query, after, limit).await.map(Input::Listed)
+            }
+            Action::Delete { namespace_id, page } => {
+                deletion::delete_runs(&context, &namespace_id, &page).await.map(|()| Input::Done)
+            }
+        };
+        input = result.unwrap_or_else(Input::Failed);
+    }
+}

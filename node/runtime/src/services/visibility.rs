@@ -1,0 +1,357 @@
+//! Visibility: lists and counts over all shards, by scatter-gather.
+//!
+//! The coordinator groups the shards by leader and sends one request to each node. There, every shard passes a read
+//! barrier and scans a limited number of its own rows. The coordinator merges the results and repeats until the page is
+//! full, so a cancelled call stops after one round. A query is parsed once on the coordinator, and once per request on
+//! other nodes.
+//!
+//! Visibility rows are written in the same apply as the history, so lists are linearizable per shard.
+
+mod memos;
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use everlog_api::{
+    backend::{ListKind, ListPage},
+    status::NO_LEADER,
+};
+use everlog_common::metrics::Metrics;
+use everlog_engine::{
+    base::{reject::Reject, time::Time},
+    cluster::Cluster,
+    schedule,
+    standalone::{self, Kind as StandaloneKind},
+    task::Offer,
+    visibility::{
+        Counts, ExecutionKind, Filter, PageToken, Part, Purpose, QUEUED_TASK, Row, Search, SearchError,
+        Stored, merge,
+    },
+    wait::queued::{self, WithQueuedTasks},
+};
+use everlog_raft_store::threads::spawn_blocking;
+use futures::future::try_join_all;
+use prometheus_client::metrics::{family::Family, gauge::Gauge};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::drivers::{
+    context::NodeContext,
+    metrics::namespace_label,
+    readers::Class,
+    retry::Retry,
+    rpc::{Handlers, Rpc, rpcs},
+    scan::CountingReader,
+};
+
+/// Maximum number of rows that a shard reads in one round.
+const READS_MAX: usize = 16 * 1024;
+/// Matches that a shard reads beyond its share of a page, so that one round nearly always fills it.
+const SHARD_SLACK_ROWS: usize = 8;
+/// Bytes of rows in one node's reply. The rows of all its shards together could exceed a message between nodes.
+const REPLY_BYTES_MAX: usize = 16 << 20;
+/// After this time a list returns a short page, with a token to continue.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_RETRY: Retry = Retry::within(Duration::from_secs(4));
+const OPEN_WORKFLOWS_EVERY: Duration = Duration::from_secs(15);
+
+/// A visibility query. It is parsed on first use, and clones share the result.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ListQuery {
+    kind: ListKind,
+    namespace_id: String,
+    text: String,
+    purpose: Purpose,
+    /// The origin of relative times, the same on every shard and page. Without it they are rejected.
+    now: Option<Time>,
+    #[serde(skip)]
+    filter: Arc<OnceLock<Result<Filter, Reject>>>,
+}
+
+impl ListQuery {
+    /// A query for acting on all matches: `ORDER BY`, `LIMIT`, `GROUP BY` and relative times are rejected.
+    pub fn new(kind: ListKind, namespace_id: &str, text: &str) -> ListQuery {
+        let (namespace_id, text) = (namespace_id.to_owned(), text.to_owned());
+        ListQuery { kind, namespace_id, text, purpose: Purpose::Match, now: None, filter: Arc::default() }
+    }
+
+    /// Allows relative times, counted from `now`, and the clauses of `purpose`.
+    pub fn with(self, purpose: Purpose, now: Time) -> ListQuery {
+        ListQuery { purpose, now: Some(now), filter: Arc::default(), ..self }
+    }
+
+    #[cfg(test)]
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    fn filter(&self, context: &NodeContext) -> Result<&Filter, Reject> {
+        let parsed = self.filter.get_or_init(|| {
+            let cluster = context.cluster.borrow().clone();
+            self.parse(&cluster)
+        });
+        parsed.as_ref().map_err(Reject::clone)
+    }
+
+    fn parse(&self, cluster: &Cluster) -> Result<Filter, Reject> {
+        let attributes = cluster.namespace_by_id(&self.namespace_id).map(|it| it.custom_attributes());
+        let (attributes, purpose, now) = (attributes.unwrap_or_default(), self.purpose, self.now);
+        let kind = match self.kind {
+            ListKind::Workflows => ExecutionKind::Workflows,
+            ListKind::Schedules => return Filter::parse_for_schedules(purpose, &self.text, &attributes, now),
+            ListKind::Activities => ExecutionKind::Activities,
+            ListKind::Operations => ExecutionKind::Operations,
+        };
+        Ok(Filter::parse_for(purpose, kind, &self.text, &attributes, now)?)
+    }
+
+    /// Key prefixes to scan for a list without an index. `None` for workflows, which have indexes.
+    fn prefixes(&self, blocks: &[u16]) -> Option<Vec<Vec<u8>>> {
+        let standalone = |block, kind| standalone::rows::list_start(block, kind, &self.namespace_id);
+        let prefix = |&block| match self.kind {
+            ListKind::Workflows => None,
+            ListKind::Schedules => Some(schedule::rows::list_start(block, &self.namespace_id)),
+            ListKind::Activities => Some(standalone(block, StandaloneKind::Activity)),
+            ListKind::Operations => Some(standalone(block, StandaloneKind::Operation)),
+        };
+        blocks.iter().map(prefix).collect()
+    }
+}
+
+/// For each shard, the sort key up to and including which it has been read. Empty at the start.
+type Cursors = BTreeMap<u16, Vec<u8>>;
+
+/// Requests the first `limit` matches of some shards, merged.
+#[derive(Debug, Serialize, Deserialize)]
+struct ListShards {
+    query: ListQuery,
+    cursors: Cursors,
+    limit: usize,
+    /// Maximum matches that one shard reads.
+    shard_limit: usize,
+}
+
+/// Counts the matches of some shards. The reply has a cursor for each shard that has not been read to its end.
+#[derive(Debug, Serialize, Deserialize)]
+struct CountShards {
+    query: ListQuery,
+    cursors: Cursors,
+}
+
+rpcs! {
+    ListShards => Part;
+    CountShards => (Counts, Cursors);
+}
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext, metrics: &Metrics) {
+    memos::register(handlers, context);
+    let scanner = Scanner { context: context.clone(), metrics: metrics.clone() };
+    handlers.add(&scanner, async |scanner, ListShards { query, cursors, limit, shard_limit }| {
+        let parts = scanner.scan(&query, cursors, move |search, tables, prefixes| match prefixes {
+            None => search.list(tables, shard_limit),
+            Some(prefixes) => search.list_at(tables, prefixes, shard_limit),
+        });
+        Ok(fit_reply(merge(parts.await?.into_iter().map(|(_, part)| part).collect(), limit)))
+    });
+    handlers.add(&scanner, async |scanner, CountShards { query, cursors }| {
+        let parts = scanner.scan(&query, cursors, |search, tables, prefixes| match prefixes {
+            None => search.count(tables),
+            Some(prefixes) => search.count_at(tables, prefixes),
+        });
+        let (mut counts, mut unfinished) = (Counts::default(), Cursors::new());
+        for (shard, (part, read_to)) in parts.await? {
+            counts.merge(&part)?;
+            unfinished.extend(read_to.map(|cursor| (shard, cursor)));
+        }
+        Ok((counts, unfinished))
+    });
+}
+
+/// Cuts a part off after the row that reaches [`REPLY_BYTES_MAX`]. The caller reads the rest in its next round.
+fn fit_reply(part: Part) -> Part {
+    let mut bytes = 0;
+    let last = part.rows.iter().position(|found| {
+        bytes += found.sort_key.len() + found.row.len();
+        bytes >= REPLY_BYTES_MAX
+    });
+    match last {
+        Some(last) => merge(vec![part], last + 1),
+        None => part,
+    }
+}
+
+/// Lists one page for the API.
+pub async fn page(
+    context: &NodeContext,
+    query: ListQuery,
+    page_size: usize,
+    token: &[u8],
+) -> Result<ListPage, Reject> {
+    let token = PageToken::decode(token)?.unwrap_or_else(|| PageToken::first(context.clock.time()));
+    let query = query.with(Purpose::List, token.now);
+    let filter = query.filter(context)?;
+    let limit = token.rows_max(filter, page_size);
+    if limit == 0 {
+        return Ok(ListPage::default());
+    }
+    let mut listed = list(context, &query, token.after.clone(), limit).await?;
+    let rows: Result<Vec<Row>, _> = listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
+    let rows = rows.map_err(|error| Reject::Internal(error.to_string()))?;
+
+    let (rows, consumed) = memos::add(context, query.kind, rows).await?;
+    if consumed < listed.rows.len() {
+        listed = merge(vec![listed], consumed);
+    }
+    let next_page_token =
+        token.next(filter, page_size, &listed).map(|next| next.encode()).unwrap_or_default();
+    Ok(ListPage { rows, next_page_token })
+}
+
+/// Lists up to `limit` matches after the sort key `after`, in order. Returns fewer if matches are so sparse that the
+/// scan times out; [`Part::read_to`] is `None` only at the end of the list.
+pub async fn list(
+    context: &NodeContext,
+    query: &ListQuery,
+    mut after: Vec<u8>,
+    mut limit: usize,
+) -> Result<Part, Reject> {
+    // Runs are spread evenly, so each shard reads a little more than its share. A sorted round reads all rows anyway.
+    let shares = if query.filter(context)?.is_sorted() { 1 } else { context.shards.len() };
+    let mut shard_limit = limit / shares + limit / shares / 2 + SHARD_SLACK_ROWS;
+    let (deadline, mut listed) = (Instant::now() + LIST_TIMEOUT, Part::default());
+    loop {
+        let cursors = context.router.shards().map(|shard| (shard, after.clone())).collect();
+        shard_limit = shard_limit.min(limit);
+        let parts = scatter(context, &cursors, |cursors| ListShards {
+            query: query.clone(),
+            cursors,
+            limit,
+            shard_limit,
+        });
+        let part = merge(parts.await?, limit);
+        shard_limit = limit;
+        limit -= part.rows.len();
+        listed.rows.extend(part.rows);
+        listed.read_to = part.read_to;
+        match &listed.read_to {
+            Some(read_to) if limit > 0 && Instant::now() < deadline => after.clone_from(read_to),
+            _ => return Ok(listed),
+        }
+    }
+}
+
+/// Counts all matches.
+pub async fn count(context: &NodeContext, query: &ListQuery) -> Result<Counts, Reject> {
+    query.filter(context)?;
+    let mut cursors: Cursors = context.router.shards().map(|shard| (shard, Vec::new())).collect();
+    let mut counts = Counts::default();
+    while !cursors.is_empty() {
+        let parts =
+            scatter(context, &cursors, |cursors| CountShards { query: query.clone(), cursors }).await?;
+        cursors.clear();
+        for (part, unfinished) in parts {
+            counts.merge(&part)?;
+            cursors.extend(unfinished);
+        }
+    }
+    Ok(counts)
+}
+
+/// Sends each leader one request for its shards. Reads are idempotent, so a leader change repeats the round.
+async fn scatter<R: Rpc>(
+    context: &NodeContext,
+    cursors: &Cursors,
+    request: impl Fn(Cursors) -> R,
+) -> Result<Vec<R::Reply>, Reject> {
+    let round = || async {
+        let mut by_leader = BTreeMap::<u64, Cursors>::new();
+        for (&shard, cursor) in cursors {
+            by_leader.entry(context.rpc.leader(shard)?).or_default().insert(shard, cursor.clone());
+        }
+        try_join_all(by_leader.into_iter().map(|(node, cursors)| context.rpc.call(node, request(cursors))))
+            .await
+    };
+    LEADER_RETRY.run(round).await
+}
+
+#[derive(Clone)]
+struct Scanner {
+    context: NodeContext,
+    metrics: Metrics,
+}
+
+impl Scanner {
+    /// Runs `read` on each of the shards in parallel, on blocking threads. Fails unless this node leads all of them.
+    async fn scan<T, F>(&self, query: &ListQuery, cursors: Cursors, read: F) -> Result<Vec<(u16, T)>, Reject>
+    where
+        T: Send + 'static,
+        F: Fn(Search<'_>, &dyn Stored, Option<Vec<Vec<u8>>>) -> Result<T, SearchError>,
+        F: Copy + Send + 'static,
+    {
+        let no_leader = || Reject::Unavailable(NO_LEADER.into());
+        let scan_shard = |(shard, after): (u16, Vec<u8>)| {
+            let (scanner, query) = (self.clone(), query.clone());
+            async move {
+                let group = scanner.context.group(shard)?.clone();
+                group.read_index().await.map_err(|_| no_leader())?;
+                let namespace_id = query.namespace_id.clone();
+                let found = self.context.readers.run(Class::Scan, &namespace_id, move |tables, _| {
+                    let Scanner { context, metrics } = &scanner;
+                    let blocks: Vec<u16> = context.slots().blocks(shard).collect();
+                    let tables = CountingReader::new(tables);
+                    let queue_of =
+                        |offer: &Offer| queued::queue_of(&context.machine.deployments().read(), offer);
+                    let with_tasks = WithQueuedTasks { stored: &tables, queue_of: &queue_of };
+                    let stored: &dyn Stored =
+                        if query.text.contains(QUEUED_TASK) { &with_tasks } else { &tables };
+                    let found =
+                        read(search(context, &query, &blocks, &after)?, stored, query.prefixes(&blocks));
+                    metrics.list_rows_read(tables.rows_read());
+                    Ok::<_, Reject>(found?)
+                });
+                let found = found.await?;
+                // This node's replica may have been removed during the scan.
+                if group.is_observer() { Err(no_leader()) } else { Ok((shard, found?)) }
+            }
+        };
+        try_join_all(cursors.into_iter().map(scan_shard)).await
+    }
+}
+
+fn search<'a>(
+    context: &NodeContext,
+    query: &'a ListQuery,
+    blocks: &'a [u16],
+    after: &'a [u8],
+) -> Result<Search<'a>, Reject> {
+    let (namespace_id, filter) = (&query.namespace_id, query.filter(context)?);
+    Ok(Search { namespace_id, filter, blocks, after, reads_max: filter.scale_reads(READS_MAX) })
+}
+
+/// Periodically updates `everlog_open_workflows` for the shards led by this node. Reads counters, not workflows.
+pub async fn report_open_workflows(context: NodeContext, metrics: Metrics) {
+    let gauges = Family::<[(&str, String); 1], Gauge>::default();
+    let gauges = metrics.add("everlog_open_workflows", "Running workflows", gauges);
+    loop {
+        tokio::time::sleep(OPEN_WORKFLOWS_EVERY).await;
+        let (context, cluster) = (context.clone(), context.cluster.borrow().clone());
+        let counts = spawn_blocking(move || {
+            let blocks = context.led_blocks();
+            let open = |id: &String| {
+                let query = ListQuery::new(ListKind::Workflows, id, "ExecutionStatus = 'Running'");
+                let counted =
+                    search(&context, &query, &blocks, &[]).ok()?.count(&CountingReader::new(&context.tables));
+                Some(([namespace_label(&cluster, id)], counted.ok()?.0.total))
+            };
+            cluster.namespaces.keys().filter_map(open).collect::<Vec<_>>()
+        });
+        let counts = counts.await.unwrap_or_default();
+        gauges.clear();
+        for (labels, open) in counts {
+            gauges.get_or_create(&labels).inc_by(open);
+        }
+    }
+}

@@ -1,0 +1,149 @@
+//! The worker registry: heartbeats of SDK workers, for `ListWorkers` and `DescribeWorker`.
+//!
+//! A heartbeat is kept in memory on the node that received it. A list queries all nodes and keeps the latest heartbeat
+//! of each worker. Nodes that do not reply are skipped; their workers reconnect elsewhere within a minute.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use everlog_engine::{
+    base::{reject::Reject, time::Time},
+    worker::{self, Part, Selection, Workers},
+};
+use everlog_proto::api::worker::v1::WorkerHeartbeat;
+use futures::future::join_all;
+use prost::Message;
+use serde::{Deserialize, Serialize};
+
+use crate::drivers::{
+    context::NodeContext,
+    matching::Matching,
+    rpc::{Handlers, rpcs},
+};
+use everlog_api::backend::{WorkerFilter, WorkerPage, WorkerShutdown};
+
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of workers in a page.
+const PAGE_WORKERS_MAX: usize = 1_000;
+/// A page ends with the heartbeat that exceeds this size. A response has each heartbeat twice: in full and summarized.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// The heartbeats that this node has received. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct WorkerRegistry(Arc<Mutex<Workers>>);
+
+impl WorkerRegistry {
+    fn lock(&self) -> MutexGuard<'_, Workers> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn record(&self, now: Time, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
+        for heartbeat in heartbeats {
+            self.lock().record(now, namespace_id, heartbeat);
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ListWorkers {
+    namespace_id: String,
+    wanted: Selection,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct ShutDownWorker(WorkerShutdown);
+
+rpcs! {
+    ListWorkers => Part;
+    ShutDownWorker => ();
+}
+
+/// Registers the handlers, and returns the registry that they read.
+pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) -> WorkerRegistry {
+    let registry = WorkerRegistry::default();
+    handlers.add(&(context.clock.clone(), registry.clone()), async |(clock, registry), list: ListWorkers| {
+        Ok(registry.lock().part(clock.time(), &list.namespace_id, &list.wanted))
+    });
+    handlers.add(matching, async |matching, ShutDownWorker(worker)| {
+        matching.shut_down_worker(worker).await;
+        Ok(())
+    });
+    registry
+}
+
+/// Lists a page of workers from all nodes. A `size` of 0 means the maximum.
+pub async fn list(
+    context: &NodeContext,
+    namespace_id: &str,
+    filter: &WorkerFilter,
+    after: Option<String>,
+    size: usize,
+) -> WorkerPage {
+    let size = if size == 0 { PAGE_WORKERS_MAX } else { size.min(PAGE_WORKERS_MAX) };
+    let mut page = WorkerPage::default();
+    let (mut bytes, mut after) = (0, after);
+    loop {
+        let part = gather(context, namespace_id, Selection::After(after)).await;
+        let last = part.reports.last().map(|report| report.worker_instance_key.clone());
+        for worker in
+            part.reports.iter().filter_map(worker::WorkerReport::heartbeat).filter(|w| filter.matches(w))
+        {
+            if page.workers.len() >= size || bytes >= PAGE_BYTES_MAX {
+                page.next = page.workers.last().map(|last| last.worker_instance_key.clone());
+                return page;
+            }
+            bytes += worker.encoded_len();
+            page.workers.push(worker);
+        }
+        if part.is_last {
+            return page;
+        }
+        after = last;
+    }
+}
+
+pub async fn count(context: &NodeContext, namespace_id: &str, filter: &WorkerFilter) -> i64 {
+    let (mut count, mut after) = (0, None);
+    loop {
+        let part = gather(context, namespace_id, Selection::After(after)).await;
+        let workers = part.reports.iter().filter_map(worker::WorkerReport::heartbeat);
+        count += workers.filter(|worker| filter.matches(worker)).count() as i64;
+        if part.is_last {
+            return count;
+        }
+        after = part.reports.last().map(|report| report.worker_instance_key.clone());
+    }
+}
+
+pub async fn describe(
+    context: &NodeContext,
+    namespace_id: &str,
+    key: &str,
+) -> Result<WorkerHeartbeat, Reject> {
+    let part = gather(context, namespace_id, Selection::Only(key.to_owned())).await;
+    if !part.is_known {
+        // Temporal's error for a namespace in which no worker has ever sent a heartbeat.
+        return Err(Reject::NamespaceNotFound { namespace: namespace_id.to_owned() });
+    }
+    let found = part.reports.first().and_then(worker::WorkerReport::heartbeat);
+    found.ok_or_else(|| Reject::NotFound(format!("Worker {key} not found")))
+}
+
+/// Cancels the polls of a worker on all nodes: its queues may be anywhere, and may move while its last polls are in
+/// flight. On a node that misses the request, the polls time out.
+pub async fn shut_down(context: &NodeContext, worker: WorkerShutdown) {
+    let notify = |node| context.rpc.call_within(node, ShutDownWorker(worker.clone()), NODE_TIMEOUT);
+    join_all(all_nodes(context).map(notify)).await;
+}
+
+async fn gather(context: &NodeContext, namespace_id: &str, wanted: Selection) -> Part {
+    let request = ListWorkers { namespace_id: namespace_id.to_owned(), wanted };
+    let list = |node| context.rpc.call_within(node, request.clone(), NODE_TIMEOUT);
+    worker::merge(join_all(all_nodes(context).map(list)).await.into_iter().flatten().collect())
+}
+
+fn all_nodes(context: &NodeContext) -> impl Iterator<Item = u64> {
+    context.peers.known().into_iter().map(|(node, _)| node).chain([context.me()])
+}

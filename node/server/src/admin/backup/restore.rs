@@ -1,0 +1,189 @@
+//! Forces a new single-node cluster, from a backup or from the data directories of surviving nodes. Other nodes then
+//! join it as usual.
+//!
+//! It gets a new cluster id, so it never accepts a member of the old cluster as its own.
+
+use std::{path::Path, sync::Arc};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
+use everlog_engine::cluster::{self, ApiKey, Member, MemberState, Record};
+use everlog_raft::data_dir::{DataDir, Origin};
+use everlog_raft_store::{
+    Machine as _, Payload, Restore, Salvaged, Store,
+    threads::{block_on, spawn_blocking},
+};
+use everlog_runtime::{admin::membership, drivers::state_machine::StateMachine, storage};
+
+use super::{
+    file::{Reader, Summary},
+    target::Target,
+};
+
+/// Restores a backup into an empty data directory. Rows are keyed by slot, so the shard count may differ from the
+/// backup's. Returns the files that were restored, and the API keys that are valid again.
+pub fn restore(config: &Config, target: &mut Target, name: &str) -> Result<(Vec<Summary>, Vec<Arc<ApiKey>>)> {
+    let data = &config.data_dir;
+    ensure!(DataDir::origin(data)? == Origin::None, "the data directory {} is not empty", data.display());
+    // A damaged backup must leave the directory empty.
+    let (summaries, inventory) = target.verify(name)?;
+
+    let dir = DataDir::open(data, config.node_id, config.raft.shards)?;
+    ensure!(dir.shards() == config.raft.shards, "the data directory {} is not empty", data.display());
+    let mut opened = block_on(Opened::new(config, &dir, dir.path(), false))?;
+    dir.begin_force_new_cluster()?;
+
+    let mut restore = Restore::new(&mut opened.groups, inventory);
+    for name in target.chain(name)? {
+        let (_, mut reader) = Reader::new(target.open_for("restoring", &name)?)?;
+        while let Some((stream, chunk)) = reader.chunk()? {
+            restore.write(stream, chunk)?;
+        }
+        restore.end_backup()?;
+    }
+
+    // The full backup has brought back the bytes of everything that was deleted after it.
+    dir.save_erased_seconds(summaries[0].header.time.proto().seconds)?;
+    Ok((summaries, block_on(opened.force_new_cluster(config, &dir))?))
+}
+
+/// The kinds of imperfect data that the operator accepts.
+#[derive(Clone, Copy, Debug)]
+pub struct Accepted {
+    /// Replicas that were left over when their shard moved to other nodes.
+    pub stale: bool,
+    pub damaged: bool,
+}
+
+/// Forces a new cluster in `dir`, with the latest state of each shard from `dir` or `others`. The others are unusable
+/// afterwards. Returns a description of each piece of damage that was accepted.
+pub async fn recover(
+    config: &Config,
+    dir: &DataDir,
+    others: &[DataDir],
+    accepted: Accepted,
+) -> Result<Vec<String>> {
+    let (mut theirs, mut damage) = (Vec::new(), Vec::new());
+    for source in [dir].into_iter().chain(others) {
+        source.finish_quarantine()?;
+        let is_encrypted_with_our_keys = source.is_encrypted() || std::ptr::eq(source, dir);
+        let encryption =
+            if is_encrypted_with_our_keys { config.encryption.clone() } else { Encryption::default() };
+        let config = Config { encryption, ..config.clone() };
+        let quarantine = source.last_resort().filter(|_| accepted.damaged);
+        for path in [source.path()].into_iter().chain(quarantine.as_deref()) {
+            let opened = Opened::or_salvaged(&config, source, path, accepted.damaged).await?;
+            damage.extend(opened.salvaged.accepted.iter().map(|what| format!("{}: {what}", path.display())));
+            theirs.push(opened);
+        }
+    }
+    let mut mine = theirs.remove(0);
+    let is_lacking = |shard: &usize| {
+        let copies = || theirs.iter().chain([&mine]).map(|it| &it.groups[*shard]);
+        let latest = copies().filter_map(|it| it.last_entry()).max();
+        latest.is_none() || (!accepted.stale && copies().any(|it| it.committed() > latest))
+    };
+    let lacking: Vec<usize> = (0..mine.groups.len()).filter(is_lacking).collect();
+    ensure!(
+        lacking.is_empty(),
+        "shards {lacking:?} are on other nodes. Add their directories with --with, or restore a backup. --accept-stale \
+         accepts replicas from before they moved, and --accept-damaged quarantined ones, if there are any"
+    );
+    others.iter().chain([dir]).try_for_each(DataDir::begin_force_new_cluster)?;
+    for shard in 0..mine.groups.len() {
+        // Prefer an undamaged replica if it has all entries that are known to be committed.
+        let committed = theirs.iter().chain([&mine]).filter_map(|it| it.groups[shard].committed()).max();
+        let rank = |it: &Opened| {
+            let (last, is_intact) = (it.groups[shard].last_entry(), !it.is_damaged(shard));
+            (is_intact && last >= committed, last, is_intact)
+        };
+        let best = theirs.iter_mut().max_by_key(|it| rank(it)).filter(|best| rank(best) > rank(&mine));
+        if best.as_deref().unwrap_or(&mine).is_damaged(shard) {
+            damage.push(format!("shard {shard} has no undamaged copy that is current, and may lack rows"));
+        }
+        mine.groups[shard].apply_log().await?;
+        if let Some(best) = best {
+            best.groups[shard].apply_log().await?;
+            mine.groups[shard].copy_from(&mut best.groups[shard]).await?;
+        }
+    }
+    mine.force_new_cluster(config, dir).await?;
+    Ok(damage)
+}
+
+/// A store that is opened offline, without a running node.
+struct Opened {
+    store: Arc<Store>,
+    machine: Arc<StateMachine>,
+    groups: Vec<everlog_raft_store::StateMachine>,
+    salvaged: Salvaged,
+}
+
+impl Opened {
+    /// Opens a store that must be undamaged, unless its damage is accepted.
+    async fn or_salvaged(config: &Config, dir: &DataDir, path: &Path, is_accepted: bool) -> Result<Opened> {
+        let why = match Opened::new(config, dir, path, dir.loss().is_some()).await {
+            Err(error) if storage::is_damage(&error) => format!("{error:#}"),
+            Err(error) => return Err(error),
+            // Verify all blocks, or latent corruption would be carried into the new cluster.
+            Ok(opened) => match opened.store.verify() {
+                Ok(()) => return Ok(opened),
+                Err(error) => error.to_string(),
+            },
+        };
+        if !is_accepted {
+            bail!(
+                "the data in {} is damaged: {why}. Use another node's directory, or --accept-damaged",
+                path.display()
+            );
+        }
+        // After the salvage, its rows may differ from those of the other replicas.
+        dir.begin_force_new_cluster()?;
+        let options = storage::options(config, dir).await?;
+        let directory = path.to_owned();
+        let salvaged = spawn_blocking(move || Store::salvage(&directory, options)).await?;
+        let salvaged =
+            salvaged.with_context(|| format!("cannot salvage {}; restore a backup", path.display()))?;
+        Ok(Opened { salvaged, ..Opened::new(config, dir, path, true).await? })
+    }
+
+    fn is_damaged(&self, shard: usize) -> bool {
+        self.machine.ranges(shard as u64).iter().any(|range| self.salvaged.affects(range))
+    }
+
+    async fn new(config: &Config, dir: &DataDir, path: &Path, allow_tail_loss: bool) -> Result<Opened> {
+        let config = Config { data_dir: dir.path().to_owned(), ..config.clone() };
+        let store = Arc::new(storage::open_store(&config, dir, path, allow_tail_loss).await?);
+        let machine = Arc::new(StateMachine::new(dir.shards() as u16, None));
+        let groups = (0..dir.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));
+        Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine, salvaged: Salvaged::default() })
+    }
+
+    /// Returns the API keys that the new cluster accepts.
+    async fn force_new_cluster(mut self, config: &Config, dir: &DataDir) -> Result<Vec<Arc<ApiKey>>> {
+        self.machine.load(&self.store.tables())?;
+        // The rows may have been written without passing through the state machine.
+        self.machine.restored(0);
+        let (me, old, clock) =
+            (membership::describe(config), self.machine.cluster().borrow().clone(), Clock::default());
+        let mut records =
+            cluster::force_new_cluster(&old, me.clone(), self.groups.len() as u16, clock.time());
+        // The ids of all other `peers` are retired below, so the cluster must not assign those that it never had.
+        for peer in config.peers.iter().filter(|peer| peer.id != me.id && !old.members.contains_key(&peer.id))
+        {
+            let info =
+                membership::describe(&Config { node_id: peer.id, name: String::new(), ..config.clone() });
+            records.push(Record::Member(Member { info, state: MemberState::Removed, joined: clock.time() }));
+        }
+        // Shard 0 comes first, and stores the cluster state.
+        let mut last = Some(Payload::new(cluster::encode_records(&records)));
+        for group in &mut self.groups {
+            group.force_new_cluster(last.take(), me.id, membership::plan::raft_member(&me)).await?;
+        }
+        storage::close_store(&self.store, dir.path()).await?;
+        dir.raise_feature_level(old.feature_level)?;
+        let former = dir.others(config).into_keys().chain(old.members.keys().copied()).collect();
+        dir.finish_force_new_cluster(everlog_common::random::uuid().to_string(), former)?;
+        Ok(old.api_keys.values().filter(|key| clock.time() < key.expires).cloned().collect())
+    }
+}

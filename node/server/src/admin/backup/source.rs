@@ -1,0 +1,220 @@
+//! A node as the source of some shards of a backup: it pins its tables, and serves their rows page by page.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use everlog_engine::base::{backup_mark::BackupMark, reject::Reject};
+use everlog_raft_store::{
+    Export, View,
+    threads::{block_on, spawn_blocking},
+};
+use everlog_runtime::drivers::{
+    context::NodeContext,
+    rpc::{Handlers, rpcs},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{
+    sync::mpsc,
+    task::JoinHandle,
+    time::{Instant, timeout_at},
+};
+
+use super::{CHUNKS_AHEAD, READER_TIMEOUT, file::End};
+
+/// A page ends with the chunk that exceeds this size, or after this time: an increment may scan for long between two.
+const PAGE_BYTES: usize = 1 << 20;
+const PAGE_WAIT: Duration = Duration::from_secs(1);
+
+/// Suspends a shard's proposals, replacing any earlier hold. Zero releases it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct HoldProposals {
+    pub shard: u16,
+    pub millis: u16,
+}
+
+/// Pins a snapshot of the node's tables under `id`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PinTables {
+    pub id: u64,
+    /// The mark of an earlier backup.
+    pub base: Option<BackupMark>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PinnedShards {
+    /// The shards of which the node has a replica.
+    pub shards: BTreeMap<u16, PinnedShard>,
+    pub feature_level: u32,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct PinnedShard {
+    pub end: End,
+    /// Whether the shard has the mark of the earlier backup.
+    pub continues_base: bool,
+    pub stored_bytes: u64,
+}
+
+/// Commits the mark of a backup whose cut has been found. Idempotent.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct MarkBackup {
+    pub shard: u16,
+    pub mark: BackupMark,
+}
+
+/// Requests the next page of a node's stream. Pages must be read in order, each once.
+///
+/// All shards of a node form one stream, because each generation of the value log has rows of all of them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ReadBackupPage {
+    pub id: u64,
+    /// The shards, each with the last sequence number that the base has, or 0.
+    pub shards: BTreeMap<u16, u64>,
+    pub page: u64,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Page {
+    pub chunks: Vec<Bytes>,
+    pub is_last: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct UnpinTables {
+    pub id: u64,
+}
+
+rpcs! {
+    HoldProposals => ();
+    PinTables => PinnedShards;
+    MarkBackup => ();
+    ReadBackupPage => Page;
+    UnpinTables => ();
+}
+
+struct Pinned {
+    view: View,
+    /// Present between two pages.
+    stream: Mutex<Option<Stream>>,
+}
+
+/// The thread that exports the rows, and its output. The thread ends when this is dropped.
+struct Stream {
+    exporting: JoinHandle<io::Result<()>>,
+    chunks: mpsc::Receiver<Bytes>,
+    next_page: u64,
+}
+
+/// Pinned snapshots by id, each with the time of its last use.
+#[derive(Clone, Default)]
+struct Pins(Arc<Mutex<BTreeMap<u64, (Arc<Pinned>, Instant)>>>);
+
+impl Pins {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (Arc<Pinned>, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
+    let state = (context.clone(), Pins::default());
+    handlers.add(context, async |context, HoldProposals { shard, millis }| {
+        if let Some(shard) = context.shard(shard) {
+            shard.hold(Duration::from_millis(millis.into()));
+        }
+        Ok(())
+    });
+    handlers.add(&state, async |(context, pins), PinTables { id, base }| Ok(pin(&context, pins, id, base)));
+    handlers.add(context, async |context, MarkBackup { shard, mark }| {
+        context.propose(shard, mark.encode()).await
+    });
+    handlers.add(&state, async |(context, pins), request: ReadBackupPage| {
+        read(&context, &pins, request).await.map_err(|error| Reject::Unavailable(format!("{error:#}")))
+    });
+    handlers.add(&state.1, async |pins, UnpinTables { id }| {
+        pins.lock().remove(&id);
+        Ok(())
+    });
+}
+
+fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> PinnedShards {
+    let view = context.tables.pin();
+    let mut shards = BTreeMap::new();
+    for shard in context.router.shards() {
+        let Some(index) = view.applied(shard.into()) else { continue };
+        let slot = context.slots().of(shard).first().copied().unwrap_or_default();
+        let pinned = PinnedShard {
+            end: End { index, sequence: view.sequence(shard.into()) },
+            continues_base: base.is_some_and(|mark| context.tables.get(&mark.key(slot)).is_some()),
+            stored_bytes: context.tables.estimated_bytes(&context.slots().ranges(shard)),
+        };
+        shards.insert(shard, pinned);
+    }
+
+    pins.lock().insert(id, (Arc::new(Pinned { view, stream: Mutex::default() }), Instant::now()));
+    tokio::spawn(unpin_when_idle(pins, id));
+    PinnedShards { shards, feature_level: context.cluster.borrow().feature_level }
+}
+
+async fn unpin_when_idle(pins: Pins, id: u64) {
+    while pins.lock().get(&id).is_some_and(|(_, used)| used.elapsed() < READER_TIMEOUT) {
+        tokio::time::sleep(READER_TIMEOUT / 10).await;
+    }
+    pins.lock().remove(&id);
+}
+
+async fn read(context: &NodeContext, pins: &Pins, request: ReadBackupPage) -> anyhow::Result<Page> {
+    let pinned = pins.lock().get_mut(&request.id).map(|(pinned, used)| {
+        *used = Instant::now();
+        pinned.clone()
+    });
+    let pinned = pinned.context("the node has restarted, or the backup is read too slowly")?;
+    let idle_stream = || pinned.stream.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut stream =
+        idle_stream().take().unwrap_or_else(|| Stream::start(context, &pinned.view, &request.shards));
+    ensure!(stream.next_page == request.page, "a page of the backup was requested out of order; try again");
+
+    let page = stream.next_page().await?;
+    if !page.is_last {
+        *idle_stream() = Some(stream);
+    }
+    Ok(page)
+}
+
+impl Stream {
+    fn start(context: &NodeContext, view: &View, shards: &BTreeMap<u16, u64>) -> Stream {
+        let export = |(&shard, &after): (&u16, &u64)| Export {
+            group: shard.into(),
+            ranges: context.slots().ranges(shard),
+            after,
+        };
+        let exports: Vec<Export> = shards.iter().map(export).collect();
+        let view = view.clone();
+        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let exporting = spawn_blocking(move || {
+            view.back_up(&exports, |chunk| block_on(sender.send(chunk)).map_err(io::Error::other))
+        });
+        Stream { exporting, chunks, next_page: 0 }
+    }
+
+    async fn next_page(&mut self) -> anyhow::Result<Page> {
+        self.next_page += 1;
+        let deadline = Instant::now() + PAGE_WAIT;
+        let mut page = Page::default();
+        while page.chunks.iter().map(Bytes::len).sum::<usize>() < PAGE_BYTES
+            && let Ok(received) = timeout_at(deadline, self.chunks.recv()).await
+        {
+            let Some(chunk) = received else {
+                (&mut self.exporting).await??;
+                return Ok(Page { is_last: true, ..page });
+            };
+            page.chunks.push(chunk);
+        }
+        Ok(page)
+    }
+}
