@@ -33,6 +33,7 @@ impl Key {
         sealed.resize(SALT_BYTES, 0);
         SystemRandom::new().fill(&mut sealed).map_err(failed)?;
         let (key, nonce) = self.derive(&sealed).map_err(failed)?;
+
         sealed.extend_from_slice(message);
         let tag = key
             .seal_in_place_separate_tag(nonce, Aad::from(context), &mut sealed[SALT_BYTES..])
@@ -44,7 +45,9 @@ impl Key {
     /// Decrypts a message. Returns `None` if the key or the context differs, or if the message was modified.
     pub fn open(&self, context: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
         let (salt, rest) = sealed.split_at_checked(SALT_BYTES)?;
-        let ((key, nonce), mut message) = (self.derive(salt).ok()?, rest.to_vec());
+        let (key, nonce) = self.derive(salt).ok()?;
+
+        let mut message = rest.to_vec();
         let bytes = key.open_in_place(nonce, Aad::from(context), &mut message).ok()?.len();
         message.truncate(bytes);
         Some(message)

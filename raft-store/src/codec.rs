@@ -61,6 +61,7 @@ pub(crate) fn encode_entry(
         out.extend_from_slice(&[VERSION, kind]);
         out.extend_from_slice(&entry.log_id.leader_id.node_id.to_le_bytes());
     };
+
     match &entry.payload {
         EntryPayload::Blank => put(BLANK),
         EntryPayload::Normal(payload) => {
@@ -85,6 +86,7 @@ pub(crate) fn decode_entry(head: &Head, body: &[u8], key: Option<Key>) -> Result
     let (node_id, rest) = rest.split_first_chunk().ok_or_else(short)?;
     let leader_id =
         openraft::impls::leader_id_adv::LeaderId { term: head.term, node_id: u64::from_le_bytes(*node_id) };
+
     let payload = match kind {
         BLANK if rest.is_empty() => EntryPayload::Blank,
         ENCRYPTED => {

@@ -54,6 +54,7 @@ pub(crate) struct DamageRecord {
 impl DamageRecord {
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<DamageRecord, Error> {
         disk.create_dir(DIR).map_err(Error::io(DIR))?;
+
         let read = || {
             if !disk.list(DIR)?.iter().any(|name| name == NAME) {
                 return Ok(None);
@@ -102,6 +103,7 @@ impl DamageRecord {
         if known.is_none() {
             tracing::error!(why = damage.why, "stored data is damaged");
         }
+
         let write = || {
             let file = self.disk.open(NEW_PATH)?;
             file.set_bytes(0)?;
@@ -113,6 +115,7 @@ impl DamageRecord {
         if let Err(error) = write() {
             tracing::warn!(%error, "cannot record the damage; the next start has to find it again");
         }
+
         *known = Some(damage);
     }
 

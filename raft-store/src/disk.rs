@@ -79,6 +79,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn preallocate(&self, from: u64, to: u64) -> io::Result<()> {
         const PIECE_BYTES: usize = 1 << 20;
         let zeros = vec![0; PIECE_BYTES.min((to.saturating_sub(from)) as usize)];
+
         let mut at = from;
         while at < to {
             let piece = zeros.len().min((to - at) as usize);

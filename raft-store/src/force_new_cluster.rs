@@ -22,7 +22,10 @@ use crate::{Member, Payload, StateMachine, Types};
 impl StateMachine {
     /// The last entry of the group that this store has, either applied or in its log.
     pub fn last_entry(&self) -> Option<LogIdOf<Types>> {
-        self.watermark.applied.max(self.log.last()).filter(|_| !self.watermark.is_metadata_only)
+        if self.watermark.is_metadata_only {
+            return None;
+        }
+        self.watermark.applied.max(self.log.last())
     }
 
     /// The last entry known to be committed, whether or not this store has its rows.
@@ -54,11 +57,12 @@ impl StateMachine {
         member: Member,
     ) -> io::Result<()> {
         // A salvaged log may have lost its votes, and the term must not be lower than that of the rows.
-        let vote =
-            VoteOf::<Types>::new(self.watermark.applied.map_or(0, |applied| applied.leader_id.term) + 1, me);
+        let applied_term = self.watermark.applied.map_or(0, |applied| applied.leader_id.term);
+        let vote = VoteOf::<Types>::new(applied_term + 1, me);
         if self.log.vote().is_none_or(|saved| saved < vote) {
             self.log.save_vote(&vote).await?;
         }
+
         let alone = Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, member)]));
         let alone = EntryPayload::Membership(alone.map_err(io::Error::other)?);
         for payload in last.map(EntryPayload::Normal).into_iter().chain([alone]) {

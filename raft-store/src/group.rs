@@ -81,6 +81,7 @@ impl LogStore {
             meta.purged.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
         let committed: Option<LogIdOf<Types>> =
             meta.committed.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
+
         let log = GroupLog {
             vote: meta.vote.as_deref().map(decode).transpose().map_err(damaged)?,
             hinted: committed.map_or(0, |log_id| log_id.index),
@@ -90,6 +91,8 @@ impl LogStore {
             entries: Entries::new(recovered.first(), recovered.entries.into_values()),
         };
         let store = LogStore { group, wal, key, log: Arc::new(Mutex::new(log)), purged };
+
+        // Only the record of the last entry has its log id.
         let last_location = store.lock().entries.locations().last().copied();
         if let Some(location) = last_location {
             let index = store.lock().entries.end() - 1;
@@ -159,10 +162,13 @@ impl LogStore {
         if locations.is_empty() {
             return Ok(false);
         }
+
         let read = |(index, location): (u64, Location)| {
             Ok((index, self.wal.read(&location, location.bytes as usize)?))
         };
         let mut records = locations.into_iter().map(read).collect::<Result<Vec<_>, Error>>()?;
+
+        // Some may have been truncated or purged during the read.
         let mut log = self.lock();
         records.retain(|(index, _)| {
             log.entries.slot(*index).is_some_and(|location| location.segment == segment)
@@ -170,6 +176,7 @@ impl LogStore {
         if records.is_empty() {
             return Ok(true);
         }
+
         let mut moved = Vec::with_capacity(records.len());
         let mut batch = self.wal.batch();
         for (index, content) in &records {
@@ -180,6 +187,7 @@ impl LogStore {
             moved.push((*index, batch.put(&head, |out| out.extend_from_slice(entry.body)) as u32));
         }
         self.wal.metrics().moved.fetch_add(moved.len() as u64, Ordering::Relaxed);
+
         let shared = self.log.clone();
         batch.submit(Some(Box::new(move |outcome| {
             if let Ok(first) = outcome {
@@ -237,12 +245,14 @@ impl LogStore {
             let left = &locations[found.len()..];
             let (count, bytes) = readable_at_once(left);
             let content = self.wal.read(&left[0], bytes as usize)?;
+
             for location in &left[..count] {
                 let index = first + found.len() as u64;
                 let at = (location.offset - left[0].offset) as usize;
                 let entry =
                     content.get(at..).and_then(record::read).filter(|entry| self.is_entry(entry, index));
                 let entry = entry.ok_or_else(|| self.unreadable(location, index))?;
+
                 let decoded = decode_entry(&entry.head, entry.body, self.key);
                 found.push(decoded.map_err(|error| self.wal.damaged(location, &error.to_string()))?);
             }
@@ -264,6 +274,7 @@ impl LogStore {
 fn readable_at_once(locations: &[Location]) -> (usize, u64) {
     let first = locations[0];
     let mut end = first.offset + u64::from(first.bytes);
+
     let mut count = 1;
     for location in &locations[1..] {
         let next_end = location.offset + u64::from(location.bytes);
@@ -359,6 +370,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> Result<(), io::Error> {
         let body = encode(vote)?;
+
         let (sender, durable) = tokio::sync::oneshot::channel();
         {
             let mut batch = self.wal.batch();
@@ -367,6 +379,7 @@ impl RaftLogStorage<Types> for LogStore {
                 let _ = sender.send(outcome.map(|_| ()));
             })));
         }
+
         durable.await.map_err(|_| io::Error::other("the log is closed"))??;
         self.lock().vote = Some(*vote);
         Ok(())
@@ -391,6 +404,7 @@ impl RaftLogStorage<Types> for LogStore {
         let mut log = self.lock();
         let first = log.entries.end();
         let ticket = log.entries.ticket();
+
         let mut batch = self.wal.batch();
         for entry in entries {
             let log_id = entry.log_id;
@@ -402,6 +416,7 @@ impl RaftLogStorage<Types> for LogStore {
                     self.group
                 )));
             }
+
             let mut encoded = Ok(());
             let head = self.head(Kind::Entry, log_id.leader_id.term, log_id.index);
             let bytes = batch.put(&head, |out| encoded = encode_entry(&head, &entry, self.key, out));
@@ -409,9 +424,12 @@ impl RaftLogStorage<Types> for LogStore {
             log.entries.push(entry, bytes as u32, ticket);
             log.last = Some(log_id);
         }
+
+        // An empty log may have begun at a later index.
         let first = first.max(log.entries.first());
         let count = log.entries.end() - first;
         self.hint(&mut log, &mut batch)?;
+
         let cached_bytes_max = self.wal.options().cached_bytes_max;
         let shared = self.log.clone();
         batch.submit(Some(Box::new(move |outcome| {
@@ -445,11 +463,13 @@ impl RaftLogStorage<Types> for LogStore {
         if log.purged.is_some_and(|purged| purged.index >= log_id.index) {
             return Ok(());
         }
+
         log.entries.purge(log_id.index + 1);
         log.purged = Some(log_id);
         if log.last.is_none_or(|last| last.index <= log_id.index) {
             log.last = Some(log_id);
         }
+
         self.submit(&self.head(Kind::Purge, log_id.leader_id.term, log_id.index), &body);
         self.purged.store(true, Ordering::Release);
         Ok(())

@@ -305,9 +305,15 @@ impl Tables {
     ) -> Tables {
         let checkpoints = checkpoint::Checkpoints::new(&watermarks, memtable_bytes_max);
         let layers = RwLock::new(Layers { version: Arc::new(version), watermarks, ..Layers::default() });
-        let (rows_read, bytes_read) = Default::default();
-        let shared = Arc::new(Shared { layers, value_log, checkpoints, damage, rows_read, bytes_read });
-        Tables { shared, is_fallible: false }
+        let shared = Shared {
+            layers,
+            value_log,
+            checkpoints,
+            damage,
+            rows_read: AtomicU64::new(0),
+            bytes_read: AtomicU64::new(0),
+        };
+        Tables { shared: Arc::new(shared), is_fallible: false }
     }
 
     /// Runs reads that change nothing. An I/O error in one of them fails only this call. Corrupt data also stops the
@@ -336,8 +342,8 @@ impl Tables {
     /// The reads and writes since the store was opened.
     pub fn traffic(&self) -> Traffic {
         let Layers { rows_written, bytes_written, .. } = *self.layers();
-        let [rows_read, bytes_read] =
-            [&self.shared.rows_read, &self.shared.bytes_read].map(|it| it.load(Ordering::Relaxed));
+        let rows_read = self.shared.rows_read.load(Ordering::Relaxed);
+        let bytes_read = self.shared.bytes_read.load(Ordering::Relaxed);
         Traffic { rows_read, bytes_read, rows_written, bytes_written }
     }
 
@@ -360,6 +366,7 @@ impl Tables {
             }
             layers.version.clone()
         };
+
         self.get_from_disk(key, version).unwrap_or_else(|error| self.abort_read(error))
     }
 
@@ -374,6 +381,7 @@ impl Tables {
                     return Ok(Some(Value::Bytes(values.cached(pointer)?)));
                 }
                 None if !table.properties().clears(key) => {}
+                // A point tombstone or a range tombstone hides all older tables.
                 Some(None) | None => break,
             }
         }
@@ -489,14 +497,23 @@ impl Tables {
         let sstables = &mut version.sstables;
         let from = sstables.iter().position(|table| Arc::ptr_eq(table, &old[0]));
         let from = from.expect("only compaction removes tables");
-        sstables.splice(from..from + old.len(), [new]);
+        let replaced = from..from + old.len();
+        assert!(
+            sstables[replaced.clone()].iter().zip(old).all(|(table, input)| Arc::ptr_eq(table, input)),
+            "the inputs of a compaction are adjacent"
+        );
+        sstables.splice(replaced, [new]);
     }
 
     /// Removes generations, given in address order, and adds the one with their survivors. The old ones are deleted
     /// after their last reader.
     fn replace_generations(&self, old: &[Arc<Generation>], new: Option<Arc<Generation>>) {
         let start = |generation: &Arc<Generation>| generation.addresses().start;
-        old.iter().for_each(|generation| generation.set_kept(false));
+        assert!(old.is_sorted_by_key(start), "the generations are in address order");
+        for generation in old {
+            generation.set_kept(false);
+        }
+
         let mut layers = self.layers_mut();
         let version = Arc::make_mut(&mut layers.version);
         version.generations.retain(|generation| old.binary_search_by_key(&start(generation), start).is_err());
@@ -516,10 +533,12 @@ impl Tables {
                 }
                 layers.rows_written += 1;
                 layers.bytes_written += write.value.as_ref().map_or(0, Value::encoded_bytes) as u64;
+
                 let key_bytes = key.len();
                 let bytes = row_bytes(key_bytes, &write);
                 let before = layers.active.len();
                 let old = insert_write(&mut layers.active, key, write);
+                // The memtable has shrunk if a tombstone and a new row have cancelled out.
                 if layers.active.len() >= before {
                     layers.active_bytes += bytes;
                 }
@@ -528,11 +547,13 @@ impl Tables {
                     replaced.push(old);
                 }
             }
+
             layers.watermarks.insert(group, watermark.clone());
             // Must happen under the lock: a stale size from before a freeze would stall all writers with nothing to
             // flush.
             self.shared.checkpoints.grown(layers.active_bytes + layers.pinned_bytes);
         }
+
         // Values may be large, so free them outside the lock.
         drop(replaced);
     }

@@ -34,6 +34,7 @@ impl<'a> Restore<'a> {
             Entry::Occupied(found) => found.into_mut(),
             Entry::Vacant(vacant) => vacant.insert(Importer::new(tables, &flusher.table_set)?),
         };
+
         importer.write(chunk, |group, sequence| {
             if !self.inventory.contains(group, sequence) {
                 return None;

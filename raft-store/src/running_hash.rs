@@ -46,14 +46,17 @@ impl RunningHash {
     /// Adds an entry that is being applied. Calls `written` for the hash of its writes only if the entry is sampled.
     pub(crate) fn take(&self, index: u64, written: impl FnOnce() -> u64) {
         let hash = if index.is_multiple_of(HASHED_EVERY) { written() } else { 0 };
+
         let mut state = self.lock();
         let span = index / SPAN_ENTRIES;
         if index.is_multiple_of(SPAN_ENTRIES) {
             state.current = Some(SpanHash { span, hash: 0 });
         }
+
         let Some(mut current) = state.current.filter(|current| current.span == span) else { return };
         current.hash = current.hash.rotate_left(1) ^ hash;
         state.current = Some(current);
+
         if index % SPAN_ENTRIES == SPAN_ENTRIES - 1 {
             state.current = None;
             state.complete.push_back(current);

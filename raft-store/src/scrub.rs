@@ -55,11 +55,13 @@ impl Scrub {
     fn run(self) -> Result<(), Closed> {
         let tables = self.tables.clone();
         let _guard = tables.panic_guard("scrub");
+
         let mut next = Instant::now() + FIRST_PASS_AFTER.min(self.period / 2);
         loop {
             self.sleep_until(next)?;
             next = Instant::now() + self.period / 2;
             self.pass()?;
+
             let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
             self.metrics.ended.store(now.as_secs(), Ordering::Relaxed);
             self.metrics.passes.fetch_add(1, Ordering::Relaxed);
@@ -73,6 +75,7 @@ impl Scrub {
         let value_bytes: u64 = version.generations.iter().map(|generation| generation.value_bytes()).sum();
         let stored = self.wal.extent().bytes + version.sstable_bytes() + value_bytes;
         drop(version);
+
         let rate = (stored as f64 / (self.period / 2).as_secs_f64()).max(BYTES_PER_SECOND_MIN as f64);
         let pace = |bytes: u64| {
             self.metrics.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -85,10 +88,13 @@ impl Scrub {
                 self.damage.found(&segment::path(number), &error);
                 None
             }) {
-                pace(next - std::mem::replace(&mut offset, next))?;
+                pace(next - offset)?;
+                offset = next;
             }
         }
+
         // Look tables up by name: a handle would keep the file of a compacted table on disk.
+        // Tables and generations record their own damage, so an error only ends the loop.
         for name in &names {
             let mut block = 0;
             let table = || self.tables.version().sstables.iter().find(|table| table.name() == name).cloned();
@@ -97,12 +103,15 @@ impl Scrub {
                 pace(bytes)?;
             }
         }
+
         for generation in generations {
-            let (log, mut progress) = (self.tables.value_log(), Verified::default());
+            let log = self.tables.value_log();
+            let mut progress = Verified::default();
             while let Some(Ok(Some(bytes))) = generation.upgrade().map(|it| log.verify(&it, &mut progress)) {
                 pace(bytes)?;
             }
         }
+
         self.forget_purged_damage();
         Ok(())
     }
@@ -115,6 +124,7 @@ impl Scrub {
         let is_purged = number.is_some_and(|number| !self.wal.segment_numbers().contains(&number));
         let is_collected = known.file.starts_with(value_log::DIR)
             && self.tables.version().generations.iter().all(|generation| generation.path() != known.file);
+
         if (is_purged || is_collected)
             && let Err(error) = self.damage.clear()
         {

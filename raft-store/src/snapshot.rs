@@ -88,6 +88,7 @@ impl SnapshotData {
         let SnapshotContent::Pinned(source) = &*self.content else {
             return Err(io::Error::other("this snapshot has no rows to stream"));
         };
+
         let all = Export { group: source.group, ranges: source.ranges.clone(), after: 0 };
         let rows = transfer::export(&source.view, &[all], false, &mut send)?;
         source.metrics.written.fetch_add(1, Ordering::Relaxed);
@@ -166,6 +167,7 @@ impl Installation<'_> {
         let Received { file, values, sequence } = &*received;
         self.watermark.sequence = *sequence;
         check(self.ranges.clone(), &file.open()?)?;
+
         let cleared = if self.tables.is_metadata_only(self.group) { Vec::new() } else { self.ranges };
         self.flusher.install(self.tables, file, values, cleared, self.group, &self.watermark)?;
         self.metrics.installed.fetch_add(u64::from(!self.watermark.is_metadata_only), Ordering::Relaxed);
@@ -180,6 +182,7 @@ impl Installation<'_> {
         {
             return Ok(received.clone());
         }
+
         let mut copy = SnapshotWriter::new(self.tables, table_set.clone(), 0)?;
         if snapshot.is_metadata_only() {
             return copy.importer.into_files().map(Arc::new);
@@ -192,6 +195,8 @@ impl Installation<'_> {
 /// Checks that all rows of a table are within the group's key ranges.
 fn check(mut ranges: Vec<KeyRange>, table: &SsTable) -> Result<(), Error> {
     ranges.sort_by(|one, other| one.from.cmp(&other.from));
+
+    // Look for a key in the gap before each range, and after the last one.
     let mut from = Vec::new();
     for own in ranges.into_iter().map(Some).chain([None]) {
         let next = table.first_key_from(&from)?;

@@ -77,10 +77,12 @@ impl RaftStateMachine<Types> for StateMachine {
                 tokio::task::yield_now().await;
                 yielded = Instant::now();
             }
+
             let (entry, responder) = next?;
             self.tables.wait_for_capacity().await?;
             let entry = self.log.resolve(entry).await?;
             let log_id = entry.log_id;
+
             let mut batch = Batch::new(self.tables.clone());
             let reply = match entry.payload {
                 EntryPayload::Blank => Bytes::new(),
@@ -97,6 +99,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     Bytes::new()
                 }
             };
+
             self.running_hash.take(log_id.index, || batch.hash().wrapping_add(self.watermark.sequence));
             self.watermark.applied = Some(log_id);
             self.tables.commit(self.group, batch, &mut self.watermark);
@@ -105,6 +108,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 responder.send(reply);
             }
         }
+
         if let Some(applied) = self.watermark.index() {
             self.log.release(applied);
         }
@@ -112,8 +116,12 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let (tables, snapshot) = (self.tables.clone(), self.snapshot.clone());
-        SnapshotBuilder { group: self.group, tables, watermark: self.watermark.clone(), snapshot }
+        SnapshotBuilder {
+            group: self.group,
+            tables: self.tables.clone(),
+            watermark: self.watermark.clone(),
+            snapshot: self.snapshot.clone(),
+        }
     }
 
     async fn install_snapshot(
@@ -128,14 +136,18 @@ impl RaftStateMachine<Types> for StateMachine {
             is_metadata_only: snapshot.is_metadata_only(),
             sequence: 0,
         };
-        let (tables, flusher, metrics) = (self.tables.clone(), self.flusher.clone(), self.metrics.clone());
+
+        let tables = self.tables.clone();
+        let flusher = self.flusher.clone();
+        let metrics = self.metrics.clone();
         let group = self.group;
         let ranges = self.machine.ranges(group);
         let work = move || {
-            let (tables, flusher, metrics) = (&tables, &*flusher, &*metrics);
-            Installation { tables, flusher, metrics, group, ranges, watermark }.run(&snapshot)
+            Installation { tables: &tables, flusher: &flusher, metrics: &metrics, group, ranges, watermark }
+                .run(&snapshot)
         };
         let installed = crate::threads::spawn_blocking(work).await.map_err(io::Error::other)??;
+
         self.snapshot.store(installed.index().unwrap_or_default(), Ordering::Relaxed);
         self.watermark = installed;
         self.running_hash.interrupt();
@@ -155,6 +167,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 snapshot: SnapshotData::metadata_only(),
             }));
         }
+
         let snapshot = SnapshotData::pinned(Source {
             group: self.group,
             view: self.tables.pin(),
@@ -179,9 +192,11 @@ impl SnapshotBuilder {
         let durable = self.tables.durable_watermark(self.group)?;
         let watermark =
             if durable.index() < self.watermark.index() { durable } else { self.watermark.clone() };
-        let before = self.snapshot.load(Ordering::Relaxed);
-        let is_most = 2 * watermark.index()?.checked_sub(before)? > self.watermark.index()? - before;
-        is_most.then_some(watermark)
+
+        let previous = self.snapshot.load(Ordering::Relaxed);
+        let covered = watermark.index()?.checked_sub(previous)?;
+        let applied = self.watermark.index()? - previous;
+        (2 * covered > applied).then_some(watermark)
     }
 }
 

@@ -76,10 +76,9 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        let (wal, checkpoint) = (WalOptions::default(), CheckpointOptions::default());
         Options {
-            wal,
-            checkpoint,
+            wal: WalOptions::default(),
+            checkpoint: CheckpointOptions::default(),
             is_separated: |_| false,
             is_boundary: |_, _| true,
             cache_bytes: 64 << 20,
@@ -202,11 +201,13 @@ impl Store {
         let (value_log, generations) = ValueLog::open(databases, &options, damage.clone(), &sstables)?;
         let version = Version { sstables, generations };
         if let Some(missing) = version.missing_addresses().first() {
-            let (dir, address) = (value_log::DIR, missing.start);
+            let dir = value_log::DIR;
+            let address = missing.start;
             return Err(Error::RowsLost(format!(
                 "the generation with address {address:x} is missing from {dir}/"
             )));
         }
+
         if let Some(known) = damage.known() {
             if !persists(&known, &version, &value_log) {
                 damage.clear()?;
@@ -214,12 +215,16 @@ impl Store {
                 return Err(Error::Recorded(known.why));
             }
         }
+
+        // A store without an SSTable has applied nothing.
         let newest = version.sstables.last().map(|newest| newest.properties().clone()).unwrap_or_default();
-        let (last, memtable_bytes_max) = (newest.last, options.checkpoint.memtable_bytes_max);
+        let memtable_bytes_max = options.checkpoint.memtable_bytes_max;
         let (wal, recovered) = wal::open(disk, options.wal, options.allow_tail_loss)?;
         let tables = Tables::new(value_log, version, newest.watermarks, memtable_bytes_max, damage.clone());
         let barrier = wal.clone();
-        let flusher = Arc::new(Flusher::new(table_set.clone(), last, Box::new(move || barrier.barrier())));
+        let flusher =
+            Arc::new(Flusher::new(table_set.clone(), newest.last, Box::new(move || barrier.barrier())));
+
         let inner = Arc::new(Inner {
             wal,
             tables: tables.clone(),
@@ -240,6 +245,7 @@ impl Store {
             waits,
             _lock: lock,
         });
+
         let weak = Arc::downgrade(&inner);
         let mut idle = gc::IdleDetector::new(options.checkpoint.every);
         let gc = Box::new(move |is_wanted| {
@@ -258,6 +264,7 @@ impl Store {
             period: options.scrub_period,
         };
         let compactor = Compactor::new(tables, table_set, options.checkpoint, inner.erasures.clone());
+
         let checkpointer = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
         inner.threads().push(checkpointer);
         inner.threads().push(compactor.start().map_err(Error::io("the compaction thread"))?);
@@ -276,15 +283,19 @@ impl Store {
         if groups.contains_key(&group) {
             return Err(Error::GroupOpen(group));
         }
+
+        // A new group has neither records nor a watermark.
         let mut recovered_groups = inner.recovered();
         let recovered = recovered_groups.remove(&group).unwrap_or_default();
         let log = LogStore::new(group, inner.wal.clone(), recovered, inner.purged.clone(), inner.key)?;
         let watermark = inner.tables.watermark(group).unwrap_or_default();
+
         // Applied entries were committed, so the rows may be ahead of a log that lost its tail. openraft then restarts
         // the log after them.
         let may_be_ahead = if inner.allow_tail_loss { watermark.index() } else { watermark.installed };
         check(group, &log, watermark.index(), may_be_ahead)?;
         groups.insert(group, log.clone());
+
         let state = StateMachine {
             group,
             machine,
@@ -349,9 +360,14 @@ impl Store {
     pub fn verify(&self) -> Result<(), Error> {
         let version = self.inner.tables.version();
         for table in &version.sstables {
-            (0..table.blocks()).try_for_each(|block| table.block(block).map(drop))?;
+            for block in 0..table.blocks() {
+                table.block(block)?;
+            }
         }
-        version.generations.iter().try_for_each(|it| self.inner.tables.value_log().verify_all(it))?;
+        for generation in &version.generations {
+            self.inner.tables.value_log().verify_all(generation)?;
+        }
+
         self.damage().map_or(Ok(()), |why| Err(Error::Recorded(why)))
     }
 
@@ -378,8 +394,11 @@ impl Store {
     }
 
     pub fn metrics(&self) -> StoreMetrics {
-        let (wal, made) = (self.inner.wal.metrics(), self.inner.tables.checkpoint_metrics());
-        let (read, version) = (WalMetrics::read, self.inner.tables.version());
+        let wal = self.inner.wal.metrics();
+        let made = self.inner.tables.checkpoint_metrics();
+        let version = self.inner.tables.version();
+        let read = WalMetrics::read;
+
         StoreMetrics {
             log_records: read(&wal.records),
             log_batches: read(&wal.batches),
@@ -456,6 +475,7 @@ fn check(group: u64, log: &LogStore, applied: Option<u64>, installed: Option<u64
             format!("group {group} is applied up to {applied:?}, but its log is purged up to {purged:?}");
         return Err(Error::RowsLost(what));
     }
+
     let reached = last.max(installed);
     if applied > reached {
         return Err(Error::Missing { group, index: reached.map_or(0, |reached| reached + 1) });
@@ -499,7 +519,8 @@ impl Files {
         disk: Arc<dyn Disk>,
         databases: impl FnOnce(Arc<dyn Disk>, Waits) -> Result<D, Error>,
     ) -> Result<Files, Error> {
-        let (lock, waits) = (lock(&*disk)?, Waits::default());
+        let lock = lock(&*disk)?;
+        let waits = Waits::default();
         let disk: Arc<dyn Disk> = Arc::new(WatchedDisk { disk, waits: waits.clone() });
         Ok(Files { databases: Arc::new(databases(disk.clone(), waits.clone())?), disk, waits, lock })
     }
@@ -536,9 +557,11 @@ impl Inner {
     fn stop(&self) -> Result<(), Error> {
         self.wal.stop_waiting_for_space();
         self.tables.close();
+
         let threads = std::mem::take(&mut *self.threads());
         let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
         self.tables.value_log().close();
+
         if ended.iter().any(Result::is_err) {
             return Err(Error::ThreadPanicked("checkpointing, compaction or scrub"));
         }

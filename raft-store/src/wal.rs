@@ -244,7 +244,12 @@ impl Wal {
     pub(crate) fn verify(&self, number: u64, offset: u64) -> Result<Option<u64>, Error> {
         let (current, durable) = *self.shared.durable_end();
         let segment = self.shared.segments().get(&number).cloned();
-        let Some(segment) = segment.filter(|_| number <= current) else { return Ok(None) };
+        let Some(segment) = segment else { return Ok(None) };
+        if number > current {
+            // Its first write has not completed.
+            return Ok(None);
+        }
+
         let end = if number == current { durable } else { segment.capacity() };
         let read = |from: u64, bytes: u64| {
             let bytes = bytes.min(end - from);
@@ -253,6 +258,7 @@ impl Wal {
             segment.read(from, bytes).map_err(Error::io(segment::path(number)))
         };
         let bad = |what| self.damaged(&Location { segment: number, offset, bytes: 0 }, what);
+
         if offset >= end {
             return Ok(None);
         }
@@ -263,6 +269,8 @@ impl Wal {
                 return Err(Error::Corrupt { segment: segment::path(number), offset: 0, what });
             }
         }
+
+        // The chunk includes its first record, however large that is.
         let first = record::claimed_size(&read(offset, record::HEADER_BYTES as u64)?).unwrap_or_default();
         let content = read(offset, VERIFY_BYTES.max(first.min(record::RECORD_BYTES_MAX) as u64))?;
         let mut good = 0;
@@ -272,6 +280,7 @@ impl Wal {
         if good > 0 {
             return Ok(Some(offset + good as u64));
         }
+
         // Only zeros may follow the last record of a finished segment.
         for from in (offset..end).step_by(VERIFY_BYTES as usize) {
             if number == current || read(from, VERIFY_BYTES)?.iter().any(|byte| *byte != 0) {
@@ -308,10 +317,14 @@ impl Wal {
             left = left.saturating_sub(segment.bytes);
             fits
         });
+
         // The active segment is always kept.
         let shrunk_to = self.shared.shrunk_to.load(Ordering::Acquire);
         let kept = kept.filter(|segment| segment.number >= shrunk_to).count().max(1);
-        segments.keys().nth(segments.len().checked_sub(kept).filter(|excess| *excess > 0)?).copied()
+        if kept >= segments.len() {
+            return None;
+        }
+        segments.keys().nth(segments.len() - kept).copied()
     }
 
     /// Switches to a small segment so that all others can be deleted. Returns false until that segment is preallocated,
@@ -375,6 +388,7 @@ impl Wal {
                     _ => return Ok(dropped),
                 }
             };
+
             let number = oldest.number;
             self.discard(oldest).map_err(Error::io(segment::path(number)))?;
             self.shared.discarded_before.store(number + 1, Ordering::Release);
@@ -386,15 +400,20 @@ impl Wal {
     /// gap between segments would look like damage.
     fn discard(&self, obsolete: Arc<Segment>) -> std::io::Result<()> {
         let disk = &self.shared.disk;
-        let (path, unfinished) = (segment::path(obsolete.number), segment::unfinished_path(obsolete.number));
-        let active_bytes = self.shared.segments().last_key_value().map_or(0, |(_, active)| active.bytes);
+        let path = segment::path(obsolete.number);
+        let unfinished = segment::unfinished_path(obsolete.number);
+
+        let active_bytes =
+            self.shared.segments().last_key_value().expect("the active segment is kept").1.bytes;
         let has_shrunk =
             obsolete.number < self.shared.shrunk_to.load(Ordering::Acquire) || obsolete.bytes > active_bytes;
         let is_reusable = !has_shrunk && !self.is_retired(obsolete.number);
         // A file that is still being read must not be overwritten.
-        let spare = Arc::into_inner(obsolete).filter(|_| is_reusable);
+        let spare = Arc::into_inner(obsolete);
+
         // A rename can fail on a full disk.
-        if let Some(spare) = spare
+        if is_reusable
+            && let Some(spare) = spare
             && disk.rename(&path, &unfinished).is_ok()
         {
             disk.sync_dir(segment::DIR)?;
@@ -409,11 +428,13 @@ impl Wal {
         if self.shared.queue.is_closing() {
             return Ok(());
         }
+
         // A full disk must not block the shutdown.
         self.stop_waiting_for_space();
         let written = self.barrier();
         self.shared.queue.close();
         self.shared.preallocator.close();
+
         let threads = std::mem::take(&mut *self.shared.threads());
         for thread in threads {
             if thread.join().is_err() {

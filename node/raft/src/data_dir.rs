@@ -129,6 +129,7 @@ impl Identity {
             self.fingerprint.as_deref().unwrap_or_default(),
             self.incarnation.token
         );
+
         let (kind, why, quarantine) = match self.recovering.take() {
             Some(earlier) if earlier.kind >= kind => (earlier.kind, earlier.why, earlier.quarantine),
             _ => (kind, why.to_owned(), None),
@@ -181,6 +182,7 @@ impl DataDir {
             _ => io(source),
         })?;
         let fingerprint = Some(disk.fingerprint(LOCK_FILE).map_err(io)?);
+
         let fresh = Identity { version: FORMAT_VERSION, node_id: me, shards, ..Identity::default() };
         let mut identity = match read(&*disk, path)? {
             Some(identity) => identity,
@@ -191,19 +193,24 @@ impl DataDir {
             }
             None => fresh,
         };
+
         if identity.feature_level > FEATURE_LEVEL {
             return Err(Error::TooOld(identity.feature_level));
         }
         if identity.node_id != me {
             return Err(Error::OtherNode { path: path.to_owned(), owner: identity.node_id, me });
         }
+
         if identity.fingerprint != fingerprint {
-            if std::mem::replace(&mut identity.fingerprint, fingerprint).is_some() && identity.initialized {
+            let is_copy = identity.fingerprint.is_some() && identity.initialized;
+            identity.fingerprint = fingerprint;
+            if is_copy {
                 identity
                     .record_loss(LossKind::Copied, "its data directory was copied, or restored from a copy");
             }
             write(&*disk, path, &identity)?;
         }
+
         Ok(Self { path: path.to_owned(), disk, identity: Mutex::new(identity), _lock: lock })
     }
 
@@ -309,9 +316,14 @@ impl DataDir {
     /// Makes this node the only member of a new cluster, and marks the `former` members as removed.
     pub fn finish_force_new_cluster(&self, cluster_id: String, former: BTreeSet<u64>) -> Result<(), Error> {
         self.change(|it| {
-            (it.cluster_id, it.initialized, it.recovering, it.is_forcing_new_cluster) =
-                (Some(cluster_id), true, None, false);
-            (it.others, it.other_incarnations, it.timeline) = Default::default();
+            it.cluster_id = Some(cluster_id);
+            it.initialized = true;
+            it.recovering = None;
+            it.is_forcing_new_cluster = false;
+            it.timeline = Timeline::default();
+
+            it.others.clear();
+            it.other_incarnations.clear();
             it.removed.extend(former);
             it.removed.remove(&it.node_id);
         })
@@ -319,14 +331,17 @@ impl DataDir {
 
     /// Fails if this build is too old, an offline command was interrupted, or the node was removed.
     pub fn check_usable(&self) -> Result<(), Error> {
-        match &*self.identity() {
-            it if it.feature_level > FEATURE_LEVEL => Err(Error::TooOld(it.feature_level)),
-            it if it.is_forcing_new_cluster => Err(Error::Unfinished(self.path.clone())),
-            it if it.removed.contains(&it.node_id) => {
-                Err(Error::Removed { path: self.path.clone(), node: it.node_id })
-            }
-            _ => Ok(()),
+        let identity = self.identity();
+        if identity.feature_level > FEATURE_LEVEL {
+            return Err(Error::TooOld(identity.feature_level));
         }
+        if identity.is_forcing_new_cluster {
+            return Err(Error::Unfinished(self.path.clone()));
+        }
+        if identity.removed.contains(&identity.node_id) {
+            return Err(Error::Removed { path: self.path.clone(), node: identity.node_id });
+        }
+        Ok(())
     }
 
     pub fn path(&self) -> &Path {
@@ -361,6 +376,7 @@ impl DataDir {
             }
             None => {}
         }
+
         let next = Identity { cluster_id: Some(cluster_id.to_owned()), ..identity.clone() };
         write(&*self.disk, &self.path, &next)?;
         *identity = next;
@@ -409,9 +425,13 @@ impl DataDir {
     pub fn vouch(&self, id: &str) -> Result<bool, Error> {
         let mut is_vouched = false;
         self.change(|identity| {
-            let loss =
-                identity.recovering.as_mut().filter(|loss| loss.id == id && loss.kind != LossKind::Total);
-            is_vouched = loss.map(|loss| loss.waiver = Some(Waiver::Operator)).is_some();
+            if let Some(loss) = &mut identity.recovering
+                && loss.id == id
+                && loss.kind != LossKind::Total
+            {
+                loss.waiver = Some(Waiver::Operator);
+                is_vouched = true;
+            }
         })?;
         Ok(is_vouched)
     }
@@ -445,11 +465,11 @@ impl DataDir {
         let name = self.next_quarantine();
         self.change(|identity| {
             identity.record_loss(LossKind::Total, why);
-            if let Some(loss) = &mut identity.recovering {
-                // Keep the first: a partly resynced store is no better a last resort than the one it replaces.
-                loss.quarantine.get_or_insert(name);
-            }
+            let loss = identity.recovering.as_mut().expect("the loss was just recorded");
+            // Keep the first: a partly resynced store is no better a last resort than the one it replaces.
+            loss.quarantine.get_or_insert(name);
         })?;
+
         let new = self.path.join(QUARANTINE_NEW);
         self.disk.create_dir(QUARANTINE_NEW).map_err(|source| Error::Io { path: new, source })?;
         Ok(self.finish_quarantine()?.unwrap_or_default())
@@ -460,10 +480,12 @@ impl DataDir {
         if !self.disk.exists(QUARANTINE_NEW) {
             return Ok(None);
         }
+
         let io = |source| Error::Io { path: self.path.join(QUARANTINE_NEW), source };
         for dir in STORE_DIRS.into_iter().filter(|dir| self.disk.exists(dir)) {
             self.disk.move_dir(dir, &format!("{QUARANTINE_NEW}/{dir}")).map_err(io)?;
         }
+
         let name = self.next_quarantine();
         self.disk.move_dir(QUARANTINE_NEW, &name).map_err(io)?;
         Ok(Some(self.path.join(name)))
@@ -473,7 +495,7 @@ impl DataDir {
         (1..)
             .map(|number| format!("damaged-{number}"))
             .find(|name| !self.disk.exists(name))
-            .unwrap_or_default()
+            .expect("the numbers do not end")
     }
 
     /// Returns the saved samples of stored bytes, or nothing if they cannot be read.
@@ -559,11 +581,13 @@ fn read(disk: &dyn DataDisk, path: &Path) -> Result<Option<Identity>, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(source) => return Err(Error::Io { path: file, source }),
     };
+
     let unreadable = |message: String| Error::Unreadable { path: file.clone(), message };
     let Header { version } = serde_json::from_slice(&text).map_err(|error| unreadable(error.to_string()))?;
     if version != FORMAT_VERSION {
         return Err(Error::OtherFormatVersion { path: path.to_owned(), found: version });
     }
+
     let identity = serde_json::from_slice(&text).map_err(|error| unreadable(error.to_string()))?;
     Ok(Some(identity))
 }
@@ -583,6 +607,7 @@ pub fn replace_file(disk: &dyn Disk, name: &str, content: &[u8]) -> io::Result<(
     file.set_bytes(0)?;
     file.write_at(0, content)?;
     file.sync_data()?;
+
     disk.rename(&new, name)?;
     disk.sync_dir("")
 }

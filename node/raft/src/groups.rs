@@ -113,12 +113,14 @@ impl Groups {
         metrics: &Metrics,
     ) -> Result<Self, Error> {
         let library = Arc::new(openraft_config(config)?);
+
         // Open all before starting any, so that damage is found before anything is changed.
         let opened = (0..config.shards).map(|group| {
             let opened = store.group(group, machine.clone());
             Ok((group, opened.map_err(|source| Error::Start { group, source: Box::new(source) })?))
         });
         let opened = opened.collect::<Result<Vec<_>, Error>>()?;
+
         // Replaying the log is the slow part of a start, so the groups do it in parallel.
         let mut starting = Vec::new();
         let transfers = Arc::new(snapshot::Transfers::new(config.snapshot_bytes_per_second, &metrics.raft));
@@ -127,6 +129,7 @@ impl Groups {
             let network = network::Network::new(group, peers.clone(), log.clone(), transfers.clone());
             starting.push(spawn_raft(me, library.clone(), network, log, state));
         }
+
         let mut groups = Vec::new();
         for (group, started) in (0..).zip(starting) {
             let failed = |source| Error::Start { group, source };
@@ -134,6 +137,7 @@ impl Groups {
             groups.push(Group::new(group, me, raft, store.tables(), machine.clone(), metrics));
         }
         store.opened();
+
         let groups = Self {
             inner: Arc::new(groups),
             store: store.clone(),
@@ -141,9 +145,10 @@ impl Groups {
             closed: Arc::default(),
             recovering: watch::Sender::new(None),
         };
-        let (all, weak_store) = (Arc::downgrade(&groups.inner), Arc::downgrade(store));
+
+        let all = Arc::downgrade(&groups.inner);
         transfers.attach(all.clone());
-        tokio::spawn(purge::purge(all, weak_store, transfers, config.snapshot_keep_entries));
+        tokio::spawn(purge::purge(all, Arc::downgrade(store), transfers, config.snapshot_keep_entries));
         groups.report(metrics);
         Ok(groups)
     }
@@ -169,13 +174,17 @@ impl Groups {
 
     /// Lets this node vote and campaign in all groups.
     pub(crate) fn trust(&self) {
-        self.iter().for_each(|group| group.set_trust(recovery::Trust::Full));
+        for group in self.iter() {
+            group.set_trust(recovery::Trust::Full);
+        }
     }
 
     /// Stops this node from voting and accepting entries until [`recover`] has run. The loss must already be recorded
     /// in the data directory.
     pub(crate) fn distrust(&self) {
-        self.iter().for_each(|group| group.set_trust(recovery::Trust::None));
+        for group in self.iter() {
+            group.set_trust(recovery::Trust::None);
+        }
         self.recovering.send_replace(Some("recovery has not started yet".to_owned()));
     }
 
@@ -210,13 +219,18 @@ impl Groups {
         let mut before = vec![None; self.inner.len()];
         loop {
             tokio::time::sleep(LOG_LEADERS_EVERY).await;
+
             let mut shards_by_node = BTreeMap::<u64, Vec<u64>>::new();
             for (group, before) in self.iter().zip(&mut before) {
                 let now = group.leadership().borrow().leader;
-                if let Some(leader) = now.filter(|leader| before.replace(*leader) != Some(*leader)) {
+                if let Some(leader) = now
+                    && *before != now
+                {
+                    *before = now;
                     shards_by_node.entry(leader).or_default().push(group.id());
                 }
             }
+
             if !shards_by_node.is_empty() {
                 tracing::info!(?shards_by_node, "new leaders");
             }
@@ -240,8 +254,10 @@ impl Groups {
         let gauges = metrics.raft.clone();
         let led =
             metrics.add("numshards_gauge", "Shards of which this node is the leader", <Gauge>::default());
+
         metrics.on_scrape(move || {
             led.set(groups.iter().filter(|group| group.leadership().borrow().is_me).count() as i64);
+
             // Drop the series of former followers.
             gauges.peer_lag.clear();
             for group in groups.iter() {
@@ -251,6 +267,7 @@ impl Groups {
                     let gauge: Gauge = family.get_or_create_owned(&label);
                     gauge.set(value as i64);
                 };
+
                 set(&gauges.is_leader, u64::from(status.role == "leader"));
                 set(&gauges.is_replica, u64::from(!group.is_observer()));
                 set(&gauges.term, status.term);
@@ -259,6 +276,7 @@ impl Groups {
                 set(&gauges.apply_lag, status.commit_index.saturating_sub(status.applied_index));
                 set(&gauges.snapshot_index, status.snapshot_index);
                 set(&gauges.purged_index, status.purged_index);
+
                 for (peer, lag) in group.peer_lag() {
                     let label = PeerLabel { shard: status.group, peer };
                     gauges.peer_lag.get_or_create(&label).set(lag as i64);

@@ -95,6 +95,7 @@ impl NodeHealth {
         let unhealthy = Family::<KindLabel, Gauge>::default();
         let help = "1 while this node is not eligible for leadership, by cause";
         metrics.register(|registry| registry.register("everlog_node_unhealthy", help, unhealthy.clone()));
+
         let node_health = self.clone();
         metrics.on_scrape(move || {
             for cause in [Cause::Clock, Cause::Disk, Cause::Damage, Cause::Operator, Cause::Network] {
@@ -162,8 +163,9 @@ impl Watchdog {
         if !self.hangs {
             self.hangs = waited >= DISK_HANGS_AFTER;
             self.fast_since = None;
-            return longest.filter(|_| self.hangs).map(|wait| Some(wait.what));
+            return if self.hangs { longest.map(|wait| Some(wait.what)) } else { None };
         }
+
         if waited > DISK_FAST_WAIT {
             self.fast_since = None;
             return None;

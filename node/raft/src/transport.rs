@@ -107,6 +107,7 @@ impl Identity {
         if let Some(cluster_id) = dir.cluster_id() {
             cell.get_or_init(|| cluster_id);
         }
+
         let fencing = Arc::new(Fencing::new(node_id, dir.clone()));
         Self { node_id, cluster_id: Arc::new(cell), fencing, level: Arc::new(dir.feature_level().into()) }
     }
@@ -265,6 +266,7 @@ impl Peers {
         if node == self.inner.identity.node_id {
             return Ok(());
         }
+
         let mut table = self.table();
         if let Some(peer) = table.get_mut(&node) {
             let is_confirmed = (peer.source, source) == (Source::Announcement, Source::Members);
@@ -275,6 +277,7 @@ impl Peers {
                 return Ok(());
             }
         }
+
         let channel = self.inner.dialer.channel(address)?;
         let link =
             Link::start(self.inner.identity.clone(), node, channel.clone(), self.inner.metrics.clone());
@@ -341,6 +344,7 @@ impl Peers {
         let Some(peer) = self.peer(node).ok().filter(|peer| peer.link.accepts_internal()) else {
             return Box::pin(self.internal(node, request)).await;
         };
+
         match peer.link.request(Priority::Internal, 0, Body::Internal(request), INTERNAL_TIMEOUT).await {
             Ok(Body::Internal(answer)) => Ok(answer),
             Ok(_) => Err(Status::unavailable("unexpected reply type from peer")),
@@ -357,9 +361,11 @@ impl Peers {
         if node == self.inner.identity.node_id {
             return self.handlers()?.internal.handle(node, request).await;
         }
+
         let mut addressed = Request::new(());
         connection::address(&mut addressed, &self.inner.identity, node)?;
         addressed.set_timeout(timeout);
+
         let answer = self.call_routed(node, addressed.metadata(), |channel, metadata| {
             let message = proto::InternalMessage { payload: request.clone() };
             let request = Request::from_parts(metadata, http::Extensions::default(), message);
@@ -406,6 +412,7 @@ impl Peers {
         connection::address(&mut addressed, &self.inner.identity, node)?;
         addressed.metadata_mut().insert(FORWARDED, connection::number(self.inner.identity.node_id));
         addressed.set_timeout(timeout);
+
         let answer = self.call_routed(node, addressed.metadata(), |channel, metadata| {
             let request = Request::from_parts(metadata, http::Extensions::default(), request.clone());
             let path = path.clone();
@@ -426,6 +433,7 @@ impl Peers {
         let mut client = connection::admin_over(peer.channel.clone());
         let reply =
             connection::within(STATUS_TIMEOUT, client.status(proto::StatusRequest {})).await?.into_inner();
+
         if reply.node_id != node {
             return Err(Status::failed_precondition(format!(
                 "{} is node {} and not node {node}",
@@ -458,6 +466,7 @@ impl Peers {
     pub(crate) async fn recover(&self, node: u64, group: u64, index: u64) {
         let why = format!("it has lost entry {index} of group {group}, which it had acknowledged");
         tracing::warn!(node, group, "a node has lost entries that it had acknowledged; they are sent again");
+
         if let Ok(peer) = self.peer(node) {
             let mut client = connection::admin_over(peer.channel.clone());
             let notified = client.recover(proto::RecoverRequest { reason: why });

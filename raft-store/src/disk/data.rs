@@ -94,13 +94,19 @@ impl DataDisk for OsDisk {
     }
 
     fn move_dir(&self, from: &str, to: &str) -> io::Result<()> {
-        let (from, to) = (self.root.join(from), self.root.join(to));
+        let from = self.root.join(from);
+        let to = self.root.join(to);
         fs::rename(&from, &to)?;
-        to.parent().into_iter().chain(from.parent()).try_for_each(|parent| File::open(parent)?.sync_all())
+
+        for parent in to.parent().into_iter().chain(from.parent()) {
+            File::open(parent)?.sync_all()?;
+        }
+        Ok(())
     }
 
     fn fingerprint(&self, lock: &str) -> io::Result<String> {
         let path = self.root.join(lock);
+        // Not every file system records the time of creation.
         let created = crate::platform::creation_time(&path).unwrap_or_default();
         Ok(format!("{}-{}", fs::metadata(path)?.ino(), created.as_nanos()))
     }

@@ -52,7 +52,9 @@ impl DiskFile for EncryptedFile {
         let end = offset + bytes.len() as u64;
         let last = self.pages(end / PAGE_BYTES, 1)?;
         let after = last.get((end % PAGE_BYTES) as usize..).unwrap_or_default();
-        self.write_pages(offset / PAGE_BYTES, &[&self.before(offset)?, bytes, after].concat()).map(drop)
+        let before = self.before(offset)?;
+
+        self.write_pages(offset / PAGE_BYTES, &[&before, bytes, after].concat()).map(drop)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {

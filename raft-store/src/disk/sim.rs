@@ -173,18 +173,21 @@ impl SimDisk {
         let state = &mut *state;
         state.is_off = true;
         let mut random = StdRng::from_rng(&mut state.random);
+
         let mut names = std::mem::take(&mut state.durable_names);
         for change in std::mem::take(&mut state.name_changes) {
             if random.random_ratio(1, 2) {
                 change.make(&mut names);
             }
         }
+
         let mut files = std::mem::take(&mut state.files);
         files.retain(|number, _| names.values().any(|named| named == number));
         for file in files.values_mut() {
             file.lose(&mut random);
             file.content = file.durable.clone();
         }
+
         SimDisk::with(state.seed, state.dirs.clone(), random, files, names)
     }
 
@@ -288,6 +291,7 @@ impl FileSystem {
             self.failing_writes = failing;
             return Err(input_output_error());
         }
+
         if let (Ok(()), Change::Write { offset, bytes }) = (&ticked, &change) {
             let grows = (offset + bytes.len()).saturating_sub(self.file(number)?.content.len()) as u64;
             if self.bytes_max.is_some_and(|bytes_max| grows > 0 && self.bytes() + grows > bytes_max) {
@@ -295,6 +299,7 @@ impl FileSystem {
             }
             self.bytes_written += bytes.len() as u64;
         }
+
         if was_on {
             let file = self.file(number)?;
             change.make(&mut file.content);
@@ -330,6 +335,7 @@ impl File {
 fn keep_in_part(durable: &mut Vec<u8>, cached: &[u8], written: Range<usize>, random: &mut StdRng) {
     let how = random.random_range(0..4);
     let prefix_end = random.random_range(written.start..=written.end);
+
     let mut at = written.start;
     while at < written.end {
         let sector = at / SECTOR_BYTES * SECTOR_BYTES;
@@ -419,6 +425,7 @@ impl Disk for SimDisk {
         let mut state = self.lock_state();
         let state = &mut *state;
         state.tick()?;
+
         let number = match state.names.get(name) {
             Some(number) => *number,
             None => {
@@ -447,6 +454,7 @@ impl Disk for SimDisk {
         if !state.names.contains_key(name) {
             return Err(io::ErrorKind::NotFound.into());
         }
+
         let unlink = NameChange::Unlink { name: name.to_owned() };
         unlink.make(&mut state.names);
         state.name_changes.push(unlink);
@@ -458,6 +466,7 @@ impl Disk for SimDisk {
         let mut state = self.lock_state();
         let state = &mut *state;
         state.tick()?;
+
         let file = *state.names.get(from).ok_or(io::ErrorKind::NotFound)?;
         let rename = NameChange::Rename { from: from.to_owned(), to: to.to_owned(), file };
         rename.make(&mut state.names);
@@ -469,6 +478,7 @@ impl Disk for SimDisk {
         let mut state = self.lock_state();
         let state = &mut *state;
         state.tick()?;
+
         for change in state.name_changes.extract_if(.., |change| change.is_in(dir)) {
             change.make(&mut state.durable_names);
         }
@@ -481,6 +491,7 @@ impl Disk for SimDisk {
         if state.locks.get(name).is_some_and(|held| held.strong_count() > 0) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
+
         let lock = Arc::new(());
         state.locks.insert(name.to_owned(), Arc::downgrade(&lock));
         Ok(Box::new(lock))
@@ -501,6 +512,7 @@ impl DiskFile for SimFile {
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.disk.lock_state();
         state.tick()?;
+
         let content = &state.file(self.number)?.content;
         let from = content.len().min(offset as usize);
         let read = buffer.len().min(content.len() - from);
@@ -524,16 +536,18 @@ impl DiskFile for SimFile {
             threads::delay(takes);
         }
         while self.disk.hangs() && threads::delay(HANG_POLL_INTERVAL) {}
+
         let mut state = self.disk.lock_state();
         let state = &mut *state;
         state.tick()?;
-        let fails = state.failing_syncs.checked_sub(1);
-        state.failing_syncs = fails.unwrap_or_default();
+
         let file = state.files.get_mut(&self.number).ok_or(io::ErrorKind::NotFound)?;
-        if fails.is_some() {
+        if state.failing_syncs > 0 {
+            state.failing_syncs -= 1;
             file.lose(&mut state.random);
             return Err(input_output_error());
         }
+
         for change in file.changes.drain(..) {
             change.make(&mut file.durable);
         }
@@ -568,6 +582,7 @@ impl super::DataDisk for SimDisk {
             Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{to}{rest}"),
             _ => path,
         };
+
         let state = &mut *self.lock_state();
         for names in [&mut state.names, &mut state.durable_names] {
             *names = std::mem::take(names).into_iter().map(|(path, file)| (moved(path), file)).collect();

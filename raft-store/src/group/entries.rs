@@ -27,12 +27,11 @@ pub(super) struct Entries {
 
 impl Entries {
     pub(super) fn new(first: u64, locations: impl Iterator<Item = Location>) -> Entries {
-        let (cached, cached_bytes) = (VecDeque::new(), 0);
         Entries {
             first,
             locations: locations.collect(),
-            cached,
-            cached_bytes,
+            cached: VecDeque::new(),
+            cached_bytes: 0,
             released: first,
             next_ticket: 0,
         }
@@ -73,6 +72,7 @@ impl Entries {
     }
 
     pub(super) fn push(&mut self, entry: EntryOf<Types>, bytes: u32, ticket: u64) {
+        assert_eq!(entry.log_id.index, self.end(), "the indexes of a log are consecutive");
         self.locations.push_back(Location { segment: 0, offset: ticket, bytes });
         self.cached_bytes += cached_bytes(bytes);
         self.cached.push_back(entry);
@@ -80,11 +80,14 @@ impl Entries {
 
     /// Looks up `from..to`. Returns the first index, the locations of the uncached entries, and the cached entries.
     pub(super) fn get(&self, from: u64, to: u64) -> (u64, Vec<Location>, Vec<EntryOf<Types>>) {
-        let (from, to) = (from.max(self.first), to.min(self.end()));
+        let from = from.max(self.first);
+        let to = to.min(self.end());
         let border = self.cached_from().clamp(from, to.max(from));
+
         let at = |index: u64| (index - self.first) as usize;
         let locations =
             self.locations.range(at(from.min(self.end()))..at(border.min(self.end()))).copied().collect();
+
         let cached_at = |index: u64| (index - self.cached_from()) as usize;
         let cached = if border < to {
             self.cached.range(cached_at(border)..cached_at(to)).cloned().collect()
@@ -98,10 +101,13 @@ impl Entries {
     pub(super) fn written(&mut self, first: u64, count: u64, location: Location, ticket: u64) {
         let mut offset = location.offset;
         for index in first..first + count {
+            // The rest of the append may have been truncated, and replaced by a later one.
             let Some(slot) = self.slot(index) else { return };
             if slot.is_written() || slot.offset != ticket {
                 return;
             }
+
+            assert!(location.is_written(), "a durable entry is in a segment");
             *slot = Location { segment: location.segment, offset, bytes: slot.bytes };
             offset += u64::from(slot.bytes);
         }
@@ -156,9 +162,9 @@ impl Entries {
     /// Drops entries from an index on.
     pub(super) fn truncate(&mut self, from: u64) {
         while self.end() > from.max(self.first) {
-            let location = self.locations.pop_back();
+            let location = self.locations.pop_back().expect("the log ends after its first index");
             if self.cached.pop_back().is_some() {
-                self.cached_bytes -= cached_bytes(location.map_or(0, |location| location.bytes));
+                self.cached_bytes -= cached_bytes(location.bytes);
             }
         }
         self.released = self.released.min(from);
@@ -169,12 +175,12 @@ impl Entries {
         while self.first < before.min(self.end()) {
             if self.cached_from() == self.first {
                 self.cached.pop_front();
-                self.cached_bytes -=
-                    cached_bytes(self.locations.front().map_or(0, |location| location.bytes));
+                self.cached_bytes -= cached_bytes(self.locations[0].bytes);
             }
             self.locations.pop_front();
             self.first += 1;
         }
+
         if self.locations.is_empty() {
             self.first = self.first.max(before);
         }

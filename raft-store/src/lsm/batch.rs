@@ -93,6 +93,8 @@ impl Batch {
         for key in Scan::new(self.tables.clone(), selection, false).keys() {
             self.delete(key);
         }
+
+        // The scan does not see the writes of this batch.
         let written =
             [&self.writes, &self.latest].into_iter().flat_map(|rows| rows.range(from.clone()..to.clone()));
         let written: Vec<Vec<u8>> = written.map(|(key, _)| key.clone()).collect();

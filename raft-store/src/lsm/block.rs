@@ -14,6 +14,7 @@ pub(super) fn encode(content: &[u8], out: &mut Vec<u8>) {
     header[4..].copy_from_slice(&(content.len() as u32).to_le_bytes());
     let bytes = lz4_flex::block::compress_into(content, compressed).expect("the buffer has the maximum size");
     out.truncate(from + HEADER_BYTES + bytes);
+
     let crc = crc32c::crc32c(&out[from + 4..]);
     out[from..from + 4].copy_from_slice(&crc.to_le_bytes());
 }

@@ -129,6 +129,7 @@ impl TableBuilder {
 
     fn write_piece(&mut self, keeps_copies: bool) -> Result<(), Error> {
         for PendingRow { key, value, pointer, sequence, is_new } in self.piece.drain(..) {
+            debug_assert!(!value.is_empty(), "an empty value stays in its SSTable");
             let pointer = match pointer {
                 Some(pointer) => pointer,
                 None => self.values.append_value(&value)?,

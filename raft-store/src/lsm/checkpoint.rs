@@ -185,6 +185,7 @@ impl Tables {
         progress.wanted += 1;
         let ticket = progress.wanted;
         checkpoints.wanted.notify_all();
+
         while progress.done < ticket {
             if let Some(why) = &progress.failed {
                 return Err(Error::Checkpoint(why.clone()));
@@ -235,9 +236,11 @@ impl Tables {
     pub(crate) async fn wait_for_capacity(&self) -> Result<(), Error> {
         let checkpoints = &self.shared.checkpoints;
         while checkpoints.is_too_large() {
+            // Register before checking again, so that no wake-up is missed.
             let shrunk = checkpoints.shrunk.notified();
             tokio::pin!(shrunk);
             shrunk.as_mut().enable();
+
             if let Some(why) = &checkpoints.lock().failed {
                 return Err(Error::Checkpoint(why.clone()));
             }
@@ -371,6 +374,7 @@ impl Checkpointer {
         let checkpoints = &self.tables.shared.checkpoints;
         let _guard = PanicGuard(checkpoints, "checkpointing");
         let mut last = Instant::now();
+
         loop {
             let mut progress = checkpoints.lock();
             let is_idle = progress.wanted == progress.done && !progress.is_closing && !checkpoints.is_large();
@@ -382,6 +386,7 @@ impl Checkpointer {
                 checkpoints.done.notify_all();
                 return;
             }
+
             let wanted = progress.wanted;
             let is_due = wanted > progress.done
                 || progress.fault.is_some()
@@ -393,14 +398,17 @@ impl Checkpointer {
                 (self.gc)(false);
                 continue;
             }
+
             last = Instant::now();
             self.tables.wait_for_compaction();
-            let made = if is_changed { self.flusher.run(&self.tables).map(Some) } else { Ok(None) };
+            let made = if is_changed { self.flusher.run(&self.tables) } else { Ok(Watermarks::new()) };
+
             let mut progress = checkpoints.lock();
             match made {
                 Ok(durable) => {
+                    assert!(progress.done <= wanted, "checkpoints complete in the order of their requests");
                     progress.done = wanted;
-                    progress.durable.extend(durable.unwrap_or_default());
+                    progress.durable.extend(durable);
                     progress.fault = None;
                     drop(progress);
                     checkpoints.done.notify_all();
@@ -417,6 +425,7 @@ impl Checkpointer {
                         checkpoints.shrunk.notify_waiters();
                         return;
                     }
+
                     if progress.fault.replace(why.clone()).is_none() {
                         tracing::warn!(error = %why, "cannot write a checkpoint; retrying every second");
                     }
@@ -468,6 +477,7 @@ impl Flusher {
     fn flush(&self, tables: &Tables, last: &mut u64) -> Result<Watermarks, Failure> {
         let (frozen, watermarks) = tables.freeze();
         (self.log_barrier)().map_err(|error| Failure { is_final: true, error })?;
+
         let properties = Properties {
             first: *last + 1,
             last: *last + 1,
@@ -477,11 +487,13 @@ impl Flusher {
         let written = self.write(tables, &frozen, properties);
         let (table, values) = written.map_err(|error| Failure { is_final: !error.is_transient(), error })?;
         *last += 1;
+
         let metrics = tables.checkpoint_metrics();
         metrics.made.fetch_add(1, Ordering::Relaxed);
         metrics.rows.fetch_add(table.rows(), Ordering::Relaxed);
         let value_bytes: u64 = values.generations.iter().map(|generation| generation.disk_bytes()).sum();
         metrics.bytes.fetch_add(table.bytes() + value_bytes, Ordering::Relaxed);
+
         tables.flushed(&frozen, table, &values.generations);
         Ok(watermarks)
     }
@@ -496,11 +508,13 @@ impl Flusher {
             [one] => &one.rows,
             several => &merge_memtables(several),
         };
+
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
         let mut builder = TableBuilder::new(&file, tables.value_log());
         for (key, write) in rows {
             builder.put(key, write.to_stored())?;
         }
+
         let (table, values) = builder.finish(properties)?;
         Ok((self.table_set.commit(&file, table, &values)?, values))
     }
@@ -519,10 +533,12 @@ impl Flusher {
         // Flush first, because rows in a memtable would shadow the ingested ones.
         let mut watermarks = self.flush(tables, &mut last)?;
         watermarks.insert(group, watermark.clone());
+
         let properties =
             Properties { first: *last + 1, last: *last + 1, cleared: ranges, watermarks: watermarks.clone() };
         let table = self.table_set.commit(file, file.open()?.with(properties)?, values)?;
         *last += 1;
+
         tables.flushed(&[], table, &values.generations);
         tables.layers_mut().watermarks.insert(group, watermark.clone());
         tables.shared.checkpoints.set_durable(watermarks);

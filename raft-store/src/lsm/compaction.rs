@@ -130,6 +130,7 @@ impl Compactor {
         let tables = self.tables.clone();
         let checkpoints = &tables.shared.checkpoints;
         let _guard = tables.panic_guard("compaction");
+
         let mut retry_after = RETRY_AFTER_MIN;
         while !checkpoints.is_closing() {
             let damaged = self.damaged_tables();
@@ -164,9 +165,11 @@ impl Compactor {
     fn merge_due(&self, sstables: &[Arc<SsTable>], first: usize) -> Result<Step, Error> {
         let bytes: Vec<u64> = sstables[first..].iter().map(|table| table.bytes()).collect();
         let due = due(&bytes, self.options.compaction_fan_in).map(|due| first + due.start..first + due.end);
-        let Some(due) = due.filter(|due| self.table_set.has_space_for(&sstables[due.clone()])) else {
+        let Some(due) = due else { return Ok(Step::Idle) };
+        if !self.table_set.has_space_for(&sstables[due.clone()]) {
             return Ok(Step::Idle);
-        };
+        }
+
         self.merge(&sstables[due.clone()], due.start == 0)?;
         Ok(Step::Done)
     }
@@ -177,6 +180,7 @@ impl Compactor {
         if matches!(merged, Ok(Step::Done)) {
             return merged;
         }
+
         let collected = self.collect_garbage()?;
         if collected == Step::Idle
             && let Some((ticket, garbage)) = &self.erasing
@@ -202,19 +206,21 @@ impl Compactor {
         // Read first, so that the tables include the checkpoint that has preceded the request.
         let ticket = self.erasures.wanted.load(Ordering::Acquire);
         let sstables = self.tables.version().sstables.clone();
+
         if let Some(damaged) = sstables.iter().rposition(|table| table.is_damaged()) {
             return self.merge_due(&sstables, damaged + 1);
         }
         if self.merge_due(&sstables, 0)? == Step::Done {
             return Ok(Step::Done);
         }
+
         if !self.erasures.is_done(ticket) && self.erasing.is_none() && self.table_set.has_space_for(&sstables)
         {
             return self.begin_erasure(ticket, &sstables);
         }
 
-        let (bytes, since_reclaim) =
-            (sstables.iter().map(|table| table.bytes()).sum::<u64>(), self.reclaimed.elapsed());
+        let bytes: u64 = sstables.iter().map(|table| table.bytes()).sum();
+        let since_reclaim = self.reclaimed.elapsed();
         let intervals = u32::try_from(bytes / RECLAIM_BYTES_PER_INTERVAL + 1).unwrap_or(u32::MAX);
         let is_overdue = since_reclaim / intervals >= self.options.every
             && sstables.iter().skip(1).any(|table| table.tombstones() > 0);
@@ -231,11 +237,13 @@ impl Compactor {
     }
 
     fn collect_garbage(&mut self) -> Result<Step, Error> {
-        let (version, (collected, at)) = (Arc::downgrade(&self.tables.version()), &self.collected);
+        let version = Arc::downgrade(&self.tables.version());
+        let (collected, at) = &self.collected;
         // The free space may have grown since.
         if collected.ptr_eq(&version) && at.elapsed() < self.options.every {
             return Ok(Step::Idle);
         }
+
         if gc::step(&self.tables, self.options.compaction_fan_in, self.table_set.free_bytes() / 2)? {
             return Ok(Step::Done);
         }
@@ -246,17 +254,26 @@ impl Compactor {
     /// Merges adjacent tables into one. If they are the bottom of the tree, tombstones are dropped.
     fn merge(&self, old: &[Arc<SsTable>], is_bottom: bool) -> Result<(), Error> {
         let checkpoints = &self.tables.shared.checkpoints;
-        let (Some(oldest), Some(newest)) = (old.first(), old.last()) else { return Ok(()) };
+        let [oldest, .., newest] = old else { panic!("a merge has at least two inputs") };
+        assert_eq!(
+            is_bottom,
+            oldest.properties().first == 1,
+            "only the oldest table has the first checkpoint"
+        );
+
         let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_KEY_BYTES] };
         let mut rows = Merge::new(old, &everything.into(), false)?;
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
         let mut builder = TableBuilder::new(&file, self.tables.value_log());
-        let (reserve, mut unchecked) = (self.table_set.free_bytes() / 2, 0);
+
+        let reserve = self.table_set.free_bytes() / 2;
+        let mut unchecked = 0;
         while let Some(row) = rows.next()? {
             unchecked += row.bytes();
             if row.value().is_some() || !is_bottom {
                 builder.put(&row.key, Write { is_new: row.write.is_new || is_bottom, ..row.write })?;
             }
+
             if unchecked >= CHECK_EVERY_BYTES {
                 unchecked = 0;
                 if checkpoints.is_closing() {
@@ -267,18 +284,25 @@ impl Compactor {
                 }
             }
         }
-        let cleared = old.iter().filter(|_| !is_bottom).flat_map(|table| table.properties().cleared.clone());
+
+        let mut cleared = Vec::new();
+        if !is_bottom {
+            cleared.extend(old.iter().flat_map(|table| table.properties().cleared.clone()));
+        }
         let properties = Properties {
             first: oldest.properties().first,
             last: newest.properties().last,
-            cleared: union(cleared.collect()),
+            cleared: union(cleared),
             watermarks: newest.properties().watermarks.clone(),
         };
         let (table, gathered) = builder.finish(properties)?;
         let new = self.table_set.commit(&file, table, &gathered)?;
+
         self.tables.checkpoint_metrics().compacted_bytes.fetch_add(new.bytes(), Ordering::Relaxed);
         self.tables.replace_sstables(old, new, &gathered.generations);
-        old.iter().for_each(|table| self.table_set.remove(table));
+        for table in old {
+            self.table_set.remove(table);
+        }
         Ok(())
     }
 }
@@ -308,12 +332,16 @@ fn due(bytes: &[u64], compaction_fan_in: usize) -> Option<Range<usize>> {
     let fan_in = compaction_fan_in.max(2);
     let tier = |bytes: &u64| (bytes / TIER_BYTES).max(1).ilog(fan_in as u64);
     let highest = bytes.iter().map(tier).max()?;
-    (0..=highest).find_map(|max_tier| {
+
+    for max_tier in 0..=highest {
         let newest = bytes.iter().rev().take_while(|bytes| tier(bytes) <= max_tier).count();
-        let newest = &bytes[bytes.len() - newest..];
-        let large = newest.iter().filter(|bytes| tier(bytes) == max_tier).count();
-        (large >= fan_in).then(|| bytes.len() - newest.len()..bytes.len())
-    })
+        let first = bytes.len() - newest;
+        let in_tier = bytes[first..].iter().filter(|bytes| tier(bytes) == max_tier).count();
+        if in_tier >= fan_in {
+            return Some(first..bytes.len());
+        }
+    }
+    None
 }
 
 #[cfg(test)]

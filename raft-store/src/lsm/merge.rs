@@ -62,6 +62,7 @@ impl Merge {
             let keys = self.layers.iter().filter_map(|layer| layer.next.as_ref()).map(|row| &row.key);
             let key = if self.backward { keys.max() } else { keys.min() };
             let Some(key) = key.cloned() else { return Ok(None) };
+
             let mut found = None;
             for layer in &mut self.layers {
                 if layer.clearing.as_ref().is_some_and(|table| table.properties().clears(&key)) {
@@ -72,6 +73,7 @@ impl Merge {
                     found = merge_writes(found, row.write);
                 }
             }
+
             if let Some(write) = found {
                 return Ok(Some(Entry { key, write }));
             }

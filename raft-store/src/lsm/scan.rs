@@ -120,6 +120,8 @@ impl Scan {
             let active = self.cursor.batch_of(&layers.active).map(copy).collect();
             (active, layers.frozen.clone(), layers.version.clone())
         };
+
+        // The iterator of the previous batch continues, unless the files have changed.
         let disk = match self.disk.take() {
             Some(disk) if Arc::ptr_eq(disk.1.version(), &version) => disk,
             _ => {
@@ -127,6 +129,7 @@ impl Scan {
                 (DiskRows::new(merge), Reader::new(self.tables.value_log().clone(), version))
             }
         };
+
         self.rows = self.cursor.read_batch(&mut self.disk.insert(disk).0, &frozen, active)?;
         self.tables.count_reads(self.rows.len(), 0);
         self.rows_read += self.rows.len() as u64;
@@ -175,7 +178,8 @@ impl Cursor {
 
     /// The next batch of a memtable. The cursor must not be empty.
     fn batch_of<'a>(&self, memtable: &'a Memtable) -> impl Iterator<Item = MemtableRow<'a>> + use<'a> {
-        let (KeyRange { from, to }, backward) = (&self.selection.range, self.backward);
+        let KeyRange { from, to } = &self.selection.range;
+        let backward = self.backward;
         let mut rows = memtable.range::<[u8], _>((Bound::Included(&from[..]), Bound::Excluded(&to[..])));
         std::iter::from_fn(move || if backward { rows.next_back() } else { rows.next() })
             .take(self.batch_rows)
@@ -198,7 +202,8 @@ impl Cursor {
             horizon.as_ref().is_none_or(|horizon| self.order(key, horizon).is_le())
         };
 
-        let (mut on_disk, mut bytes) = (Vec::new(), 0);
+        let mut on_disk = Vec::new();
+        let mut bytes = 0;
         while let Some(row) = disk_rows.next_if(|key| is_within(key, &horizon))? {
             bytes += row.bytes();
             on_disk.push((row.key.to_vec(), row.write));
@@ -219,6 +224,7 @@ impl Cursor {
         rows.extend(on_disk);
         rows.sort_by(|(one, _), (other, _)| self.order(one, other));
         rows.dedup_by(|(later, _), (earlier, _)| later == earlier);
+
         self.advance(horizon);
         let live = |(key, Write { value, sequence, .. })| Some(Row { key, value: value?, sequence });
         Ok(rows.into_iter().filter_map(live).collect())

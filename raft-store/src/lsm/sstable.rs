@@ -149,7 +149,8 @@ impl Index {
 /// Binary search for the last of `count` items whose first key, `key_of`, is at most `key`. The first item covers all
 /// smaller keys.
 fn last_at<'a>(count: usize, key: &[u8], key_of: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
-    let (mut from, mut to) = (0, count);
+    let mut from = 0;
+    let mut to = count;
     while to - from > 1 {
         let middle = usize::midpoint(from, to);
         if key_of(middle) <= key {
@@ -182,6 +183,7 @@ impl SsTable {
     pub(crate) fn open(name: String, file: Arc<dyn DiskFile>) -> Result<SsTable, Error> {
         let failed = |error| Error::io(name.clone())(error);
         let damaged = |what: &str| damaged(&name, what);
+
         let bytes = file.bytes().map_err(failed)?;
         let footer_at =
             bytes.checked_sub(FOOTER_BYTES as u64).ok_or_else(|| damaged("the file is truncated"))?;
@@ -192,8 +194,9 @@ impl SsTable {
         if magic != MAGIC || crc32c::crc32c(fields).to_le_bytes() != crc {
             return Err(damaged("the footer is missing or corrupt"));
         }
-        let (at, crc) = fields.split_at(8);
-        let at = at.first_chunk().map_or(u64::MAX, |at| u64::from_le_bytes(*at));
+
+        let (at, crc) = fields.split_first_chunk().expect("the footer has a fixed size");
+        let at = u64::from_le_bytes(*at);
         let meta_block_bytes = footer_at
             .checked_sub(at)
             .ok_or_else(|| damaged("the offset of the meta block is out of range"))?;
@@ -204,6 +207,7 @@ impl SsTable {
         }
         let decoded = bincode::DefaultOptions::new().with_fixint_encoding().deserialize(&meta_block);
         let meta_block: MetaBlock = decoded.map_err(|error| damaged(&error.to_string()))?;
+
         let watermarks = meta_block
             .watermarks
             .iter()
@@ -215,17 +219,17 @@ impl SsTable {
             cleared: cleared.collect(),
             watermarks: watermarks.collect::<Result<Watermarks, Error>>()?,
         };
-        let (rows, index, filters) = (meta_block.rows, meta_block.index, meta_block.filters);
+
         Ok(SsTable {
             id: CacheId::new(),
             name,
             file,
             properties,
-            rows,
+            rows: meta_block.rows,
             tombstones: meta_block.tombstones,
             bytes,
-            index,
-            filters,
+            index: meta_block.index,
+            filters: meta_block.filters,
             references: meta_block.references.into_iter().map(|(start, end)| start..end).collect(),
             damage: None,
             is_damaged: AtomicBool::new(false),
@@ -264,6 +268,7 @@ impl SsTable {
         if !self.may_have(key, hash) {
             return Ok(None);
         }
+
         let Some(block) = self.block_of(key) else { return Ok(None) };
         let mut rows = Block { name: &self.name, rest: self.cached(block)? };
         while let Some(row) = rows.next()? {
@@ -303,11 +308,9 @@ impl SsTable {
 
     /// The key range that a block covers.
     pub(crate) fn block_keys(&self, block: usize) -> KeyRange {
-        let next = (block + 1 < self.blocks()).then(|| self.index.key(block + 1).to_vec());
-        KeyRange {
-            from: self.index.key(block).to_vec(),
-            to: next.unwrap_or_else(|| vec![u8::MAX; END_KEY_BYTES]),
-        }
+        let is_last = block + 1 == self.blocks();
+        let to = if is_last { vec![u8::MAX; END_KEY_BYTES] } else { self.index.key(block + 1).to_vec() };
+        KeyRange { from: self.index.key(block).to_vec(), to }
     }
 
     /// The file offset of a block.
@@ -323,7 +326,8 @@ impl SsTable {
 
     /// The first key that is not less than `from`.
     pub(crate) fn first_key_from(&self, from: &[u8]) -> Result<Option<Bytes>, Error> {
-        for block in self.block_of(from).unwrap_or_default()..self.blocks() {
+        let Some(first) = self.block_of(from) else { return Ok(None) };
+        for block in first..self.blocks() {
             if let Some(row) = self.block(block)?.into_iter().find(|row| *row.key >= *from) {
                 return Ok(Some(row.key));
             }
@@ -342,10 +346,12 @@ impl SsTable {
 
     /// Reads, verifies and decompresses a block. All readers use this, so every bad block is reported.
     fn read(&self, block: usize) -> Result<Bytes, Error> {
-        let (from, to) = (self.index.offsets[block], self.index.offsets[block + 1]);
+        let from = self.index.offsets[block];
+        let to = self.index.offsets[block + 1];
         if from == to {
             return Ok(Bytes::new());
         }
+
         let mut stored = vec![0; (to - from) as usize];
         let rows = match self.file.read_at(from, &mut stored) {
             Err(error) => Err(Error::io(self.name.clone())(error)),
@@ -378,10 +384,13 @@ impl SsTable {
             SsTable::open(self.name.clone(), self.file.clone()).inspect_err(|error| self.report(error))?;
             return Ok(Some((from + 1, self.bytes - begin)));
         }
+
         let to = self.index.offsets.partition_point(|at| *at < begin + CHUNK_BYTES as u64).min(self.blocks());
         let bytes = self.index.offsets[to] - begin;
         self.file.evict(begin, bytes);
-        (from..to).try_for_each(|block| self.read(block).map(drop))?;
+        for block in from..to {
+            self.read(block)?;
+        }
         Ok(Some((to, bytes)))
     }
 
@@ -510,27 +519,28 @@ impl Writer {
         if self.index.blocks() == 0 {
             self.index.begin_block(&[]);
         }
+
         // A large row gets its own block, so that lookups of its small neighbours do not read it.
         if bytes >= HUGE_ROW_BYTES || (bytes >= BLOCK_BYTES && !self.block.is_empty()) {
             self.end_block()?;
         }
         if !self.index.has_open_block() {
-            self.index.begin_block(if bytes >= HUGE_ROW_BYTES {
-                key
-            } else {
-                separator(&self.last_key, key)
-            });
+            let lower_bound = if bytes >= HUGE_ROW_BYTES { key } else { separator(&self.last_key, key) };
+            self.index.begin_block(lower_bound);
         }
+
         self.block.extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.block.extend_from_slice(key);
         self.block.extend_from_slice(&(tag as u32).to_le_bytes());
         for field in fields {
             self.block.extend_from_slice(field);
         }
+
         self.hashes.add(key);
         self.rows += 1;
         self.tombstones += u64::from(tag == 0);
         key.clone_into(&mut self.last_key);
+
         if self.block.len() >= BLOCK_BYTES {
             self.end_block()?;
         }
@@ -544,11 +554,13 @@ impl Writer {
         if !self.index.has_open_block() {
             return Ok(());
         }
+
         if !self.block.is_empty() {
             block::encode(&self.block, &mut self.chunk);
             self.block.clear();
         }
         self.index.offsets.push(self.at + self.chunk.len() as u64);
+
         if self.hashes.len() >= FILTER_HASHES {
             self.end_filter();
         }
@@ -565,6 +577,7 @@ impl Writer {
         self.file.write_at(self.at, &self.chunk).map_err(failed)?;
         self.at += self.chunk.len() as u64;
         self.chunk.clear();
+
         if self.at - self.synced_to >= SYNC_EVERY_BYTES {
             self.file.sync_data().map_err(failed)?;
             self.synced_to = self.at;
@@ -579,18 +592,19 @@ impl Writer {
             self.end_filter();
         }
         self.write_chunk()?;
-        let (rows, index, filters) = (self.rows, self.index, self.filters);
-        let (id, name, file) = (CacheId::new(), self.name, self.file);
+        assert_eq!(self.index.offsets.len(), self.index.blocks() + 1, "every block has an end");
+        assert_eq!(self.index.offsets.last(), Some(&self.at), "the last block ends where the file does");
+
         let mut table = SsTable {
-            id,
-            name,
-            file,
+            id: CacheId::new(),
+            name: self.name,
+            file: self.file,
             properties,
-            rows,
+            rows: self.rows,
             tombstones: self.tombstones,
             bytes: 0,
-            index,
-            filters,
+            index: self.index,
+            filters: self.filters,
             references: self.references,
             damage: None,
             is_damaged: AtomicBool::new(false),
@@ -626,15 +640,19 @@ impl SsTable {
             filters: std::mem::take(&mut self.filters),
             references: self.references.iter().map(|range| (range.start, range.end)).collect(),
         };
+
         let encoded = bincode::DefaultOptions::new().with_fixint_encoding().serialize(&meta_block);
         let mut end = encoded.map_err(|error| damaged(&self.name, &error.to_string()))?;
         let crc = crc32c::crc32c(&end);
-        let at = meta_block.index.offsets.last().copied().unwrap_or_default();
-        (self.index, self.filters) = (meta_block.index, meta_block.filters);
+        let at = *meta_block.index.offsets.last().expect("a writer begins with the offset 0");
+        self.index = meta_block.index;
+        self.filters = meta_block.filters;
+
         let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
         end.extend_from_slice(&fields);
         end.extend_from_slice(&crc32c::crc32c(&fields).to_le_bytes());
         end.extend_from_slice(MAGIC);
+
         let failed = |error| Error::io(self.name.clone())(error);
         self.bytes = at + end.len() as u64;
         self.file.write_at(at, &end).map_err(failed)?;
@@ -683,11 +701,13 @@ impl Rows {
             if let Some(row) = self.rows.next() {
                 return Ok(Some(row));
             }
+
             let Some(block) = self.block.take() else { return Ok(None) };
             let KeyRange { from, to } = &self.range;
             // Only the first block is cached: a scan that continues reads many blocks, each once.
             let rest = if self.has_begun { self.table.read(block)? } else { self.table.cached(block)? };
             self.has_begun = true;
+
             let mut found = Block { name: &self.table.name, rest };
             let mut rows = Vec::new();
             while let Some(row) = found.next()?
@@ -697,10 +717,11 @@ impl Rows {
                     rows.push(row);
                 }
             }
+
             if self.backward {
                 rows.reverse();
                 let is_last = *self.table.block_begin(block) <= **from;
-                self.block = block.checked_sub(1).filter(|_| !is_last);
+                self.block = if is_last { None } else { block.checked_sub(1) };
             } else {
                 let next = block + 1;
                 let is_there = next < self.table.blocks() && *self.table.block_begin(next) < **to;

@@ -94,6 +94,7 @@ impl TableSet {
     /// Whether the estimated live rows of these tables would take less than half of the free space.
     pub(crate) fn has_space_for(&self, tables: &[Arc<SsTable>]) -> bool {
         let sum = |of: fn(&SsTable) -> u64| tables.iter().map(|table| of(table)).sum::<u64>();
+        // Each tombstone is assumed to hide one row, although that row may be in another table.
         let left = sum(SsTable::rows).saturating_sub(2 * sum(SsTable::tombstones));
         self.disk.free_bytes() / 2 > left * (sum(SsTable::bytes) / sum(SsTable::rows).max(1))
     }
@@ -114,6 +115,7 @@ impl TableSet {
         if !mutant::is(Bug::NoTableFlush) {
             table.sync()?;
         }
+
         self.disk.rename(&file.name, &name).map_err(Error::io(name.clone()))?;
         file.is_kept.store(true, Ordering::Relaxed);
         self.disk.sync_dir(DIR).map_err(Error::io(DIR))?;
@@ -133,7 +135,10 @@ impl TableSet {
             Err(error) => Err(Error::io("a new table")(io::Error::other(error))),
             committed => committed,
         };
-        values.generations.iter().for_each(|generation| generation.set_kept(true));
+
+        for generation in &values.generations {
+            generation.set_kept(true);
+        }
         committed
     }
 
@@ -155,8 +160,11 @@ impl TableSet {
                 self.disk.remove(&name).map_err(Error::io(name))?;
             }
         }
+
+        // The output of a compaction sorts before its inputs.
         names.sort();
-        let (mut tables, mut reached) = (Vec::new(), 0);
+        let mut tables = Vec::new();
+        let mut reached = 0;
         for (first, Reverse(last), name) in names {
             if last <= reached {
                 self.disk.remove(&name).map_err(Error::io(name))?;
@@ -166,6 +174,7 @@ impl TableSet {
                 let what = format!("the SSTables between checkpoints {reached} and {first} are missing");
                 return Err(Error::RowsLost(what));
             }
+
             let file = self.open(&name).map_err(Error::io(name.clone()))?;
             let table = SsTable::open(name.clone(), file)?;
             if (table.properties().first, table.properties().last) != (first, last) {

@@ -161,7 +161,8 @@ impl Generation {
 
     fn parse(name: &str) -> Option<(Range<u64>, u64)> {
         let mut numbers = name.splitn(3, '-').map(|number| u64::from_str_radix(number, 16).ok());
-        let (addresses, value_bytes) = (numbers.next()??..numbers.next()??, numbers.next()??);
+        let addresses = numbers.next()??..numbers.next()??;
+        let value_bytes = numbers.next()??;
         (!addresses.is_empty()).then_some((addresses, value_bytes))
     }
 
@@ -234,7 +235,9 @@ impl ValueLog {
                 None => {}
             }
         }
+        // A rewritten generation sorts before those that it replaces.
         found.sort_by_key(|(addresses, value_bytes)| (addresses.start, Reverse(addresses.end), *value_bytes));
+
         let referenced = sstables.iter().filter_map(|table| table.references().last());
         let ends = referenced.chain(found.iter().map(|(addresses, _)| addresses)).map(|range| range.end);
         let mut log = ValueLog {
@@ -248,7 +251,9 @@ impl ValueLog {
             next_new: AtomicU64::new(1),
             orphans: Mutex::default(),
         };
-        let (mut generations, mut orphans) = (Vec::<Arc<Generation>>::new(), Vec::new());
+
+        let mut generations = Vec::<Arc<Generation>>::new();
+        let mut orphans = Vec::new();
         for (addresses, value_bytes) in found {
             let is_covered = generations.last().is_some_and(|last| addresses.end <= last.addresses.end);
             let name = Generation::name(&addresses, value_bytes);
@@ -309,7 +314,9 @@ impl ValueLog {
     /// an operator may still restore a missing one.
     pub(crate) fn remove_orphans(&self) {
         let orphans = std::mem::take(&mut *self.orphans.lock().unwrap_or_else(PoisonError::into_inner));
-        orphans.into_iter().for_each(|name| drop(self.owned(name, false)));
+        for name in orphans {
+            drop(self.owned(name, false));
+        }
     }
 
     /// Releases the databases. Reads remain possible, but slow.
@@ -343,6 +350,7 @@ impl ValueLog {
         let Some((end, stored)) = found.map_err(|error| self.report(generation, error))? else {
             return Ok(None);
         };
+
         let block =
             self.unseal(end, stored).ok_or_else(|| self.damaged(generation, "checksum mismatch in a block"));
         block.map(Some)
@@ -370,6 +378,7 @@ impl ValueLog {
         if before == 0 {
             self.databases.evict(&generation.database.name);
         }
+
         while progress.value_bytes < before + VERIFY_BYTES
             && let Some(block) = self.block_after(generation, progress.address)?
         {
@@ -379,6 +388,7 @@ impl ValueLog {
         if progress.value_bytes > before {
             return Ok(Some(progress.value_bytes - before));
         }
+
         self.databases.evict(&generation.database.name);
         if before != generation.value_bytes {
             let what = format!("{} bytes were written, but {before} were found", generation.value_bytes);
@@ -520,6 +530,7 @@ impl Reader {
         if content.is_none() {
             *content = block::decompress(encoded, offset(addresses.end)).map(Bytes::from);
         }
+
         match content {
             Some(content) => Ok(content.slice(offset(range.start)..offset(range.end))),
             None => Err(self.log.damaged(self.version.generation_of(range.start)?, "a block is invalid")),

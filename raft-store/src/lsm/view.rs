@@ -22,9 +22,13 @@ impl Tables {
         let mut layers = self.layers_mut();
         layers.pinned_bytes += layers.active_bytes;
         layers.freeze();
-        let (frozen, version, watermarks) =
-            (layers.frozen.clone(), layers.version.clone(), layers.watermarks.clone());
-        View { tables: self.clone(), frozen, version, watermarks }
+
+        View {
+            tables: self.clone(),
+            frozen: layers.frozen.clone(),
+            version: layers.version.clone(),
+            watermarks: layers.watermarks.clone(),
+        }
     }
 
     /// Estimates the size of some ranges on disk, without I/O.

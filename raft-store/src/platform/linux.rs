@@ -68,6 +68,7 @@ fn bytes_of(text: &str, name: &str) -> Option<u64> {
 fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let mut limits =
         Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(|text| bytes_of(&text, "MemTotal:")));
+
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
         let (root, file, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             ["0", "", cgroup] => ("/sys/fs/cgroup", "memory.max", cgroup),
@@ -76,6 +77,7 @@ fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
             }
             _ => continue,
         };
+
         for cgroup in Path::new(cgroup.trim_start_matches('/')).ancestors() {
             // Without a limit, the file contains `max` in version 2 and a huge number in version 1.
             let limit = read(&Path::new(root).join(cgroup).join(file));

@@ -43,6 +43,7 @@ impl Store {
             let last = erased.entry(*group).or_default();
             *last = (*last).max(*index);
         }
+
         self.wait_until(|| {
             let is_purged = |group, purged: Option<u64>| applied.get(group) <= Some(&purged.unwrap_or(0));
             inner.groups().iter().all(|(group, log)| is_purged(group, log.extent().0))

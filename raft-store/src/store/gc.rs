@@ -50,8 +50,11 @@ impl Inner {
             let is_large = self.wal.extent().bytes > tables.max(WASTE_FACTOR * SMALL_SEGMENT_BYTES);
             let is_shrinking = self.wal.oldest_within_bounds().is_some();
             idle.should_shrink = written - idle.written < IDLE_BYTES_MAX && is_large && !is_shrinking;
-            (idle.checked, idle.written) = (Instant::now(), written);
+
+            idle.checked = Instant::now();
+            idle.written = written;
         }
+
         if idle.should_shrink && self.wal.shrink() {
             idle.should_shrink = false;
             self.purged.store(true, Ordering::Release);
@@ -73,8 +76,11 @@ impl Inner {
     /// Deletes obsolete segments if entries were purged since the last call, or if a checkpoint was just written.
     pub(super) fn gc(&self, after_checkpoint: bool) {
         if after_checkpoint {
-            self.groups().values().for_each(LogStore::clear_cache);
+            for log in self.groups().values() {
+                log.clear_cache();
+            }
         }
+
         if !self.purged.swap(false, Ordering::AcqRel) && !after_checkpoint {
             return;
         }
@@ -95,19 +101,22 @@ impl Inner {
 
     fn empty_segments(&self) -> Result<(), Error> {
         loop {
-            let (extent, live) = (self.wal.extent(), self.live());
+            let extent = self.wal.extent();
+            let live = self.live();
             let is_wasteful =
                 extent.count > self.wal.options().segments_min && extent.bytes > WASTE_FACTOR * live.bytes;
             let is_retired = self.wal.is_retired(extent.oldest) && !self.wal.is_retired(extent.newest);
             if !(is_wasteful || is_retired) || live.oldest < extent.oldest {
                 return Ok(());
             }
+
             let logs: Vec<LogStore> = self.groups().values().cloned().collect();
             for log in logs {
                 while log.move_from(extent.oldest)? {
                     self.wal.barrier()?;
                 }
             }
+
             if self.live().oldest <= extent.oldest {
                 // The segment has entries of a group that is not open.
                 return Ok(());
@@ -127,6 +136,7 @@ impl Inner {
                 live.oldest = 0;
             }
         }
+
         for recovered in self.recovered().values() {
             let oldest = recovered.entries.values().map(|location| location.segment).min();
             live.add(oldest, recovered.entries.values().map(|location| u64::from(location.bytes)).sum());

@@ -44,14 +44,18 @@ pub(super) fn salvage(Files { disk, databases, .. }: &Files, options: &Options) 
     let diverged = damage.known().filter(|known| known.file.is_empty()).map(|known| known.why);
     let mut salvaged = Salvaged { is_all_suspect: diverged.is_some(), ..Salvaged::default() };
     salvaged.accepted.extend(diverged);
+
     let table_set = TableSet::new(disk.clone(), options.key, damage.clone())?;
     let sstables = table_set.open_all()?;
     let (log, generations) = ValueLog::open(databases.clone(), options, damage.clone(), &sstables)?;
     let version = Arc::new(Version { sstables, generations });
+
     let mut bad = Vec::new();
     for generation in &version.generations {
         log.repair(generation);
-        bad.extend(is_lost(log.verify_all(generation))?.then(|| generation.clone()));
+        if is_lost(log.verify_all(generation))? {
+            bad.push(generation.clone());
+        }
     }
     let mut suspect = version.missing_addresses();
     suspect.extend(bad.iter().map(|generation| generation.addresses()));
@@ -64,6 +68,7 @@ pub(super) fn salvage(Files { disk, databases, .. }: &Files, options: &Options) 
             *table = salvaged.rewrite(&table_set, table, &suspect, &mut values)?;
         }
     }
+
     // Recovery prefers the rewritten generation, and deletes one that no row points into.
     let intact = Arc::new(intact);
     for generation in bad {
@@ -71,6 +76,7 @@ pub(super) fn salvage(Files { disk, databases, .. }: &Files, options: &Options) 
             gc::rewrite(&log, &intact, &[generation])?;
         }
     }
+
     salvaged.accepted.extend(truncate_log(disk, options)?);
     damage.clear()?;
     Ok(salvaged)
@@ -78,7 +84,11 @@ pub(super) fn salvage(Files { disk, databases, .. }: &Files, options: &Options) 
 
 /// Whether a read of the value log has found damage. Any other error ends the salvage.
 fn is_lost<T>(read: Result<T, Error>) -> Result<bool, Error> {
-    read.map(|_| false).or_else(|error| if value_log::is_unreadable(&error) { Ok(true) } else { Err(error) })
+    match read {
+        Ok(_) => Ok(false),
+        Err(error) if value_log::is_unreadable(&error) => Ok(true),
+        Err(error) => Err(error),
+    }
 }
 
 impl Salvaged {
@@ -91,13 +101,17 @@ impl Salvaged {
         values: &mut Reader,
     ) -> Result<Arc<SsTable>, Error> {
         let file = table_set.new_file().map_err(Error::io("a new table"))?;
-        let (mut writer, mut blocks, mut rows) = (file.writer(), 0, 0);
+        let mut writer = file.writer();
+
+        let mut blocks = 0;
+        let mut rows = 0;
         for block in 0..table.blocks() {
             let Ok(found) = table.block(block) else {
                 self.dropped.push(table.block_keys(block));
                 blocks += 1;
                 continue;
             };
+
             for row in found {
                 let mut is_unreadable = |pointer: Pointer| -> Result<bool, Error> {
                     Ok(suspect.overlaps(&pointer.addresses()) && is_lost(values.value(pointer))?)
@@ -118,6 +132,7 @@ impl Salvaged {
                 writer.put(&row.key, &Write { value, sequence: row.write.sequence, is_new: false })?;
             }
         }
+
         if blocks > 0 {
             self.accepted.push(format!("{}: dropped {blocks} of {} blocks", table.name(), table.blocks()));
         }
@@ -126,13 +141,15 @@ impl Salvaged {
             self.accepted
                 .push(format!("{}: dropped {rows} rows that are unreadable in {dir}/", table.name()));
         }
+
         table_set.put(&file, writer.finish(table.properties().clone())?)
     }
 }
 
 /// Truncates the log until it opens. Returns a description of the loss, if any.
 fn truncate_log(disk: &Arc<dyn Disk>, options: &Options) -> Result<Option<String>, Error> {
-    let (mut first, mut wiped) = (None, None);
+    let mut first = None;
+    let mut wiped = None;
     loop {
         let error = match wal::open(disk.clone(), options.wal, true) {
             Ok((wal, _)) => return wal.close().map(|()| first),
@@ -140,11 +157,14 @@ fn truncate_log(disk: &Arc<dyn Disk>, options: &Options) -> Result<Option<String
             Err(error) => return Err(error),
         };
         first.get_or_insert_with(|| format!("{error}; dropped the log from there on"));
+
         let names = disk.list(segment::DIR).map_err(Error::io(segment::DIR))?;
         let Some(last) = names.iter().filter_map(|name| segment::number(name)).max() else {
             return Err(error);
         };
         let last = segment::path(last);
+
+        // Zero the last segment from the damage on. If that cannot help, or did not, remove the segment.
         let cut = match error {
             Error::Corrupt { segment, offset, .. }
                 if segment == last

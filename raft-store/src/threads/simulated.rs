@@ -104,9 +104,11 @@ where
     T: Send + 'static,
     F: FnOnce() -> T + Send + 'static,
 {
-    let (handle, (sender, outcome)) = (Handle::current(), oneshot::channel());
+    let handle = Handle::current();
+    let (sender, outcome) = oneshot::channel();
     let state = Mutex::new(State { turn: Turn::Blocked, waker: Waker::noop().clone(), is_urgent: false });
     let thread = Arc::new(Thread { runtime: handle.id(), state, changed: Condvar::new() });
+
     let mut threads = lock(&THREADS);
     threads.retain(|it| it.upgrade().is_some_and(|it| it.state().turn != Turn::Exited));
     threads.push(Arc::downgrade(&thread));
@@ -128,6 +130,7 @@ where
         exiting.set(Turn::Exited);
     });
     started.expect("the machine can start a thread");
+
     tokio::spawn(poll_fn(move |cx| {
         thread.state().waker.clone_from(cx.waker());
         thread.resume(false);
@@ -139,7 +142,9 @@ where
 /// Blocks a simulated thread, or the scheduler. The latter runs the threads of its current runtime in the meantime,
 /// but no task, as when a destructor joins a thread.
 pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let (mut future, current, mut rounds) = (pin!(unconstrained(future)), current(), 0);
+    let mut future = pin!(unconstrained(future));
+    let current = current();
+    let mut rounds = 0;
     loop {
         let waker = current.as_ref().map_or_else(|| Waker::noop().clone(), |it| it.state().waker.clone());
         if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
@@ -155,9 +160,12 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
 fn resume_all(rounds: &mut usize) {
     *rounds += 1;
     assert!(*rounds <= ROUNDS_MAX, "deadlock: an async task is blocked on a thread that makes no progress");
+
     let runtime = Handle::current().id();
     let threads: Vec<_> = lock(&THREADS).iter().filter_map(Weak::upgrade).collect();
-    threads.iter().filter(|it| it.runtime == runtime).for_each(|it| it.resume(true));
+    for thread in threads.iter().filter(|it| it.runtime == runtime) {
+        thread.resume(true);
+    }
 }
 
 /// Sleeps like a slow device. Returns false if no time can pass, because the scheduler is the caller or waits for it.
@@ -168,6 +176,7 @@ pub(crate) fn delay(duration: Duration) -> bool {
         }
         return !IS_SCHEDULER.get();
     };
+
     let mut sleep = pin!(tokio::time::sleep(duration.max(TIMEOUT_MIN)));
     block_on(poll_fn(|cx| {
         let is_urgent = thread.state().is_urgent;
@@ -184,8 +193,8 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
             Err(TryLockError::WouldBlock) => match current() {
                 Some(thread) => {
                     // The timer is only polled to have the task woken.
-                    let (timer, waker) =
-                        (pin!(tokio::time::sleep(TIMEOUT_MIN)), thread.state().waker.clone());
+                    let timer = pin!(tokio::time::sleep(TIMEOUT_MIN));
+                    let waker = thread.state().waker.clone();
                     let _ = timer.poll(&mut Context::from_waker(&waker));
                     thread.block();
                 }

@@ -132,6 +132,7 @@ impl ChunkReader {
         let (mut blocks, records) = split(checked).ok_or_else(damaged)?;
         let records: Vec<Record<'_>> = bincode::deserialize(&records).map_err(|_| damaged())?;
         self.is_complete = records.is_empty();
+
         for mut record in records {
             match &mut record {
                 Record::Block { bytes, encoded } => {

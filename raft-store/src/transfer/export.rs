@@ -103,6 +103,7 @@ fn send_rows(
             if row.sequence <= export.after {
                 continue;
             }
+
             let mut put = |is_pointer, value: &[u8]| {
                 out.put(&Record::Row { key: &row.key, sequence: row.sequence, is_pointer, value })
             };

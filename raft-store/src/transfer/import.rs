@@ -81,6 +81,7 @@ impl Importer {
         if bytes > VALUE_BYTES_MAX || self.expected_bytes > 0 {
             return Err(damaged());
         }
+
         let start = self.table.values().reserve(bytes)?;
         self.values = start..start;
         self.expected_bytes = bytes;

@@ -33,18 +33,23 @@ pub(crate) fn open(
     }
     // A process that crashed may have renamed a segment without syncing the directory.
     disk.sync_dir(DIR).map_err(Error::io(DIR))?;
+
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
     numbers.sort_unstable();
     check_sequence(&numbers)?;
 
     let mut reading = Reading { disk: &*disk, allow_tail_loss, groups: BTreeMap::new(), last_write: None };
-    let (mut segments, mut unused) = (BTreeMap::new(), None);
+    let mut segments = BTreeMap::new();
+    let mut unused = None;
     for &number in &numbers {
         match reading.segment(number, Some(&number) == numbers.last())? {
-            Found::Begun(segment) => drop(segments.insert(number, Arc::new(segment))),
+            Found::Begun(segment) => {
+                segments.insert(number, Arc::new(segment));
+            }
             Found::Unused(segment) => unused = Some(segment),
         }
     }
+
     let Reading { groups, last_write, .. } = reading;
     for (group, found) in &groups {
         found.check(*group)?;
@@ -57,11 +62,13 @@ pub(crate) fn open(
         write.rewrite(segment)?;
         current = Some((segment.clone(), write.offset + write.bytes.len() as u64));
     }
+
     let preallocator = Arc::new(Preallocator::new(unused, numbers.last().map_or(1, |last| last + 1)));
     let shared = Arc::new(Shared::new(disk.clone(), segments, preallocator.clone(), options));
     if let Some((segment, end)) = &current {
         *shared.durable_end() = (segment.number, *end);
     }
+
     let meta = groups.iter().map(|(group, found)| (*group, found.meta.clone())).collect();
     let threads = [
         prealloc::start(preallocator, disk, options.segment_bytes),
@@ -127,6 +134,7 @@ impl Reading<'_> {
             let what = "the header is corrupt or belongs to another segment".to_owned();
             return Err(Error::Corrupt { segment: path, offset: 0, what });
         }
+
         let position = |offset: usize| segment::position(offset as u64);
         let corrupt = |offset: usize, what: String| Error::Corrupt {
             segment: path.clone(),
@@ -138,6 +146,8 @@ impl Reading<'_> {
         let good = if is_begun { self.records(number, &content.bytes)? } else { 0 };
         *segment.end.get_mut() = good as u64;
         let used = content.used_from(good);
+
+        // A write begins only after the previous one is synced, so nothing can follow a torn write.
         if !is_begun && !is_last {
             return Err(corrupt(good, "the preamble is incomplete, and later segments follow".to_owned()));
         }
@@ -148,11 +158,13 @@ impl Reading<'_> {
             let later = segment::position(later);
             return Err(corrupt(good, format!("an unreadable record, and a later write at byte {later}")));
         }
+
         if used > 0 {
             let bad = good.max(readable);
             if content.has(claimed_range(&content, bad), State::Corrupt) {
                 return Err(corrupt(good, "an unreadable sector, which may hold later writes".to_owned()));
             }
+
             if is_torn(&content, bad) {
                 tracing::warn!(
                     segment = path,
@@ -170,9 +182,12 @@ impl Reading<'_> {
             } else {
                 return Err(Error::DamagedEnd { segment: path, offset: position(bad) });
             }
+
+            // Zero the remains, or the next recovery would find them after newer records.
             let wiped = segment.file.preallocate(position(good), segment::size_for((used + good) as u64));
             wiped.and_then(|()| segment.file.sync_data()).map_err(Error::io(path))?;
         }
+
         if !is_begun {
             return Ok(Found::Unused(segment));
         }
@@ -190,13 +205,15 @@ impl Reading<'_> {
 
     /// Replays all valid records of a segment, and returns their end offset.
     fn records(&mut self, number: u64, content: &[u8]) -> Result<usize, Error> {
-        let (mut at, mut batch) = (0, 0);
+        let mut at = 0;
+        let mut batch = 0;
         while let Some(record) = record::read(&content[at..]) {
             batch = at.min(record.batch as usize);
             let location = Location { segment: number, offset: at as u64, bytes: record.bytes as u32 };
             if record.head.group != NO_GROUP {
                 let is_known = self.groups.contains_key(&record.head.group);
                 let found = self.groups.entry(record.head.group).or_default();
+                // The chain of a group starts anywhere in the oldest segment, since earlier ones are deleted.
                 let begins = record.head.kind == Kind::Begin && !is_known;
                 if !begins && record.chain != found.meta.chain {
                     return Err(Error::Corrupt {
@@ -209,6 +226,7 @@ impl Reading<'_> {
             }
             at += record.bytes;
         }
+
         self.last_write =
             Some(LastWrite { segment: number, offset: batch as u64, bytes: content[batch..at].to_vec() });
         Ok(at)
@@ -234,7 +252,9 @@ fn claimed_range(content: &Content, at: usize) -> Range<usize> {
 
 /// Whether the bad record at `at` is torn, meaning that one of its sectors was never written.
 fn is_torn(content: &Content, at: usize) -> bool {
-    let (rest, range) = (&content.bytes[at..], claimed_range(content, at));
+    let rest = &content.bytes[at..];
+    let range = claimed_range(content, at);
+
     // The first sector may have its stamp from the previous write, and may hold only a part of the length field.
     if content.is_blank_from(at) {
         return true;
@@ -276,6 +296,7 @@ impl Recovered {
             }
             Kind::Vote | Kind::Committed => {}
         }
+
         self.meta.update(&head, record.body);
         self.meta.chain = record.next_chain;
     }
@@ -290,6 +311,7 @@ impl Recovered {
             }
             expected += 1;
         }
+
         match &self.meta.committed {
             Some((committed, _)) if *committed >= expected => Err(missing(expected)),
             _ => Ok(()),

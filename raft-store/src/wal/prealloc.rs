@@ -74,19 +74,17 @@ impl Failure {
 impl Preallocator {
     /// Starts with `ready`, an unused segment found by recovery. `next` is the number of the next segment to create.
     pub(crate) fn new(ready: Option<Segment>, next: u64) -> Preallocator {
-        let (out_of_space, failed, is_requested) = (None, None, false);
-        let (waits_for_space, has_panicked, is_closing) = (true, false, false);
         let state = State {
             ready,
             spare: None,
             next,
-            is_requested,
+            is_requested: false,
             bytes_max: u64::MAX,
-            out_of_space,
-            failed,
-            has_panicked,
-            waits_for_space,
-            is_closing,
+            out_of_space: None,
+            failed: None,
+            has_panicked: false,
+            waits_for_space: true,
+            is_closing: false,
         };
         Preallocator { state: Mutex::new(state), changed: Condvar::default() }
     }
@@ -162,7 +160,10 @@ impl Preallocator {
     /// The error message, if the preallocation thread has panicked.
     pub(crate) fn panicked(&self) -> Option<String> {
         let state = self.lock();
-        state.failed.as_ref().filter(|_| state.has_panicked).map(|failure| failure.why.clone())
+        if !state.has_panicked {
+            return None;
+        }
+        state.failed.as_ref().map(|failure| failure.why.clone())
     }
 
     /// The error message, while a full disk keeps the log from growing.
@@ -223,14 +224,19 @@ fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -
     if state.is_closing {
         return false;
     }
-    let (number, segment_bytes) = (state.next, segment_bytes.min(state.bytes_max));
+
+    let number = state.next;
+    let segment_bytes = segment_bytes.min(state.bytes_max);
     let spare = state.spare.take();
     drop(state);
+
     let bytes = if number == 1 { segment_bytes.min(SMALL_SEGMENT_BYTES) } else { segment_bytes };
     let made = segment::create(disk, number, bytes, spare);
+
     let mut state = preallocator.lock();
     match made {
         Ok(segment) => {
+            assert!(state.ready.is_none(), "a segment is requested only while none is ready");
             state.ready = Some(segment);
             state.next += 1;
             state.bytes_max = state.bytes_max.saturating_mul(2);
@@ -257,6 +263,7 @@ fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -
             state.is_requested = false;
         }
     }
+
     drop(state);
     preallocator.changed.notify_all();
     true

@@ -113,6 +113,7 @@ impl Queue {
     /// Waits while the queue is full. Callers that queue only a few bytes may skip this.
     pub(crate) async fn wait_for_capacity(&self) {
         while self.is_full.load(Ordering::Acquire) {
+            // Register before checking again, so that no wake-up is missed.
             let taken = self.taken.notified();
             tokio::pin!(taken);
             taken.as_mut().enable();
@@ -125,7 +126,8 @@ impl Queue {
     /// Locks the queue for a batch of contiguous records.
     pub(crate) fn open(&self) -> Batch<'_> {
         let state = self.lock();
-        let (at, count) = (state.pending.records.len(), state.pending.count);
+        let at = state.pending.records.len();
+        let count = state.pending.count;
         Batch { queue: self, state, at, count, is_submitted: false }
     }
 
@@ -135,6 +137,8 @@ impl Queue {
     /// Waits up to `timeout` for `wanted_bytes` to accumulate: after a large batch, the appenders that were just
     /// acknowledged are likely to append again.
     pub(crate) fn take(&self, into: &mut Pending, wanted_bytes: usize, timeout: Duration) -> bool {
+        assert!(into.records.is_empty() && into.waiters.is_empty(), "the previous batch is complete");
+
         let mut state = self.lock();
         state.writer_wants_bytes = 0;
         while state.pending.records.is_empty() && state.pending.waiters.is_empty() {
@@ -144,6 +148,7 @@ impl Queue {
             state.writer_sleeps = true;
             state = self.filled.wait(&self.state, state, None);
         }
+
         let until = Instant::now() + timeout;
         while state.pending.records.len() < wanted_bytes && !state.closing {
             let left = until.saturating_duration_since(Instant::now());
@@ -154,6 +159,7 @@ impl Queue {
             state.writer_wants_bytes = wanted_bytes;
             state = self.filled.wait(&self.state, state, Some(left));
         }
+
         state.writer_sleeps = false;
         std::mem::swap(&mut state.pending, into);
         self.is_full.store(false, Ordering::Release);
@@ -229,6 +235,7 @@ impl Batch<'_> {
             }
             return;
         }
+
         self.is_submitted = true;
         let at = self.at;
         self.state.pending.waiters.extend(done.map(|done| Waiter { at, done }));
@@ -236,6 +243,7 @@ impl Batch<'_> {
         if bytes >= self.queue.bytes_max {
             self.queue.is_full.store(true, Ordering::Release);
         }
+
         let wakes = self.state.writer_sleeps && bytes >= self.state.writer_wants_bytes;
         if wakes {
             self.state.writer_sleeps = false;

@@ -130,6 +130,7 @@ pub(crate) fn read(bytes: &[u8]) -> Option<Read<'_>> {
     if crc32c::crc32c(&record[GROUP_AT..]) != crc {
         return None;
     }
+
     let chain = number(record, CHAIN_AT)?;
     Some(Read {
         head,
@@ -160,6 +161,7 @@ pub(crate) fn has_wrong_length(bytes: &[u8]) -> bool {
     let Some(fixed) = bytes.get(GROUP_AT..HEADER_BYTES) else { return false };
     let expected = u32::from_le_bytes(*expected);
     let is_end = |rest: &[u8]| rest.iter().take(HEADER_BYTES).all(|byte| *byte == 0) || read(rest).is_some();
+
     let mut crc = crc32c::crc32c(fixed);
     (HEADER_BYTES..=bytes.len()).any(|end| {
         if end > HEADER_BYTES {

@@ -90,8 +90,10 @@ pub(crate) fn encode(segment: u64, offset: u64, data: &[u8], out: &mut Vec<u8>) 
 pub(crate) fn decode(segment: u64, offset: u64, mut bytes: Vec<u8>) -> Content {
     let sectors = (offset / DATA_BYTES as u64..).zip(bytes.as_chunks().0);
     let states: Vec<State> = sectors.map(|(index, sector)| state(segment as u32, index, sector)).collect();
+
     for (index, state) in states.iter().enumerate() {
-        let (from, to) = (index * SECTOR_BYTES + STAMP_BYTES, index * DATA_BYTES);
+        let from = index * SECTOR_BYTES + STAMP_BYTES;
+        let to = index * DATA_BYTES;
         match state {
             State::Written => bytes.copy_within(from..from + DATA_BYTES, to),
             State::Unwritten => bytes[to..to + DATA_BYTES].copy_from_slice(&[0; DATA_BYTES]),

@@ -57,9 +57,11 @@ impl Segment {
         let end = offset + records.len() as u64;
         let padded = position(end).next_multiple_of(PAGE_BYTES).min(self.bytes).max(size_for(end));
         let bytes = (padded - position(offset)) as usize;
+
         let mut stored = Vec::with_capacity(bytes);
         sector::encode(self.number, offset, records, &mut stored);
         stored.resize(bytes, 0);
+
         self.end.store(end, Ordering::Relaxed);
         self.file.write_at(position(offset), &stored)
     }
@@ -139,12 +141,14 @@ pub(crate) fn create(
     let unfinished = unfinished_path(spare.as_ref().map_or(number, |spare| spare.number));
     // Only the spare's own records are kept, so no payload outlasts the next use of its file.
     let kept = size_for(spare.map_or(0, |spare| spare.end.into_inner())).min(bytes);
+
     let made = fill(disk, &unfinished, number, kept, bytes);
     if made.is_err() {
         // Free the space, which matters most when the disk is full.
         let _ = disk.remove(&unfinished);
     }
     let file = made?;
+
     disk.rename(&unfinished, &path(number))?;
     if !mutant::is(Bug::NoDirSync) {
         disk.sync_dir(DIR)?;
@@ -165,6 +169,7 @@ fn fill(
         file.set_bytes(bytes)?;
     }
     file.write_at(0, &header(number))?;
+
     loop {
         let end = bytes.min(filled + SYNC_EVERY_BYTES);
         file.preallocate(filled, end)?;

@@ -74,6 +74,7 @@ impl Writer {
     fn run(mut self) {
         // However this thread exits, all waiters must be woken.
         let _closing = Closing(self.shared.clone());
+
         let mut pending = Pending::default();
         let mut wanted_bytes = 0;
         let mut timeout = Duration::ZERO;
@@ -87,6 +88,7 @@ impl Writer {
                 complete(&mut pending, 0, 0);
                 continue;
             }
+
             let began = Instant::now();
             match self.write(&mut pending) {
                 Ok((segment, base)) => complete(&mut pending, segment, base),
@@ -97,6 +99,7 @@ impl Writer {
                     pending.fail(&why);
                 }
             }
+
             let is_busy = pending.count >= COMMIT_DELAY_RECORDS_MIN;
             wanted_bytes = if is_busy { pending.records.len() / 4 * 3 } else { 0 };
             timeout = COMMIT_DELAY_MAX.min(began.elapsed() / COMMIT_DELAY_DIVISOR);
@@ -114,14 +117,16 @@ impl Writer {
         let bytes = pending.records.len() as u64;
         let fits =
             |(segment, at): &(Arc<Segment>, u64)| at + bytes <= segment.capacity() && !self.should_roll();
-        let ((segment, batch), preamble) = match self.current.clone().filter(fits) {
-            Some(current) => (current, Vec::new()),
+        let (segment, batch, preamble) = match self.current.clone().filter(fits) {
+            Some((segment, at)) => (segment, at, Vec::new()),
             None => {
                 let preamble = self.preamble();
-                ((self.roll(preamble.len() as u64 + bytes)?, 0), preamble)
+                (self.roll(preamble.len() as u64 + bytes)?, 0, preamble)
             }
         };
+
         let base = batch + preamble.len() as u64;
+        assert!(base + bytes <= segment.capacity(), "a batch fits in its segment");
         self.seal(&mut pending.records, batch)?;
         if preamble.is_empty() {
             segment.append(batch, &pending.records)?;
@@ -132,6 +137,7 @@ impl Writer {
             complete(pending, segment.number, base);
         }
         self.sync(&segment)?;
+
         if batch == 0 {
             // Older segments may be deleted only now that the preamble of this one is durable.
             self.shared.segments().insert(segment.number, segment.clone());
@@ -140,10 +146,12 @@ impl Writer {
         if segment::position(end) > segment.bytes / 2 {
             self.shared.preallocator.request();
         }
+
         let metrics = &self.shared.metrics;
         metrics.records.fetch_add(pending.count, Ordering::Relaxed);
         metrics.batches.fetch_add(1, Ordering::Relaxed);
         metrics.bytes.fetch_add(end - batch, Ordering::Relaxed);
+
         let number = segment.number;
         self.current = Some((segment, end));
         *self.shared.durable_end() = (number, end);
@@ -154,13 +162,13 @@ impl Writer {
     fn seal(&mut self, mut records: &mut [u8], batch: u64) -> io::Result<()> {
         while let Some(size) = record::size(records) {
             let (sealed, rest) = records.split_at_mut(size);
-            if let Some(head) = record::head(sealed) {
-                let meta = self.meta.entry(head.group).or_default();
-                meta.chain = record::seal(sealed, meta.chain, batch);
-                meta.update(&head, &sealed[record::HEADER_BYTES..]);
-            }
+            let head = record::head(sealed).expect("a queued record has a valid header");
+            let meta = self.meta.entry(head.group).or_default();
+            meta.chain = record::seal(sealed, meta.chain, batch);
+            meta.update(&head, &sealed[record::HEADER_BYTES..]);
             records = rest;
         }
+
         if !records.is_empty() {
             // Recovery would report an unsealed record as damage.
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the queue holds a malformed record"));
@@ -171,12 +179,17 @@ impl Writer {
     /// Takes the next segment, and makes sure that it can hold `bytes` bytes of records.
     fn roll(&self, bytes: u64) -> io::Result<Arc<Segment>> {
         let mut segment = self.shared.preallocator.take()?;
+        if let Some((active, _)) = &self.current {
+            assert_eq!(segment.number, active.number + 1, "segments have consecutive numbers");
+        }
+
         if self.should_roll() {
             segment.bytes = segment.bytes.min(SMALL_SEGMENT_BYTES);
             segment.file.set_bytes(segment.bytes)?;
             // The file may be recycled, and an idle log would keep its old payloads forever.
             segment.file.preallocate(segment::HEADER_BYTES, segment.bytes)?;
         }
+
         if bytes > segment.capacity() {
             segment.file.preallocate(segment.bytes, segment::size_for(bytes))?;
             segment.bytes = segment::size_for(bytes);
@@ -193,9 +206,12 @@ impl Writer {
             record::end(&mut out, start);
             record::seal(&mut out[start..], chain, 0)
         };
+
         for (&group, meta) in &mut self.meta {
             put(group, Kind::Begin, 0, &[], meta.chain);
-            if let Some(vote) = meta.vote.as_ref().filter(|_| !mutant::is(Bug::LostVote)) {
+            if let Some(vote) = &meta.vote
+                && !mutant::is(Bug::LostVote)
+            {
                 meta.chain = put(group, Kind::Vote, 0, vote, meta.chain);
             }
             if let Some((index, body)) = &meta.purged {
@@ -223,6 +239,7 @@ impl Writer {
 fn complete(pending: &mut Pending, segment: u64, base: u64) {
     for waiter in pending.waiters.drain(..) {
         let record = &pending.records[waiter.at..];
+        // A barrier has no record.
         let bytes = record::size(record).unwrap_or_default() as u32;
         (waiter.done)(Ok(Location { segment, offset: base + waiter.at as u64, bytes }));
     }

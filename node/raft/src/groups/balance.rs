@@ -38,11 +38,13 @@ pub async fn balance(
 ) {
     let mut leading: Vec<Option<Instant>> = vec![None; groups.iter().count()];
     let mut paused_until: Vec<Option<Instant>> = vec![None; leading.len()];
+
     loop {
         tokio::select! {
             () = tokio::time::sleep(random::jitter(every)) => {}
             () = wait_until_set(&mut stop) => return,
         }
+
         for (at, (group, preferred)) in groups.iter().zip(preferred(&groups)).enumerate() {
             if !group.leadership().borrow().is_me {
                 leading[at] = None;
@@ -52,6 +54,7 @@ pub async fn balance(
             if since.elapsed() < LEAD_MIN || paused_until[at].is_some_and(|until| Instant::now() < until) {
                 continue;
             }
+
             let Some(to) = better_leader(me, group, preferred, &peers).await else { continue };
             match group.transfer_leader(to).await {
                 Ok(()) => {
@@ -78,6 +81,7 @@ pub async fn transfer_leadership_to(group: &Group, peers: &Peers, suits: impl Fn
         if group.check_transfer(to).is_err() || !accepts_leadership(peers, to).await {
             continue;
         }
+
         match group.transfer_leader(to).await {
             Ok(()) => tracing::debug!(group = group.id(), to, "leadership transferred"),
             Err(TransferError::NotLeader { .. }) => {}
@@ -96,11 +100,14 @@ pub async fn transfer_leadership_to(group: &Group, peers: &Peers, suits: impl Fn
 async fn better_leader(me: u64, group: &Group, preferred: u64, peers: &Peers) -> Option<u64> {
     let voters = group.voters();
     let unreached = voters.iter().filter(|voter| peers.down_for(**voter, PEER_DOWN_MIN)).count();
+
+    // The lowest tuple wins.
     let mut best = (unreached, me != preferred, me);
     for to in voters.iter().copied().filter(|to| *to != me && (*to == preferred || unreached > 0)) {
         if !peers.up_for(to, PEER_UP_MIN) || group.check_transfer(to).is_err() {
             continue;
         }
+
         let Ok(status) = peers.status(to).await else { continue };
         if is_eligible(&status) {
             let unreached = voters
@@ -110,6 +117,7 @@ async fn better_leader(me: u64, group: &Group, preferred: u64, peers: &Peers) ->
             best = best.min((unreached, to != preferred, to));
         }
     }
+
     // On a tie this node stays the leader.
     let (unreached_by_best, is_not_preferred, to) = best;
     let is_better = (unreached_by_best, is_not_preferred) < (unreached, me != preferred);
@@ -121,6 +129,7 @@ fn preferred(groups: &Groups) -> Vec<u64> {
     let mut chosen: Vec<u64> = Vec::new();
     for group in groups.iter() {
         let led = |voter: &u64| chosen.iter().filter(|leader| *leader == voter).count();
+        // Before the bootstrap a group has no voters, and no leader that could act on this.
         chosen.push(group.voters().into_iter().min_by_key(led).unwrap_or_default());
     }
     chosen

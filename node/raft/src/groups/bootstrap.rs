@@ -71,18 +71,21 @@ pub async fn bootstrap(task: Bootstrap) -> Result<(), Error> {
             task.dir.mark_initialized()?;
             return task.find_own_cluster().await;
         }
+
         // A joining node knows more peers than are configured, and waits for the leaders to contact it.
         let requested = *task.requested.borrow() && task.peers.known().len() < task.members.len();
         match task.poll_peers().await? {
             Found::AllWaiting if requested => task.initialize().await?,
             Found::AllWaiting => {}
             Found::Missing(why) => {
-                if !std::mem::replace(&mut is_logged, true) {
+                if !is_logged {
+                    is_logged = true;
                     tracing::info!(why, "waiting for the other nodes");
                 }
             }
             Found::Bootstrapped => {}
         }
+
         if !task.is_bootstrapped() {
             tokio::time::sleep(POLL_EVERY).await;
         }
@@ -101,6 +104,7 @@ pub async fn activate_groups(dir: &DataDir, groups: &Groups, has_others: bool) -
             if group.raft().is_initialized().await.unwrap_or(true) {
                 continue;
             }
+
             let why = format!("the log of group {} in {} is gone", group.id(), dir.path().display());
             if !has_others {
                 return Err(Error::Rejected(format!(
@@ -112,6 +116,7 @@ pub async fn activate_groups(dir: &DataDir, groups: &Groups, has_others: bool) -
             break;
         }
     }
+
     match dir.recovering() {
         Some(_) => groups.distrust(),
         None => groups.trust(),
@@ -169,6 +174,7 @@ impl Bootstrap {
                     Ok(_) | Err(_) => {}
                 }
             }
+
             if others.is_empty() {
                 return self.check_no_other_cluster(&ours).await;
             }
@@ -181,6 +187,7 @@ impl Bootstrap {
                     self.dir.path().display()
                 )));
             }
+
             tokio::time::sleep(FIND_EVERY).await;
         }
     }
@@ -219,10 +226,12 @@ impl Bootstrap {
         {
             return Err(Error::Superseded);
         }
+
         // Read after the answers: this node may have received its id just before another one reported the cluster as
         // bootstrapped.
         let ours = self.dir.cluster_id().unwrap_or_default();
-        let (mut missing, mut missed_elsewhere) = (None, None);
+        let mut missing = None;
+        let mut missed_elsewhere = None;
         let mut is_bootstrapped = false;
         for (member, answer) in answers {
             let status = match answer {
@@ -232,12 +241,14 @@ impl Bootstrap {
                     continue;
                 }
             };
+
             if !status.cluster_id.is_empty() && !ours.is_empty() && status.cluster_id != ours {
                 return Err(Error::Rejected(format!(
                     "this node belongs to cluster {ours}, and node {} at {} to cluster {}",
                     member.id, member.peer, status.cluster_id
                 )));
             }
+
             if status.initialized && ours.is_empty() {
                 if !status.members.iter().any(|known| known.node_id == self.me) {
                     return Err(Error::Rejected(format!(
@@ -252,14 +263,19 @@ impl Bootstrap {
                 self.peers.identity().set_cluster_id(&status.cluster_id);
                 return Ok(Found::Bootstrapped);
             }
+
             is_bootstrapped |= status.initialized;
             missed_elsewhere = missed_elsewhere.or_else(|| self.obstacle_of(&status));
         }
+
         let own = missing.clone().unwrap_or_default();
         let missing = missing.or(missed_elsewhere);
         self.obstacles.send_replace(Obstacles { own, any: missing.clone().unwrap_or_default() });
+
+        if is_bootstrapped {
+            return Ok(Found::Bootstrapped);
+        }
         Ok(match missing {
-            _ if is_bootstrapped => Found::Bootstrapped,
             Some(why) => Found::Missing(why),
             None => Found::AllWaiting,
         })
@@ -271,16 +287,20 @@ impl Bootstrap {
         if !other.bootstrap_error.is_empty() {
             return Some(format!("node {node} reports: {}", other.bootstrap_error));
         }
+
         let ours = self.members.iter().map(|member| member.id).collect::<BTreeSet<_>>();
         let theirs = other.members.iter().map(|member| member.node_id).collect::<BTreeSet<_>>();
-        (ours != theirs)
-            .then(|| format!("node {node} lists the peers {theirs:?}, and node {} {ours:?}", self.me))
+        if ours == theirs {
+            return None;
+        }
+        Some(format!("node {node} lists the peers {theirs:?}, and node {} {ours:?}", self.me))
     }
 
     async fn initialize(&self) -> Result<(), Error> {
         let cluster_id = self.dir.cluster_id().unwrap_or_else(|| random::uuid().to_string());
         self.dir.set_cluster_id(&cluster_id)?;
         self.peers.identity().set_cluster_id(&cluster_id);
+
         for member in self.members.iter().filter(|member| member.id != self.me) {
             if let Err(status) = self.peers.adopt(member.id, &cluster_id).await {
                 if status.code() == tonic::Code::FailedPrecondition {
@@ -290,12 +310,14 @@ impl Bootstrap {
                 return Ok(());
             }
         }
+
         // The first elections should reach their voters.
         let deadline = tokio::time::Instant::now() + CONNECT_TIMEOUT;
         let connected = || self.members.iter().all(|member| self.peers.up_for(member.id, Duration::ZERO));
         while !connected() && tokio::time::Instant::now() < deadline {
             tokio::time::sleep(CONNECT_POLL_EVERY).await;
         }
+
         let members: BTreeMap<u64, Member> = self
             .members
             .iter()
@@ -310,6 +332,7 @@ impl Bootstrap {
                 tracing::warn!(group = group.id(), %error, "cannot initialize the group");
             }
         }
+
         tracing::info!(cluster_id, nodes = members.len(), "cluster bootstrapped");
         Ok(())
     }

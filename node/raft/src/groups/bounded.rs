@@ -107,6 +107,7 @@ async fn read_limited(
         if piece.first().is_none_or(|first| first.log_id.index != next) {
             break;
         }
+
         next += piece.len() as u64;
         for entry in piece {
             bytes += entry_bytes(&entry);

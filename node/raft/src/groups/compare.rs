@@ -37,10 +37,12 @@ pub async fn check_consistency(groups: Groups, peers: Peers, every: Duration, me
     let differences = Counter::<u64, AtomicU64>::default();
     let help = "Divergences between replicas that the consistency check has found";
     metrics.register(|registry| registry.register("everlog_replica_divergences", help, differences.clone()));
+
     let me = peers.identity().node_id;
     let mut since = vec![0; groups.iter().count()];
     loop {
         tokio::time::sleep(every).await;
+
         let others = groups.members().into_keys().filter(|node| *node != me);
         let requests = others.map(|node| peers.span_hashes(node, SpanHashesRequest { since: since.clone() }));
         let answers: Vec<SpanHashesReply> = futures::future::join_all(requests)
@@ -49,11 +51,13 @@ pub async fn check_consistency(groups: Groups, peers: Peers, every: Duration, me
             .flatten()
             .filter(|answer| answer.release == RELEASE)
             .collect();
+
         for (at, group) in groups.iter().enumerate() {
             let theirs: Vec<BTreeMap<u64, u64>> =
                 answers.iter().filter_map(|answer| spans(answer, at)).collect();
             let ours = groups.store().span_hashes(group.id(), since[at]);
             let comparison = compare(group, &ours, &theirs);
+
             since[at] = comparison.since.unwrap_or(since[at]);
             if let Some((span, verdict)) = comparison.difference {
                 differences.inc();
@@ -111,6 +115,7 @@ fn compare(group: &Group, ours: &[SpanHash], theirs: &[BTreeMap<u64, u64>]) -> C
             }
             return comparison;
         }
+
         if theirs.len() + 1 >= voters && comparison.since.is_none_or(|since| since == *span) {
             comparison.since = Some(span + 1);
         }

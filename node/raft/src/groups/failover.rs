@@ -37,6 +37,7 @@ async fn watch(group: &Group, peers: &Peers) {
             }
             std::future::pending().await
         };
+
         tokio::select! {
             biased;
             changed = leadership.changed() => if changed.is_err() { return },
@@ -50,6 +51,7 @@ async fn replace(group: &Group, leader: u64) {
     others.retain(|voter| *voter != leader);
     let Some(index) = others.iter().position(|voter| *voter == group.me()) else { return };
     let rank = (index as u64 + group.id()) % others.len() as u64;
+
     group.drop_lease(leader).await;
     tokio::time::sleep(NOTICED_WITHIN + ELECTION_SLOT * rank as u32).await;
     for round in 0..ROUNDS {

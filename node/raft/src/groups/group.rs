@@ -162,6 +162,7 @@ impl Group {
         let changes = metrics.raft.leader_changes.get_or_create(&label).clone();
         let (view_override, overridden) = watch::channel(None);
         tokio::spawn(follow_leadership(id, me, raft.clone(), tables.clone(), overridden, publish, changes));
+
         let group = Self {
             inner: Arc::new(Inner {
                 id,
@@ -210,6 +211,7 @@ impl Group {
             // It could be appended here, but not replicated.
             return Proposal::rejected(ProposeError::NotProposed("it is too large"), inner.failed.clone());
         }
+
         let (responder, answer) = ProgressResponder::complete_only();
         let write =
             inner.raft.write(payload).responder(responder).with_leader(wire::leader_id(term, inner.me));
@@ -238,6 +240,7 @@ impl Group {
         if self.trust() == Trust::None {
             return Err(ReadError::NoQuorum);
         }
+
         let confirm = inner.raft.get_read_linearizer(ReadPolicy::ReadIndex);
         let confirmed = match tokio::time::timeout(READ_CONFIRM_TIMEOUT, confirm).await {
             Ok(Ok(confirmed)) => confirmed,
@@ -253,6 +256,7 @@ impl Group {
             Ok(Err(openraft::errors::RaftError::Fatal(_))) => return Err(ReadError::Fatal),
             Err(_) => return Err(ReadError::NoQuorum),
         };
+
         let index = confirmed.read_log_id().index();
         match confirmed.try_await_ready(&inner.raft, Some(READ_APPLY_TIMEOUT)).await {
             Ok(Ok(_)) => Ok(index),
@@ -280,9 +284,11 @@ impl Group {
         if to == self.inner.me {
             return Ok(());
         }
+
         let _guard = self.wind_down().await;
         self.check_transfer(to)?;
         self.inner.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Fatal { group })?;
+
         let mut leadership = self.inner.leadership.clone();
         let moved = leadership.wait_for(|now| now.term > seen.term && now.leader.is_some());
         match tokio::time::timeout(TRANSFER_TIMEOUT, moved).await {
@@ -336,6 +342,7 @@ impl Group {
         // outcome.
         self.override_leadership(Leadership { leader: None, term, is_me: false });
         self.inner.raft.runtime_config().heartbeat(false);
+
         let trigger = self.inner.raft.trigger();
         // If this times out, the heartbeats are off all the same.
         let _ = tokio::time::timeout(RESIGN_TIMEOUT, trigger.transfer_leader(to)).await;
@@ -401,6 +408,7 @@ impl Group {
         if leader != Some(self.inner.me) {
             return Err(TransferError::NotLeader { group, leader });
         }
+
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to) {
@@ -409,12 +417,14 @@ impl Group {
         if to == self.inner.me {
             return Ok(());
         }
+
         let last = metrics.last_log_index.unwrap_or_default();
         let matched = metrics.replication.as_ref().and_then(|all| all.get(&to)).cloned().flatten();
         let lag = last.saturating_sub(matched.map_or(0, |log_id| log_id.index));
         if lag > TRANSFER_LAG_MAX {
             return Err(TransferError::Behind { group, to, lag });
         }
+
         let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(&to)).cloned().flatten();
         match acknowledged {
             Some(at) if at.elapsed() <= TRANSFER_SILENCE_MAX => Ok(()),
@@ -430,6 +440,7 @@ impl Group {
             let matched = metrics.replication.as_ref().and_then(|all| all.get(node)).cloned().flatten();
             matched.map_or(0, |log_id| log_id.index)
         };
+
         let mut voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
         voters.retain(|voter| *voter != self.inner.me);
         voters.sort_by_key(|voter| std::cmp::Reverse(matched(voter)));
@@ -481,6 +492,7 @@ impl Group {
         let leadership = *self.inner.leadership.borrow();
         let view_override =
             self.inner.view_override.borrow().filter(|view| view.overrides(metrics.current_term));
+
         GroupStatus {
             group: self.inner.id,
             role: match (&metrics.running_state, metrics.state) {
@@ -529,6 +541,7 @@ impl Group {
         });
         let (applied, view) =
             pinned.await.map_err(|_| ProposeError::Fatal)?.map_err(|_| ProposeError::Fatal)?;
+
         let hash = spawn_blocking(move || hash_rows(&view, ranges)).await;
         Ok((applied.map_or(0, |log_id| log_id.index), hash.ok().flatten().ok_or(ProposeError::Fatal)?))
     }
@@ -591,8 +604,9 @@ impl Group {
         &self,
         proposal: Proposal,
     ) -> (Result<Applied, ProposeError>, BTreeMap<u64, SystemTime>) {
-        let (mut metrics, mut seen, mut proposal) =
-            (self.inner.raft.data_metrics(), Vec::new(), std::pin::pin!(proposal));
+        let mut metrics = self.inner.raft.data_metrics();
+        let mut seen = Vec::new();
+        let mut proposal = std::pin::pin!(proposal);
         let outcome = loop {
             tokio::select! {
                 biased;
@@ -602,8 +616,10 @@ impl Group {
                 outcome = &mut proposal => break outcome,
             }
         };
-        let (index, mut durable) =
-            (outcome.as_ref().map_or(u64::MAX, |applied| applied.index), BTreeMap::new());
+
+        // Newest first, so that each node ends up with the earliest time.
+        let index = outcome.as_ref().map_or(u64::MAX, |applied| applied.index);
+        let mut durable = BTreeMap::new();
         for (at, matched) in seen.into_iter().rev() {
             let nodes = matched
                 .into_iter()
@@ -659,6 +675,7 @@ async fn pause_tick_when_alone(group: Weak<Inner>) {
                 group.inner.raft.runtime_config().tick(!is_alone);
             }
         }
+
         // Wait for a change of the members or the leader. On a follower, `server` changes with every heartbeat.
         let changed = tokio::select! {
             changed = leadership.changed() => changed.is_ok(),
@@ -684,6 +701,7 @@ async fn follow_leadership(
     let mut applied = raft.watch_apply_progress();
     // The handle would keep the group alive.
     drop(raft);
+
     let mut without_since = Instant::now();
     loop {
         let (leader, term, elected) = {
@@ -697,6 +715,7 @@ async fn follow_leadership(
         let caught_up = applied.get().is_some_and(|log_id| wire::term(&log_id) == term);
         let own = Leadership { leader, term, is_me: elected && caught_up && !tables.is_metadata_only(id) };
         let next = view_override.borrow_and_update().filter(|view| view.overrides(term)).unwrap_or(own);
+
         publish.send_if_modified(|before| {
             if before.leader != next.leader && next.leader.is_some() {
                 changes.inc();
@@ -709,6 +728,7 @@ async fn follow_leadership(
             }
             std::mem::replace(before, next) != next
         });
+
         let changed = tokio::select! {
             changed = server.changed() => changed.is_ok(),
             changed = applied.changed(), if elected && !caught_up => changed.is_ok(),

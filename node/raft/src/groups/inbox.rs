@@ -22,6 +22,7 @@ impl Inbox for Groups {
             let why = format!("group {group} does not exist here");
             return futures::future::ready(Body::Rejected(why)).boxed();
         };
+
         let mut answer = handle(from, group.clone(), body).boxed();
         // The first poll queues the message in the group. Do it here, regardless of tokio's cooperative budget, to keep
         // the order of the stream.
@@ -55,9 +56,11 @@ async fn handle(from: u64, group: Group, body: Body) -> Body {
 pub(super) const RECOVERING: &str = "this node is recovering, and does not vote or accept entries yet";
 
 async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
-    let (raft, trust) = (group.raft(), group.trust());
+    let raft = group.raft();
+    let trust = group.trust();
     let malformed = |error: wire::Error| error.to_string();
     let stopped = |error: &dyn std::fmt::Display| format!("the group has stopped: {error}");
+
     match body {
         // An observer acknowledges nothing, and needs notices to learn which voters to survey.
         Body::Notice(_) if trust == Trust::None && !group.is_observer() => Err(RECOVERING.to_owned()),
@@ -73,6 +76,7 @@ async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
             let pre_vote = vote.pre_vote;
             let request = wire::parse_vote_request(vote).map_err(malformed)?;
             let may_elect = trust.may_elect(request.last_log_id.as_ref());
+
             // A member that may not vote still reports its own vote, so that an outdated candidate gives up.
             let is_without_effect = pre_vote || !may_elect;
             let reply =

@@ -74,20 +74,26 @@ impl Membership {
         if !self.is_stable() {
             return self.is_committed.then_some(Step::Finish);
         }
+
         let mut missing = wanted.members.clone();
         missing.retain(|node, _| !self.has(*node) && !wanted.leaving.contains(node));
         if !missing.is_empty() {
             return Some(Step::AddLearners(missing));
         }
+
         let mut unwanted = self.learners.clone();
         unwanted.retain(|node| !wanted.members.contains_key(node));
         if !unwanted.is_empty() {
             return Some(Step::RemoveLearners(unwanted));
         }
-        let promoted = &(&(&self.learners & &self.caught_up) & &wanted.voters) - &wanted.unhealthy;
+
+        let ready = &self.learners & &self.caught_up;
+        let promoted = &(&ready & &wanted.voters) - &wanted.unhealthy;
         let mut voters = &self.voters | &promoted;
+
         let mut surplus: Vec<u64> =
             voters.difference(&wanted.voters).copied().filter(|node| *node != leader).collect();
+        // Those that lag are removed first.
         surplus.sort_by_key(|node| self.caught_up.contains(node));
         for node in surplus {
             let is_dead = wanted.leaving.contains(&node) && !self.caught_up.contains(&node);
@@ -95,8 +101,11 @@ impl Membership {
                 voters.remove(&node);
             }
         }
+
         if voters == self.voters {
-            return (voters.len() > wanted.voters.len()).then(|| Step::HandOver(wanted.voters.clone()));
+            // Any surplus that is left is the leader.
+            let has_surplus = voters.len() > wanted.voters.len();
+            return has_surplus.then(|| Step::HandOver(wanted.voters.clone()));
         }
         let able = voters.intersection(&self.caught_up);
         (2 * able.count() > voters.len()).then_some(Step::SetVoters(voters))
@@ -114,6 +123,7 @@ impl Group {
             let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(node)?.as_ref());
             acknowledged.is_some_and(|at| at.elapsed() <= silence_max)
         };
+
         let caught_up = metrics.replication.iter().flatten().filter(|(node, matched)| {
             is_responsive(node) && matched.is_some_and(|matched| matched.index + lag_max >= last)
         });
@@ -150,6 +160,7 @@ impl Group {
             }
             Step::Finish => finish,
         };
+
         // Every node needs group 0, as a voter or as a learner.
         let stay_learners = self.id() == 0;
         let changed =
@@ -166,6 +177,7 @@ impl Group {
         let [former] = current.membership().get_joint_config().as_slice() else {
             return Err("another change of the voters is in progress".to_owned());
         };
+
         let nodes: BTreeMap<_, _> =
             current.membership().nodes().map(|(id, node)| (*id, node.clone())).collect();
         let joint = openraft::Membership::new(vec![former.clone(), voters], nodes)

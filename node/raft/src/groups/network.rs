@@ -72,6 +72,7 @@ impl RaftNetworkFactory<C> for Network {
         if let Err(error) = self.peers.learn(target, &node.peer_address, Source::Gossip) {
             tracing::error!(group = self.group, target, %error, "the member's address cannot be used");
         }
+
         Connection {
             group: self.group,
             target,
@@ -97,12 +98,14 @@ impl Connection {
         body: Result<Body, wire::Error>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Body, RPCError<C>>> + Send + use<> {
-        let (group, target) = (self.group, self.target);
+        let group = self.group;
+        let target = self.target;
         let me = self.peers.identity().node_id;
         let answer = body.map_err(|error| error.to_string()).and_then(|body| {
             let link = self.peers.link(target).map_err(|error| error.to_string())?;
             Ok(link.request(priority, group, body, timeout))
         });
+
         async move {
             match answer {
                 Ok(answer) => answer.await.map_err(|error| failure(error, action, me, target)),
@@ -119,11 +122,15 @@ impl Connection {
     ) -> impl Future<Output = Result<AppendResult<C>, RPCError<C>>> + Send + use<> {
         let previous = request.prev_log_id.as_ref().map_or(0, |log_id| log_id.index);
         let answer = self.send(RPCTypes::AppendEntries, priority, wire::append(request), timeout);
-        let (group, target, peers) = (self.group, self.target, self.peers.clone());
+
+        let group = self.group;
+        let target = self.target;
+        let peers = self.peers.clone();
         let acknowledged = self.acknowledged.clone();
         async move {
             let Body::AppendReply(reply) = answer.await? else { return Err(unexpected()) };
             let reply = wire::parse_append_reply(reply).map_err(malformed)?;
+
             match &reply {
                 Ok(matching) => {
                     acknowledged.fetch_max(matching.map_or(0, |log_id| log_id.index), Ordering::Relaxed);
@@ -173,6 +180,7 @@ impl RaftNetworkV2<C> for Connection {
         let least =
             if self.is_for_heartbeats { option.hard_ttl() } else { option.soft_ttl() * APPEND_TIMEOUT };
         let connection = &*self;
+
         // A heartbeat is a stream without entries. Once entries were sent, later requests must stay in order with them.
         let mut priority = Priority::Control;
         // No delay in group 0: every node reads the cluster's settings from its own replica.
@@ -187,6 +195,7 @@ impl RaftNetworkV2<C> for Connection {
                 connection.append(priority, request, timeout)
             })
             .buffered(PIPELINE_DEPTH);
+
         // Polling `input` reads entries from the log, which each retry would repeat while the node is down.
         Box::pin(async move {
             let connected =
@@ -231,9 +240,11 @@ impl RaftNetworkV2<C> for Connection {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        let (wanted, bytes) = (snapshot.meta.last_log_id, snapshot.snapshot.estimated_bytes());
+        let wanted = snapshot.meta.last_log_id;
+        let bytes = snapshot.snapshot.estimated_bytes();
         // Do not pin a view for a receiver that may be dead or busy.
         drop(snapshot);
+
         tokio::select! {
             vote = snapshot::catch_up(self, vote, wanted, bytes) => Ok(SnapshotResponse::new(vote)),
             closed = cancel => Err(StreamingError::Closed(closed)),

@@ -32,9 +32,11 @@ pub async fn inform_observers(groups: &Groups, peers: &Peers) {
 
 /// Sends the notices of one group. Followers do so too: an observer may reach the leader only through them.
 async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
-    let (mut leadership, mut answers) = (group.leadership(), FuturesUnordered::new());
+    let mut leadership = group.leadership();
+    let mut answers = FuturesUnordered::new();
     let mut due = tokio::time::interval(NOTICE_EVERY);
     due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         tokio::select! {
             _ = due.tick() => {}
@@ -52,11 +54,13 @@ async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
                 continue;
             }
         }
+
         let members = group.membership();
         let observers: Vec<u64> = groups.members().into_keys().filter(|node| !members.has(*node)).collect();
         if observers.is_empty() || !members.voters.contains(&peers.identity().node_id) {
             continue;
         }
+
         let position = groups.store().position(group.id());
         let has_quorum =
             members.voters.len() == 1 || group.quorum_age().is_some_and(|age| age <= QUORUM_AGE_MAX);
@@ -80,6 +84,7 @@ pub(super) async fn handle_notice(group: &Group, notice: Notice) -> Result<Body,
     if !is_of_leader || wire::vote_node(&vote) == group.me() || !excludes_me(group, &position) {
         return Err("the notice is out of date".to_owned());
     }
+
     if vote != group.vote()
         && let rejection @ Err(AppendError::HigherVote(_)) = heartbeat(group, vote, None).await?
     {
@@ -88,6 +93,7 @@ pub(super) async fn handle_notice(group: &Group, notice: Notice) -> Result<Body,
     if notice.has_quorum {
         group.noticed();
     }
+
     let are_new = position.last_membership.log_id()
         > group.raft().metrics().borrow_watched().membership_config.log_id();
     if are_new || !group.is_observer() || group.trust() != Trust::Full {
@@ -124,6 +130,7 @@ pub(super) async fn append(
         leader_commit.fetch_max(request.leader_commit.map_or(0, |it| it.index), Ordering::Relaxed);
         return group.raft().append_entries(request).await.map_err(|error| error.to_string());
     }
+
     group.noticed();
     match (heartbeat(group, request.vote, None).await?, request.prev_log_id) {
         (Ok(_), Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),

@@ -98,6 +98,7 @@ impl Future for Proposal {
                 Err(_) => Err(ProposeError::Fatal),
             },
         };
+
         if outcome.is_err() {
             self.failed.inc();
         }

@@ -34,11 +34,13 @@ async fn purge_once(groups: &Arc<Vec<Group>>, store: &Store, transfers: &Transfe
     let nodes = groups[0].members().len();
     for group in groups.iter() {
         let status = group.status();
+
         // An observer that becomes a member needs a snapshot, and openraft sends none while it has the first entry.
         let first = u64::from(group.id() != 0 && status.voters.len() < nodes);
         let old = status.snapshot_index.saturating_sub(keep_entries).max(first);
         let upto = excess.get(&group.id()).map_or(old, |excess| old.max(*excess));
         let upto = transfers.retained(group).map_or(upto, |retained| upto.min(retained));
+
         let triggered = if upto > status.snapshot_index && status.applied_index > status.snapshot_index {
             // The entries that it covers are purged in the next round.
             group.snapshot().await

@@ -95,6 +95,7 @@ pub async fn recover(task: Recovery) -> Error {
             () = async { drop(recovering.wait_for(Option::is_some).await) } => {}
             () = task.peers.identity().recovery_required() => {}
         }
+
         // The notification may be for a loss that it has already recovered from.
         if let Some(loss) = task.dir.loss() {
             task.groups.distrust();
@@ -114,8 +115,10 @@ impl Recovery {
                 "this node may have lost acknowledged writes, and does not vote until it has recovered"
             );
         }
+
         let mut machine = Machine::default();
         while self.round(&mut machine, why).await?.is_continue() {}
+
         if !is_alone {
             tracing::info!("this node has recovered, and votes again");
         }
@@ -126,29 +129,28 @@ impl Recovery {
     async fn round(&self, machine: &mut Machine, why: &str) -> Result<ControlFlow<()>, Error> {
         if machine.needs_survey(self.dir.loss().and_then(|loss| loss.waiver)) {
             let survey = Survey::take(&self.dir, &self.peers, &self.remembered, self.groups.statuses()).await;
-            for action in machine.on_survey(survey, LocalState::read(&self.dir, &self.groups), random::seed())
-            {
+            let local = LocalState::read(&self.dir, &self.groups);
+            for action in machine.on_survey(survey, local, random::seed()) {
                 self.execute(action, why).await?;
             }
         }
+
         let groups: Vec<_> =
             self.groups.iter().map(|group| (group.trust(), self.last_log_id(group))).collect();
         let actions = machine.on_tick(&groups);
-        let flow = if actions.contains(&Action::Finish) {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        };
+        let is_finished = actions.contains(&Action::Finish);
         for action in actions {
             self.execute(action, why).await?;
         }
-        Ok(flow)
+        Ok(if is_finished { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
     async fn execute(&self, action: Action, why: &str) -> Result<(), Error> {
         match action {
             Action::EnterTimeline(timeline, waiver) => {
-                if let Some(loss) = waiver.and(self.dir.loss()) {
+                if waiver.is_some()
+                    && let Some(loss) = self.dir.loss()
+                {
                     tracing::warn!(
                         why = loss.why,
                         "no node has a data directory that is known to be complete. The cluster continues from \
@@ -205,6 +207,7 @@ impl Recovery {
             self.dir.loss().is_some_and(|loss| loss.kind != LossKind::Total && loss.waiver.is_none());
         let me = self.peers.identity().node_id;
         let progress = self.groups.transfers.progress().map(|it| format!(" ({it})")).unwrap_or_default();
+
         match obstacle {
             Some(obstacle) if has_data => format!(
                 "{obstacle}. If this node's directory is complete and up to date, `everlog cluster vouch {me}` \
@@ -235,6 +238,7 @@ impl Survey {
         let remembered = remembered.iter().copied().collect();
         let survey =
             Survey::new(peers.identity().node_id, dir.shards(), own, remembered, dir.removed(), answers);
+
         let voters = survey.all_other_voters();
         let members = survey.answers().values().flat_map(|status| &status.members);
         for member in members.filter(|member| voters.contains(&member.node_id)) {
@@ -251,10 +255,15 @@ impl Groups {
     pub fn node_status(&self, dir: &DataDir, peers: &Peers, node_health: &NodeHealth) -> StatusReply {
         let identity = peers.identity();
         // Read before the groups: a recovering node relies on votes and logs that are newer than its admission.
-        let (admitted_incarnations, has_claimed) = (identity.admitted_incarnations(), identity.has_claimed());
+        let admitted_incarnations = identity.admitted_incarnations();
+        let has_claimed = identity.has_claimed();
         let (loss, timeline) = dir.loss_and_timeline();
+
         let mut groups = self.statuses();
-        groups.iter_mut().for_each(|group| group.intact &= has_claimed);
+        for group in &mut groups {
+            group.intact &= has_claimed;
+        }
+
         StatusReply {
             node_id: identity.node_id,
             cluster_id: identity.cluster_id().unwrap_or_default().to_owned(),
@@ -279,7 +288,8 @@ impl Groups {
             // In this order: a log that is read after the trust is at least as advanced as it was then.
             let intact = group.trust() == Trust::Full;
             let (vote, last) = self.store().hard_state(group.id());
-            let (vote, last_log_id) = (vote.as_ref().map(wire::vote), last.as_ref().map(wire::log_id));
+            let vote = vote.as_ref().map(wire::vote);
+            let last_log_id = last.as_ref().map(wire::log_id);
             proto::GroupStatus { intact, vote, last_log_id, ..group.status() }
         };
         self.iter().map(status).collect()

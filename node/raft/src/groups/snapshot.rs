@@ -76,12 +76,17 @@ impl Transfers {
 
     /// Describes for operators how much this node has received since it started; `None` if it has received nothing.
     pub(super) fn progress(&self) -> Option<String> {
-        let total = Some(self.received_bytes.get()).filter(|total| *total > 0)?;
+        let total = self.received_bytes.get();
+        if total == 0 {
+            return None;
+        }
+
         let mut parts = vec![format!("{} MB of snapshots received", total / MEGABYTE)];
-        parts.extend(lock(&self.receiving).iter().map(|(group, it)| {
-            let (bytes, expected) = (it.bytes / MEGABYTE, it.expected_bytes.max(it.bytes) / MEGABYTE);
-            format!("shard {group} is at {bytes} of about {expected} MB")
-        }));
+        for (group, incoming) in &*lock(&self.receiving) {
+            let received = incoming.bytes / MEGABYTE;
+            let expected = incoming.expected_bytes.max(incoming.bytes) / MEGABYTE;
+            parts.push(format!("shard {group} is at {received} of about {expected} MB"));
+        }
         Some(parts.join(", "))
     }
 
@@ -107,6 +112,7 @@ impl Transfers {
     pub(super) fn retained(&self, group: &Group) -> Option<u64> {
         let mut retained = lock(&self.retained);
         retained.retain(|_, (_, expires)| *expires > Instant::now());
+
         let needs = retained.range((group.id(), 0)..=(group.id(), u64::MAX));
         let needs = needs.map(|((_, member), (after, _))| {
             let lag = group.peer_lag().into_iter().find(|(node, _)| node == member);

@@ -22,7 +22,8 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(4);
 
 /// Makes the groups follow the node's health. Never returns.
 pub async fn step_down_when_unhealthy(groups: Groups, peers: Peers, node_health: NodeHealth) {
-    let (mut is_needed, mut all_led) = (false, Instant::now());
+    let mut is_needed = false;
+    let mut all_led = Instant::now();
     let mut was = Grade::Healthy;
     loop {
         let grade = node_health.grade();
@@ -30,6 +31,7 @@ pub async fn step_down_when_unhealthy(groups: Groups, peers: Peers, node_health:
         let may_campaign = grade == Grade::Healthy || (grade == Grade::Unhealthy && is_needed);
         // Keep polling groups whose heartbeats are off, or they would stay off in a later term.
         let silent = groups.iter().filter(|group| !group.set_eligible(may_campaign)).count();
+
         if grade == Grade::Unable {
             let others = peers.statuses().await;
             futures::future::join_all(groups.iter().map(|group| resign_or_follow(group, &others))).await;
@@ -42,6 +44,7 @@ pub async fn step_down_when_unhealthy(groups: Groups, peers: Peers, node_health:
             }
             is_needed = others.len() + 1 < groups.members().len() || all_led.elapsed() > LEADERLESS_MAX;
         }
+
         was = grade;
         let is_stable = grade == Grade::Healthy && silent == 0;
         tokio::select! {
@@ -69,6 +72,7 @@ async fn resign_or_follow(group: &Group, others: &BTreeMap<u64, StatusReply>) {
             is_me: false,
         });
     }
+
     if group.leadership().borrow().is_me {
         let able = |node: &u64| others.get(node).is_some_and(super::balance::is_eligible);
         if let Some(to) = group.successors().into_iter().find(able) {

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_engine::base::mutant::{self, Mutant};
-use everlog_proto::cluster::{GroupStatus, StatusReply, loss::Kind};
+use everlog_proto::cluster::{Configuration, GroupStatus, StatusReply, loss::Kind};
 
 use crate::data_dir::position;
 
@@ -89,6 +89,7 @@ impl Survey {
             }
             all.extend(voters);
         }
+
         all.retain(|node| *node != self.me && !self.removed.contains(node));
         all
     }
@@ -119,25 +120,22 @@ impl Survey {
         if mutant::is(Mutant::LostQuorumContinues) {
             return Ok(());
         }
-        let (mut nodes, mut shards) = (BTreeSet::from([self.me]), Vec::new());
+
+        let mut nodes = BTreeSet::from([self.me]);
+        let mut shards = Vec::new();
         for shard in 0..self.shards {
             let non_witnesses = |voters: &[u64]| -> Vec<u64> {
                 voters.iter().copied().filter(|node| !self.is_witness(*node, shard)).collect()
             };
+            let is_witnessed = |it: &Configuration| 2 * non_witnesses(&it.voters).len() <= it.voters.len();
             match self.latest(shard) {
-                Some(view)
-                    if view
-                        .configurations
-                        .iter()
-                        .all(|it| 2 * non_witnesses(&it.voters).len() <= it.voters.len()) =>
-                {
-                    continue;
-                }
+                Some(view) if view.configurations.iter().all(is_witnessed) => continue,
                 Some(view) => nodes.extend(non_witnesses(&view.voters)),
                 None => nodes.extend(self.answers.keys()),
             }
             shards.push(shard);
         }
+
         if shards.is_empty() { Ok(()) } else { Err(Obstacle::AtRisk { nodes, shards }) }
     }
 
@@ -145,6 +143,7 @@ impl Survey {
     /// witness to resync it from.
     pub fn check_replaceable(&self) -> Result<(), Obstacle> {
         self.check_premise()?;
+
         let has_good_copy = |shard: &u64| {
             let mut voters = self.latest(*shard).into_iter().flat_map(|view| &view.voters);
             let committed = self.views(*shard).map(|(_, view)| view.commit_index).max().unwrap_or_default();
@@ -154,6 +153,7 @@ impl Survey {
                     && self.has_reached(*node, *shard, committed)
             })
         };
+
         let lacking: Vec<u64> = (0..self.shards).filter(|shard| !has_good_copy(shard)).collect();
         if lacking.is_empty() { Ok(()) } else { Err(Obstacle::NoGoodCopy(lacking)) }
     }

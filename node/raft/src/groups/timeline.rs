@@ -30,6 +30,7 @@ pub fn follow_timeline(
     if dir.loss().is_some() {
         return Ok(());
     }
+
     if let Some(newer) = LocalState::read(dir, groups).successor(others) {
         return dir.enter_timeline(newer, None);
     }
@@ -63,6 +64,7 @@ impl LocalState {
             timeline: Some(self.timeline.report()),
             ..StatusReply::default()
         };
+
         let newer = others.values().map(Timeline::of).filter(|theirs| theirs.term > self.timeline.term);
         newer.filter(|theirs| theirs.continues(&own)).max_by_key(|theirs| theirs.term)
     }

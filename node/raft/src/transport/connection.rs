@@ -132,6 +132,7 @@ pub(super) fn address<T>(request: &mut Request<T>, me: &Identity, node: u64) -> 
     if !me.has_claimed() {
         return Err(not_applied("this node is recovering, and takes no part in the cluster yet"));
     }
+
     let metadata = request.metadata_mut();
     metadata.insert(CLUSTER_ID, cluster_id);
     metadata.insert(TARGET, number(node));

@@ -69,7 +69,9 @@ pub(super) struct Connected {
 
 impl Drop for Connected {
     fn drop(&mut self) {
-        self.fencing.nodes().entry(self.node).or_default().streams -= 1;
+        let mut nodes = self.fencing.nodes();
+        let node = nodes.get_mut(&self.node).expect("a node that has connected stays known");
+        node.streams = node.streams.checked_sub(1).expect("each guard has counted its stream");
     }
 }
 
@@ -123,7 +125,8 @@ impl Fencing {
     pub(super) fn check(&self, from: u64, metadata: &MetadataMap) -> Result<(), Status> {
         // First, since incarnations of different timelines are not comparable.
         let timeline = metadata.get(TIMELINE).and_then(|term| term.to_str().ok()?.parse().ok());
-        let (theirs, own) = (timeline.unwrap_or(0_u64), self.dir.timeline_term());
+        let theirs: u64 = timeline.unwrap_or(0);
+        let own = self.dir.timeline_term();
         if theirs != own {
             if theirs < own && !self.dir.knows(from) {
                 self.require_recovery(
@@ -135,14 +138,18 @@ impl Fencing {
                 self.me
             )));
         }
+
         if !self.has_claimed() {
             // The caller may be recovering too, and waiting for all nodes to admit it.
-            get(metadata, INCARNATION).map_or(Ok(()), |theirs| self.admit(from, &theirs))?;
+            if let Some(theirs) = get(metadata, INCARNATION) {
+                self.admit(from, &theirs)?;
+            }
             return Err(not_applied(format!(
                 "node {} is recovering, and takes no part in the cluster yet",
                 self.me
             )));
         }
+
         let mine = self.dir.incarnation();
         if let Some(meant) = get(metadata, TARGET_INCARNATION).filter(|meant| meant.token != mine.token) {
             if meant.number >= mine.number {
@@ -154,6 +161,7 @@ impl Fencing {
             );
             return Err(self.rejection(why, None));
         }
+
         let theirs = get(metadata, INCARNATION)
             .ok_or_else(|| self.rejection("the call names no incarnation".to_owned(), None))?;
         self.admit(from, &theirs)
@@ -166,6 +174,7 @@ impl Fencing {
         if node.latest.as_ref() == Some(theirs) {
             return Ok(());
         }
+
         if let Some(latest) = node.latest.as_ref().filter(|latest| latest.token != theirs.token) {
             if node.streams > 0 {
                 let why = format!("another process is connected as node {from}");
@@ -177,6 +186,7 @@ impl Fencing {
                 return Err(self.rejection(why, Some(latest)));
             }
         }
+
         self.dir.record_incarnation(from, theirs).map_err(|error| {
             not_applied(format!("cannot persist the incarnation of node {from}: {error}"))
         })?;
@@ -211,6 +221,7 @@ impl Fencing {
             // The node may have a new incarnation.
             let _ = self.admit(node, &theirs);
         }
+
         let mut rival_since = self.rival_since.lock().unwrap_or_else(PoisonError::into_inner);
         match metadata.and_then(|metadata| get(metadata, LATEST_INCARNATION)) {
             Some(latest) if latest == Incarnation::default() => {
@@ -241,6 +252,7 @@ impl Fencing {
         if self.dir.recovering().is_some() {
             return;
         }
+
         match self.dir.begin_recovery(LossKind::Stale, why) {
             Ok(()) => self.recovery_required.notify_one(),
             Err(error) => {

@@ -125,6 +125,7 @@ impl Link {
             tokio::spawn(task.run());
             StreamHandle { node, outgoing, state }
         };
+
         let control = stream(None);
         Self { entries: stream(Some(&control)), internal: stream(Some(&control)), control }
     }
@@ -145,6 +146,7 @@ impl Link {
         let node = stream.node;
         let (answer, answered) = oneshot::channel();
         let queued = stream.outgoing.try_send(Outgoing { group, body, answer });
+
         async move {
             match queued {
                 Ok(()) => {}
@@ -153,6 +155,7 @@ impl Link {
                     return Err(LinkError::Down { node, why: "the link task has exited".to_owned() });
                 }
             }
+
             match tokio::time::timeout(timeout, answered).await {
                 Ok(Ok(Ok(Body::Rejected(why)))) => Err(LinkError::Rejected { node, why }),
                 Ok(Ok(outcome)) => outcome,
@@ -255,6 +258,7 @@ impl Task {
                 }
                 self.set(LinkState::down(why));
             }
+
             let opened = match self.open().await {
                 Ok(Some((frames, answers))) => {
                     if self.control.is_none() {
@@ -268,6 +272,7 @@ impl Task {
                 Err(why) => End::Lost(why),
             };
             let End::Lost(why) = opened else { return };
+
             let (since, is_new) = match &*self.state.borrow() {
                 LinkState::Up(_) => (Instant::now(), true),
                 LinkState::Down { since, why: before, .. } => (*since, *before != why),
@@ -282,6 +287,7 @@ impl Task {
                 tracing::info!(node = self.node, why, "peer not connected");
             }
             self.set(LinkState::Down { since, why: why.clone(), is_port_closed: self.is_port_closed });
+
             if !self.reject_until(tokio::time::sleep(random::jitter(backoff)), &why).await {
                 return;
             }
@@ -307,6 +313,7 @@ impl Task {
         let mut request = Request::new(ReceiverStream::new(outbound));
         connection::address(&mut request, &self.me, self.node)
             .map_err(|status| status.message().to_owned())?;
+
         let mut client = connection::peer_client(self.channel.clone());
         let fencing = self.me.fencing.clone();
         let node = self.node;
@@ -315,6 +322,7 @@ impl Task {
             fencing.observe(node, opened.as_ref().map(drop));
             opened
         });
+
         let mut open = std::pin::pin!(open);
         loop {
             tokio::select! {
@@ -349,6 +357,7 @@ impl Task {
         let mut last_received = Instant::now();
         let mut check = tokio::time::interval(SILENCE_CHECK_EVERY);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         loop {
             tokio::select! {
                 // Read what has arrived before checking for silence: this process may itself have been paused.
@@ -381,9 +390,7 @@ impl Task {
                     if self.control.is_none() && bodies.any(needs_no_disk) {
                         silent_since.get_or_insert_with(Instant::now);
                     }
-                    if let Some(reserved) = reserved.take() {
-                        reserved.send(frame);
-                    }
+                    reserved.take().expect("this branch runs only with a permit").send(frame);
                 }
                 _ = check.tick() => {
                     if let Some(why) = self.blocker() {
@@ -403,6 +410,7 @@ impl Task {
                     }
                 }
             }
+
             if waiting.len() > SWEEP_ABOVE {
                 waiting.retain(|_, answer| !answer.is_closed());
             }
@@ -423,7 +431,8 @@ impl Task {
             if !answer.is_closed() {
                 bytes += size(&body);
                 self.metrics.raft.link_messages.get_or_create(&KindLabel { kind: kind(&body) }).inc();
-                waiting.insert(*next_id, answer);
+                let replaced = waiting.insert(*next_id, answer);
+                debug_assert!(replaced.is_none(), "the ids of a session are unique");
                 messages.push(RaftMessage { id: *next_id, group, body: Some(body) });
                 *next_id += 1;
             }

@@ -41,6 +41,7 @@ impl Peers {
         if peer.link.is_up() {
             return while_up(&peer.link, call(peer.channel.clone(), metadata.clone())).await;
         }
+
         for (relay, peer) in self.others(node) {
             let mut metadata = metadata.clone();
             metadata.insert(VIA, connection::number(relay));
@@ -68,7 +69,9 @@ impl Peers {
                 peers.known().into_iter().map(|(node, _)| node).chain([peers.identity().node_id]).collect();
             let lost_of =
                 |nodes: &[u64]| nodes.iter().filter(|node| peers.down_for(**node, CUT_OFF_AFTER)).count();
-            let (others, lost) = (all.len() - 1, lost_of(&all));
+            let others = all.len() - 1;
+            let lost = lost_of(&all);
+
             let mut groups = peers.inner.voters.lock().unwrap_or_else(PoisonError::into_inner).clone();
             groups.retain(|voters| !voters.is_empty());
             if groups.is_empty() {
@@ -77,6 +80,7 @@ impl Peers {
             // Before bootstrap there is no quorum to lose.
             let is_cut_off = groups.iter().all(|voters| 2 * lost_of(voters) >= voters.len())
                 && peers.identity().cluster_id().is_some();
+
             peers.inner.is_cut_off.send_if_modified(|before| {
                 match (*before, is_cut_off) {
                     (false, true) => {
@@ -91,6 +95,7 @@ impl Peers {
                 }
                 std::mem::replace(before, is_cut_off) != is_cut_off
             });
+
             drop(peers);
             tokio::time::sleep(CUT_OFF_CHECK_EVERY).await;
         }
@@ -114,6 +119,7 @@ impl Peers {
         if self.identity().cluster_id() != Some(text(CLUSTER_ID)) {
             return Err(no_route("another cluster"));
         }
+
         let node = text(TARGET);
         let peer = node.parse().ok().and_then(|node| self.peer(node).ok()).filter(|peer| peer.link.is_up());
         peer.ok_or_else(|| no_route(&format!("node {node}")))

@@ -58,6 +58,7 @@ pub fn routes(peers: &Peers, inbox: Arc<dyn Inbox>, admin: Routes) -> Routes {
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let relaying = middleware::from_fn_with_state(peers.clone(), relay_if_addressed);
+
     let peers = peers.clone();
     let router = admin.add_service(peer).into_axum_router().fallback_service(tower::service_fn(
         move |request: http::Request<axum::body::Body>| {
@@ -92,6 +93,7 @@ async fn forwarded(
     if metadata.get(FORWARDED).is_none() {
         return Status::unimplemented("clients are served on another port").into_http();
     }
+
     match peers.handlers() {
         Ok(handlers) => handlers.forward.handle(request).await,
         Err(status) => status.into_http(),
@@ -114,6 +116,7 @@ fn check(me: &Identity, metadata: &MetadataMap) -> Result<u64, Status> {
             text(CLUSTER_ID)
         )));
     }
+
     if text(TARGET).parse() != Ok(me.node_id) {
         return Err(misdirected(format!(
             "this is node {}, and the call is meant for node {}",
@@ -121,9 +124,11 @@ fn check(me: &Identity, metadata: &MetadataMap) -> Result<u64, Status> {
             text(TARGET)
         )));
     }
+
     let from = text(FROM).parse();
     let from = from.map_err(|_| misdirected("the call does not name its caller".to_owned()))?;
     me.fencing.check(from, metadata)?;
+
     me.observe_feature_level(text(LEVEL).parse().unwrap_or_default());
     if me.feature_level() > FEATURE_LEVEL {
         return Err(misdirected(format!(
@@ -153,9 +158,12 @@ impl proto::peer_server::Peer for PeerService {
         request: Request<Streaming<proto::LinkFrame>>,
     ) -> Result<Response<Self::LinkStream>, Status> {
         let from = check(&self.peers.inner.identity, request.metadata())?;
+
         let (answers, outbound) = mpsc::channel(ANSWERS_MAX);
         let connected = self.peers.inner.identity.fencing.connect(from);
-        let (requests, inbox, peers) = (request.into_inner(), self.inbox.clone(), self.peers.clone());
+        let requests = request.into_inner();
+        let inbox = self.inbox.clone();
+        let peers = self.peers.clone();
         tokio::spawn(async move {
             answer_link(from, requests, answers, inbox, peers).await;
             drop(connected);

@@ -32,7 +32,9 @@ pub(crate) fn mounted(path: &Path) -> Option<Arc<dyn Disk>> {
     if let Some(disk) = mounted_root(path) {
         return Some(Arc::new(disk));
     }
-    let (disk, name) = (mounted_root(path.parent()?)?, path.file_name()?.to_str()?.to_owned());
+
+    let disk = mounted_root(path.parent()?)?;
+    let name = path.file_name()?.to_str()?.to_owned();
     Some(Arc::new(Subdirectory { disk, name }))
 }
 

@@ -63,6 +63,7 @@ impl Hashes {
 
     pub(super) fn take(&mut self) -> Filter {
         self.last_prefix = None;
+
         let lines = (self.hashes.len() * BITS_PER_HASH).div_ceil(1 << LINE_BITS_LOG);
         let mut filter = Filter { words: vec![0; lines * LINE_WORDS] };
         for hash in self.hashes.drain(..) {

@@ -46,25 +46,33 @@ impl Usage {
 pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<bool, Error> {
     let log = tables.value_log();
     let (version, reserved) = version_and_reservations(tables);
-    let (mut usages, mut dead, mut previous_end) = (Vec::new(), Vec::new(), 0);
+
+    let mut usages = Vec::new();
+    let mut dead = Vec::new();
+    let mut previous_end = 0;
     for generation in &version.generations {
         let live = count(generation.live(&version.sstables));
         if live == 0 {
             dead.push(generation.clone());
         }
-        let gap = std::mem::replace(&mut previous_end, generation.addresses.end)..generation.addresses.start;
+
+        let gap = previous_end..generation.addresses.start;
+        previous_end = generation.addresses.end;
         usages.push(Usage {
             live,
+            // The size comes from a file name, which has no checksum.
             dead: generation.value_bytes.saturating_sub(live),
             is_readable: !generation.is_damaged.load(Ordering::Relaxed),
             follows_reservation: !gap.is_empty() && reserved.overlaps(&gap),
             must_be_rewritten: generation.must_be_rewritten.load(Ordering::Relaxed),
         });
     }
+
     if !dead.is_empty() {
         tables.replace_generations(&dead, None);
         return Ok(true);
     }
+
     let Some(due) = due(&usages, fan_in, bytes_max) else { return Ok(false) };
     let old = &version.generations[due];
     let new = match rewrite(log, &version, old) {
@@ -74,6 +82,7 @@ pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<boo
         }
         new => new?,
     };
+
     tables.checkpoint_metrics().history_copied_bytes.fetch_add(new.value_bytes, Ordering::Relaxed);
     tables.replace_generations(old, Some(new));
     Ok(true)
@@ -122,6 +131,7 @@ pub(crate) fn rewrite(
     let live: Addresses = old.iter().flat_map(|generation| generation.live(&version.sstables)).collect();
     let mut reader = Reader::new(log.clone(), version.clone());
     let mut writer = Writer::new(log, old[0].addresses.start)?;
+
     for range in live {
         let mut address = range.start;
         while address < range.end {
@@ -130,6 +140,7 @@ pub(crate) fn rewrite(
             address = addresses.end;
         }
     }
+
     let new = writer.finish(old[old.len() - 1].addresses.end)?;
     new.set_kept(true);
     Ok(new)
@@ -148,8 +159,9 @@ fn due(usages: &[Usage], fan_in: usize, bytes_max: u64) -> Option<Range<usize>> 
             is_candidate(usage) && is_adjacent && live <= bytes_max
         });
         let group = first..first + group.count();
-        (group.len() >= fan_in.max(2) || usages[group.clone()].iter().any(Usage::is_wasteful))
-            .then_some(group)
+
+        let has_waste = usages[group.clone()].iter().any(Usage::is_wasteful);
+        (has_waste || group.len() >= fan_in.max(2)).then_some(group)
     })
 }
 

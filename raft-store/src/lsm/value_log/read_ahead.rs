@@ -52,7 +52,11 @@ impl Drop for ReadAhead {
     /// Waits for the readers, because they keep generations open.
     fn drop(&mut self) {
         if !self.in_flight.is_empty() {
-            crate::blocking(|| self.in_flight.drain(..).for_each(|reader| drop(reader.join())));
+            crate::blocking(|| {
+                for reader in self.in_flight.drain(..) {
+                    drop(reader.join());
+                }
+            });
         }
     }
 }

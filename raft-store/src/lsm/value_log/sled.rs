@@ -114,6 +114,7 @@ impl OpenDatabases {
             self.opens += 1;
             Usage::default()
         });
+
         self.reads += 1;
         usage.last_read = self.reads;
         self.bytes += LEAF_BYTES * u64::from(usage.leaves.insert(key / LEAF_BYTES));
@@ -177,14 +178,18 @@ impl SledDatabases {
     /// Syncs a directory and everything in it.
     fn sync_all(&self, path: &Path) -> io::Result<()> {
         if path.is_dir() {
-            fs::read_dir(path)?.try_for_each(|entry| self.sync_all(&entry?.path()))?;
+            for entry in fs::read_dir(path)? {
+                self.sync_all(&entry?.path())?;
+            }
         }
         self.sync(path)
     }
 
     fn close_database(&self, name: &str) {
         let slot = self.lock().evict(name);
-        slot.into_iter().for_each(close);
+        if let Some(slot) = slot {
+            close(slot);
+        }
     }
 }
 
@@ -208,6 +213,7 @@ fn reopen(dir: &Path) -> sled::Result<sled::Db> {
         thread::sleep(Duration::from_millis(1));
     }
     file.unlock()?;
+
     open(dir)
 }
 
@@ -235,6 +241,7 @@ fn pad(tree: &sled::Tree, dir: &Path) -> sled::Result<()> {
         if is_full && key > 0 {
             break;
         }
+
         let bytes = if is_full { PADDING_BYTES_MAX } else { (left - SLACK_BYTES).min(PADDING_BYTES_MAX) };
         tree.insert([key], vec![0; bytes as usize])?;
     }
@@ -254,6 +261,7 @@ impl Databases for SledDatabases {
             let padding = PADDING_TREES.iter().map(|name| db.open_tree(name)).collect::<sled::Result<_>>()?;
             Ok((db, padding))
         })?;
+
         Ok(Box::new(NewSled {
             databases: self.clone(),
             name: name.to_owned(),
@@ -274,8 +282,11 @@ impl Databases for SledDatabases {
                 closed => first_after(closed.insert(reopen(&self.path(name))?), key),
             }
         });
+
         let evicted = self.lock().was_read(name, key);
-        evicted.into_iter().for_each(close);
+        for slot in evicted {
+            close(slot);
+        }
         if found.is_err() {
             // sled may remember an error, and repeat it for every later read.
             self.close_database(name);
@@ -295,6 +306,7 @@ impl Databases for SledDatabases {
         if self.lock().is_closed {
             return Ok(());
         }
+
         self.run(name, || {
             self.close_database(name);
             self.lock().slots.remove(name);
@@ -329,10 +341,14 @@ impl Databases for SledDatabases {
 
     fn close(&self) {
         let mut open = self.lock();
-        (open.bytes_max, open.is_closed) = (0, true);
+        open.bytes_max = 0;
+        open.is_closed = true;
         let all = open.excess();
         drop(open);
-        all.into_iter().for_each(close);
+
+        for slot in all {
+            close(slot);
+        }
     }
 }
 
@@ -355,6 +371,8 @@ struct NewSled {
 
 impl NewDatabase for NewSled {
     fn put(&mut self, key: u64, block: Vec<u8>) -> Result<(), Error> {
+        assert!(self.waiting.back().is_none_or(|(last, _)| *last < key), "the keys of a database ascend");
+
         self.databases.run(&self.name, || {
             check_space(&self.databases.shared.dir)?;
             self.db.insert(key.to_be_bytes(), &[])?;
@@ -371,21 +389,27 @@ impl NewDatabase for NewSled {
     fn commit(self: Box<Self>, name: &str) -> Result<(), Error> {
         let NewSled { databases, name: temporary, db, padding, waiting } = *self;
         let dir = databases.path(&temporary);
+
         databases.run(&temporary, || {
             let last = waiting.back().map(|(key, _)| *key);
+            // These keys make the last leaf split before it gets its blocks.
             for key in u64::MAX - KEYS_AHEAD as u64..=u64::MAX {
                 db.insert(key.to_be_bytes(), &[])?;
             }
             for (key, block) in waiting {
                 db.insert(key.to_be_bytes(), block)?;
             }
-            padding.into_iter().try_for_each(|tree| pad(&tree, &dir))?;
+            for tree in padding {
+                pad(&tree, &dir)?;
+            }
             drop(db);
+
             // The first recovery reads the whole file and stores its page table. Later ones need no free space.
             let found = first_after(&reopen(&dir)?, last.unwrap_or_default().saturating_sub(1))?;
             if found.map(|(key, _)| key) != last {
                 return Err(io::Error::other("sled has lost the end of a new database").into());
             }
+
             databases.sync_all(&dir)?;
             fs::rename(&dir, databases.path(name))?;
             Ok(databases.sync(&databases.shared.dir)?)

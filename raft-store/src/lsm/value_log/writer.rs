@@ -37,13 +37,15 @@ impl Writer {
     /// Starts a generation whose addresses begin at `start`.
     pub(super) fn new(log: &Arc<ValueLog>, start: u64) -> Result<Writer, Error> {
         let temporary = log.owned(format!("{NEW}{}", log.next_new.fetch_add(1, Ordering::Relaxed)), false);
-        let (database, block) = (log.databases.create(&temporary.name)?, Vec::with_capacity(BLOCK_BYTES_MAX));
+        let database = log.databases.create(&temporary.name)?;
+        let block = Vec::with_capacity(BLOCK_BYTES_MAX);
         Ok(Writer { log: log.clone(), database, temporary, start, block, end: start, value_bytes: 0 })
     }
 
     /// Writes an extent at an address after all earlier ones.
     pub(super) fn write(&mut self, address: u64, extent: Extent) -> Result<(), Error> {
         assert!(address >= self.end, "addresses ascend");
+
         self.value_bytes += extent.value_bytes();
         match extent {
             Extent::Plain(bytes) => self.write_plain(address, &bytes),
@@ -80,6 +82,8 @@ impl Writer {
 
     /// Commits the generation, with addresses up to `end`. It is deleted on drop unless it is then kept.
     pub(super) fn finish(mut self, end: u64) -> Result<Arc<Generation>, Error> {
+        assert!(self.end <= end, "a generation covers the addresses of its values");
+
         self.end_block()?;
         self.database.commit(&Generation::name(&(self.start..end), self.value_bytes))?;
         self.temporary.is_kept.store(true, Ordering::Relaxed);
@@ -121,6 +125,7 @@ impl Appender {
     pub(crate) fn reserve(&mut self, bytes: u64) -> Result<u64, Error> {
         if self.free.end - self.free.start < bytes {
             self.end_generation()?;
+
             let mut allocation = self.appended.log.allocation();
             self.free = allocation.next..allocation.next + bytes + SPARE_ADDRESSES;
             allocation.next = self.free.end;

@@ -82,7 +82,8 @@ impl Machine {
 
     /// Ends a round, given each group's trust and the end of its log. Moves groups from `Above` to `Full`.
     pub(super) fn on_tick(&mut self, groups: &[(Trust, Option<LogIdOf<C>>)]) -> Vec<Action> {
-        let (mut actions, mut groups_left) = (Vec::new(), Vec::new());
+        let mut actions = Vec::new();
+        let mut groups_left = Vec::new();
         for (group, (trust, last)) in (0..).zip(groups) {
             match trust {
                 Trust::Full => {}
@@ -90,10 +91,12 @@ impl Machine {
                 Trust::Above(_) | Trust::None => groups_left.push(group),
             }
         }
+
         let obstacle = self.obstacle.take();
         self.ticks = if obstacle == self.previous_obstacle { self.ticks + 1 } else { 0 };
         self.previous_obstacle.clone_from(&obstacle);
         let warn = self.ticks == WARN_AFTER_TICKS && obstacle.is_some();
+
         actions.push(if groups_left.is_empty() {
             Action::Finish
         } else {
@@ -115,29 +118,37 @@ impl Decision {
         if let Some(newer) = self.local.successor(survey.answers()) {
             self.enter(newer);
         }
+
         let LocalState { loss: Some(loss), timeline: own, groups, .. } = &self.local else { return };
-        let is_of_copies = match survey.others().first() {
-            _ if own.covers(loss) => return,
-            _ if loss.waiver == Some(Waiver::Operator) => false,
-            None if loss.kind <= LossKind::Cut => true,
-            // The lowest id decides, so that there is only one new timeline.
-            Some(lowest)
-                if survey.me() < *lowest && loss.kind == LossKind::Copied && survey.are_all_copies() =>
-            {
-                true
-            }
-            _ => return,
-        };
+        if own.covers(loss) {
+            return;
+        }
+
+        let is_vouched = loss.waiver == Some(Waiver::Operator);
+        let is_of_copies = !is_vouched
+            && match survey.others().first() {
+                None => loss.kind <= LossKind::Cut,
+                // The lowest id decides, so that there is only one new timeline.
+                Some(lowest) => {
+                    survey.me() < *lowest && loss.kind == LossKind::Copied && survey.are_all_copies()
+                }
+            };
+        if !is_vouched && !is_of_copies {
+            return;
+        }
+
         let shards = 0..groups.len() as u64;
         let views = shards.clone().flat_map(|shard| survey.views(shard));
         let terms = views.map(|(_, view)| position(view).0.max(view.vote.map_or(0, |vote| vote.term)));
         let highest = terms.chain(survey.answers().values().map(|it| Timeline::of(it).term)).max();
         let gap = TIMELINE_GAP_TERMS + seed % (100 * TIMELINE_GAP_TERMS);
+
         let mut survey = survey.clone();
         survey.retain(|status| Timeline::of(status).term == own.term);
         let ids =
             |it: &StatusReply| [Some(it.incarnation.clone()), it.loss.as_ref().map(|loss| loss.id.clone())];
         let members = survey.answers().values().flat_map(ids).flatten().chain([loss.id.clone()]);
+
         let timeline = Timeline {
             term: highest.unwrap_or_default().max(own.term) + gap,
             members: members.filter(|id| !id.is_empty()).collect(),
@@ -145,18 +156,21 @@ impl Decision {
             parent: own.term,
             base: shards.map(|shard| survey.latest(shard).map(position).unwrap_or_default()).collect(),
         };
+        debug_assert!(timeline.term > timeline.parent, "a timeline starts after its parent");
         self.enter(timeline);
     }
 
     /// Enters a timeline. One that started from copies, this node's among them, waives the loss.
     fn enter(&mut self, timeline: Timeline) {
         let mut waiver = None;
-        if let Some(loss) =
-            self.local.loss.as_mut().filter(|loss| timeline.is_of_copies && timeline.covers(loss))
+        if let Some(loss) = &mut self.local.loss
+            && timeline.is_of_copies
+            && timeline.covers(loss)
         {
             waiver = Some(Waiver::AllCopies);
             loss.waiver = loss.waiver.or(waiver);
         }
+
         self.local.timeline = timeline.clone();
         self.actions.push(Action::EnterTimeline(timeline, waiver));
     }
@@ -172,6 +186,7 @@ impl Decision {
             Some(Waiver::AllCopies) => survey.check_complete()?,
             Some(Waiver::Operator) => {}
         }
+
         let mut first_term = timeline.term;
         if !timeline.covers(loss) {
             let theirs =
@@ -200,7 +215,8 @@ impl Decision {
         let first_vote = wire::vote_of(first_term, 0, false);
         let promises = (0..).zip(groups).filter(|(_, own)| !own.intact).map(|(group, _)| {
             let votes = survey.views(group).filter_map(|(_, view)| wire::parse_vote(view.vote).ok());
-            let vote = votes.chain([first_vote]).max_by_key(wire::vote_order).unwrap_or(first_vote);
+            let vote = votes.chain([first_vote]).max_by_key(wire::vote_order).expect("there is a first vote");
+
             // The voters may never reach the end of a non-voter's log.
             let voters = survey.latest(group).map(|view| &view.voters[..]).unwrap_or_default();
             let counted =

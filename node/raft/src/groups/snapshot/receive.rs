@@ -60,6 +60,7 @@ async fn run(
     if group.trust() == Trust::None {
         return Err(Status::unavailable(RECOVERING));
     }
+
     let (slot, writer) = match accept(groups, offer).await {
         Ok(accepted) => accepted,
         Err(rejection) => {
@@ -69,17 +70,20 @@ async fn run(
     };
     let _ = replies.send(Ok(position(groups, group).await?));
 
+    // Empty chunks keep the stream alive until the header is ready.
     let mut header = None;
     while header.is_none() {
         header = next(&mut chunks).await?.ok_or_else(|| Status::cancelled("the offer was withdrawn"))?.header;
     }
     let malformed = |error: wire::Error| Status::invalid_argument(error.to_string());
     let (vote, meta) = wire::parse_snapshot_header(header).map_err(malformed)?;
+
     let index = meta.last_log_id.map(|last| last.index);
     let incoming = Incoming { index, bytes: 0, expected_bytes: offer.bytes };
     lock(&slot.transfers.receiving).insert(group.id(), incoming);
     let (snapshot, bytes) = write(chunks, writer, &slot).await?;
     tracing::info!(group = group.id(), from, index, bytes, "snapshot received");
+
     install(group, vote, SnapshotOf::<C, SnapshotData> { meta, snapshot }).await?;
     position(groups, group).await
 }
@@ -93,15 +97,18 @@ struct Slot {
 impl Slot {
     fn take(transfers: &Arc<Transfers>, group: u64) -> Option<Slot> {
         let mut receiving = lock(&transfers.receiving);
-        (receiving.len() < RECEIVING_MAX && !receiving.contains_key(&group)).then(|| {
-            receiving.insert(group, Incoming::default());
-            Slot { transfers: transfers.clone(), group }
-        })
+        if receiving.len() >= RECEIVING_MAX || receiving.contains_key(&group) {
+            return None;
+        }
+
+        receiving.insert(group, Incoming::default());
+        Some(Slot { transfers: transfers.clone(), group })
     }
 
     fn count(&self, bytes: u64) {
         self.transfers.received_bytes.inc_by(bytes);
-        lock(&self.transfers.receiving).entry(self.group).and_modify(|it| it.bytes += bytes);
+        let mut receiving = lock(&self.transfers.receiving);
+        receiving.get_mut(&self.group).expect("a permit has an entry until it is dropped").bytes += bytes;
     }
 }
 
@@ -116,6 +123,7 @@ async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(Slot, Snapshot
     if offer.is_probe {
         return Err("nothing was offered".to_owned());
     }
+
     let slot = Slot::take(&groups.transfers, offer.group).ok_or("it is receiving other snapshots")?;
     let store = groups.store.clone();
     let writer = spawn_blocking(move || store.receive_snapshot(offer.bytes)).await;
@@ -124,7 +132,10 @@ async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(Slot, Snapshot
 
 /// Returns the last entry that the group has applied, once that is durable in the log or in an installed snapshot.
 async fn position(groups: &Groups, group: &Group) -> Result<SnapshotReply, Status> {
-    let applied = groups.store().position(group.id()).last_log_id.filter(|_| !group.is_observer());
+    let applied = groups.store().position(group.id()).last_log_id;
+    // An observer has an applied index, but not the rows.
+    let applied = if group.is_observer() { None } else { applied };
+
     groups.sync_log().await.map_err(|error| Status::unavailable(error.to_string()))?;
     Ok(SnapshotReply { position: applied.as_ref().map(wire::log_id), ..SnapshotReply::default() })
 }
@@ -142,7 +153,9 @@ async fn write(
         }
         writer.finish()
     });
-    let (mut bytes, mut logged) = (0, Instant::now());
+
+    let mut bytes = 0;
+    let mut logged = Instant::now();
     // The writer detects an incomplete snapshot, however the stream ends.
     while let Ok(Some(SnapshotChunk { data, .. })) = next(&mut chunks).await {
         bytes += data.len() as u64;
@@ -155,6 +168,7 @@ async fn write(
             break;
         }
     }
+
     drop(queue);
     let written = writing.await.map_err(|error| Status::internal(error.to_string()))?;
     Ok((written.map_err(|error| Status::aborted(format!("cannot store the snapshot: {error}")))?, bytes))
@@ -166,11 +180,13 @@ async fn install(
     sent: VoteOf<C>,
     snapshot: SnapshotOf<C, SnapshotData>,
 ) -> Result<(), Status> {
-    let (last, began) = (snapshot.meta.last_log_id, Instant::now());
+    let last = snapshot.meta.last_log_id;
+    let began = Instant::now();
     while began.elapsed() < LEADER_TIMEOUT {
         if group.trust() == Trust::None {
             return Err(Status::unavailable(RECOVERING));
         }
+
         let vote = std::cmp::max_by_key(sent, group.vote(), wire::vote_order);
         let logged = group.raft().data_metrics().borrow_watched().last_log;
         let is_sent_by_successor =
@@ -178,6 +194,7 @@ async fn install(
         if is_sent_by_successor && !group.is_observer() {
             return Ok(());
         }
+
         // The sender may have applied entries of a successor that this node does not know yet.
         let is_leader = vote.committed && last.is_some_and(|last| last.leader_id <= vote.leader_id);
         if is_leader && wire::vote_node(&vote) != group.me() {
@@ -189,6 +206,7 @@ async fn install(
                 return Ok(());
             }
         }
+
         tokio::time::sleep(LEADER_POLL_EVERY).await;
     }
     Err(Status::unavailable("cannot install the snapshot: the group has no leader"))

@@ -48,9 +48,13 @@ pub(in crate::groups) async fn catch_up(
     wanted: Option<LogIdOf<C>>,
     bytes: u64,
 ) -> VoteOf<C> {
-    let (group, target) = (connection.group, connection.target);
+    let group = connection.group;
+    let target = connection.target;
     let mut catching_up = CatchUp { connection, vote, wanted, bytes, failed: BACKOFF_MIN };
-    let (mut rejected, began, mut is_logged) = (BACKOFF_MIN, Instant::now(), false);
+
+    let began = Instant::now();
+    let mut rejected = BACKOFF_MIN;
+    let mut is_logged = false;
     loop {
         match catching_up.attempt().await {
             Ok(Some(vote)) => return vote,
@@ -90,12 +94,15 @@ impl CatchUp<'_> {
             self.read_snapshot().await?;
         }
         ensure!(self.is_connected(), "it is not connected");
-        let (group, target) = (self.connection.group, self.connection.target);
+
+        let group = self.connection.group;
+        let target = self.connection.target;
         let transfers = self.connection.transfers.clone();
         let permit =
             timeout(PROBE_EVERY, transfers.sending.clone().acquire_owned()).await.ok().transpose()?;
         let offer = SnapshotOffer { group, bytes: self.bytes, is_probe: permit.is_none() };
         let (mut transfer, reply) = timeout(OFFER_TIMEOUT, Transfer::offer(self.connection, offer)).await??;
+
         if let Some(position) = self.reached_by_log(&reply).await? {
             drop((permit, transfer));
             return self.send_entries(position).await.map(Some);
@@ -105,6 +112,7 @@ impl CatchUp<'_> {
         }
         let Some(permit) = permit else { return Ok(None) };
         ensure!(reply.rejection.is_empty(), "{}", reply.rejection);
+
         // A separate task is not cancelled when the leadership is lost.
         let vote = self.vote;
         let sending = tokio::spawn(async move {
@@ -114,6 +122,7 @@ impl CatchUp<'_> {
         let (outcome, bytes) = sending.await?;
         // With the real size, a member whose disk is too small rejects the next offer.
         self.bytes = self.bytes.max(bytes);
+
         let error = match outcome {
             Ok(reply) => match self.reached_by_log(&reply).await? {
                 Some(position) => return self.send_entries(position).await.map(Some),
@@ -121,6 +130,7 @@ impl CatchUp<'_> {
             },
             Err(error) => error,
         };
+
         tracing::warn!(
             group,
             target,
@@ -154,7 +164,8 @@ impl CatchUp<'_> {
     /// Sends the entries between the member's position and the wanted one; if there are none, a heartbeat. All of
     /// them are committed.
     async fn send_entries(&mut self, position: LogIdOf<C>) -> anyhow::Result<VoteOf<C>> {
-        let (connection, end) = (&mut *self.connection, self.wanted.map_or(0, |wanted| wanted.index + 1));
+        let connection = &mut *self.connection;
+        let end = self.wanted.map_or(0, |wanted| wanted.index + 1);
         let mut previous = Some(position).min(self.wanted);
         loop {
             let next = previous.map_or(0, |previous| previous.index + 1);
@@ -164,6 +175,7 @@ impl CatchUp<'_> {
                 entries.first().map_or(end, |entry| entry.log_id.index) == next,
                 "entry {next} is purged"
             );
+
             let last = entries.last().map(|entry| entry.log_id).or(previous);
             let request =
                 AppendEntriesRequest { vote: self.vote, prev_log_id: previous, entries, leader_commit: last };
@@ -193,12 +205,21 @@ impl Transfer {
         let Connection { group, target, peers, transfers, .. } = connection;
         let (chunks, outbound) = mpsc::channel(1);
         chunks.send(SnapshotChunk { offer: Some(offer), ..SnapshotChunk::default() }).await?;
+
         let mut request = Request::new(kept_alive(outbound));
         peers.address(&mut request, *target)?;
         let mut replies = peers.snapshot_client(*target)?.snapshot(request).await?.into_inner();
         let reply = replies.message().await?.context("the offer got no reply")?;
-        let (transfers, chunks) = (transfers.clone(), Some(chunks));
-        Ok((Self { group: *group, target: *target, transfers, chunks, replies, bytes: 0 }, reply))
+
+        let transfer = Self {
+            group: *group,
+            target: *target,
+            transfers: transfers.clone(),
+            chunks: Some(chunks),
+            replies,
+            bytes: 0,
+        };
+        Ok((transfer, reply))
     }
 
     /// Streams the group's current rows, and waits until they are installed.
@@ -206,6 +227,7 @@ impl Transfer {
         let group = self.transfers.group(self.group).context("the group has stopped")?;
         let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
         let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+
         tokio::select! {
             biased;
             never = keep_retained(self.transfers.clone(), self.group, self.target, index) => match never {},
@@ -239,6 +261,7 @@ impl Transfer {
         let reading = spawn_blocking(move || {
             snapshot.snapshot.stream(|data| block_on(queue.send(data)).map_err(io::Error::other))
         });
+
         let mut limiter = RateLimiter::new(self.transfers.bytes_per_second);
         while let Some(data) = read.recv().await {
             self.transfers.sent_bytes.inc_by(data.len() as u64);
