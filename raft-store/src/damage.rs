@@ -13,7 +13,10 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::{Error, disk::Disk, lsm::table_set::DIR};
+use crate::{
+    Error,
+    disk::{Disk, SSTABLE_DIR as DIR},
+};
 
 const NAME: &str = "damage";
 const PATH: &str = "sorted/damage";

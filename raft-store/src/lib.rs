@@ -25,6 +25,7 @@ pub mod disk;
 mod force_new_cluster;
 mod group;
 mod lsm;
+mod machine;
 mod mutant;
 pub mod platform;
 mod restore;
@@ -48,13 +49,14 @@ pub use cipher::Key;
 pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
 pub use lsm::{Batch, Deferred, KeyRange, Scan, Tables, Traffic, Value, View, checkpoint::CheckpointOptions};
+pub use machine::Machine;
 pub use restore::Restore;
 pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
 pub use store::{ErasedTables, Options, Salvaged, Store, StoreMetrics};
 pub use transfer::{ChunkReader, Export, Inventory, Verifier};
-pub use types::{Machine, Member, Payload, Types};
+pub use types::{Member, Payload, Types};
 pub use wal::{WalOptions, record::RECORD_BYTES_MAX};
 
 /// An error that prevents the store from opening or from continuing.

@@ -25,6 +25,7 @@ mod cache;
 pub(crate) mod checkpoint;
 pub(crate) mod compaction;
 mod merge;
+pub(crate) mod pointer;
 mod scan;
 pub(crate) mod sstable;
 pub(crate) mod table_set;
@@ -52,9 +53,9 @@ pub use batch::Batch;
 pub use scan::Scan;
 pub use view::View;
 
-use scan::Selection;
-use sstable::{KeyHash, SsTable};
-use value_log::{Generation, Pointer, Reader, ValueLog};
+use pointer::Pointer;
+use sstable::{KeyHash, Selection, SsTable};
+use value_log::{Generation, Reader, ValueLog};
 
 use crate::{Error, codec, damage::DamageRecord, types::Types};
 

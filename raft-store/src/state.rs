@@ -22,9 +22,10 @@ use openraft::{
 use crate::{
     group::LogStore,
     lsm::{Batch, Tables, Watermark, checkpoint::Flusher},
+    machine::Machine,
     running_hash::RunningHash,
     snapshot::{Installation, SnapshotData, SnapshotMetrics, Source},
-    types::{Machine, Types},
+    types::Types,
 };
 
 /// A long series of applies yields at this interval, because heartbeats run on the same threads.

@@ -37,14 +37,15 @@ use crate::{
         checkpoint::{CheckpointOptions, Checkpointer, Flusher},
         compaction::{Compactor, Erasures},
         table_set::TableSet,
-        value_log::{self, Databases, ValueLog, sled::SledDatabases},
+        value_log::{self, Databases, ValueLog, ValueLogOptions, sled::SledDatabases},
     },
+    machine::Machine,
     running_hash::{RunningHash, SpanHash},
     scrub::{Scrub, ScrubMetrics},
     snapshot::{SnapshotMetrics, SnapshotWriter},
     state::{self, StateMachine},
     threads::JoinHandle,
-    types::{Machine, Types},
+    types::Types,
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
 };
 
@@ -86,6 +87,12 @@ impl Default for Options {
             key: None,
             scrub_period: Duration::from_secs(24 * 3600),
         }
+    }
+}
+
+impl Options {
+    fn value_log(&self) -> ValueLogOptions {
+        ValueLogOptions { key: self.key, is_separated: self.is_separated, is_boundary: self.is_boundary }
     }
 }
 
@@ -198,7 +205,8 @@ impl Store {
         let damage = Arc::new(DamageRecord::open(disk.clone())?);
         let table_set = Arc::new(TableSet::new(disk.clone(), options.key, damage.clone())?);
         let sstables = table_set.open_all()?;
-        let (value_log, generations) = ValueLog::open(databases, &options, damage.clone(), &sstables)?;
+        let (value_log, generations) =
+            ValueLog::open(databases, options.value_log(), damage.clone(), &sstables)?;
         let version = Version { sstables, generations };
         if let Some(missing) = version.missing_addresses().first() {
             let dir = value_log::DIR;

@@ -1,11 +1,9 @@
-//! The type configuration for openraft, and the interface to the application's state machine.
+//! The type configuration for openraft.
 
 use std::{any::Any, fmt, sync::Arc};
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use crate::lsm::{Batch, KeyRange};
 
 openraft::declare_raft_types!(
     /// The openraft type configuration of all groups.
@@ -77,23 +75,4 @@ impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.peer_address)
     }
-}
-
-/// The application's state machine. Within a group, calls are sequential and in log order.
-pub trait Machine: Send + Sync + 'static {
-    /// Applies one committed entry and returns the reply. The writes to `batch` and the new applied index become
-    /// visible together, and later durable together.
-    ///
-    /// An entry that cannot be applied is a bug: panic, and the group applies nothing more. Raft notices that when the
-    /// next entry is to be applied.
-    fn apply(&self, group: u64, index: u64, term: u64, payload: &Payload, batch: &mut Batch) -> Bytes;
-
-    /// The key ranges of a group, which define the content of its snapshots.
-    fn ranges(&self, group: u64) -> Vec<KeyRange>;
-
-    /// Called after the rows of an entry have become visible.
-    fn applied(&self, _group: u64, _index: u64) {}
-
-    /// Called after a snapshot has replaced the rows of a group.
-    fn restored(&self, _group: u64) {}
 }

@@ -28,6 +28,7 @@ mod balance;
 mod bootstrap;
 mod bounded;
 mod compare;
+mod connection;
 mod failover;
 mod group;
 mod inbox;
@@ -42,6 +43,7 @@ mod snapshot;
 mod step_down;
 mod survey;
 mod timeline;
+mod trust;
 mod wire;
 
 pub use balance::{accepts_leadership, balance, transfer_all_leadership, transfer_leadership_to};
@@ -175,7 +177,7 @@ impl Groups {
     /// Lets this node vote and campaign in all groups.
     pub(crate) fn trust(&self) {
         for group in self.iter() {
-            group.set_trust(recovery::Trust::Full);
+            group.set_trust(trust::Trust::Full);
         }
     }
 
@@ -183,7 +185,7 @@ impl Groups {
     /// in the data directory.
     pub(crate) fn distrust(&self) {
         for group in self.iter() {
-            group.set_trust(recovery::Trust::None);
+            group.set_trust(trust::Trust::None);
         }
         self.recovering.send_replace(Some("recovery has not started yet".to_owned()));
     }
@@ -319,7 +321,7 @@ fn openraft_config(config: &config::Raft) -> Result<openraft::Config, Error> {
         quorum_loss_probe_interval: Some(QUIET_ELECTIONS * config.election_max_ms),
         // Enabled once the node is trusted.
         enable_elect: false,
-        // A member that has lost entries receives them again. `network.rs` detects the loss.
+        // A member that has lost entries receives them again. `connection.rs` detects the loss.
         allow_log_reversion: Some(true),
         backoff: Some("50ms 100ms 200ms ...1s".to_owned()),
         ..openraft::Config::default()

@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{KeyRange, Memtable, Scan, Tables, Value, Write, insert_write, scan::Selection};
+use super::{KeyRange, Memtable, Scan, Tables, Value, Write, insert_write, sstable::Selection};
 
 /// The writes of one log entry. They are visible through the batch at once, and to other readers atomically after the
 /// apply.

@@ -17,9 +17,10 @@ use bytes::Bytes;
 
 use super::{
     Stored, Write,
+    pointer::Pointer,
     sstable::{Properties, SsTable, Writer},
     table_set::NewFile,
-    value_log::{Appended, Appender, Pointer, ValueLog},
+    value_log::{Appended, Appender, ValueLog},
 };
 use crate::Error;
 

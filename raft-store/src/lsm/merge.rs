@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Write,
-    scan::Selection,
-    sstable::{self, Entry, SsTable},
+    sstable::{self, Entry, Selection, SsTable},
 };
 use crate::Error;
 

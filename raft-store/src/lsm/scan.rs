@@ -3,17 +3,12 @@
 //! Each batch is a consistent read, but entries may be applied between two batches; use a [`View`](super::View) for a
 //! point-in-time read. No lock is held during I/O or while the caller processes rows.
 
-use std::{
-    cmp::Ordering,
-    collections::VecDeque,
-    ops::{Bound, Range},
-    sync::Arc,
-};
+use std::{cmp::Ordering, collections::VecDeque, ops::Bound, sync::Arc};
 
 use super::{
     FrozenMemtable, KeyRange, Memtable, Stored, Tables, Value, Write,
     merge::Merge,
-    sstable::{Entry, KeyHash},
+    sstable::{Entry, Selection},
     value_log::Reader,
 };
 use crate::Error;
@@ -40,28 +35,6 @@ pub(crate) struct Row {
     pub(crate) key: Vec<u8>,
     pub(crate) value: Stored,
     pub(crate) sequence: u64,
-}
-
-/// The keys that a scan selects.
-#[derive(Clone)]
-pub(super) struct Selection {
-    pub(super) range: KeyRange,
-    /// If set, every selected key is this prefix followed by a `u64`, so prefix Bloom filters apply.
-    pub(super) prefix: Option<KeyHash>,
-}
-
-impl From<KeyRange> for Selection {
-    fn from(range: KeyRange) -> Selection {
-        Selection { range, prefix: None }
-    }
-}
-
-impl Selection {
-    pub(super) fn numbered(prefix: &[u8], numbers: Range<u64>) -> Selection {
-        let key = |number: u64| [prefix, &number.to_be_bytes()].concat();
-        let range = KeyRange { from: key(numbers.start), to: key(numbers.end) };
-        Selection { range, prefix: Some(KeyHash::of_prefix(prefix)) }
-    }
 }
 
 /// The unread part of a scan.

@@ -20,11 +20,10 @@ use super::{
 use crate::{
     Error, Key,
     damage::DamageRecord,
-    disk::{Disk, DiskFile, encrypted::EncryptedFile},
+    disk::{Disk, DiskFile, SSTABLE_DIR as DIR, encrypted::EncryptedFile},
     mutant::{self, Bug},
 };
 
-pub(crate) const DIR: &str = "sorted";
 const NEW: &str = "new-";
 
 pub(crate) struct TableSet {

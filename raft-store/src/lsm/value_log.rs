@@ -37,65 +37,23 @@ use std::{
 };
 
 use bytes::Bytes;
-use rangemap::RangeSet;
 
 pub(crate) use read_ahead::ReadAhead;
 pub(crate) use writer::{Appended, Appender};
 
-use super::{Version, block, cache::CacheId, sstable::SsTable};
-use crate::{Error, Key, Options, damage::DamageRecord};
+use super::{
+    Version, block,
+    cache::CacheId,
+    pointer::{Addresses, Pointer, count, overlap},
+    sstable::SsTable,
+};
+use crate::{Error, Key, damage::DamageRecord};
 
 pub(crate) const DIR: &str = "history";
 /// The prefix of the name of a generation that is being written.
 const NEW: &str = "new-";
 /// Bytes of a generation that are verified at once.
 const VERIFY_BYTES: u64 = 1 << 20;
-
-/// A set of addresses.
-pub(crate) type Addresses = RangeSet<u64>;
-
-/// The parts of `within` that are in a set, in ascending order.
-pub(crate) fn overlap(set: &Addresses, within: Range<u64>) -> impl Iterator<Item = Range<u64>> {
-    let Range { start, end } = within;
-    set.overlapping(within).map(move |range| range.start.max(start)..range.end.min(end))
-}
-
-/// The number of addresses in some disjoint ranges.
-pub(crate) fn count(ranges: impl IntoIterator<Item = Range<u64>>) -> u64 {
-    ranges.into_iter().map(|range| range.end - range.start).sum()
-}
-
-/// The location and the checksum of a value in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Pointer {
-    pub(crate) address: u64,
-    bytes: u32,
-    crc: u32,
-}
-
-impl Pointer {
-    /// The encoded size.
-    pub(crate) const BYTES: usize = 16;
-
-    pub(crate) fn crc(&self) -> u32 {
-        self.crc
-    }
-
-    pub(crate) fn addresses(&self) -> Range<u64> {
-        self.address..self.address.saturating_add(self.bytes.into())
-    }
-
-    /// `address u64 | bytes u32 | crc32c u32`, little-endian.
-    pub(crate) fn encode(&self) -> [u8; Pointer::BYTES] {
-        (u128::from(self.address) | u128::from(self.bytes) << 64 | u128::from(self.crc) << 96).to_le_bytes()
-    }
-
-    pub(crate) fn decode(encoded: &[u8]) -> Option<Pointer> {
-        let all = u128::from_le_bytes(encoded.try_into().ok()?);
-        let pointer = Pointer { address: all as u64, bytes: (all >> 64) as u32, crc: (all >> 96) as u32 };
-        (!pointer.addresses().is_empty()).then_some(pointer)
-    }
-}
 
 /// A directory of immutable maps from numbers to blocks: [sled databases](sled), or files on a simulated disk.
 pub(crate) trait Databases: Send + Sync + 'static {
@@ -196,13 +154,18 @@ impl Generation {
     }
 }
 
+/// The part of the store's [options](crate::Options) that concerns the value log.
+pub(crate) struct ValueLogOptions {
+    pub(crate) key: Option<Key>,
+    pub(crate) is_separated: fn(&[u8]) -> bool,
+    pub(crate) is_boundary: fn(&[u8], &[u8]) -> bool,
+}
+
 /// The parts of the log that all versions share.
 pub(crate) struct ValueLog {
     id: CacheId,
     databases: Arc<dyn Databases>,
-    key: Option<Key>,
-    is_separated: fn(&[u8]) -> bool,
-    is_boundary: fn(&[u8], &[u8]) -> bool,
+    options: ValueLogOptions,
     damage: Arc<DamageRecord>,
     allocation: Mutex<Allocation>,
     next_new: AtomicU64,
@@ -223,7 +186,7 @@ impl ValueLog {
     /// them.
     pub(crate) fn open(
         databases: Arc<dyn Databases>,
-        options: &Options,
+        options: ValueLogOptions,
         damage: Arc<DamageRecord>,
         sstables: &[Arc<SsTable>],
     ) -> Result<(Arc<ValueLog>, Vec<Arc<Generation>>), Error> {
@@ -244,9 +207,7 @@ impl ValueLog {
             id: CacheId::new(),
             allocation: Mutex::new(Allocation { next: ends.max().unwrap_or(0), ..Allocation::default() }),
             databases,
-            key: options.key,
-            is_separated: options.is_separated,
-            is_boundary: options.is_boundary,
+            options,
             damage,
             next_new: AtomicU64::new(1),
             orphans: Mutex::default(),
@@ -297,12 +258,12 @@ impl ValueLog {
 
     /// Whether the value of a row belongs in the log, unless it is empty.
     pub(crate) fn is_separated(&self, key: &[u8]) -> bool {
-        (self.is_separated)(key)
+        (self.options.is_separated)(key)
     }
 
     /// Whether a separated row is the first or the last of its series.
     pub(crate) fn is_boundary(&self, key: &[u8], value: &[u8]) -> bool {
-        (self.is_boundary)(key, value)
+        (self.options.is_boundary)(key, value)
     }
 
     /// How often a read had to open a database.
@@ -326,14 +287,14 @@ impl ValueLog {
 
     /// Encrypts an encoded block, if the store has a key.
     fn seal(&self, end: u64, encoded: Vec<u8>) -> Result<Vec<u8>, Error> {
-        match self.key {
+        match self.options.key {
             Some(key) => key.seal(&end.to_be_bytes(), &encoded).map_err(Error::io(DIR)),
             None => Ok(encoded),
         }
     }
 
     fn unseal(&self, end: u64, stored: Bytes) -> Option<Block> {
-        let encoded = match self.key {
+        let encoded = match self.options.key {
             Some(key) => key.open(&end.to_be_bytes(), &stored)?.into(),
             None => stored,
         };

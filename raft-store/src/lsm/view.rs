@@ -11,8 +11,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::{
     FrozenMemtable, KeyRange, Stored, Tables, Version, Watermark, Watermarks,
     merge::Merge,
+    pointer::Addresses,
     scan::{Cursor, DiskRows, Row},
-    value_log::{Addresses, ReadAhead, Reader, ValueLog},
+    value_log::{ReadAhead, Reader, ValueLog},
 };
 use crate::Error;
 
@@ -78,7 +79,7 @@ impl View {
         let mut sum = 0_u128;
         while let Some(Row { key, value, sequence }) = rows.next()? {
             let digest = match value {
-                Stored::Separated(pointer) | Stored::Copied(pointer, _) => pointer.crc().into(),
+                Stored::Separated(pointer) | Stored::Copied(pointer, _) => pointer.crc.into(),
                 Stored::Inline(value) if self.value_log().is_separated(&key) => {
                     crc32c(&value.to_bytes()).into()
                 }

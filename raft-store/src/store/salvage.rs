@@ -13,9 +13,10 @@ use crate::{
     disk::Disk,
     lsm::{
         KeyRange, Stored, Value, Version, Write,
+        pointer::{Addresses, Pointer},
         sstable::SsTable,
         table_set::TableSet,
-        value_log::{self, Addresses, Pointer, Reader, ValueLog, gc},
+        value_log::{self, Reader, ValueLog, gc},
     },
     wal::{self, segment},
 };
@@ -47,7 +48,8 @@ pub(super) fn salvage(Files { disk, databases, .. }: &Files, options: &Options) 
 
     let table_set = TableSet::new(disk.clone(), options.key, damage.clone())?;
     let sstables = table_set.open_all()?;
-    let (log, generations) = ValueLog::open(databases.clone(), options, damage.clone(), &sstables)?;
+    let (log, generations) =
+        ValueLog::open(databases.clone(), options.value_log(), damage.clone(), &sstables)?;
     let version = Arc::new(Version { sstables, generations });
 
     let mut bad = Vec::new();

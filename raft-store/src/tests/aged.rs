@@ -9,7 +9,7 @@ use super::support::{Group, Model, World, key, log_id, noise, options, prefix, r
 use crate::{
     Batch, ChunkReader, Export, Key, KeyRange, Machine, Options, Payload, Restore, Store, Value, Verifier,
     disk::Disk as _,
-    lsm::{Stored, value_log::Addresses},
+    lsm::{Stored, pointer::Addresses},
 };
 
 const GROUP: u64 = 1;

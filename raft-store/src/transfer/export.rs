@@ -10,7 +10,8 @@ use super::{
 };
 use crate::lsm::{
     KeyRange, Stored, View,
-    value_log::{self, Addresses, Extent},
+    pointer::{self, Addresses},
+    value_log::Extent,
 };
 
 /// The rows of one group that a stream contains.
@@ -70,7 +71,7 @@ pub(crate) fn export(
 }
 
 fn send_values(view: &View, addresses: Addresses, out: &mut ChunkWriter<'_>) -> io::Result<()> {
-    out.put(&Record::Size(value_log::count(addresses.iter().cloned())))?;
+    out.put(&Record::Size(pointer::count(addresses.iter().cloned())))?;
     let mut values = view.values(addresses);
     while let Some(batch) = values.next()? {
         view.check_open()?;

@@ -8,9 +8,10 @@ use super::chunk::{ChunkReader, Record, damaged};
 use crate::lsm::{
     Stored, Tables, Value, Write,
     builder::TableBuilder,
+    pointer::Pointer,
     sstable::Properties,
     table_set::{NewFile, TableSet},
-    value_log::{Appended, Extent, Pointer},
+    value_log::{Appended, Extent},
 };
 
 /// A stream with more bytes of separated values is corrupt.

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::propose::{Applied, Pending, Proposal, ProposeError};
-use super::recovery::Trust;
+use super::trust::Trust;
 use super::{C, wire};
 use everlog_common::limits::ENTRY_BYTES_MAX;
 use everlog_common::metrics::{Metrics, ShardLabel};

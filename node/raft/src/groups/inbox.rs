@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tonic::{Status, Streaming};
 
-use super::recovery::Trust;
+use super::trust::{RECOVERING, Trust};
 use super::{Group, Groups, compare, observer, snapshot, wire};
 use crate::transport::Inbox;
 
@@ -51,9 +51,6 @@ async fn handle(from: u64, group: Group, body: Body) -> Body {
         Err(why) => Body::Rejected(why),
     }
 }
-
-/// The error with which a recovering member rejects a message.
-pub(super) const RECOVERING: &str = "this node is recovering, and does not vote or accept entries yet";
 
 async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
     let raft = group.raft();

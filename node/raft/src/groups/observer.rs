@@ -15,7 +15,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 
-use super::{C, Group, Groups, recovery::Trust, wire};
+use super::{C, Group, Groups, trust::Trust, wire};
 use crate::transport::{Peers, Priority};
 
 const NOTICE_EVERY: Duration = Duration::from_millis(500);

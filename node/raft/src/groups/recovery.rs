@@ -45,6 +45,7 @@ use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use super::survey::{Obstacle, Survey};
 use super::timeline::{LocalState, OTHER_TIMELINE};
+use super::trust::Trust;
 use super::{C, Error, Group, Groups, wire};
 use crate::data_dir::{DataDir, LossKind};
 use crate::health::{Grade, NodeHealth};
@@ -54,27 +55,6 @@ use machine::{Action, Machine, Promise};
 
 /// Interval between two rounds of the state machine.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-
-/// The rights of a member in a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trust {
-    /// It does not know what it has promised, and takes no part.
-    None,
-    /// It follows, and votes only for logs that end at or after this floor.
-    Above(Option<LogIdOf<C>>),
-    Full,
-}
-
-impl Trust {
-    /// Whether the member may vote for a candidate whose log ends at `last`.
-    pub(super) fn may_elect(&self, last: Option<&LogIdOf<C>>) -> bool {
-        match self {
-            Trust::None => false,
-            Trust::Above(floor) => last >= floor.as_ref(),
-            Trust::Full => true,
-        }
-    }
-}
 
 /// The inputs of [`recover`].
 pub struct Recovery {

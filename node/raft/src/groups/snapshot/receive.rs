@@ -19,8 +19,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Incoming, Transfers, lock};
-use crate::groups::inbox::RECOVERING;
-use crate::groups::recovery::Trust;
+use crate::groups::trust::{RECOVERING, Trust};
 use crate::groups::{C, Group, Groups, wire};
 
 /// Maximum number of snapshots that a node receives concurrently.

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Streaming};
 
 use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, RETAINED_FOR, Transfers};
-use crate::groups::network::Connection;
+use crate::groups::connection::Connection;
 use crate::groups::{C, wire};
 use crate::transport::Priority;
 
@@ -44,13 +44,14 @@ const WARN_AFTER: Duration = Duration::from_secs(30);
 /// acknowledged that, or a higher one.
 pub(in crate::groups) async fn catch_up(
     connection: &mut Connection,
+    transfers: &Arc<Transfers>,
     vote: VoteOf<C>,
     wanted: Option<LogIdOf<C>>,
     bytes: u64,
 ) -> VoteOf<C> {
     let group = connection.group;
     let target = connection.target;
-    let mut catching_up = CatchUp { connection, vote, wanted, bytes, failed: BACKOFF_MIN };
+    let mut catching_up = CatchUp { connection, transfers, vote, wanted, bytes, failed: BACKOFF_MIN };
 
     let began = Instant::now();
     let mut rejected = BACKOFF_MIN;
@@ -75,6 +76,7 @@ pub(in crate::groups) async fn catch_up(
 
 struct CatchUp<'a> {
     connection: &'a mut Connection,
+    transfers: &'a Arc<Transfers>,
     vote: VoteOf<C>,
     wanted: Option<LogIdOf<C>>,
     /// The snapshot's size as far as it is known.
@@ -97,11 +99,12 @@ impl CatchUp<'_> {
 
         let group = self.connection.group;
         let target = self.connection.target;
-        let transfers = self.connection.transfers.clone();
+        let transfers = self.transfers;
         let permit =
             timeout(PROBE_EVERY, transfers.sending.clone().acquire_owned()).await.ok().transpose()?;
         let offer = SnapshotOffer { group, bytes: self.bytes, is_probe: permit.is_none() };
-        let (mut transfer, reply) = timeout(OFFER_TIMEOUT, Transfer::offer(self.connection, offer)).await??;
+        let (mut transfer, reply) =
+            timeout(OFFER_TIMEOUT, Transfer::offer(self.connection, transfers, offer)).await??;
 
         if let Some(position) = self.reached_by_log(&reply).await? {
             drop((permit, transfer));
@@ -144,8 +147,7 @@ impl CatchUp<'_> {
 
     /// Reads the group's whole snapshot, for the mutant that does so before it makes an offer.
     async fn read_snapshot(&self) -> anyhow::Result<()> {
-        let group =
-            self.connection.transfers.group(self.connection.group).context("the group has stopped")?;
+        let group = self.transfers.group(self.connection.group).context("the group has stopped")?;
         let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
         Ok(spawn_blocking(move || snapshot.snapshot.stream(|_| Ok(()))).await??)
     }
@@ -169,7 +171,7 @@ impl CatchUp<'_> {
         let mut previous = Some(position).min(self.wanted);
         loop {
             let next = previous.map_or(0, |previous| previous.index + 1);
-            connection.transfers.retain(connection.group, connection.target, position.index);
+            self.transfers.retain(connection.group, connection.target, position.index);
             let entries = connection.log.limited_get_log_entries(next, end).await?;
             ensure!(
                 entries.first().map_or(end, |entry| entry.log_id.index) == next,
@@ -201,8 +203,12 @@ struct Transfer {
 }
 
 impl Transfer {
-    async fn offer(connection: &Connection, offer: SnapshotOffer) -> anyhow::Result<(Self, SnapshotReply)> {
-        let Connection { group, target, peers, transfers, .. } = connection;
+    async fn offer(
+        connection: &Connection,
+        transfers: &Arc<Transfers>,
+        offer: SnapshotOffer,
+    ) -> anyhow::Result<(Self, SnapshotReply)> {
+        let Connection { group, target, peers, .. } = connection;
         let (chunks, outbound) = mpsc::channel(1);
         chunks.send(SnapshotChunk { offer: Some(offer), ..SnapshotChunk::default() }).await?;
 

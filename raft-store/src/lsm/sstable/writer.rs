@@ -1,0 +1,189 @@
+//! Writing an SSTable: divides the rows into blocks, and builds the index and the filters.
+
+use std::sync::{Arc, atomic::AtomicBool};
+
+use super::{
+    BLOCK_BYTES, CHUNK_BYTES, FILTER_HASHES, FLAG_BITS, HUGE_ROW_BYTES, IS_NEW, IS_POINTER, Index,
+    Properties, SsTable, damaged,
+    filter::{Filter, Hashes},
+};
+use crate::{
+    Error,
+    disk::{DiskFile, SYNC_EVERY_BYTES},
+    lsm::{
+        Stored, Write, block,
+        cache::CacheId,
+        pointer::{Addresses, Pointer},
+    },
+};
+
+/// Writes a table into an empty file.
+pub(crate) struct Writer {
+    name: String,
+    file: Arc<dyn DiskFile>,
+    /// The number of bytes written to the file. `chunk` buffers the bytes that follow.
+    at: u64,
+    chunk: Vec<u8>,
+    synced_to: u64,
+    block: Vec<u8>,
+    last_key: Vec<u8>,
+    references: Addresses,
+    hashes: Hashes,
+    filter_from: usize,
+    rows: u64,
+    tombstones: u64,
+    index: Index,
+    filters: Vec<(u32, Filter)>,
+}
+
+impl Writer {
+    pub(crate) fn new(name: String, file: Arc<dyn DiskFile>) -> Writer {
+        let index = Index { offsets: vec![0], ..Index::default() };
+        Writer {
+            name,
+            file,
+            at: 0,
+            chunk: Vec::new(),
+            synced_to: 0,
+            block: Vec::with_capacity(BLOCK_BYTES),
+            last_key: Vec::new(),
+            references: Addresses::new(),
+            hashes: Hashes::default(),
+            filter_from: 0,
+            rows: 0,
+            tombstones: 0,
+            index,
+            filters: Vec::new(),
+        }
+    }
+
+    /// Appends a row. Keys must be strictly ascending.
+    pub(crate) fn put(&mut self, key: &[u8], write: &Write<Stored>) -> Result<(), Error> {
+        if self.rows > 0 && key <= &self.last_key[..] {
+            return Err(damaged(&self.name, "rows are out of order"));
+        }
+
+        let tag = |bytes: usize| (bytes + 1) << FLAG_BITS | if write.is_new { IS_NEW } else { 0 };
+        let sequence = write.sequence.to_le_bytes();
+        let (pointer, copy) = match &write.value {
+            None => return self.put_encoded(key, 0, &[]),
+            Some(Stored::Inline(value)) => {
+                let value = value.to_bytes();
+                return self.put_encoded(key, tag(value.len()), &[&value, &sequence]);
+            }
+            Some(Stored::Separated(pointer)) => (pointer, &[][..]),
+            Some(Stored::Copied(pointer, copy)) => (pointer, &copy[..]),
+        };
+        self.references.insert(pointer.addresses());
+        self.put_encoded(
+            key,
+            tag(Pointer::BYTES + copy.len()) | IS_POINTER,
+            &[&pointer.encode(), copy, &sequence],
+        )
+    }
+
+    fn put_encoded(&mut self, key: &[u8], tag: usize, fields: &[&[u8]]) -> Result<(), Error> {
+        let bytes = key.len() + fields.iter().map(|field| field.len()).sum::<usize>();
+        if self.index.blocks() == 0 {
+            self.index.begin_block(&[]);
+        }
+
+        // A large row gets its own block, so that lookups of its small neighbours do not read it.
+        if bytes >= HUGE_ROW_BYTES || (bytes >= BLOCK_BYTES && !self.block.is_empty()) {
+            self.end_block()?;
+        }
+        if !self.index.has_open_block() {
+            let lower_bound = if bytes >= HUGE_ROW_BYTES { key } else { separator(&self.last_key, key) };
+            self.index.begin_block(lower_bound);
+        }
+
+        self.block.extend_from_slice(&(key.len() as u32).to_le_bytes());
+        self.block.extend_from_slice(key);
+        self.block.extend_from_slice(&(tag as u32).to_le_bytes());
+        for field in fields {
+            self.block.extend_from_slice(field);
+        }
+
+        self.hashes.add(key);
+        self.rows += 1;
+        self.tombstones += u64::from(tag == 0);
+        key.clone_into(&mut self.last_key);
+
+        if self.block.len() >= BLOCK_BYTES {
+            self.end_block()?;
+        }
+        if bytes >= HUGE_ROW_BYTES {
+            self.index.begin_block(&[key, &[0]].concat());
+        }
+        Ok(())
+    }
+
+    fn end_block(&mut self) -> Result<(), Error> {
+        if !self.index.has_open_block() {
+            return Ok(());
+        }
+
+        if !self.block.is_empty() {
+            block::encode(&self.block, &mut self.chunk);
+            self.block.clear();
+        }
+        self.index.offsets.push(self.at + self.chunk.len() as u64);
+
+        if self.hashes.len() >= FILTER_HASHES {
+            self.end_filter();
+        }
+        if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
+    }
+
+    fn end_filter(&mut self) {
+        self.filters.push((self.filter_from as u32, self.hashes.take()));
+        self.filter_from = self.index.blocks();
+    }
+
+    fn write_chunk(&mut self) -> Result<(), Error> {
+        let failed = |error| Error::io(self.name.clone())(error);
+        self.file.write_at(self.at, &self.chunk).map_err(failed)?;
+        self.at += self.chunk.len() as u64;
+        self.chunk.clear();
+
+        if self.at - self.synced_to >= SYNC_EVERY_BYTES {
+            self.file.sync_data().map_err(failed)?;
+            self.synced_to = self.at;
+        }
+        Ok(())
+    }
+
+    /// Writes the meta block and the footer. The file is then complete, but not yet durable.
+    pub(crate) fn finish(mut self, properties: Properties) -> Result<SsTable, Error> {
+        self.end_block()?;
+        if self.hashes.len() > 0 {
+            self.end_filter();
+        }
+        self.write_chunk()?;
+        assert_eq!(self.index.offsets.len(), self.index.blocks() + 1, "every block has an end");
+        assert_eq!(self.index.offsets.last(), Some(&self.at), "the last block ends where the file does");
+
+        let mut table = SsTable {
+            id: CacheId::new(),
+            name: self.name,
+            file: self.file,
+            properties,
+            rows: self.rows,
+            tombstones: self.tombstones,
+            bytes: 0,
+            index: self.index,
+            filters: self.filters,
+            references: self.references,
+            damage: None,
+            is_damaged: AtomicBool::new(false),
+        };
+        table.write_meta_block()?;
+        Ok(table)
+    }
+}
+
+/// The shortest prefix of `key` that is greater than `last`.
+fn separator<'a>(last: &[u8], key: &'a [u8]) -> &'a [u8] {
+    let common = last.iter().zip(key).take_while(|(last, key)| last == key).count();
+    &key[..(common + 1).min(key.len())]
+}
