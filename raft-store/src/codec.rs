@@ -12,7 +12,7 @@ use openraft::{
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    Key,
+    Key, metadata,
     types::{Payload, Types},
     wal::record::Head,
 };
@@ -74,7 +74,7 @@ pub(crate) fn encode_entry(
         }
         EntryPayload::Membership(membership) => {
             put(MEMBERSHIP);
-            options().serialize_into(out, membership).map_err(malformed)?;
+            options().serialize_into(out, &metadata::Membership::from(membership)).map_err(malformed)?;
         }
     }
     Ok(())
@@ -96,7 +96,10 @@ pub(crate) fn decode_entry(head: &Head, body: &[u8], key: Option<Key>) -> Result
             ))
         }
         NORMAL if key.is_none() => EntryPayload::Normal(Payload::new(Bytes::copy_from_slice(rest))),
-        MEMBERSHIP => EntryPayload::Membership(options().deserialize(rest).map_err(malformed)?),
+        MEMBERSHIP => {
+            let membership: metadata::Membership = options().deserialize(rest).map_err(malformed)?;
+            EntryPayload::Membership(membership.try_into().map_err(malformed)?)
+        }
         _ => return Err(Error::Malformed(format!("unknown entry kind {kind}"))),
     };
     Ok(EntryOf::<Types> { log_id: LogIdOf::<Types> { leader_id, index: head.index }, payload })
@@ -115,7 +118,7 @@ fn versioned(bytes: &[u8]) -> Result<&[u8], Error> {
     }
 }
 
-fn malformed(error: bincode::Error) -> Error {
+fn malformed(error: impl std::error::Error) -> Error {
     Error::Malformed(error.to_string())
 }
 
@@ -167,8 +170,8 @@ mod tests {
         }
         // The values stored in vote records, purge records and watermarks.
         let vote = VoteOf::<Types>::new_committed(3, 2);
-        bodies.push(encode(&vote).expect("it encodes"));
-        bodies.push(encode(&Some(log_id)).expect("it encodes"));
+        bodies.push(encode(&metadata::Vote::from(vote)).expect("it encodes"));
+        bodies.push(encode(&Some(metadata::LogId::from(log_id))).expect("it encodes"));
 
         let golden = check("bodies-1.bin", &bincode::serialize(&bodies).expect("it encodes"));
         let bodies: Vec<Vec<u8>> = bincode::deserialize(&golden).expect("a list");
@@ -176,8 +179,9 @@ mod tests {
             let entry = EntryOf::<Types> { log_id, payload };
             assert_eq!(decode_entry(&head, body, None).expect("it decodes"), entry);
         }
-        assert_eq!(decode::<VoteOf<Types>>(&bodies[3]).expect("it decodes"), vote);
-        assert_eq!(decode::<Option<LogIdOf<Types>>>(&bodies[4]).expect("it decodes"), Some(log_id));
+        assert_eq!(VoteOf::<Types>::from(decode::<metadata::Vote>(&bodies[3]).expect("it decodes")), vote);
+        let decoded: Option<metadata::LogId> = decode(&bodies[4]).expect("it decodes");
+        assert_eq!(decoded.map(LogIdOf::<Types>::from), Some(log_id));
     }
 
     #[test]

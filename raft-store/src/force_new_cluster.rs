@@ -36,7 +36,7 @@ impl StateMachine {
     /// Replaces the group's rows with those of another store. Call [`apply_log`](Self::apply_log) on both first.
     pub async fn copy_from(&mut self, other: &mut StateMachine) -> io::Result<()> {
         let theirs = other.get_current_snapshot().await?.ok_or(io::ErrorKind::NotFound)?;
-        self.install_snapshot(&self.meta(), theirs.snapshot).await
+        self.install_snapshot(&self.watermark.meta(), theirs.snapshot).await
     }
 
     /// Applies the rest of the log, committed or not: any entry of it may have been acknowledged.

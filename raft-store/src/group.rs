@@ -29,6 +29,7 @@ use openraft::{
 use crate::{
     Error, Key,
     codec::{decode, decode_entry, encode, encode_entry},
+    metadata::{LogId, Vote},
     types::Types,
     wal::{
         Batch, Location, Recovered, Wal,
@@ -76,14 +77,14 @@ impl LogStore {
         key: Option<Key>,
     ) -> Result<LogStore, Error> {
         let damaged = |error: crate::codec::Error| Error::Damaged { group, what: error.to_string() };
+        let log_id = |(_, body): &(u64, Vec<u8>)| decode::<LogId>(body).map(LogIdOf::<Types>::from);
         let meta = &recovered.meta;
-        let purged_id: Option<LogIdOf<Types>> =
-            meta.purged.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
-        let committed: Option<LogIdOf<Types>> =
-            meta.committed.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
+        let purged_id = meta.purged.as_ref().map(log_id).transpose().map_err(damaged)?;
+        let committed = meta.committed.as_ref().map(log_id).transpose().map_err(damaged)?;
+        let vote = meta.vote.as_deref().map(decode::<Vote>).transpose().map_err(damaged)?;
 
         let log = GroupLog {
-            vote: meta.vote.as_deref().map(decode).transpose().map_err(damaged)?,
+            vote: vote.map(Into::into),
             hinted: committed.map_or(0, |log_id| log_id.index),
             committed,
             purged: purged_id,
@@ -230,7 +231,7 @@ impl LogStore {
         let Some(committed) = log.committed else { return Ok(()) };
         let is_due = committed.index >= log.hinted + COMMITTED_HINT_EVERY;
         if is_due && log.last.is_some_and(|last| committed.index <= last.index) {
-            let body = encode(&committed)?;
+            let body = encode(&LogId::from(committed))?;
             let head = self.head(Kind::Committed, committed.leader_id.term, committed.index);
             batch.put(&head, |out| out.extend_from_slice(&body));
             log.hinted = committed.index;
@@ -369,7 +370,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> Result<(), io::Error> {
-        let body = encode(vote)?;
+        let body = encode(&Vote::from(*vote))?;
 
         let (sender, durable) = tokio::sync::oneshot::channel();
         {
@@ -458,7 +459,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     /// Does not wait for durability. Entries that reappear after a power cut are purged again.
     async fn purge(&mut self, log_id: LogIdOf<Types>) -> Result<(), io::Error> {
-        let body = encode(&log_id)?;
+        let body = encode(&LogId::from(log_id))?;
         let mut log = self.lock();
         if log.purged.is_some_and(|purged| purged.index >= log_id.index) {
             return Ok(());

@@ -26,6 +26,7 @@ mod force_new_cluster;
 mod group;
 mod lsm;
 mod machine;
+pub mod metadata;
 mod mutant;
 pub mod platform;
 mod restore;

@@ -47,7 +47,8 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::type_config::alias::{LogIdOf, StoredMembershipOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
+use serde::{Deserialize, Serialize};
 
 pub use batch::Batch;
 pub use scan::Scan;
@@ -57,7 +58,7 @@ use pointer::Pointer;
 use sstable::{KeyHash, Selection, SsTable};
 use value_log::{Generation, Reader, ValueLog};
 
-use crate::{Error, codec, damage::DamageRecord, types::Types};
+use crate::{Error, codec, damage::DamageRecord, metadata::Position, types::Types};
 
 /// A row's value.
 #[derive(Clone)]
@@ -182,23 +183,44 @@ impl Watermark {
         self.applied.map(|applied| applied.index)
     }
 
+    pub(crate) fn meta(&self) -> SnapshotMetaOf<Types> {
+        SnapshotMetaOf::<Types> { last_log_id: self.applied, last_membership: (*self.membership).clone() }
+    }
+
     pub(crate) fn encode(&self) -> Result<Bytes, Error> {
-        let encoded = codec::encode(&(
-            self.applied,
-            &*self.membership,
-            self.installed,
-            self.is_metadata_only,
-            self.sequence,
-        ));
-        encoded.map(Bytes::from).map_err(|error| Error::Tables(error.to_string()))
+        let stored = StoredWatermark {
+            position: Position::from(&self.meta()),
+            installed: self.installed,
+            is_metadata_only: self.is_metadata_only,
+            sequence: self.sequence,
+        };
+        codec::encode(&stored).map(Bytes::from).map_err(|error| Error::Tables(error.to_string()))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Watermark, Error> {
-        let unreadable = |error| Error::Tables(format!("cannot decode a group's applied index: {error}"));
-        let (applied, membership, installed, is_metadata_only, sequence) =
-            codec::decode(bytes).map_err(unreadable)?;
-        Ok(Watermark { applied, membership: Arc::new(membership), installed, is_metadata_only, sequence })
+        fn unreadable(error: impl std::error::Error) -> Error {
+            Error::Tables(format!("cannot decode a group's applied index: {error}"))
+        }
+
+        let stored: StoredWatermark = codec::decode(bytes).map_err(unreadable)?;
+        let meta = SnapshotMetaOf::<Types>::try_from(stored.position).map_err(unreadable)?;
+        Ok(Watermark {
+            applied: meta.last_log_id,
+            membership: Arc::new(meta.last_membership),
+            installed: stored.installed,
+            is_metadata_only: stored.is_metadata_only,
+            sequence: stored.sequence,
+        })
     }
+}
+
+/// The format of a [`Watermark`] in an SSTable.
+#[derive(Serialize, Deserialize)]
+struct StoredWatermark {
+    position: Position,
+    installed: Option<u64>,
+    is_metadata_only: bool,
+    sequence: u64,
 }
 
 pub(crate) type Watermarks = BTreeMap<u64, Watermark>;

@@ -45,19 +45,6 @@ pub struct StateMachine {
     pub(crate) snapshot: Arc<AtomicU64>,
 }
 
-impl StateMachine {
-    pub(crate) fn meta(&self) -> SnapshotMetaOf<Types> {
-        meta(&self.watermark)
-    }
-}
-
-pub(crate) fn meta(watermark: &Watermark) -> SnapshotMetaOf<Types> {
-    SnapshotMetaOf::<Types> {
-        last_log_id: watermark.applied,
-        last_membership: (*watermark.membership).clone(),
-    }
-}
-
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = SnapshotBuilder;
@@ -164,7 +151,7 @@ impl RaftStateMachine<Types> for StateMachine {
         }
         if self.watermark.is_metadata_only {
             return Ok(Some(SnapshotOf::<Types, _> {
-                meta: self.meta(),
+                meta: self.watermark.meta(),
                 snapshot: SnapshotData::metadata_only(),
             }));
         }
@@ -175,7 +162,7 @@ impl RaftStateMachine<Types> for StateMachine {
             ranges: self.machine.ranges(self.group),
             metrics: self.metrics.clone(),
         });
-        Ok(Some(SnapshotOf::<Types, _> { meta: self.meta(), snapshot }))
+        Ok(Some(SnapshotOf::<Types, _> { meta: self.watermark.meta(), snapshot }))
     }
 }
 
@@ -216,6 +203,6 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             }
         };
         self.snapshot.store(watermark.index().unwrap_or_default(), Ordering::Relaxed);
-        Ok(SnapshotOf::<Types, _> { meta: meta(&watermark), snapshot: SnapshotData::unreadable() })
+        Ok(SnapshotOf::<Types, _> { meta: watermark.meta(), snapshot: SnapshotData::unreadable() })
     }
 }

@@ -43,7 +43,7 @@ use crate::{
     running_hash::{RunningHash, SpanHash},
     scrub::{Scrub, ScrubMetrics},
     snapshot::{SnapshotMetrics, SnapshotWriter},
-    state::{self, StateMachine},
+    state::StateMachine,
     threads::JoinHandle,
     types::Types,
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
@@ -342,7 +342,7 @@ impl Store {
 
     /// The last entry that a group has applied, and its members at that entry.
     pub fn position(&self, group: u64) -> SnapshotMetaOf<Types> {
-        state::meta(&self.inner.tables.watermark(group).unwrap_or_default())
+        self.inner.tables.watermark(group).unwrap_or_default().meta()
     }
 
     /// The hashes of a group's writes from span `since` on, for comparison with other members.

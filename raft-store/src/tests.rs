@@ -10,6 +10,6 @@ mod power_cut;
 mod recycling;
 mod snapshots;
 mod suite;
-mod support;
+pub(crate) mod support;
 mod value_log;
 mod watched;

@@ -3,11 +3,10 @@
 use std::{any::Any, fmt, sync::Arc};
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
     /// The openraft type configuration of all groups.
-    #[derive(Serialize, Deserialize)]
     pub Types:
         D = Payload,
         R = Bytes,
@@ -50,19 +49,6 @@ impl PartialEq for Payload {
 }
 
 impl Eq for Payload {}
-
-impl Serialize for Payload {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_bytes(&self.bytes)
-    }
-}
-
-impl<'de> Deserialize<'de> for Payload {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Payload, D::Error> {
-        let bytes = serde_bytes::ByteBuf::deserialize(deserializer)?;
-        Ok(Payload::new(bytes.into_vec()))
-    }
-}
 
 /// The addresses of a group member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -78,7 +78,7 @@ fn reading_ahead_of_the_state_machine_does_not_load_the_backlog() {
         let entries = stream::iter(read_ahead.into_iter().map(|entry| Ok((entry, None))));
         group.state.apply(entries).await.expect("it applies");
         assert_eq!(rows(&store, 3), expected_rows(3, payloads.iter().map(Vec::as_slice)));
-        assert_eq!(group.state.meta().last_log_id, Some(log_id(1, 39)));
+        assert_eq!(group.state.watermark.meta().last_log_id, Some(log_id(1, 39)));
     });
 }
 

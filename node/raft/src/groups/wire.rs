@@ -1,19 +1,20 @@
 //! Conversions between openraft's types and the wire format.
 //!
-//! The messages are our own (`cluster.proto`), but a membership and the metadata of a snapshot travel as bincode of
-//! openraft's types. The payload of a received entry is not copied: it stays a slice of its frame.
+//! The messages are those of `cluster.proto`. A membership and the position of a snapshot travel in them as bincode of
+//! the structs that the store writes. The payload of a received entry is not copied: it stays a slice of its frame.
 
 use bytes::Bytes;
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
-use everlog_raft_store::{Member, Payload};
+use everlog_raft_store::Payload;
+use everlog_raft_store::metadata::{InvalidMembership, Membership, Position};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{EntryOf, LeaderIdOf, LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::vote::{RaftLeaderId as _, RaftVote as _};
-use openraft::{EntryPayload, LogId, Membership};
+use openraft::{EntryPayload, LogId};
 
 use super::C;
 
@@ -24,6 +25,8 @@ pub(super) enum Error {
     Missing(&'static str),
     #[error("cannot decode a message from another node: {0}")]
     Malformed(#[from] bincode::Error),
+    #[error("cannot accept a message from another node: {0}")]
+    Invalid(#[from] InvalidMembership),
 }
 
 pub(super) fn leader_id(term: u64, node: u64) -> openraft::type_config::alias::CommittedLeaderIdOf<C> {
@@ -96,7 +99,9 @@ fn entry(entry: EntryOf<C>) -> Result<proto::Entry, Error> {
     let payload = match entry.payload {
         EntryPayload::Blank => Wire::Blank(true),
         EntryPayload::Normal(payload) => Wire::Normal(payload.bytes),
-        EntryPayload::Membership(membership) => Wire::Membership(bincode::serialize(&membership)?.into()),
+        EntryPayload::Membership(membership) => {
+            Wire::Membership(bincode::serialize(&Membership::from(&membership))?.into())
+        }
     };
     Ok(proto::Entry { log_id: Some(log_id(&entry.log_id)), payload: Some(payload) })
 }
@@ -107,7 +112,7 @@ fn parse_entry(entry: proto::Entry) -> Result<EntryOf<C>, Error> {
         Wire::Blank(_) => EntryPayload::Blank,
         Wire::Normal(bytes) => EntryPayload::Normal(Payload::new(bytes)),
         Wire::Membership(bytes) => {
-            EntryPayload::Membership(bincode::deserialize::<Membership<u64, Member>>(&bytes)?)
+            EntryPayload::Membership(bincode::deserialize::<Membership>(&bytes)?.try_into()?)
         }
     };
     let log_id = entry.log_id.map(parse_log_id).ok_or(Error::Missing("entry.log_id"))?;
@@ -214,12 +219,14 @@ pub(super) fn snapshot_header(
     from: &VoteOf<C>,
     meta: &SnapshotMetaOf<C>,
 ) -> Result<proto::SnapshotHeader, Error> {
-    Ok(proto::SnapshotHeader { vote: Some(vote(from)), meta: Bytes::from(bincode::serialize(meta)?) })
+    let position = bincode::serialize(&Position::from(meta))?;
+    Ok(proto::SnapshotHeader { vote: Some(vote(from)), meta: Bytes::from(position) })
 }
 
 pub(super) fn parse_snapshot_header(
     header: Option<proto::SnapshotHeader>,
 ) -> Result<(VoteOf<C>, SnapshotMetaOf<C>), Error> {
     let header = header.ok_or(Error::Missing("header"))?;
-    Ok((parse_vote(header.vote)?, bincode::deserialize(&header.meta)?))
+    let position: Position = bincode::deserialize(&header.meta)?;
+    Ok((parse_vote(header.vote)?, position.try_into()?))
 }
