@@ -19,8 +19,8 @@ use crate::{
 };
 
 const NAME: &str = "damage";
-const PATH: &str = "sorted/damage";
-const NEW_PATH: &str = "sorted/new-damage";
+const PATH: &str = "sstables/damage";
+const NEW_PATH: &str = "sstables/new-damage";
 
 /// One instance of damage.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -25,7 +25,7 @@ pub(crate) mod watched;
 pub use data::{DataDisk, Space, at};
 
 /// The directory of the SSTables and of the damage record.
-pub(crate) const SSTABLE_DIR: &str = "sorted";
+pub(crate) const SSTABLE_DIR: &str = "sstables";
 
 /// Background writers sync after this many bytes, so that a log sync on the same disk never queues after more.
 pub(crate) const SYNC_EVERY_BYTES: u64 = 1 << 20;

@@ -35,9 +35,9 @@ const ERASED_FILE: &str = "erased";
 const LOCK_FILE: &str = "node.lock";
 /// The format version of everything in the directory. Until the first tagged release, each new layout of an entry, row
 /// or file raises it. After that, a new layout gets a feature level instead; see `docs/internals/formats.md`.
-pub const FORMAT_VERSION: u32 = 15;
+pub const FORMAT_VERSION: u32 = 16;
 /// The subdirectories of the store, which are quarantined when it is damaged.
-const STORE_DIRS: [&str; 3] = ["log", "sorted", "history"];
+const STORE_DIRS: [&str; 3] = ["log", "sstables", "history"];
 /// The quarantine directory while it is incomplete.
 const QUARANTINE_NEW: &str = "damaged-new";
 
@@ -91,16 +91,15 @@ struct Identity {
     initialized: bool,
     shards: u64,
     /// See [`DataDisk::fingerprint`]. A different value means that the directory is a copy, possibly an old one.
-    #[serde(rename = "place")]
     fingerprint: Option<String>,
     /// Set from a possible loss of state until the node has recovered.
     recovering: Option<Loss>,
     #[serde(default)]
     timeline: Timeline,
     /// The latest incarnation of this node, and of each other node.
-    #[serde(default, rename = "start")]
+    #[serde(default)]
     incarnation: Incarnation,
-    #[serde(default, rename = "other_starts")]
+    #[serde(default)]
     other_incarnations: BTreeMap<u64, Incarnation>,
     /// The node id and the shard count come from the cluster, not from the configuration.
     joined: bool,
@@ -109,7 +108,6 @@ struct Identity {
     /// Nodes that were removed permanently. This overrides the configuration.
     removed: BTreeSet<u64>,
     /// A new cluster is being forced from this directory. No node may run on it meanwhile.
-    #[serde(rename = "refounding")]
     is_forcing_new_cluster: bool,
     /// The highest feature level of the cluster that this node knows of.
     feature_level: u32,
@@ -699,7 +697,7 @@ mod tests {
     /// Every build of this format version reads this file, and rejects unknown fields in it.
     #[test]
     fn the_identity_file_matches_its_golden_file() {
-        const GOLDEN: &str = include_str!("../golden/identity-15.json");
+        const GOLDEN: &str = include_str!("../golden/identity-16.json");
         let incarnation = |number, token: &str, before: &str| Incarnation {
             number,
             token: token.to_owned(),
@@ -714,7 +712,7 @@ mod tests {
             cluster_id: Some("cluster".to_owned()),
             initialized: true,
             shards: 16,
-            fingerprint: Some("place".to_owned()),
+            fingerprint: Some("fingerprint".to_owned()),
             recovering: Some(Loss {
                 kind: LossKind::Copied,
                 why: "reason".to_owned(),

@@ -102,7 +102,7 @@ impl Opening<'_> {
     async fn try_open(&self, others: &[u64], allow_tail_loss: bool) -> anyhow::Result<(Arc<Store>, Groups)> {
         let config = self.config;
         if mutant::is(Mutant::DamageForgotten) {
-            let _ = disk::at(&config.data_dir).remove("sorted/damage");
+            let _ = disk::at(&config.data_dir).remove("sstables/damage");
         }
         let store = Arc::new(open_store(config, self.dir, &config.data_dir, allow_tail_loss).await?);
         let applied = |shard| store.position(shard).last_log_id.map_or(0, |last| last.index);

@@ -1,4 +1,4 @@
-//! The set of SSTable files in the directory `sorted`.
+//! The set of SSTable files in the directory `sstables`.
 //!
 //! There is no manifest. The name of a table is the range of checkpoint numbers that it covers, and a table is
 //! committed by an atomic rename. Invariant: the live tables cover consecutive ranges, starting at 1. Recovery

@@ -135,7 +135,7 @@ impl Node {
     fn dirs_with(&self, secret: &[u8]) -> Vec<&'static str> {
         let disk = self.world.disk.copy(0);
         let has = |name: String| disk.content(&name).windows(secret.len()).any(|part| part == secret);
-        let mut dirs = vec!["history", "log", "sorted"];
+        let mut dirs = vec!["history", "log", "sstables"];
         dirs.retain(|dir| disk.list(dir).unwrap().iter().any(|name| has(format!("{dir}/{name}"))));
         dirs
     }
@@ -188,7 +188,7 @@ fn a_series_has_few_pieces_at_any_age_and_in_every_copy() {
 
             node.compact().await;
             node.assert_cheap(&values, "compacted");
-            let has_copy = node.dirs_with(&values[15][..16]).contains(&"sorted");
+            let has_copy = node.dirs_with(&values[15][..16]).contains(&"sstables");
             assert_eq!(has_copy, !is_closed, "only an open series keeps copies");
         });
     }
@@ -203,7 +203,7 @@ fn a_series_within_two_checkpoints_is_never_copied() {
         node.write("aged", 2, &noise(2, 100)).await;
         node.age(3, END).await;
         for number in 0..3 {
-            assert!(!node.dirs_with(&noise(number, 16)).contains(&"sorted"));
+            assert!(!node.dirs_with(&noise(number, 16)).contains(&"sstables"));
         }
     });
 }
@@ -323,7 +323,7 @@ fn an_erasure_removes_deleted_values_from_every_file() {
         }
         node.write("deleted", 0, b"").await;
         let deletion = node.group.applied().await.unwrap();
-        assert_eq!(node.dirs_with(&secret), ["history", "log", "sorted"]);
+        assert_eq!(node.dirs_with(&secret), ["history", "log", "sstables"]);
 
         let erased = node.store.erase_tables().await.unwrap();
         assert_eq!(node.dirs_with(&secret), ["log"]);

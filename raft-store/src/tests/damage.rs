@@ -30,9 +30,9 @@ async fn with_a_table() -> (World, String) {
     }
     group.apply(0, ENTRIES).await.expect("it applies");
     store.close().expect("it closes");
-    let names = world.disk.list("sorted").expect("names");
+    let names = world.disk.list("sstables").expect("names");
     let name = names.iter().find(|name| name.starts_with('0')).expect("a table");
-    (world, format!("sorted/{name}"))
+    (world, format!("sstables/{name}"))
 }
 
 fn flip_the_middle(world: &World, name: &str) {

@@ -57,10 +57,10 @@ fn the_sender_of_a_snapshot_writes_nothing() {
         let world = World::new(1);
         let (store, mut from) = applied(&world, &payloads("new", 50)).await;
         store.tables().checkpoint().expect("a checkpoint");
-        let (sent, before) = (snapshot(&mut from).await, world.disk.list("sorted").expect("names"));
+        let (sent, before) = (snapshot(&mut from).await, world.disk.list("sstables").expect("names"));
         assert!(sent.snapshot.estimated_bytes() > 0);
         let streamed = sent.snapshot.stream(|_| {
-            assert_eq!(world.disk.list("sorted")?, before);
+            assert_eq!(world.disk.list("sstables")?, before);
             Ok(())
         });
         streamed.expect("it is read");
@@ -102,7 +102,7 @@ fn an_installed_snapshot_replaces_the_rows_and_survives_a_restart() {
         assert_eq!((to.applied().await, rows(&store, 3)), (Some(79), model(&new)));
         to.apply(80, 81).await.expect("it applies");
         assert_eq!(rows(&store, 3), model(&[new, vec![b"next".to_vec()]].concat()));
-        let files = world.disk.list("sorted").expect("names");
+        let files = world.disk.list("sstables").expect("names");
         assert!(files.iter().all(|name| !name.starts_with("new")), "temporary files are deleted: {files:?}");
     });
 }
@@ -269,8 +269,8 @@ fn a_group_that_lost_its_rows_is_rejected() {
             group.append_durably(30, b"one more").await;
         }
         let world = world.cut();
-        for name in world.disk.list("sorted").expect("names") {
-            world.disk.replace(&format!("sorted/{name}"), None);
+        for name in world.disk.list("sstables").expect("names") {
+            world.disk.replace(&format!("sstables/{name}"), None);
         }
         let store = world.open().expect("it opens");
         assert!(matches!(
@@ -323,7 +323,7 @@ fn encrypted_stores_exchange_a_group_and_their_files_show_nothing_of_it() {
                 Group::open(&to, 3).unwrap().state.install_snapshot(&sent.meta, data).await.unwrap();
             }
             assert_eq!((shows(&first, "log"), shows(&second, "history")), (here.is_none(), there.is_none()));
-            assert_eq!(holds(&second, "sorted", b"entry/"), there.is_none());
+            assert_eq!(holds(&second, "sstables", b"entry/"), there.is_none());
             let second = second.cut();
             assert!(second.open_with(keyed(Some(9))).is_err());
             assert_eq!(rows(&second.open_with(keyed(there)).unwrap(), 3), model(&payloads));

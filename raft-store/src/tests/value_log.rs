@@ -254,8 +254,8 @@ fn a_missing_generation_keeps_the_store_from_opening() {
 fn generations_outlive_a_start_without_their_sstables() {
     run(async {
         let world = with_generations(1).await;
-        for name in world.disk.list("sorted").expect("names") {
-            world.disk.replace(&format!("sorted/{name}"), None);
+        for name in world.disk.list("sstables").expect("names") {
+            world.disk.replace(&format!("sstables/{name}"), None);
         }
         let store = world.open().expect("only a group knows that it lacks rows");
         assert_eq!(generations(&world).len(), 4);
@@ -330,7 +330,7 @@ fn a_golden_generation_is_readable() {
         let written = World::new(1);
         let store = written.open().expect("it opens");
         change(&store, &mut group(&store), '+', 0..1).await;
-        let sstable = format!("sorted/{0:016x}-{0:016x}", 1);
+        let sstable = format!("sstables/{0:016x}-{0:016x}", 1);
         let files =
             [sstable, generations(&written).remove(0)].map(|name| (written.disk.content(&name), name));
         let golden = super::golden::read("value-log-2.bin", &bincode::serialize(&files).expect("it encodes"));

@@ -26,7 +26,7 @@ pub const ENTRIES: u64 = 120;
 /// Entries that are applied. Each wrote one row, and the rows fill several blocks of one SSTable.
 pub const APPLIED: u64 = 100;
 pub const LOG_DIR: &str = "log";
-pub const SSTABLE_DIR: &str = "sorted";
+pub const SSTABLE_DIR: &str = "sstables";
 
 pub static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a runtime"));
 

@@ -180,7 +180,7 @@ async fn exchange(machine: &Machine, other: impl FnOnce(&SimDisk) -> SimDisk) ->
 
 /// Selects a byte of the store that is in use.
 fn stored_byte(disk: &SimDisk, random: &mut StdRng) -> Option<(String, u64)> {
-    let dir = ["log", "sorted", "sorted", "history"].choose(random)?;
+    let dir = ["log", "sstables", "sstables", "history"].choose(random)?;
     let name = format!("{dir}/{}", disk.list(dir).ok()?.choose(random)?);
     let used = disk.content(&name).iter().rposition(|byte| *byte != 0)?;
     Some((name, random.random_range(0..=used) as u64))

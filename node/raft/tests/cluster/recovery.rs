@@ -12,7 +12,7 @@ const GROUP: u64 = 1;
 /// Copies a data directory file by file, as a backup tool does.
 fn copy(from: &SimDisk) -> SimDisk {
     let to = empty_disk();
-    for dir in ["", "log", "sorted"] {
+    for dir in ["", "log", "sstables"] {
         to.create_dir(dir).expect("created");
         for name in from.list(dir).expect("listed") {
             let path = if dir.is_empty() { name } else { format!("{dir}/{name}") };

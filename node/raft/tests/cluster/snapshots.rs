@@ -42,7 +42,7 @@ fn snapshots_sent(cluster: &Cluster) -> u64 {
 /// Starts the member, and waits until a part of a snapshot has arrived there.
 fn start_transfer(cluster: &mut Cluster, member: u64) {
     cluster.start_node(member);
-    cluster.wait_until("a snapshot arrives", || cluster.disks[&member].dir_bytes("sorted") >= 1 << 20);
+    cluster.wait_until("a snapshot arrives", || cluster.disks[&member].dir_bytes("sstables") >= 1 << 20);
     assert_eq!(cluster.store(member).metrics().snapshots_installed, 0, "the transfer is in flight");
 }
 

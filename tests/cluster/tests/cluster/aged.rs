@@ -194,7 +194,7 @@ async fn a_deleted_payload_leaves_every_file() -> Result<()> {
                 .filter(|node| contains(&node.data_dir().join(dir), &secret.data[100..116]))
                 .count()
         };
-        until("it is stored", async || Ok(has("history") + has("sorted") == 2 * NODES)).await?;
+        until("it is stored", async || Ok(has("history") + has("sstables") == 2 * NODES)).await?;
         let all = ListWorkflowExecutionsRequest { namespace: NAMESPACE.into(), ..Default::default() };
         let listed = call!(client, list_workflow_executions, all).await?.executions;
         ensure!(listed.iter().any(|run| run.memo == memo), "a list lacks the large memo");

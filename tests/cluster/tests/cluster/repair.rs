@@ -98,7 +98,7 @@ impl Copies {
                 // A directory that does not record where it was created is treated as the original.
                 let file = data.join("identity.json");
                 let mut identity: serde_json::Value = serde_json::from_slice(&fs::read(&file)?)?;
-                identity["place"] = serde_json::Value::Null;
+                identity["fingerprint"] = serde_json::Value::Null;
                 fs::write(file, identity.to_string())?;
                 flip(&data, condition)?;
             }
@@ -245,7 +245,7 @@ async fn readiness(cluster: &Cluster, id: usize) -> (bool, String) {
 fn flip(data: &Path, condition: Condition) -> Result<()> {
     let directory = match condition {
         DamagedLog => "log",
-        DamagedTable => "sorted",
+        DamagedTable => "sstables",
         _ => return Ok(()),
     };
     let files = fs::read_dir(data.join(directory))?.map(|entry| Ok(entry?.path()));
