@@ -219,6 +219,20 @@ impl LogStore {
         self.lock().entries.evict(0);
     }
 
+    /// Panics unless every entry after the last purged one is in the cache or in a segment.
+    #[cfg(test)]
+    pub(crate) fn check_invariants(&self) {
+        let log = self.lock();
+        let after = |log_id: Option<LogIdOf<Types>>| log_id.map_or(0, |log_id| log_id.index + 1);
+        assert_eq!(log.entries.first(), after(log.purged), "the entries begin after the last purged one");
+        assert_eq!(log.entries.end(), after(log.last), "the entries end with the last log id");
+
+        log.entries.check_invariants();
+        for location in log.entries.locations().filter(|location| location.is_written()) {
+            self.wal.check_location(location);
+        }
+    }
+
     /// Queues a record without waiting for it to become durable.
     fn submit(&self, head: &Head, body: &[u8]) {
         let mut batch = self.wal.batch();

@@ -24,6 +24,8 @@ pub(crate) mod builder;
 mod cache;
 pub(crate) mod checkpoint;
 pub(crate) mod compaction;
+#[cfg(test)]
+mod invariants;
 mod merge;
 pub(crate) mod pointer;
 mod scan;

@@ -336,6 +336,17 @@ impl Store {
         groups
     }
 
+    /// Panics if an invariant of the log, of an open group, of the tables or of the value log does not hold. Reads only
+    /// memory, so it can be called at any time, also while the disk fails.
+    #[cfg(test)]
+    pub(crate) fn check_invariants(&self) {
+        self.inner.wal.check_invariants();
+        self.inner.tables.check_invariants();
+        for log in self.inner.groups().values() {
+            log.check_invariants();
+        }
+    }
+
     pub fn tables(&self) -> Tables {
         self.inner.tables.clone()
     }

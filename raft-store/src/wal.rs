@@ -14,6 +14,8 @@
 //! - After a failed write or sync the content of the disk is unknown. The log then rejects all further appends, and the
 //!   process has to restart and recover.
 
+#[cfg(test)]
+mod invariants;
 mod open;
 mod prealloc;
 mod queue;

@@ -188,6 +188,21 @@ impl Entries {
         shrink(&mut self.cached);
     }
 
+    /// Panics unless the cache agrees with the locations.
+    #[cfg(test)]
+    pub(super) fn check_invariants(&self) {
+        let durable = self.locations().take_while(|location| location.is_written()).count();
+        assert!(!self.locations().skip(durable).any(Location::is_written), "entries become durable in order");
+        assert!(self.cached_from() <= self.first + durable as u64, "an entry is cached until it is durable");
+
+        let mut bytes = 0;
+        for (index, entry) in (self.cached_from()..).zip(&self.cached) {
+            assert_eq!(entry.log_id.index, index, "the cache is a suffix of the log");
+            bytes += cached_bytes(self.locations[(index - self.first) as usize].bytes);
+        }
+        assert_eq!(self.cached_bytes, bytes, "the size of the cache is that of its entries");
+    }
+
     fn cached_from(&self) -> u64 {
         self.end() - self.cached.len() as u64
     }

@@ -230,6 +230,7 @@ fn a_power_cut_anywhere_in_gathering_loses_no_value() {
             let is_done = !world.disk.is_off();
 
             let store = world.cut().open_with(lazy()).expect("it opens");
+            store.check_invariants();
             assert!(rows(&store, GROUP) == expected, "seed {seed}");
             store.verify().expect("it is intact");
             if is_done {

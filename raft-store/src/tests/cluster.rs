@@ -256,6 +256,10 @@ impl Scenario {
                 std::thread::yield_now();
             }
         }
+
+        for (_, store) in self.nodes.values().filter_map(|node| node.running.as_ref()) {
+            store.check_invariants();
+        }
         advance(STEP).await;
     }
 

@@ -157,6 +157,7 @@ async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
             1 => drop(driver.state.get_current_snapshot().await.expect("a snapshot")),
             _ => {}
         }
+        store.check_invariants();
         for _ in 0..4 {
             let (from, to) = (random_key(&mut random), random_key(&mut random));
             let expected: Vec<_> = if from < to {
@@ -454,6 +455,7 @@ fn a_power_cut_anywhere_in_a_checkpoint_leaves_rows_of_one_index() {
             }
             let store = world.cut().open().expect("it opens");
             let mut group = Group::open(&store, 3).expect("a group");
+            store.check_invariants();
             let applied = group.applied().await.expect("something was applied") + 1;
             assert!(applied == 25 || applied == 55, "{applied}");
             *(if applied == 25 { &mut before } else { &mut after }) += 1;

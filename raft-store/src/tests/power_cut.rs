@@ -229,6 +229,7 @@ impl Scenario {
                 while !world.disk.is_off() {
                     let number = self.random.random_range(0..groups.len());
                     self.act(&store, &mut groups[number], number).await;
+                    store.check_invariants();
                 }
                 for model in &mut self.models {
                     for (changes, durable) in std::mem::take(&mut model.waiting) {
@@ -326,6 +327,7 @@ impl Scenario {
             (model.applied, model.applied_durable) = (applied, applied);
             groups.push(group);
         }
+        store.check_invariants();
         Some(groups)
     }
 

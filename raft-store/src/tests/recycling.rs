@@ -176,7 +176,9 @@ fn a_power_cut_among_stale_records_loses_nothing_and_revives_nothing() {
         // Several cuts in a row, so that writes follow the remains of torn ones.
         for cut in 0..3 {
             log.disk.cut_after(1 + (seed * 7 + cut * 13) % 60);
-            while log.turn_over().is_some() {}
+            while log.turn_over().is_some() {
+                log.wal.check_invariants();
+            }
             let (disk, acknowledged, body_bytes) = (log.disk.clone(), log.next, log.body_bytes);
             drop(log);
             log = Log::open(disk.survivor(), SMALL_BYTES, body_bytes);

@@ -240,6 +240,7 @@ fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
             }
             let store = world.cut().open().expect("it opens");
             let mut to = Group::open(&store, 3).expect("a group");
+            store.check_invariants();
             let count = to.applied().await.expect("something was applied") + 1;
             let expected = match count {
                 30 => model(&old),

@@ -221,10 +221,12 @@ fn a_power_cut_anywhere_in_garbage_collection_loses_no_value() {
             if let Ok(store) = world.open_with(eager()) {
                 let is_collected = || store.metrics().history_bytes < 8 * ROW_BYTES as u64;
                 until("the power is cut", || world.disk.is_off() || is_collected()).await;
+                store.check_invariants();
                 drop(store);
             }
             let is_done = !world.disk.is_off();
             let store = world.cut().open().expect("it opens");
+            store.check_invariants();
             assert!(rows(&store, GROUP) == model((0..2).chain(35..40)), "seed {seed}");
             store.verify().expect("it is intact");
             is_done
