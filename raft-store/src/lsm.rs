@@ -286,6 +286,13 @@ impl Layers {
         }
     }
 
+    /// Adds the newest SSTable, and the generations that it points into.
+    fn push(&mut self, table: Arc<SsTable>, generations: &[Arc<Generation>]) {
+        let version = Arc::make_mut(&mut self.version);
+        version.sstables.push(table);
+        version.add(generations.iter().cloned());
+    }
+
     fn bytes(&self) -> usize {
         self.active_bytes + self.frozen.iter().map(|frozen| frozen.bytes).sum::<usize>()
     }
@@ -508,9 +515,20 @@ impl Tables {
     fn flushed(&self, frozen: &[Arc<FrozenMemtable>], table: Arc<SsTable>, generations: &[Arc<Generation>]) {
         let mut layers = self.layers_mut();
         layers.frozen.retain(|layer| !frozen.iter().any(|flushed| Arc::ptr_eq(layer, flushed)));
-        let version = Arc::make_mut(&mut layers.version);
-        version.sstables.push(table);
-        version.add(generations.iter().cloned());
+        layers.push(table, generations);
+    }
+
+    /// Publishes the files of a snapshot and its group's new watermark atomically.
+    fn installed(
+        &self,
+        table: Arc<SsTable>,
+        generations: &[Arc<Generation>],
+        group: u64,
+        watermark: &Watermark,
+    ) {
+        let mut layers = self.layers_mut();
+        layers.push(table, generations);
+        layers.watermarks.insert(group, watermark.clone());
     }
 
     /// Replaces adjacent SSTables with their compacted output, and adds the generations with its gathered pieces.

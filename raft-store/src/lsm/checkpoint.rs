@@ -539,8 +539,7 @@ impl Flusher {
         let table = self.table_set.commit(file, file.open()?.with(properties)?, values)?;
         *last += 1;
 
-        tables.flushed(&[], table, &values.generations);
-        tables.layers_mut().watermarks.insert(group, watermark.clone());
+        tables.installed(table, &values.generations, group, watermark);
         tables.shared.checkpoints.set_durable(watermarks);
         Ok(())
     }
