@@ -90,12 +90,15 @@ impl Inner {
     }
 
     fn drop_segments(&self) -> Result<(), Error> {
+        // Entries in flight have no segment yet, so `live` misses them. They land in this one or a later one.
+        let active = self.wal.extent().newest;
         let live = self.live();
+
         // The purge records must be durable first, or recovery would report the entries as missing.
         if !mutant::is(Bug::EarlyPurge) {
             self.wal.barrier()?;
         }
-        self.wal.drop_before(live.oldest)?;
+        self.wal.drop_before(live.oldest.min(active))?;
         Ok(())
     }
 

@@ -81,6 +81,38 @@ fn a_power_cut_after_a_segment_is_deleted_keeps_the_purge() {
     }
 }
 
+/// Garbage collection finds no durable entry to keep, while two appends are in flight and the second starts a segment.
+#[test]
+fn a_segment_that_gets_an_entry_during_garbage_collection_is_kept() {
+    // Long enough for the log writer and for garbage collection to take their next step.
+    let pause = || tokio::time::sleep(Duration::from_millis(300));
+    run(async {
+        let world = World::new(1);
+        let store = world.open().expect("it opens");
+        let mut group = Group::open(&store, 3).expect("a group");
+        group.append_durably(0, b"purged").await;
+        group.apply(0, 1).await.expect("it applies");
+        store.tables().checkpoint().expect("a checkpoint");
+        pause().await;
+
+        world.disk.hang(true);
+        let small = group.append(1, b"acknowledged").await;
+        pause().await;
+        let large = group.append(2, &vec![7; options().wal.segment_bytes as usize]).await;
+        group.log.purge(log_id(1, 0)).await.expect("it is queued");
+        pause().await;
+
+        world.disk.hang(false);
+        for durable in [small, large] {
+            durable.await.expect("the callback runs").expect("it is durable");
+        }
+        drop((group, store));
+
+        let store = world.cut().open().expect("it opens");
+        assert_eq!(Group::open(&store, 3).expect("a group").read(1, 3).await.len(), 2);
+    });
+}
+
 /// Coverage counters, which reveal a run that proves nothing.
 #[derive(Debug, Default)]
 struct Seen {
