@@ -13,11 +13,14 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::{Error, disk::Disk, lsm::table_set::DIR};
+use crate::{
+    Error,
+    disk::{Disk, SSTABLE_DIR as DIR},
+};
 
 const NAME: &str = "damage";
-const PATH: &str = "sorted/damage";
-const NEW_PATH: &str = "sorted/new-damage";
+const PATH: &str = "sstables/damage";
+const NEW_PATH: &str = "sstables/new-damage";
 
 /// One instance of damage.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +57,7 @@ pub(crate) struct DamageRecord {
 impl DamageRecord {
     pub(crate) fn open(disk: Arc<dyn Disk>) -> Result<DamageRecord, Error> {
         disk.create_dir(DIR).map_err(Error::io(DIR))?;
+
         let read = || {
             if !disk.list(DIR)?.iter().any(|name| name == NAME) {
                 return Ok(None);
@@ -102,6 +106,7 @@ impl DamageRecord {
         if known.is_none() {
             tracing::error!(why = damage.why, "stored data is damaged");
         }
+
         let write = || {
             let file = self.disk.open(NEW_PATH)?;
             file.set_bytes(0)?;
@@ -113,6 +118,7 @@ impl DamageRecord {
         if let Err(error) = write() {
             tracing::warn!(%error, "cannot record the damage; the next start has to find it again");
         }
+
         *known = Some(damage);
     }
 

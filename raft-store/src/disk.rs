@@ -24,6 +24,9 @@ pub(crate) mod watched;
 
 pub use data::{DataDisk, Space, at};
 
+/// The directory of the SSTables and of the damage record.
+pub(crate) const SSTABLE_DIR: &str = "sstables";
+
 /// Background writers sync after this many bytes, so that a log sync on the same disk never queues after more.
 pub(crate) const SYNC_EVERY_BYTES: u64 = 1 << 20;
 
@@ -79,6 +82,7 @@ pub trait DiskFile: Send + Sync + 'static {
     fn preallocate(&self, from: u64, to: u64) -> io::Result<()> {
         const PIECE_BYTES: usize = 1 << 20;
         let zeros = vec![0; PIECE_BYTES.min((to.saturating_sub(from)) as usize)];
+
         let mut at = from;
         while at < to {
             let piece = zeros.len().min((to - at) as usize);

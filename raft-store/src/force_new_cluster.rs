@@ -22,7 +22,10 @@ use crate::{Member, Payload, StateMachine, Types};
 impl StateMachine {
     /// The last entry of the group that this store has, either applied or in its log.
     pub fn last_entry(&self) -> Option<LogIdOf<Types>> {
-        self.watermark.applied.max(self.log.last()).filter(|_| !self.watermark.is_metadata_only)
+        if self.watermark.is_metadata_only {
+            return None;
+        }
+        self.watermark.applied.max(self.log.last())
     }
 
     /// The last entry known to be committed, whether or not this store has its rows.
@@ -33,7 +36,7 @@ impl StateMachine {
     /// Replaces the group's rows with those of another store. Call [`apply_log`](Self::apply_log) on both first.
     pub async fn copy_from(&mut self, other: &mut StateMachine) -> io::Result<()> {
         let theirs = other.get_current_snapshot().await?.ok_or(io::ErrorKind::NotFound)?;
-        self.install_snapshot(&self.meta(), theirs.snapshot).await
+        self.install_snapshot(&self.watermark.meta(), theirs.snapshot).await
     }
 
     /// Applies the rest of the log, committed or not: any entry of it may have been acknowledged.
@@ -54,11 +57,12 @@ impl StateMachine {
         member: Member,
     ) -> io::Result<()> {
         // A salvaged log may have lost its votes, and the term must not be lower than that of the rows.
-        let vote =
-            VoteOf::<Types>::new(self.watermark.applied.map_or(0, |applied| applied.leader_id.term) + 1, me);
+        let applied_term = self.watermark.applied.map_or(0, |applied| applied.leader_id.term);
+        let vote = VoteOf::<Types>::new(applied_term + 1, me);
         if self.log.vote().is_none_or(|saved| saved < vote) {
             self.log.save_vote(&vote).await?;
         }
+
         let alone = Membership::new(vec![BTreeSet::from([me])], BTreeMap::from([(me, member)]));
         let alone = EntryPayload::Membership(alone.map_err(io::Error::other)?);
         for payload in last.map(EntryPayload::Normal).into_iter().chain([alone]) {

@@ -29,6 +29,7 @@ use openraft::{
 use crate::{
     Error, Key,
     codec::{decode, decode_entry, encode, encode_entry},
+    metadata::{LogId, Vote},
     types::Types,
     wal::{
         Batch, Location, Recovered, Wal,
@@ -76,13 +77,14 @@ impl LogStore {
         key: Option<Key>,
     ) -> Result<LogStore, Error> {
         let damaged = |error: crate::codec::Error| Error::Damaged { group, what: error.to_string() };
+        let log_id = |(_, body): &(u64, Vec<u8>)| decode::<LogId>(body).map(LogIdOf::<Types>::from);
         let meta = &recovered.meta;
-        let purged_id: Option<LogIdOf<Types>> =
-            meta.purged.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
-        let committed: Option<LogIdOf<Types>> =
-            meta.committed.as_ref().map(|(_, log_id)| decode(log_id)).transpose().map_err(damaged)?;
+        let purged_id = meta.purged.as_ref().map(log_id).transpose().map_err(damaged)?;
+        let committed = meta.committed.as_ref().map(log_id).transpose().map_err(damaged)?;
+        let vote = meta.vote.as_deref().map(decode::<Vote>).transpose().map_err(damaged)?;
+
         let log = GroupLog {
-            vote: meta.vote.as_deref().map(decode).transpose().map_err(damaged)?,
+            vote: vote.map(Into::into),
             hinted: committed.map_or(0, |log_id| log_id.index),
             committed,
             purged: purged_id,
@@ -90,6 +92,8 @@ impl LogStore {
             entries: Entries::new(recovered.first(), recovered.entries.into_values()),
         };
         let store = LogStore { group, wal, key, log: Arc::new(Mutex::new(log)), purged };
+
+        // Only the record of the last entry has its log id.
         let last_location = store.lock().entries.locations().last().copied();
         if let Some(location) = last_location {
             let index = store.lock().entries.end() - 1;
@@ -159,10 +163,13 @@ impl LogStore {
         if locations.is_empty() {
             return Ok(false);
         }
+
         let read = |(index, location): (u64, Location)| {
             Ok((index, self.wal.read(&location, location.bytes as usize)?))
         };
         let mut records = locations.into_iter().map(read).collect::<Result<Vec<_>, Error>>()?;
+
+        // Some may have been truncated or purged during the read.
         let mut log = self.lock();
         records.retain(|(index, _)| {
             log.entries.slot(*index).is_some_and(|location| location.segment == segment)
@@ -170,6 +177,7 @@ impl LogStore {
         if records.is_empty() {
             return Ok(true);
         }
+
         let mut moved = Vec::with_capacity(records.len());
         let mut batch = self.wal.batch();
         for (index, content) in &records {
@@ -180,6 +188,7 @@ impl LogStore {
             moved.push((*index, batch.put(&head, |out| out.extend_from_slice(entry.body)) as u32));
         }
         self.wal.metrics().moved.fetch_add(moved.len() as u64, Ordering::Relaxed);
+
         let shared = self.log.clone();
         batch.submit(Some(Box::new(move |outcome| {
             if let Ok(first) = outcome {
@@ -210,6 +219,20 @@ impl LogStore {
         self.lock().entries.evict(0);
     }
 
+    /// Panics unless every entry after the last purged one is in the cache or in a segment.
+    #[cfg(test)]
+    pub(crate) fn check_invariants(&self) {
+        let log = self.lock();
+        let after = |log_id: Option<LogIdOf<Types>>| log_id.map_or(0, |log_id| log_id.index + 1);
+        assert_eq!(log.entries.first(), after(log.purged), "the entries begin after the last purged one");
+        assert_eq!(log.entries.end(), after(log.last), "the entries end with the last log id");
+
+        log.entries.check_invariants();
+        for location in log.entries.locations().filter(|location| location.is_written()) {
+            self.wal.check_location(location);
+        }
+    }
+
     /// Queues a record without waiting for it to become durable.
     fn submit(&self, head: &Head, body: &[u8]) {
         let mut batch = self.wal.batch();
@@ -222,7 +245,7 @@ impl LogStore {
         let Some(committed) = log.committed else { return Ok(()) };
         let is_due = committed.index >= log.hinted + COMMITTED_HINT_EVERY;
         if is_due && log.last.is_some_and(|last| committed.index <= last.index) {
-            let body = encode(&committed)?;
+            let body = encode(&LogId::from(committed))?;
             let head = self.head(Kind::Committed, committed.leader_id.term, committed.index);
             batch.put(&head, |out| out.extend_from_slice(&body));
             log.hinted = committed.index;
@@ -237,12 +260,14 @@ impl LogStore {
             let left = &locations[found.len()..];
             let (count, bytes) = readable_at_once(left);
             let content = self.wal.read(&left[0], bytes as usize)?;
+
             for location in &left[..count] {
                 let index = first + found.len() as u64;
                 let at = (location.offset - left[0].offset) as usize;
                 let entry =
                     content.get(at..).and_then(record::read).filter(|entry| self.is_entry(entry, index));
                 let entry = entry.ok_or_else(|| self.unreadable(location, index))?;
+
                 let decoded = decode_entry(&entry.head, entry.body, self.key);
                 found.push(decoded.map_err(|error| self.wal.damaged(location, &error.to_string()))?);
             }
@@ -264,6 +289,7 @@ impl LogStore {
 fn readable_at_once(locations: &[Location]) -> (usize, u64) {
     let first = locations[0];
     let mut end = first.offset + u64::from(first.bytes);
+
     let mut count = 1;
     for location in &locations[1..] {
         let next_end = location.offset + u64::from(location.bytes);
@@ -358,7 +384,8 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> Result<(), io::Error> {
-        let body = encode(vote)?;
+        let body = encode(&Vote::from(*vote))?;
+
         let (sender, durable) = tokio::sync::oneshot::channel();
         {
             let mut batch = self.wal.batch();
@@ -367,6 +394,7 @@ impl RaftLogStorage<Types> for LogStore {
                 let _ = sender.send(outcome.map(|_| ()));
             })));
         }
+
         durable.await.map_err(|_| io::Error::other("the log is closed"))??;
         self.lock().vote = Some(*vote);
         Ok(())
@@ -391,6 +419,7 @@ impl RaftLogStorage<Types> for LogStore {
         let mut log = self.lock();
         let first = log.entries.end();
         let ticket = log.entries.ticket();
+
         let mut batch = self.wal.batch();
         for entry in entries {
             let log_id = entry.log_id;
@@ -402,6 +431,7 @@ impl RaftLogStorage<Types> for LogStore {
                     self.group
                 )));
             }
+
             let mut encoded = Ok(());
             let head = self.head(Kind::Entry, log_id.leader_id.term, log_id.index);
             let bytes = batch.put(&head, |out| encoded = encode_entry(&head, &entry, self.key, out));
@@ -409,9 +439,12 @@ impl RaftLogStorage<Types> for LogStore {
             log.entries.push(entry, bytes as u32, ticket);
             log.last = Some(log_id);
         }
+
+        // An empty log may have begun at a later index.
         let first = first.max(log.entries.first());
         let count = log.entries.end() - first;
         self.hint(&mut log, &mut batch)?;
+
         let cached_bytes_max = self.wal.options().cached_bytes_max;
         let shared = self.log.clone();
         batch.submit(Some(Box::new(move |outcome| {
@@ -440,16 +473,18 @@ impl RaftLogStorage<Types> for LogStore {
 
     /// Does not wait for durability. Entries that reappear after a power cut are purged again.
     async fn purge(&mut self, log_id: LogIdOf<Types>) -> Result<(), io::Error> {
-        let body = encode(&log_id)?;
+        let body = encode(&LogId::from(log_id))?;
         let mut log = self.lock();
         if log.purged.is_some_and(|purged| purged.index >= log_id.index) {
             return Ok(());
         }
+
         log.entries.purge(log_id.index + 1);
         log.purged = Some(log_id);
         if log.last.is_none_or(|last| last.index <= log_id.index) {
             log.last = Some(log_id);
         }
+
         self.submit(&self.head(Kind::Purge, log_id.leader_id.term, log_id.index), &body);
         self.purged.store(true, Ordering::Release);
         Ok(())

@@ -27,6 +27,8 @@ pub mod disk;
 mod force_new_cluster;
 mod group;
 mod lsm;
+mod machine;
+pub mod metadata;
 mod mutant;
 pub mod platform;
 mod restore;
@@ -50,13 +52,14 @@ pub use cipher::Key;
 pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
 pub use lsm::{Batch, Deferred, KeyRange, Scan, Tables, Traffic, Value, View, checkpoint::CheckpointOptions};
+pub use machine::Machine;
 pub use restore::Restore;
 pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
 pub use store::{ErasedTables, Options, Salvaged, Store, StoreMetrics};
 pub use transfer::{ChunkReader, Export, Inventory, Verifier};
-pub use types::{Machine, Member, Payload, Types};
+pub use types::{Member, Payload, Types};
 pub use wal::{WalOptions, record::RECORD_BYTES_MAX};
 
 /// An error that prevents the store from opening or from continuing.

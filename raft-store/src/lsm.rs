@@ -24,7 +24,10 @@ pub(crate) mod builder;
 mod cache;
 pub(crate) mod checkpoint;
 pub(crate) mod compaction;
+#[cfg(test)]
+mod invariants;
 mod merge;
+pub(crate) mod pointer;
 mod scan;
 pub(crate) mod sstable;
 pub(crate) mod table_set;
@@ -46,17 +49,18 @@ use std::{
 };
 
 use bytes::Bytes;
-use openraft::type_config::alias::{LogIdOf, StoredMembershipOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
+use serde::{Deserialize, Serialize};
 
 pub use batch::Batch;
 pub use scan::Scan;
 pub use view::View;
 
-use scan::Selection;
-use sstable::{KeyHash, SsTable};
-use value_log::{Generation, Pointer, Reader, ValueLog};
+use pointer::Pointer;
+use sstable::{KeyHash, Selection, SsTable};
+use value_log::{Generation, Reader, ValueLog};
 
-use crate::{Error, codec, damage::DamageRecord, types::Types};
+use crate::{Error, codec, damage::DamageRecord, metadata::Position, types::Types};
 
 /// A row's value.
 #[derive(Clone)]
@@ -181,23 +185,44 @@ impl Watermark {
         self.applied.map(|applied| applied.index)
     }
 
+    pub(crate) fn meta(&self) -> SnapshotMetaOf<Types> {
+        SnapshotMetaOf::<Types> { last_log_id: self.applied, last_membership: (*self.membership).clone() }
+    }
+
     pub(crate) fn encode(&self) -> Result<Bytes, Error> {
-        let encoded = codec::encode(&(
-            self.applied,
-            &*self.membership,
-            self.installed,
-            self.is_metadata_only,
-            self.sequence,
-        ));
-        encoded.map(Bytes::from).map_err(|error| Error::Tables(error.to_string()))
+        let stored = StoredWatermark {
+            position: Position::from(&self.meta()),
+            installed: self.installed,
+            is_metadata_only: self.is_metadata_only,
+            sequence: self.sequence,
+        };
+        codec::encode(&stored).map(Bytes::from).map_err(|error| Error::Tables(error.to_string()))
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Watermark, Error> {
-        let unreadable = |error| Error::Tables(format!("cannot decode a group's applied index: {error}"));
-        let (applied, membership, installed, is_metadata_only, sequence) =
-            codec::decode(bytes).map_err(unreadable)?;
-        Ok(Watermark { applied, membership: Arc::new(membership), installed, is_metadata_only, sequence })
+        fn unreadable(error: impl std::error::Error) -> Error {
+            Error::Tables(format!("cannot decode a group's applied index: {error}"))
+        }
+
+        let stored: StoredWatermark = codec::decode(bytes).map_err(unreadable)?;
+        let meta = SnapshotMetaOf::<Types>::try_from(stored.position).map_err(unreadable)?;
+        Ok(Watermark {
+            applied: meta.last_log_id,
+            membership: Arc::new(meta.last_membership),
+            installed: stored.installed,
+            is_metadata_only: stored.is_metadata_only,
+            sequence: stored.sequence,
+        })
     }
+}
+
+/// The format of a [`Watermark`] in an SSTable.
+#[derive(Serialize, Deserialize)]
+struct StoredWatermark {
+    position: Position,
+    installed: Option<u64>,
+    is_metadata_only: bool,
+    sequence: u64,
 }
 
 pub(crate) type Watermarks = BTreeMap<u64, Watermark>;
@@ -261,6 +286,13 @@ impl Layers {
         }
     }
 
+    /// Adds the newest SSTable, and the generations that it points into.
+    fn push(&mut self, table: Arc<SsTable>, generations: &[Arc<Generation>]) {
+        let version = Arc::make_mut(&mut self.version);
+        version.sstables.push(table);
+        version.add(generations.iter().cloned());
+    }
+
     fn bytes(&self) -> usize {
         self.active_bytes + self.frozen.iter().map(|frozen| frozen.bytes).sum::<usize>()
     }
@@ -305,9 +337,15 @@ impl Tables {
     ) -> Tables {
         let checkpoints = checkpoint::Checkpoints::new(&watermarks, memtable_bytes_max);
         let layers = RwLock::new(Layers { version: Arc::new(version), watermarks, ..Layers::default() });
-        let (rows_read, bytes_read) = Default::default();
-        let shared = Arc::new(Shared { layers, value_log, checkpoints, damage, rows_read, bytes_read });
-        Tables { shared, is_fallible: false }
+        let shared = Shared {
+            layers,
+            value_log,
+            checkpoints,
+            damage,
+            rows_read: AtomicU64::new(0),
+            bytes_read: AtomicU64::new(0),
+        };
+        Tables { shared: Arc::new(shared), is_fallible: false }
     }
 
     /// Runs reads that change nothing. An I/O error in one of them fails only this call. Corrupt data also stops the
@@ -336,8 +374,8 @@ impl Tables {
     /// The reads and writes since the store was opened.
     pub fn traffic(&self) -> Traffic {
         let Layers { rows_written, bytes_written, .. } = *self.layers();
-        let [rows_read, bytes_read] =
-            [&self.shared.rows_read, &self.shared.bytes_read].map(|it| it.load(Ordering::Relaxed));
+        let rows_read = self.shared.rows_read.load(Ordering::Relaxed);
+        let bytes_read = self.shared.bytes_read.load(Ordering::Relaxed);
         Traffic { rows_read, bytes_read, rows_written, bytes_written }
     }
 
@@ -360,6 +398,7 @@ impl Tables {
             }
             layers.version.clone()
         };
+
         self.get_from_disk(key, version).unwrap_or_else(|error| self.abort_read(error))
     }
 
@@ -374,6 +413,7 @@ impl Tables {
                     return Ok(Some(Value::Bytes(values.cached(pointer)?)));
                 }
                 None if !table.properties().clears(key) => {}
+                // A point tombstone or a range tombstone hides all older tables.
                 Some(None) | None => break,
             }
         }
@@ -475,9 +515,20 @@ impl Tables {
     fn flushed(&self, frozen: &[Arc<FrozenMemtable>], table: Arc<SsTable>, generations: &[Arc<Generation>]) {
         let mut layers = self.layers_mut();
         layers.frozen.retain(|layer| !frozen.iter().any(|flushed| Arc::ptr_eq(layer, flushed)));
-        let version = Arc::make_mut(&mut layers.version);
-        version.sstables.push(table);
-        version.add(generations.iter().cloned());
+        layers.push(table, generations);
+    }
+
+    /// Publishes the files of a snapshot and its group's new watermark atomically.
+    fn installed(
+        &self,
+        table: Arc<SsTable>,
+        generations: &[Arc<Generation>],
+        group: u64,
+        watermark: &Watermark,
+    ) {
+        let mut layers = self.layers_mut();
+        layers.push(table, generations);
+        layers.watermarks.insert(group, watermark.clone());
     }
 
     /// Replaces adjacent SSTables with their compacted output, and adds the generations with its gathered pieces.
@@ -489,14 +540,23 @@ impl Tables {
         let sstables = &mut version.sstables;
         let from = sstables.iter().position(|table| Arc::ptr_eq(table, &old[0]));
         let from = from.expect("only compaction removes tables");
-        sstables.splice(from..from + old.len(), [new]);
+        let replaced = from..from + old.len();
+        assert!(
+            sstables[replaced.clone()].iter().zip(old).all(|(table, input)| Arc::ptr_eq(table, input)),
+            "the inputs of a compaction are adjacent"
+        );
+        sstables.splice(replaced, [new]);
     }
 
     /// Removes generations, given in address order, and adds the one with their survivors. The old ones are deleted
     /// after their last reader.
     fn replace_generations(&self, old: &[Arc<Generation>], new: Option<Arc<Generation>>) {
         let start = |generation: &Arc<Generation>| generation.addresses().start;
-        old.iter().for_each(|generation| generation.set_kept(false));
+        assert!(old.is_sorted_by_key(start), "the generations are in address order");
+        for generation in old {
+            generation.set_kept(false);
+        }
+
         let mut layers = self.layers_mut();
         let version = Arc::make_mut(&mut layers.version);
         version.generations.retain(|generation| old.binary_search_by_key(&start(generation), start).is_err());
@@ -516,10 +576,12 @@ impl Tables {
                 }
                 layers.rows_written += 1;
                 layers.bytes_written += write.value.as_ref().map_or(0, Value::encoded_bytes) as u64;
+
                 let key_bytes = key.len();
                 let bytes = row_bytes(key_bytes, &write);
                 let before = layers.active.len();
                 let old = insert_write(&mut layers.active, key, write);
+                // The memtable has shrunk if a tombstone and a new row have cancelled out.
                 if layers.active.len() >= before {
                     layers.active_bytes += bytes;
                 }
@@ -528,11 +590,13 @@ impl Tables {
                     replaced.push(old);
                 }
             }
+
             layers.watermarks.insert(group, watermark.clone());
             // Must happen under the lock: a stale size from before a freeze would stall all writers with nothing to
             // flush.
             self.shared.checkpoints.grown(layers.active_bytes + layers.pinned_bytes);
         }
+
         // Values may be large, so free them outside the lock.
         drop(replaced);
     }

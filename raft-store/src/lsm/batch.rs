@@ -2,7 +2,7 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{KeyRange, Memtable, Scan, Tables, Value, Write, insert_write, scan::Selection};
+use super::{KeyRange, Memtable, Scan, Tables, Value, Write, insert_write, sstable::Selection};
 
 /// The writes of one log entry. They are visible through the batch at once, and to other readers atomically after the
 /// apply.
@@ -93,6 +93,8 @@ impl Batch {
         for key in Scan::new(self.tables.clone(), selection, false).keys() {
             self.delete(key);
         }
+
+        // The scan does not see the writes of this batch.
         let written =
             [&self.writes, &self.latest].into_iter().flat_map(|rows| rows.range(from.clone()..to.clone()));
         let written: Vec<Vec<u8>> = written.map(|(key, _)| key.clone()).collect();

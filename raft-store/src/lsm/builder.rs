@@ -17,9 +17,10 @@ use bytes::Bytes;
 
 use super::{
     Stored, Write,
+    pointer::Pointer,
     sstable::{Properties, SsTable, Writer},
     table_set::NewFile,
-    value_log::{Appended, Appender, Pointer, ValueLog},
+    value_log::{Appended, Appender, ValueLog},
 };
 use crate::Error;
 
@@ -129,6 +130,7 @@ impl TableBuilder {
 
     fn write_piece(&mut self, keeps_copies: bool) -> Result<(), Error> {
         for PendingRow { key, value, pointer, sequence, is_new } in self.piece.drain(..) {
+            debug_assert!(!value.is_empty(), "an empty value stays in its SSTable");
             let pointer = match pointer {
                 Some(pointer) => pointer,
                 None => self.values.append_value(&value)?,

@@ -15,30 +15,30 @@
 //! the key, plus 2 if the value is a [`Pointer`]. Any bytes after the pointer are a copy of what it points to.
 
 mod filter;
+mod writer;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bincode::Options as _;
 use bytes::{Buf as _, Bytes};
 use serde::{Deserialize, Serialize};
 
+use filter::Filter;
 pub(crate) use filter::KeyHash;
-use filter::{Filter, Hashes};
+pub(crate) use writer::Writer;
 
 use super::{
     KeyRange, Stored, Value, Watermark, Watermarks, Write, block,
     cache::CacheId,
-    scan::Selection,
-    value_log::{Addresses, Pointer},
+    pointer::{Addresses, Pointer},
 };
-use crate::{
-    Error,
-    damage::DamageRecord,
-    disk::{DiskFile, SYNC_EVERY_BYTES},
-};
+use crate::{Error, damage::DamageRecord, disk::DiskFile};
 
 const MAGIC: &[u8; 8] = b"EVERSST3";
 const FOOTER_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
@@ -78,6 +78,28 @@ impl Entry {
             Some(Stored::Copied(_, value)) => self.key.len() + value.len(),
             Some(Stored::Separated(_)) | None => self.key.len(),
         }
+    }
+}
+
+/// The keys that a scan selects.
+#[derive(Clone)]
+pub(super) struct Selection {
+    pub(super) range: KeyRange,
+    /// If set, every selected key is this prefix followed by a `u64`, so prefix Bloom filters apply.
+    pub(super) prefix: Option<KeyHash>,
+}
+
+impl From<KeyRange> for Selection {
+    fn from(range: KeyRange) -> Selection {
+        Selection { range, prefix: None }
+    }
+}
+
+impl Selection {
+    pub(super) fn numbered(prefix: &[u8], numbers: Range<u64>) -> Selection {
+        let key = |number: u64| [prefix, &number.to_be_bytes()].concat();
+        let range = KeyRange { from: key(numbers.start), to: key(numbers.end) };
+        Selection { range, prefix: Some(KeyHash::of_prefix(prefix)) }
     }
 }
 
@@ -149,7 +171,8 @@ impl Index {
 /// Binary search for the last of `count` items whose first key, `key_of`, is at most `key`. The first item covers all
 /// smaller keys.
 fn last_at<'a>(count: usize, key: &[u8], key_of: impl Fn(usize) -> &'a [u8]) -> Option<usize> {
-    let (mut from, mut to) = (0, count);
+    let mut from = 0;
+    let mut to = count;
     while to - from > 1 {
         let middle = usize::midpoint(from, to);
         if key_of(middle) <= key {
@@ -182,6 +205,7 @@ impl SsTable {
     pub(crate) fn open(name: String, file: Arc<dyn DiskFile>) -> Result<SsTable, Error> {
         let failed = |error| Error::io(name.clone())(error);
         let damaged = |what: &str| damaged(&name, what);
+
         let bytes = file.bytes().map_err(failed)?;
         let footer_at =
             bytes.checked_sub(FOOTER_BYTES as u64).ok_or_else(|| damaged("the file is truncated"))?;
@@ -192,8 +216,9 @@ impl SsTable {
         if magic != MAGIC || crc32c::crc32c(fields).to_le_bytes() != crc {
             return Err(damaged("the footer is missing or corrupt"));
         }
-        let (at, crc) = fields.split_at(8);
-        let at = at.first_chunk().map_or(u64::MAX, |at| u64::from_le_bytes(*at));
+
+        let (at, crc) = fields.split_first_chunk().expect("the footer has a fixed size");
+        let at = u64::from_le_bytes(*at);
         let meta_block_bytes = footer_at
             .checked_sub(at)
             .ok_or_else(|| damaged("the offset of the meta block is out of range"))?;
@@ -204,6 +229,7 @@ impl SsTable {
         }
         let decoded = bincode::DefaultOptions::new().with_fixint_encoding().deserialize(&meta_block);
         let meta_block: MetaBlock = decoded.map_err(|error| damaged(&error.to_string()))?;
+
         let watermarks = meta_block
             .watermarks
             .iter()
@@ -215,17 +241,17 @@ impl SsTable {
             cleared: cleared.collect(),
             watermarks: watermarks.collect::<Result<Watermarks, Error>>()?,
         };
-        let (rows, index, filters) = (meta_block.rows, meta_block.index, meta_block.filters);
+
         Ok(SsTable {
             id: CacheId::new(),
             name,
             file,
             properties,
-            rows,
+            rows: meta_block.rows,
             tombstones: meta_block.tombstones,
             bytes,
-            index,
-            filters,
+            index: meta_block.index,
+            filters: meta_block.filters,
             references: meta_block.references.into_iter().map(|(start, end)| start..end).collect(),
             damage: None,
             is_damaged: AtomicBool::new(false),
@@ -264,6 +290,7 @@ impl SsTable {
         if !self.may_have(key, hash) {
             return Ok(None);
         }
+
         let Some(block) = self.block_of(key) else { return Ok(None) };
         let mut rows = Block { name: &self.name, rest: self.cached(block)? };
         while let Some(row) = rows.next()? {
@@ -303,11 +330,9 @@ impl SsTable {
 
     /// The key range that a block covers.
     pub(crate) fn block_keys(&self, block: usize) -> KeyRange {
-        let next = (block + 1 < self.blocks()).then(|| self.index.key(block + 1).to_vec());
-        KeyRange {
-            from: self.index.key(block).to_vec(),
-            to: next.unwrap_or_else(|| vec![u8::MAX; END_KEY_BYTES]),
-        }
+        let is_last = block + 1 == self.blocks();
+        let to = if is_last { vec![u8::MAX; END_KEY_BYTES] } else { self.index.key(block + 1).to_vec() };
+        KeyRange { from: self.index.key(block).to_vec(), to }
     }
 
     /// The file offset of a block.
@@ -323,7 +348,8 @@ impl SsTable {
 
     /// The first key that is not less than `from`.
     pub(crate) fn first_key_from(&self, from: &[u8]) -> Result<Option<Bytes>, Error> {
-        for block in self.block_of(from).unwrap_or_default()..self.blocks() {
+        let Some(first) = self.block_of(from) else { return Ok(None) };
+        for block in first..self.blocks() {
             if let Some(row) = self.block(block)?.into_iter().find(|row| *row.key >= *from) {
                 return Ok(Some(row.key));
             }
@@ -342,10 +368,12 @@ impl SsTable {
 
     /// Reads, verifies and decompresses a block. All readers use this, so every bad block is reported.
     fn read(&self, block: usize) -> Result<Bytes, Error> {
-        let (from, to) = (self.index.offsets[block], self.index.offsets[block + 1]);
+        let from = self.index.offsets[block];
+        let to = self.index.offsets[block + 1];
         if from == to {
             return Ok(Bytes::new());
         }
+
         let mut stored = vec![0; (to - from) as usize];
         let rows = match self.file.read_at(from, &mut stored) {
             Err(error) => Err(Error::io(self.name.clone())(error)),
@@ -378,10 +406,13 @@ impl SsTable {
             SsTable::open(self.name.clone(), self.file.clone()).inspect_err(|error| self.report(error))?;
             return Ok(Some((from + 1, self.bytes - begin)));
         }
+
         let to = self.index.offsets.partition_point(|at| *at < begin + CHUNK_BYTES as u64).min(self.blocks());
         let bytes = self.index.offsets[to] - begin;
         self.file.evict(begin, bytes);
-        (from..to).try_for_each(|block| self.read(block).map(drop))?;
+        for block in from..to {
+            self.read(block)?;
+        }
         Ok(Some((to, bytes)))
     }
 
@@ -440,166 +471,6 @@ fn damaged(name: &str, what: &str) -> Error {
     Error::Tables(format!("{name}: {what}"))
 }
 
-/// Writes a table into an empty file.
-pub(crate) struct Writer {
-    name: String,
-    file: Arc<dyn DiskFile>,
-    /// The number of bytes written to the file. `chunk` buffers the bytes that follow.
-    at: u64,
-    chunk: Vec<u8>,
-    synced_to: u64,
-    block: Vec<u8>,
-    last_key: Vec<u8>,
-    references: Addresses,
-    hashes: Hashes,
-    filter_from: usize,
-    rows: u64,
-    tombstones: u64,
-    index: Index,
-    filters: Vec<(u32, Filter)>,
-}
-
-impl Writer {
-    pub(crate) fn new(name: String, file: Arc<dyn DiskFile>) -> Writer {
-        let index = Index { offsets: vec![0], ..Index::default() };
-        Writer {
-            name,
-            file,
-            at: 0,
-            chunk: Vec::new(),
-            synced_to: 0,
-            block: Vec::with_capacity(BLOCK_BYTES),
-            last_key: Vec::new(),
-            references: Addresses::new(),
-            hashes: Hashes::default(),
-            filter_from: 0,
-            rows: 0,
-            tombstones: 0,
-            index,
-            filters: Vec::new(),
-        }
-    }
-
-    /// Appends a row. Keys must be strictly ascending.
-    pub(crate) fn put(&mut self, key: &[u8], write: &Write<Stored>) -> Result<(), Error> {
-        if self.rows > 0 && key <= &self.last_key[..] {
-            return Err(damaged(&self.name, "rows are out of order"));
-        }
-
-        let tag = |bytes: usize| (bytes + 1) << FLAG_BITS | if write.is_new { IS_NEW } else { 0 };
-        let sequence = write.sequence.to_le_bytes();
-        let (pointer, copy) = match &write.value {
-            None => return self.put_encoded(key, 0, &[]),
-            Some(Stored::Inline(value)) => {
-                let value = value.to_bytes();
-                return self.put_encoded(key, tag(value.len()), &[&value, &sequence]);
-            }
-            Some(Stored::Separated(pointer)) => (pointer, &[][..]),
-            Some(Stored::Copied(pointer, copy)) => (pointer, &copy[..]),
-        };
-        self.references.insert(pointer.addresses());
-        self.put_encoded(
-            key,
-            tag(Pointer::BYTES + copy.len()) | IS_POINTER,
-            &[&pointer.encode(), copy, &sequence],
-        )
-    }
-
-    fn put_encoded(&mut self, key: &[u8], tag: usize, fields: &[&[u8]]) -> Result<(), Error> {
-        let bytes = key.len() + fields.iter().map(|field| field.len()).sum::<usize>();
-        if self.index.blocks() == 0 {
-            self.index.begin_block(&[]);
-        }
-        // A large row gets its own block, so that lookups of its small neighbours do not read it.
-        if bytes >= HUGE_ROW_BYTES || (bytes >= BLOCK_BYTES && !self.block.is_empty()) {
-            self.end_block()?;
-        }
-        if !self.index.has_open_block() {
-            self.index.begin_block(if bytes >= HUGE_ROW_BYTES {
-                key
-            } else {
-                separator(&self.last_key, key)
-            });
-        }
-        self.block.extend_from_slice(&(key.len() as u32).to_le_bytes());
-        self.block.extend_from_slice(key);
-        self.block.extend_from_slice(&(tag as u32).to_le_bytes());
-        for field in fields {
-            self.block.extend_from_slice(field);
-        }
-        self.hashes.add(key);
-        self.rows += 1;
-        self.tombstones += u64::from(tag == 0);
-        key.clone_into(&mut self.last_key);
-        if self.block.len() >= BLOCK_BYTES {
-            self.end_block()?;
-        }
-        if bytes >= HUGE_ROW_BYTES {
-            self.index.begin_block(&[key, &[0]].concat());
-        }
-        Ok(())
-    }
-
-    fn end_block(&mut self) -> Result<(), Error> {
-        if !self.index.has_open_block() {
-            return Ok(());
-        }
-        if !self.block.is_empty() {
-            block::encode(&self.block, &mut self.chunk);
-            self.block.clear();
-        }
-        self.index.offsets.push(self.at + self.chunk.len() as u64);
-        if self.hashes.len() >= FILTER_HASHES {
-            self.end_filter();
-        }
-        if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
-    }
-
-    fn end_filter(&mut self) {
-        self.filters.push((self.filter_from as u32, self.hashes.take()));
-        self.filter_from = self.index.blocks();
-    }
-
-    fn write_chunk(&mut self) -> Result<(), Error> {
-        let failed = |error| Error::io(self.name.clone())(error);
-        self.file.write_at(self.at, &self.chunk).map_err(failed)?;
-        self.at += self.chunk.len() as u64;
-        self.chunk.clear();
-        if self.at - self.synced_to >= SYNC_EVERY_BYTES {
-            self.file.sync_data().map_err(failed)?;
-            self.synced_to = self.at;
-        }
-        Ok(())
-    }
-
-    /// Writes the meta block and the footer. The file is then complete, but not yet durable.
-    pub(crate) fn finish(mut self, properties: Properties) -> Result<SsTable, Error> {
-        self.end_block()?;
-        if self.hashes.len() > 0 {
-            self.end_filter();
-        }
-        self.write_chunk()?;
-        let (rows, index, filters) = (self.rows, self.index, self.filters);
-        let (id, name, file) = (CacheId::new(), self.name, self.file);
-        let mut table = SsTable {
-            id,
-            name,
-            file,
-            properties,
-            rows,
-            tombstones: self.tombstones,
-            bytes: 0,
-            index,
-            filters,
-            references: self.references,
-            damage: None,
-            is_damaged: AtomicBool::new(false),
-        };
-        table.write_meta_block()?;
-        Ok(table)
-    }
-}
-
 impl SsTable {
     /// Replaces the properties of the table, keeping its rows.
     pub(crate) fn with(mut self, properties: Properties) -> Result<SsTable, Error> {
@@ -626,15 +497,19 @@ impl SsTable {
             filters: std::mem::take(&mut self.filters),
             references: self.references.iter().map(|range| (range.start, range.end)).collect(),
         };
+
         let encoded = bincode::DefaultOptions::new().with_fixint_encoding().serialize(&meta_block);
         let mut end = encoded.map_err(|error| damaged(&self.name, &error.to_string()))?;
         let crc = crc32c::crc32c(&end);
-        let at = meta_block.index.offsets.last().copied().unwrap_or_default();
-        (self.index, self.filters) = (meta_block.index, meta_block.filters);
+        let at = *meta_block.index.offsets.last().expect("a writer begins with the offset 0");
+        self.index = meta_block.index;
+        self.filters = meta_block.filters;
+
         let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
         end.extend_from_slice(&fields);
         end.extend_from_slice(&crc32c::crc32c(&fields).to_le_bytes());
         end.extend_from_slice(MAGIC);
+
         let failed = |error| Error::io(self.name.clone())(error);
         self.bytes = at + end.len() as u64;
         self.file.write_at(at, &end).map_err(failed)?;
@@ -649,12 +524,6 @@ impl SsTable {
     pub(crate) fn stored(self, name: String, damage: Arc<DamageRecord>) -> SsTable {
         SsTable { name, damage: Some(damage), ..self }
     }
-}
-
-/// The shortest prefix of `key` that is greater than `last`.
-fn separator<'a>(last: &[u8], key: &'a [u8]) -> &'a [u8] {
-    let common = last.iter().zip(key).take_while(|(last, key)| last == key).count();
-    &key[..(common + 1).min(key.len())]
 }
 
 /// An iterator over a range of a table, in ascending or descending key order.
@@ -683,11 +552,13 @@ impl Rows {
             if let Some(row) = self.rows.next() {
                 return Ok(Some(row));
             }
+
             let Some(block) = self.block.take() else { return Ok(None) };
             let KeyRange { from, to } = &self.range;
             // Only the first block is cached: a scan that continues reads many blocks, each once.
             let rest = if self.has_begun { self.table.read(block)? } else { self.table.cached(block)? };
             self.has_begun = true;
+
             let mut found = Block { name: &self.table.name, rest };
             let mut rows = Vec::new();
             while let Some(row) = found.next()?
@@ -697,10 +568,11 @@ impl Rows {
                     rows.push(row);
                 }
             }
+
             if self.backward {
                 rows.reverse();
                 let is_last = *self.table.block_begin(block) <= **from;
-                self.block = block.checked_sub(1).filter(|_| !is_last);
+                self.block = if is_last { None } else { block.checked_sub(1) };
             } else {
                 let next = block + 1;
                 let is_there = next < self.table.blocks() && *self.table.block_begin(next) < **to;

@@ -11,8 +11,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::{
     FrozenMemtable, KeyRange, Stored, Tables, Version, Watermark, Watermarks,
     merge::Merge,
+    pointer::Addresses,
     scan::{Cursor, DiskRows, Row},
-    value_log::{Addresses, ReadAhead, Reader, ValueLog},
+    value_log::{ReadAhead, Reader, ValueLog},
 };
 use crate::Error;
 
@@ -22,9 +23,13 @@ impl Tables {
         let mut layers = self.layers_mut();
         layers.pinned_bytes += layers.active_bytes;
         layers.freeze();
-        let (frozen, version, watermarks) =
-            (layers.frozen.clone(), layers.version.clone(), layers.watermarks.clone());
-        View { tables: self.clone(), frozen, version, watermarks }
+
+        View {
+            tables: self.clone(),
+            frozen: layers.frozen.clone(),
+            version: layers.version.clone(),
+            watermarks: layers.watermarks.clone(),
+        }
     }
 
     /// Estimates the size of some ranges on disk, without I/O.
@@ -74,7 +79,7 @@ impl View {
         let mut sum = 0_u128;
         while let Some(Row { key, value, sequence }) = rows.next()? {
             let digest = match value {
-                Stored::Separated(pointer) | Stored::Copied(pointer, _) => pointer.crc().into(),
+                Stored::Separated(pointer) | Stored::Copied(pointer, _) => pointer.crc.into(),
                 Stored::Inline(value) if self.value_log().is_separated(&key) => {
                     crc32c(&value.to_bytes()).into()
                 }

@@ -8,9 +8,10 @@ use super::chunk::{ChunkReader, Record, damaged};
 use crate::lsm::{
     Stored, Tables, Value, Write,
     builder::TableBuilder,
+    pointer::Pointer,
     sstable::Properties,
     table_set::{NewFile, TableSet},
-    value_log::{Appended, Extent, Pointer},
+    value_log::{Appended, Extent},
 };
 
 /// A stream with more bytes of separated values is corrupt.
@@ -81,6 +82,7 @@ impl Importer {
         if bytes > VALUE_BYTES_MAX || self.expected_bytes > 0 {
             return Err(damaged());
         }
+
         let start = self.table.values().reserve(bytes)?;
         self.values = start..start;
         self.expected_bytes = bytes;
