@@ -85,6 +85,7 @@ where
                     return Box::pin(async move { Outcome::Failed(Box::new(failure)) });
                 }
             };
+
             let running = body(acx.clone(), input);
             Box::pin(async move {
                 match running.await {

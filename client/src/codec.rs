@@ -113,9 +113,12 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     if let Some(bytes) = shape::bytes(value) {
         return Ok(payload(BYTES, bytes));
     }
+
     let type_name = std::any::type_name::<T>();
     let data = serde_json::to_vec(value)
         .map_err(|error| CodecError::Encode { type_name, reason: error.to_string() })?;
+
+    // Only an object can omit a field, and a value that is lost becomes `null`.
     let mut omitted = BTreeSet::new();
     if str::from_utf8(&data).is_ok_and(|json| json.contains('{') || json.contains("null")) {
         omitted = lossless::check(value).map_err(|reason| CodecError::Encode { type_name, reason })?;
@@ -205,8 +208,8 @@ fn encoding(payload: &Payload) -> &[u8] {
 pub(crate) fn encode_attribute<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     let mut payload = encode(value)?;
     if let Ok(time) = serde_json::from_slice::<SystemTime>(&payload.data) {
-        payload.data =
-            serde_json::to_vec(&prost_types::Timestamp::from(time).to_string()).unwrap_or_default();
+        let text = prost_types::Timestamp::from(time).to_string();
+        payload.data = serde_json::to_vec(&text).expect("a string is valid JSON");
     }
     Ok(payload)
 }
@@ -232,7 +235,7 @@ fn to_json(payload: &Payload) -> Result<Cow<'_, [u8]>, CodecError> {
     Ok(match encoding(payload) {
         JSON | JSON_PROTOBUF => Cow::Borrowed(&payload.data),
         NULL => Cow::Borrowed(b"null"),
-        BYTES => serde_json::to_vec(&payload.data).unwrap_or_default().into(),
+        BYTES => serde_json::to_vec(&payload.data).expect("an array of numbers is valid JSON").into(),
         protobuf::BINARY => protobuf::to_json(payload).into(),
         other => return Err(CodecError::Encoding(String::from_utf8_lossy(other).into_owned())),
     })

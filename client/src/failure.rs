@@ -106,26 +106,25 @@ pub(crate) fn decode<E: AppError>(failure: Option<&Failure>) -> Result<CallError
     let Some(failure) = failure else {
         return Ok(CallError::Other(remote(&Failure::default())));
     };
+
     Ok(match &failure.failure_info {
         Some(FailureInfo::ApplicationFailureInfo(info)) if info.r#type == PANIC => {
             CallError::Panicked(failure.message.clone())
         }
         Some(FailureInfo::ApplicationFailureInfo(info)) => {
             let remote = remote(failure);
-            match E::restore(&remote, first(info.details.as_ref()))? {
-                Some(error) => CallError::App(error),
-                None => {
-                    if failure.source == SOURCE
-                        && !["Codec", UNKNOWN_ACTIVITY].contains(&remote.kind.as_str())
-                    {
-                        let expected = std::any::type_name::<E>();
-                        renames::suspect(|| {
-                            format!("its error is no {expected}, and so is now a `CallError::Other`")
-                        });
-                    }
-                    CallError::Other(remote)
-                }
+            if let Some(error) = E::restore(&remote, first(info.details.as_ref()))? {
+                return Ok(CallError::App(error));
             }
+
+            let is_from_worker = ["Codec", UNKNOWN_ACTIVITY].contains(&remote.kind.as_str());
+            if failure.source == SOURCE && !is_from_worker {
+                let expected = std::any::type_name::<E>();
+                renames::suspect(|| {
+                    format!("its error is no {expected}, and so is now a `CallError::Other`")
+                });
+            }
+            CallError::Other(remote)
         }
         Some(FailureInfo::CanceledFailureInfo(_)) => CallError::Cancelled,
         Some(FailureInfo::TimeoutFailureInfo(info)) => {
@@ -156,6 +155,7 @@ pub(crate) fn remote(failure: &Failure) -> RemoteError {
         Some(FailureInfo::ServerFailureInfo(info)) => ("Server".into(), !info.non_retryable),
         _ => (String::new(), true),
     };
+
     RemoteError {
         kind,
         message: failure.message.clone(),

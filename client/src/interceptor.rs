@@ -133,13 +133,16 @@ impl Interceptors {
     }
 
     pub(crate) async fn activity(&self, acx: &Acx, attempt: impl Future<Output = Outcome> + Send) -> Outcome {
-        let attempt: Attempt<'_> = Box::pin(async { AttemptOutcome(attempt.await) });
-        let all =
-            self.0.iter().rev().fold(attempt, |attempt, interceptor| interceptor.activity(acx, attempt));
-        all.await.0
+        let mut attempt: Attempt<'_> = Box::pin(async { AttemptOutcome(attempt.await) });
+        for interceptor in self.0.iter().rev() {
+            attempt = interceptor.activity(acx, attempt);
+        }
+        attempt.await.0
     }
 
     pub(crate) fn workflow_task(&self, task: &WorkflowTask<'_>) {
-        self.0.iter().for_each(|interceptor| interceptor.workflow_task(task));
+        for interceptor in &self.0 {
+            interceptor.workflow_task(task);
+        }
     }
 }

@@ -10,5 +10,6 @@ pub(crate) fn set_priority(of: &mut Option<Priority>, priority: u32) {
 /// Sets the fairness key and weight.
 pub(crate) fn set_fairness(of: &mut Option<Priority>, key: String, weight: f32) {
     let priority = of.get_or_insert_default();
-    (priority.fairness_key, priority.fairness_weight) = (key, weight);
+    priority.fairness_key = key;
+    priority.fairness_weight = weight;
 }

@@ -56,7 +56,8 @@ impl Random {
     /// A version 4 UUID.
     #[doc = example!(r#"let same_each_time = Random::from_text("order-7").uuid();"#)]
     pub fn uuid(&mut self) -> uuid::Uuid {
-        let (high, low) = (u128::from(self.next_u64()), u128::from(self.next_u64()));
+        let high = u128::from(self.next_u64());
+        let low = u128::from(self.next_u64());
         uuid::Builder::from_random_bytes(((high << 64) | low).to_be_bytes()).into_uuid()
     }
 }

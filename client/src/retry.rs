@@ -91,6 +91,7 @@ impl Retry {
         if (self.max_attempts > 0 && attempt >= self.max_attempts) || self.never.iter().any(|n| n == kind) {
             return None;
         }
+
         let initial = self.initial.unwrap_or(Duration::from_secs(1));
         let longest = self.max_interval.unwrap_or(initial * 100);
         let factor = self.backoff.unwrap_or(2.0).max(1.0).powi(attempt.saturating_sub(1).min(64) as i32);

@@ -410,21 +410,26 @@ impl Worker {
         if let Some(duplicate) = self.duplicate {
             return Err(WorkerError::Duplicate(duplicate));
         }
+
         let mut stop = std::pin::pin!(stop.into_future());
         let capabilities = tokio::select! {
             checked = self.check_namespace() => checked?,
             value = &mut stop => return Ok(value),
         };
+
         let grace = self.grace;
-        let (workflow_pollers, activity_pollers) = (self.workflow_pollers, self.activity_pollers);
+        let workflow_pollers = self.workflow_pollers;
+        let activity_pollers = self.activity_pollers;
         let shared = self.into_shared(&capabilities)?;
         let _guard = AbortOnDrop(Arc::clone(&shared));
         let mut pollers = spawn_pollers(&shared, &kinds, workflow_pollers, activity_pollers);
         tracing::info!(queue = shared.queue, identity = shared.client.pool.identity, "worker started");
+
         let outcome = tokio::select! {
             value = stop => Ok(value),
             () = shared.threads.wait_too_many_blocked() => Err(WorkerError::Blocked),
         };
+
         tracing::info!(queue = shared.queue, "worker stopping");
         shared.phase.send_replace(Phase::Stopping);
         tokio::join!(shared.notify_shutdown(&kinds), async { while pollers.join_next().await.is_some() {} });
@@ -447,6 +452,7 @@ impl Worker {
                 }
                 Err(error) => error,
             };
+
             match error.code() {
                 Some(Code::Unimplemented) => return Ok(Capabilities::default()),
                 Some(
@@ -467,6 +473,7 @@ impl Worker {
             self.threads,
             self.cache,
         )?;
+
         let instance = uuid::Uuid::new_v4().simple().to_string();
         let sticky_queue = (self.cache.runs > 0).then(|| format!("{}-{instance}", self.queue));
         Ok(Arc::new(Shared {
@@ -521,11 +528,13 @@ fn spawn_pollers(
             }
         }
     }
+
     if kinds.contains(&TaskQueueType::Activity) {
         for (at, (shared, scaling)) in each(ACTIVITY_POLLERS, activity_pollers, &shared.activity_slots) {
             pollers.spawn(poll::activities(shared, scaling, at));
         }
     }
+
     if kinds.contains(&TaskQueueType::Nexus) {
         for (at, (shared, scaling)) in each(OPERATION_POLLERS, None, &shared.operation_slots) {
             pollers.spawn(poll::operations(shared, scaling, at));
@@ -562,6 +571,7 @@ impl Shared {
             task_queue: self.queue.clone(),
             task_queue_types: kinds.iter().map(|kind| *kind as i32).collect(),
         };
+
         let plan = Plan::slow(SHUTDOWN_CALL_MAX, SHUTDOWN_CALL_MAX);
         if let Err(error) = rpc!(self.client.pool, plan, shutdown_worker, request) {
             tracing::debug!(%error, "ShutdownWorker failed");
@@ -579,6 +589,7 @@ impl Shared {
         if tokio::time::timeout(grace, &mut idle).await.is_ok() {
             return;
         }
+
         tracing::warn!(?grace, "tasks are still running after the grace period, and are cancelled");
         self.phase.send_replace(Phase::Cancelling);
         let _ = tokio::time::timeout(CANCEL_GRACE, &mut idle).await;

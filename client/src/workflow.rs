@@ -108,6 +108,7 @@ pub(crate) fn definition<W: Workflow>() -> Definition {
             let input = W::decode(input)?;
             let state = Rc::clone(&cx.state);
             let future = W::run(cx, input);
+
             Ok(Box::pin(async move {
                 match future.await {
                     Ok(output) => Ok(codec::encode_one(&output).unwrap_or_else(|error| {

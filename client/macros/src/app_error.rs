@@ -9,6 +9,7 @@ pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
     let name = &input.ident;
     let kind = name.to_string();
     let (impl_generics, type_generics, where_clause) = input.generics.split_for_impl();
+
     let otherwise = retryable(&input.attrs)?.unwrap_or(true);
     let mut arms = Vec::new();
     if let Data::Enum(data) = &input.data {
@@ -19,6 +20,7 @@ pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
             }
         }
     }
+
     let retryable = if arms.is_empty() {
         quote!(#otherwise)
     } else {
@@ -27,12 +29,14 @@ pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
             match self { #(#arms)* _ => #otherwise }
         }
     };
+
     let private = quote!(::everlog_client::__private);
-    let registration = input
-        .generics
-        .params
-        .is_empty()
-        .then(|| quote!(#private::submit!(#private::ErrorType::of::<#name>());));
+    let registration = if input.generics.params.is_empty() {
+        quote!(#private::submit!(#private::ErrorType::of::<#name>());)
+    } else {
+        TokenStream::new()
+    };
+
     Ok(quote! {
         #registration
 

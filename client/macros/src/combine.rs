@@ -23,6 +23,7 @@ impl Parse for Select {
             input.parse::<Ident>()?;
             input.parse::<Token![;]>()?;
         }
+
         let mut branches = Vec::new();
         while !input.is_empty() {
             branches.push(input.parse()?);
@@ -41,6 +42,8 @@ impl Parse for Branch {
         let future = input.parse()?;
         input.parse::<Token![=>]>()?;
         let body = Expr::parse_with_earlier_boundary_rule(input)?;
+
+        // As in a `match`, the comma is optional after a block and after the last branch.
         let is_block = matches!(
             body,
             Expr::Block(_)
@@ -67,6 +70,7 @@ pub(crate) fn select(input: TokenStream) -> syn::Result<TokenStream> {
     let in_drop_order = futures.iter().rev();
     let patterns = branches.iter().map(|branch| &branch.pattern);
     let bodies = branches.iter().map(|branch| &branch.body);
+
     Ok(quote! {{
         enum __Winner<#(#variants),*> { #(#variants(#variants)),* }
         let __winner = {
@@ -100,6 +104,7 @@ pub(crate) fn join(input: TokenStream) -> syn::Result<TokenStream> {
     let sources = syn::parse::Parser::parse2(Punctuated::<Expr, Token![,]>::parse_terminated, input)?;
     let futures: Vec<_> = (0..sources.len()).map(|n| format_ident!("__future{n}")).collect();
     let sources = sources.iter();
+
     Ok(quote! {{
         #(let mut #futures = ::everlog_client::workflow::MaybeDone::new(#sources);)*
         ::core::future::poll_fn(|__context| {

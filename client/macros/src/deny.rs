@@ -71,6 +71,7 @@ fn scan(stream: TokenStream, report: &mut impl FnMut(syn::Error)) {
             at += 3;
             continue;
         }
+
         if let TokenTree::Group(group) = &tokens[at] {
             scan(group.stream(), report);
         }
@@ -78,6 +79,7 @@ fn scan(stream: TokenStream, report: &mut impl FnMut(syn::Error)) {
             let message = format!("`.elapsed()` is not allowed in a workflow: {CLOCK} and subtract");
             report(syn::Error::new(tokens[at + 1].span(), message));
         }
+
         // Report each location once: `std::thread::sleep` must not also match `thread::sleep`.
         let hit = RULES.iter().find_map(|rule| Some((rule, matches(rule.path, &tokens[at..])?)));
         if let Some((rule, length)) = hit {

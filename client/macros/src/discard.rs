@@ -28,6 +28,7 @@ pub(crate) fn check(context: &str, code: TokenStream) -> syn::Result<()> {
             check(context, group.stream())?;
         }
     }
+
     let is = |token: &TokenTree, sign| matches!(token, TokenTree::Punct(punct) if punct.as_char() == sign);
     for at in 0..tokens.len() {
         if let [TokenTree::Ident(wildcard), equals, rest @ ..] = &tokens[at..]

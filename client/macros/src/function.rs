@@ -17,6 +17,7 @@ use crate::{deny, discard, duration, tail};
 
 pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
     let mut function: ItemFn = syn::parse2(item)?;
+
     let mut name = None;
     let mut unchecked = false;
     let mut pinned = None;
@@ -38,6 +39,7 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
         }
     });
     parser.parse2(options)?;
+
     if !unchecked {
         deny::check(function.block.to_token_stream())?;
     }
@@ -46,6 +48,7 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
         // A workflow that only receives messages does not use its context.
         context.attrs.push(syn::parse_quote!(#[allow(unused_variables)]));
     }
+
     let messages = message::declared(&mut function)?;
     tail::convert(&mut function.block);
     let parts = Parts::new(&function, "Cx", &messages)?;
@@ -55,6 +58,7 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
             "the first argument of a workflow must be its context: `cx: &Cx`",
         ));
     }
+
     let name =
         name.unwrap_or_else(|| LitStr::new(&function.sig.ident.to_string(), function.sig.ident.span()));
     let option = quote!(::core::option::Option);
@@ -70,6 +74,7 @@ pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<T
 
 pub(crate) fn activity(options: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
     let function: ItemFn = syn::parse2(item)?;
+
     let mut name = None;
     let mut settings = Vec::new();
     let mut bounded = false;
@@ -101,6 +106,7 @@ pub(crate) fn activity(options: TokenStream, item: TokenStream) -> syn::Result<T
         Ok(())
     });
     parser.parse2(options)?;
+
     if !bounded {
         return Err(syn::Error::new(
             function.sig.ident.span(),
@@ -108,6 +114,7 @@ pub(crate) fn activity(options: TokenStream, item: TokenStream) -> syn::Result<T
              `schedule_to_close` for all of them",
         ));
     }
+
     let parts = Parts::new(&function, "Acx", &[])?;
     let name =
         name.unwrap_or_else(|| LitStr::new(&function.sig.ident.to_string(), function.sig.ident.span()));
@@ -152,6 +159,7 @@ impl<'a> Parts<'a> {
             let message = "the function must return a `Result`, for example `Result<()>`";
             return Err(syn::Error::new(signature.ident.span(), message));
         };
+
         let mut types = Vec::new();
         for (position, argument) in signature.inputs.iter().enumerate() {
             match argument {
@@ -162,6 +170,7 @@ impl<'a> Parts<'a> {
                 }
             }
         }
+
         let context = types.first().copied().filter(|first| is_reference_to(first, context_name));
         let arguments: Vec<_> = types.into_iter().skip(usize::from(context.is_some())).collect();
         for argument in &arguments {
@@ -191,6 +200,7 @@ impl<'a> Parts<'a> {
         let rest = attrs.iter().filter(|attribute| {
             !is(&["cfg", "doc", "deprecated", "allow", "warn", "deny", "forbid", "expect"])(attribute)
         });
+
         let name = &sig.ident;
         let output = self.output;
         let arguments = &self.arguments;
@@ -204,6 +214,7 @@ impl<'a> Parts<'a> {
             [one] => quote!(#one),
             many => quote!((#(#many),*)),
         };
+
         let decoded = arguments.iter().enumerate().map(|(position, argument)| {
             quote_spanned!(argument.span()=> ::everlog_client::codec::decode_at::<#argument>(__payloads, #position)?)
         });
@@ -216,10 +227,12 @@ impl<'a> Parts<'a> {
         let encoded = names.iter().zip(arguments).map(|(argument, kind)| {
             quote_spanned!(kind.span()=> ::everlog_client::codec::encode::<#kind>(#argument)?)
         });
+
         let mut body = sig.clone();
         body.ident = format_ident!("__body", span = Span::mixed_site());
         let inputs = &body.inputs;
         let body_name = &body.ident;
+
         let mut values: Vec<_> = self.context.map(|_| quote!(&__context)).into_iter().collect();
         values.extend(names.iter().map(ToTokens::to_token_stream));
         for Message { position, wire_name, parameter, .. } in self.messages {
@@ -229,6 +242,7 @@ impl<'a> Parts<'a> {
             }
         }
         let messages = self.messages.iter().map(|message| message.expand(self.function));
+
         quote! {
             #(#conditions)*
             #(#docs)*

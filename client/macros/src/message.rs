@@ -34,18 +34,21 @@ pub(crate) fn declared(function: &mut ItemFn) -> syn::Result<Vec<Message>> {
             found.extend(of_parameter(position, argument)?);
         }
     }
+
     if let Some(FnArg::Typed(context)) = function.sig.inputs.first()
         && let Pat::Ident(context) = &*context.pat
     {
         find_inboxes(&context.ident, function.block.to_token_stream(), &mut found);
     }
+
     let mut messages: Vec<Message> = Vec::new();
     for message in found {
         match messages.iter().find(|earlier| earlier.key() == message.key()) {
             None => messages.push(message),
             Some(earlier) if message.position.is_none() && earlier.type_names() == message.type_names() => {}
             Some(earlier) => {
-                let (name, types) = (&message.wire_name, earlier.type_names());
+                let name = &message.wire_name;
+                let types = earlier.type_names();
                 let text = format!(
                     "the message {name:?} is already declared with `{types}`; declare it once, with an enum if it \
                      has several forms"
@@ -61,12 +64,19 @@ impl Message {
     /// The items by which senders refer to the message.
     pub(crate) fn expand(&self, function: &ItemFn) -> TokenStream {
         let Self { ident, wire_name, parameter, types, .. } = self;
-        let (workflow, vis, (noun, _)) = (&function.sig.ident, &function.vis, self.key());
+        let workflow = &function.sig.ident;
+        let vis = &function.vis;
+        let (noun, _) = self.key();
         let module = quote!(::everlog_client::workflow::message);
         let doc = format!("The {noun} `{wire_name}`.");
+
         let types = &types.args;
-        let inbox = (self.key() == ("signal", INBOX))
-            .then(|| quote!(impl #module::HasInbox<#types> for #workflow {}));
+        let inbox = if self.key() == ("signal", INBOX) {
+            quote!(impl #module::HasInbox<#types> for #workflow {})
+        } else {
+            TokenStream::new()
+        };
+
         quote! {
             impl #workflow {
                 #[doc = #doc]
@@ -106,6 +116,7 @@ fn of_parameter(position: usize, argument: &mut PatType) -> syn::Result<Option<M
             "name this parameter: it is the name of the message",
         ));
     };
+
     let mut wire_name = binding.ident.unraw().to_string();
     for attribute in argument.attrs.extract_if(.., |attribute| attribute.path().is_ident("name")) {
         match &attribute.meta.require_name_value()?.value {
@@ -113,6 +124,7 @@ fn of_parameter(position: usize, argument: &mut PatType) -> syn::Result<Option<M
             other => return Err(syn::Error::new(other.span(), "expected `#[name = \"..\"]`")),
         }
     }
+
     Ok(Some(Message {
         position: Some(position),
         ident: binding.ident.clone(),
@@ -129,6 +141,7 @@ fn find_inboxes(context: &Ident, code: TokenStream, found: &mut Vec<Message>) {
         let types = AngleBracketedGenericArguments::parse_turbofish(input)?;
         input.parse::<TokenStream>().map(|_| types)
     };
+
     let tokens: Vec<_> = code.into_iter().collect();
     for at in 0..tokens.len() {
         match &tokens[at..] {

@@ -19,9 +19,15 @@ fn convert_value(value: &mut Expr) {
         Expr::Block(inner) => convert(&mut inner.block),
         Expr::If(choice) => {
             convert(&mut choice.then_branch);
-            choice.else_branch.iter_mut().for_each(|(_, otherwise)| convert_value(otherwise));
+            if let Some((_, otherwise)) = &mut choice.else_branch {
+                convert_value(otherwise);
+            }
         }
-        Expr::Match(choice) => choice.arms.iter_mut().for_each(|arm| convert_value(&mut arm.body)),
+        Expr::Match(choice) => {
+            for arm in &mut choice.arms {
+                convert_value(&mut arm.body);
+            }
+        }
         Expr::Await(awaited) if is_call(&awaited.base) => {
             *value = parse_quote_spanned!(value.span()=> ::everlog_client::__private::returned(#value));
         }

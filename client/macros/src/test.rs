@@ -3,10 +3,11 @@
 use proc_macro2::TokenStream;
 use quote::quote;
 use syn::parse::Parser as _;
-use syn::{Expr, ItemFn, LitInt};
+use syn::{Expr, ItemFn, LitInt, Signature};
 
 pub(crate) fn test(options: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
-    let (mut nodes, mut seed) = (1_usize, None);
+    let mut nodes = 1_usize;
+    let mut seed = None;
     let parser = syn::meta::parser(|meta| {
         if meta.path.is_ident("nodes") {
             nodes = meta.value()?.parse::<LitInt>()?.base10_parse()?;
@@ -21,6 +22,7 @@ pub(crate) fn test(options: TokenStream, item: TokenStream) -> syn::Result<Token
         Ok(())
     });
     parser.parse2(options)?;
+
     let seed = match seed {
         Some(seed) if nodes == 1 => {
             return Err(syn::Error::new_spanned(
@@ -31,13 +33,16 @@ pub(crate) fn test(options: TokenStream, item: TokenStream) -> syn::Result<Token
         Some(seed) => quote!(#seed),
         None => quote!(0),
     };
+
     let function: ItemFn = syn::parse2(item)?;
     if function.sig.asyncness.is_none() || function.sig.inputs.len() != 1 {
         let message = "a test is an `async fn` with one argument, `env: &Env`";
         return Err(syn::Error::new_spanned(&function.sig, message));
     }
-    let (attributes, visibility, name) = (&function.attrs, &function.vis, &function.sig.ident);
-    let (inputs, output, block) = (&function.sig.inputs, &function.sig.output, &function.block);
+
+    let ItemFn { attrs: attributes, vis: visibility, sig, block } = &function;
+    let Signature { ident: name, inputs, output, .. } = sig;
+
     Ok(quote! {
         #(#attributes)*
         #[::core::prelude::v1::test]

@@ -53,6 +53,7 @@ impl<A: Activity, F: FnOnce() -> A> TestActivity<A> for F {
             header: HashMap::new(),
             token: Vec::new(),
         };
+
         let input = input.with(A::encode);
         ActivityTest {
             input,
@@ -120,6 +121,7 @@ impl<A: Activity> IntoFuture for ActivityTest<A> {
     fn into_future(self) -> Self::IntoFuture {
         let input = self.input.and_then(|input| A::decode(Some(&input)));
         let input = input.unwrap_or_else(|error| panic!("invalid arguments for {}: {error}", A::NAME));
+
         let running = A::run(Acx::new(self.task, Arc::clone(&self.heartbeats), Arc::new(self.deps)), input);
         Box::pin(async move {
             tokio::select! {

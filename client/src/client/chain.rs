@@ -89,6 +89,7 @@ impl Chain {
         if let Some(current) = self.current().await? {
             return Ok(current);
         }
+
         loop {
             let run = self.describe(&self.known_run()).await?;
             let next = match &run.raw.workflow_extended_info {

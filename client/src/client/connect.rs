@@ -107,6 +107,7 @@ impl Connect {
             Ok(config) => config,
             Err(reason) => return Self { bad_profile: Some(reason), ..Self::new(Addresses::default()) },
         };
+
         let defaults = Self::new(config.addresses.into());
         let connect = Self {
             namespace: config.namespace.unwrap_or(defaults.namespace),
@@ -232,6 +233,7 @@ impl Connect {
             let reason = "`codec.endpoint` is set, but codec servers are not supported; add `.codec(..)`";
             return Err(ClientError::Config(reason.into()));
         }
+
         let identity = self.identity.unwrap_or_else(|| {
             let random = uuid::Uuid::new_v4().simple().to_string();
             format!("{}@{}", std::process::id(), &random[..8])
@@ -247,6 +249,7 @@ impl Connect {
             tls: self.tls,
             transport: self.transport,
         })?);
+
         if !self.lazy {
             match rpc!(pool, Plan::quick(), get_system_info, GetSystemInfoRequest {}) {
                 Ok(_) => {}

@@ -217,6 +217,7 @@ impl<W> Handle<W> {
     pub async fn history(&self) -> Result<History, ClientError> {
         let run_id =
             if self.is_pinned { self.run_id.clone() } else { self.chain.latest().await?.execution.run_id };
+
         let mut events = Vec::new();
         let mut next_page_token = Vec::new();
         loop {
@@ -228,6 +229,7 @@ impl<W> Handle<W> {
             };
             let response =
                 rpc!(self.chain.client.pool, Plan::quick(), get_workflow_execution_history, request)?;
+
             events.extend(response.history.unwrap_or_default().events);
             next_page_token = response.next_page_token;
             if next_page_token.is_empty() {
@@ -276,6 +278,7 @@ impl<W: Returns> Handle<W> {
                 run_id = next;
                 continue;
             }
+
             if run_id.is_empty() || event.event_type() == EventType::WorkflowExecutionCompleted {
                 return outcome(event);
             }
@@ -334,10 +337,12 @@ impl Signal {
     async fn run(self) -> Result<(), ClientError> {
         let mut request = self.request?;
         self.chain.client.pool.interceptors.request(Request::Signal(&mut request));
+
         let mut run_id = self.chain.known_run();
         loop {
             request.workflow_execution.get_or_insert_default().run_id.clone_from(&run_id);
             match rpc!(self.chain.client.pool, Plan::quick(), signal_workflow_execution, request.clone()) {
+                // The known run has closed, but it may have a successor.
                 Err(closed @ ClientError::NotFound(_)) if !run_id.is_empty() => {
                     match self.chain.current().await? {
                         Some(current) if current.execution.run_id != run_id => {
@@ -373,6 +378,7 @@ impl<T> Query<T> {
     pub(super) async fn send(&self) -> Result<Payloads, ClientError> {
         let mut request = self.request.clone()?;
         self.chain.client.pool.interceptors.request(Request::Query(&mut request));
+
         let response = match query_latest(&self.chain, request).await {
             Ok(response) => response,
             Err(ClientError::Rejected(status))
@@ -385,6 +391,7 @@ impl<T> Query<T> {
             }
             Err(error) => return Err(error),
         };
+
         if let Some(rejected) = response.query_rejected {
             let status = ExecutionStatus::from_wire(rejected.status);
             return Err(ClientError::QueryFailed(format!("the workflow is {status:?}")));
@@ -398,8 +405,10 @@ async fn query_latest(
     chain: &Chain,
     mut request: QueryWorkflowRequest,
 ) -> Result<QueryWorkflowResponse, ClientError> {
-    let (pool, plan) = (&chain.client.pool, Plan::slow(QUERY_ATTEMPT, QUERY_TOTAL));
+    let pool = &chain.client.pool;
+    let plan = Plan::slow(QUERY_ATTEMPT, QUERY_TOTAL);
     let known = chain.known_run();
+
     if !known.is_empty() {
         let mut if_open = request.clone();
         if_open.execution.get_or_insert_default().run_id = known;
@@ -408,6 +417,7 @@ async fn query_latest(
             Ok(QueryWorkflowResponse { query_rejected: Some(_), .. }) | Err(ClientError::NotFound(_)) => {}
             answer => return answer,
         }
+
         request.execution.get_or_insert_default().run_id = chain.latest().await?.execution.run_id;
     }
     rpc!(pool, plan, query_workflow, request)

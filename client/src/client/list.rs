@@ -134,6 +134,7 @@ impl<Row> Pages<Row> {
             if let Some(row) = self.rows.pop_front() {
                 return Ok(Some(row));
             }
+
             let Some(next_page_token) = self.token.take() else { return Ok(None) };
             let (rows, token) = (self.list.fetch)(&self.list, next_page_token).await?;
             self.rows = rows;

@@ -146,18 +146,19 @@ impl Pool {
             tls,
             transport,
         } = settings;
+
         let headers = Headers::new(&namespace, &headers)?;
-        let nodes: Result<Vec<_>, _> = addresses
-            .into_iter()
-            .map(|address| Node::new(address, headers.clone(), &tls, &transport))
-            .collect();
-        let nodes = nodes?;
+        let mut nodes = Vec::new();
+        for address in addresses {
+            nodes.push(Node::new(address, headers.clone(), &tls, &transport)?);
+        }
         if nodes.is_empty() {
             return Err(ClientError::Address {
                 address: String::new(),
                 reason: "no address was given".into(),
             });
         }
+
         Ok(Self {
             nodes,
             preferred: AtomicUsize::new(0),
@@ -197,6 +198,7 @@ impl Pool {
         Sent: Future<Output = Result<Response<Res>, Status>>,
     {
         self.codecs.encode(&mut message)?;
+
         let started = Instant::now();
         let total = plan.total.unwrap_or(self.deadline);
         let mut backoff = Backoff::new(FIRST_WAIT, WAIT_MAX);
@@ -207,11 +209,13 @@ impl Pool {
                 None if self.nodes.len() > 1 => FAILOVER_ATTEMPT_TIMEOUT.min(left),
                 None => left,
             };
+
             let preferred = self.preferred.load(Ordering::Relaxed);
             let stub = self.nodes[preferred % self.nodes.len()].stub.clone();
             let mut request = Request::new(message.clone());
             request.set_timeout(attempt);
             let sent = Instant::now();
+
             let status = match tokio::time::timeout(attempt, send(stub, request)).await {
                 Ok(Ok(response)) => {
                     let mut answer = response.into_inner();
@@ -226,6 +230,7 @@ impl Pool {
                 // The server has the same deadline, by a clock that may run slightly faster.
                 Ok(Err(_)) | Err(_) => Status::unavailable(format!("no response within {attempt:?}")),
             };
+
             let verdict = Verdict::of(&status);
             if verdict == Verdict::Final {
                 return Err(status.into());
@@ -236,6 +241,7 @@ impl Pool {
                 let _ =
                     self.preferred.compare_exchange(preferred, next, Ordering::Relaxed, Ordering::Relaxed);
             }
+
             let wait = backoff.wait();
             if started.elapsed() + wait >= total {
                 return Err(self.give_up(status, started.elapsed()));
@@ -313,6 +319,7 @@ impl Node {
             .user_agent(format!("{SDK_NAME}/{SDK_VERSION}"))
             .map_err(|error| bad(error.to_string()))?;
         let endpoint = if url.starts_with("https://") { secure(endpoint, tls, bad)? } else { endpoint };
+
         let channel = transport(&endpoint);
         let operator = OperatorServiceClient::with_interceptor(channel.clone(), headers.clone());
         let stub = WorkflowServiceClient::with_interceptor(channel, headers)
@@ -368,6 +375,7 @@ impl Headers {
                 Ok((key, value))
             })
             .collect();
+
         let namespace = namespace.parse().map_err(|_| bad(namespace, "not a valid namespace name"))?;
         Ok(Self { namespace, more: more? })
     }

@@ -126,7 +126,10 @@ impl Schedule {
     /// Sets the IANA time zone of the cron expressions, such as `"Europe/Berlin"`. Defaults to UTC.
     #[doc = example!(r#"client.schedule("rent", order, 500).cron("@daily").zone("Asia/Tokyo").await?;"#)]
     pub fn zone(self, name: impl Into<String>) -> Self {
-        self.spec(|spec| (spec.timezone_name, spec.timezone_data) = (name.into(), Vec::new()))
+        self.spec(|spec| {
+            spec.timezone_name = name.into();
+            spec.timezone_data.clear();
+        })
     }
 
     /// Delays each start by a random time below `longest`, so that many schedules do not fire together.
@@ -185,7 +188,10 @@ impl Schedule {
     fn times(mut self, add: impl FnOnce(&mut ScheduleSpec)) -> Self {
         if std::mem::take(&mut self.has_old_times) {
             // The server has converted all other kinds of times into these two.
-            self = self.spec(|spec| (spec.structured_calendar, spec.interval) = Default::default());
+            self = self.spec(|spec| {
+                spec.structured_calendar.clear();
+                spec.interval.clear();
+            });
         }
         self.spec(add)
     }
@@ -338,6 +344,7 @@ impl ScheduleHandle {
             schedule_id: self.id.clone(),
         };
         let response = rpc!(self.client.pool, Plan::quick(), describe_schedule, request)?;
+
         let state = response.schedule.clone().and_then(|schedule| schedule.state).unwrap_or_default();
         let info = response.info.clone().unwrap_or_default();
         Ok(ScheduleDescription {
@@ -359,14 +366,17 @@ impl ScheduleHandle {
     /// [`ClientError::Rejected`] with the code `Aborted` if such conflicts last for the client's deadline.
     #[doc = example!(r#"client.schedule_handle("rent").update(|rent| rent.cron("0 9 15 * *")).await?;"#)]
     pub async fn update(&self, change: impl Fn(Schedule) -> Schedule) -> Result<(), ClientError> {
-        let (started, mut had_no_effect) = (Instant::now(), false);
+        let started = Instant::now();
+        let mut had_no_effect = false;
         let (mut before, mut token) = self.read().await?;
         loop {
             let request = Ok(CreateScheduleRequest { schedule: Some(before.clone()), ..Default::default() });
             let changed = change(Schedule { client: self.client.clone(), request, has_old_times: true });
             let wanted = changed.request?.schedule.unwrap_or_default();
+
             let is_acknowledged = self.write(wanted.clone(), token).await?;
             let (after, next_token) = self.read().await?;
+
             // Temporal also acknowledges an update with a stale token, and drops it. So the effect must be visible,
             // unless the server normalises the change to what it had; a second attempt confirms that.
             let has_no_effect = is_acknowledged && after == before;
@@ -377,7 +387,10 @@ impl ScheduleHandle {
                 let message = format!("cannot update schedule {:?}: other clients keep changing it", self.id);
                 return Err(Status::aborted(message).into());
             }
-            (before, token, had_no_effect) = (after, next_token, has_no_effect);
+
+            before = after;
+            token = next_token;
+            had_no_effect = has_no_effect;
         }
     }
 
@@ -439,6 +452,7 @@ fn has_effect(before: &wire::Schedule, wanted: &wire::Schedule, after: &wire::Sc
         let [before, wanted, after] = parts.each_ref().map(setting);
         wanted == before || after != before
     }
+
     let versions = [before, wanted, after];
     let specs = versions.map(|schedule| schedule.spec.clone().unwrap_or_default());
     let policies = versions.map(|schedule| schedule.policies.clone().unwrap_or_default());
@@ -446,6 +460,7 @@ fn has_effect(before: &wire::Schedule, wanted: &wire::Schedule, after: &wire::Sc
         Some(schedule_action::Action::StartWorkflow(start)) => start,
         None => NewWorkflowExecutionInfo::default(),
     });
+
     moved(&specs, |spec| (spec.cron_string.clone(), spec.structured_calendar.clone(), spec.interval.clone()))
         && moved(&specs, |spec| spec.timezone_name.clone())
         && moved(&specs, |spec| spec.jitter)

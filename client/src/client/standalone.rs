@@ -160,6 +160,7 @@ impl<Out, E> StartActivity<Out, E> {
     async fn run(self) -> Result<ActivityHandle<Out, E>, ClientError> {
         let mut request = self.request?;
         self.client.pool.interceptors.request(Request::StartActivity(&mut request));
+
         let id = request.activity_id.clone();
         match rpc!(self.client.pool, Plan::quick(), start_activity_execution, request) {
             Ok(started) => Ok(ActivityHandle::new(&self.client, id).run(started.run_id)),
@@ -277,6 +278,7 @@ impl<Out: DeserializeOwned, E: AppError> ActivityHandle<Out, E> {
             activity_id: self.id.clone(),
             run_id: self.run_id.clone(),
         };
+
         loop {
             let response =
                 rpc!(self.client.pool, Plan::long_poll(), poll_activity_execution, request.clone())?;

@@ -292,7 +292,9 @@ impl<W> Start<W> {
     async fn run(self) -> Result<Handle<W>, ClientError> {
         let mut request = self.request?;
         self.client.pool.interceptors.request(Request::Start(&mut request));
-        let (pool, id) = (&self.client.pool, request.workflow_id.clone());
+
+        let pool = &self.client.pool;
+        let id = request.workflow_id.clone();
         let started = match self.signal {
             None => rpc!(pool, Plan::quick(), start_workflow_execution, request)
                 .map(|response| (response.run_id, response.first_execution_run_id, response.started)),
@@ -302,6 +304,7 @@ impl<W> Start<W> {
                     .map(|response| (response.run_id, response.first_execution_run_id, response.started))
             }
         };
+
         match started {
             Ok((run_id, first, is_new)) => {
                 Ok(Handle::new(Chain::started(&self.client, id, run_id, first, is_new)))

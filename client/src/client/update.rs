@@ -116,11 +116,15 @@ impl<T> Update<T> {
         let mut request = self.request?;
         let mut start = self.start;
         let interceptors = &self.chain.client.pool.interceptors;
-        start.iter_mut().for_each(|start| interceptors.request(interceptor::Request::Start(start)));
+        if let Some(start) = &mut start {
+            interceptors.request(interceptor::Request::Start(start));
+        }
         interceptors.request(interceptor::Request::Update(&mut request));
+
         let plan = Plan::long_poll();
         let pool = &self.chain.client.pool;
-        let (mut chain, mut lost_tasks) = (self.chain.clone(), 0);
+        let mut chain = self.chain.clone();
+        let mut lost_tasks = 0;
         loop {
             let response = match &start {
                 Some(start) => start_and_update(&mut chain, plan, start.clone(), request.clone()).await,
@@ -130,10 +134,13 @@ impl<T> Update<T> {
                         .map(|response| (response.outcome, response.stage, response.update_ref))
                 }
             };
+
             if response.as_ref().is_err_and(was_lost_with_task) && lost_tasks < LOST_TASKS_MAX {
                 lost_tasks += 1;
                 continue;
             }
+
+            // The start has bound the chain. A repetition sends only the update.
             start = None;
             match response? {
                 (Some(Outcome { value: Some(outcome::Value::Failure(failure)), .. }), ..)
@@ -203,6 +210,7 @@ impl<T> UpdateHandle<T> {
             "" => self.chain.latest().await?.execution.run_id,
             known => known.to_owned(),
         };
+
         while result.is_none() {
             let request = PollWorkflowExecutionUpdateRequest {
                 namespace: self.chain.client.namespace().to_owned(),
@@ -248,7 +256,8 @@ async fn start_and_update(
     start: StartWorkflowExecutionRequest,
     update: UpdateWorkflowExecutionRequest,
 ) -> Result<(Option<Outcome>, i32, Option<UpdateRef>), ClientError> {
-    let (client, id) = (chain.client.clone(), start.workflow_id.clone());
+    let client = chain.client.clone();
+    let id = start.workflow_id.clone();
     let operations =
         [operation::Operation::StartWorkflow(start), operation::Operation::UpdateWorkflow(update)];
     let request = ExecuteMultiOperationRequest {
@@ -256,10 +265,12 @@ async fn start_and_update(
         operations: operations.map(|operation| Operation { operation: Some(operation) }).into(),
         resource_id: format!("workflow:{id}"),
     };
+
     let responses = match rpc!(client.pool, plan, execute_multi_operation, request) {
         Ok(response) => response.responses,
         Err(error) => return Err(name_conflict(first_rejection(error), id)),
     };
+
     let mut updated = UpdateWorkflowExecutionResponse::default();
     for response in responses.into_iter().filter_map(|response| response.response) {
         match response {

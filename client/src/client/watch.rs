@@ -53,7 +53,8 @@ impl<T: DeserializeOwned> Watch<T> {
                 if latest == self.run_id {
                     return Ok(None);
                 }
-                (self.run_id, self.page_token) = (latest, Some(Vec::new()));
+                self.run_id = latest;
+                self.page_token = Some(Vec::new());
             }
         }
     }
@@ -69,6 +70,7 @@ impl<T: DeserializeOwned> Watch<T> {
             ..Default::default()
         };
         let page = rpc!(client.pool, Plan::long_poll(), get_workflow_execution_history, request)?;
+
         let events = page.history.unwrap_or_default().events;
         self.is_stale = events.iter().any(|event| event.event_type() == EventType::WorkflowTaskCompleted);
         self.page_token = Some(page.next_page_token).filter(|token| !token.is_empty());

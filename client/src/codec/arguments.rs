@@ -129,6 +129,7 @@ impl<'de> SeqAccess<'de> for Tuple<'_> {
             let missing = |_| Self::Error::custom(format!("there is no value at position {position}"));
             return seed.deserialize(Value::Null).map(Some).map_err(missing);
         };
+
         let json = to_json(payload).map_err(Self::Error::custom)?;
         let mut json = serde_json::Deserializer::from_reader(&*json);
         let element = seed.deserialize(&mut json)?;

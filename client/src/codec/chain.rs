@@ -80,9 +80,10 @@ impl Codecs {
         if failure.encoded_attributes.is_some() {
             return Ok(());
         }
+
         let message = std::mem::replace(&mut failure.message, ENCODED.to_owned());
-        let mut attributes =
-            encode(&EncodedAttributes { message, stack_trace: std::mem::take(&mut failure.stack_trace) })?;
+        let stack_trace = std::mem::take(&mut failure.stack_trace);
+        let mut attributes = encode(&EncodedAttributes { message, stack_trace })?;
         self.encode_payload(&mut attributes)?;
         failure.encoded_attributes = Some(attributes);
         Ok(())
@@ -91,8 +92,9 @@ impl Codecs {
 
 fn decode_failure(failure: &mut Failure) -> Result<(), CodecError> {
     if let Some(attributes) = failure.encoded_attributes.take() {
-        EncodedAttributes { message: failure.message, stack_trace: failure.stack_trace } =
-            decode(&attributes)?;
+        let attributes: EncodedAttributes = decode(&attributes)?;
+        failure.message = attributes.message;
+        failure.stack_trace = attributes.stack_trace;
     }
     Ok(())
 }

@@ -22,6 +22,7 @@ impl PayloadCodec for Compression {
         if !(BYTES_MIN..=BYTES_MAX).contains(&plain.len()) {
             return Ok(payload);
         }
+
         let mut data = Vec::new();
         ZlibEncoder::new(&plain[..], flate2::Compression::fast()).read_to_end(&mut data).map_err(failed)?;
         if data.len() >= payload.data.len() {
@@ -34,6 +35,7 @@ impl PayloadCodec for Compression {
         if encoding(&payload) != ZLIB {
             return Ok(payload);
         }
+
         let mut plain = Vec::new();
         ZlibDecoder::new(&payload.data[..])
             .take(BYTES_MAX as u64 + 1)

@@ -45,11 +45,14 @@ impl Encryption {
 impl PayloadCodec for Encryption {
     fn encode(&self, payload: Payload) -> Result<Payload, CodecError> {
         let failed = |_| CodecError::Payload("cannot encrypt".into());
-        let (mut nonce, mut text) = ([0; NONCE_LEN], to_bytes(&payload));
+        let mut nonce = [0; NONCE_LEN];
         SystemRandom::new().fill(&mut nonce).map_err(failed)?;
+
+        let mut text = to_bytes(&payload);
         let key = &self.keys[&self.current];
         key.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut text)
             .map_err(failed)?;
+
         let metadata = [(ENCODING.into(), ENCRYPTED.into()), (KEY_ID.into(), self.current.clone().into())];
         Ok(Payload { metadata: metadata.into(), data: [&nonce, &text[..]].concat(), ..Payload::default() })
     }
@@ -58,9 +61,11 @@ impl PayloadCodec for Encryption {
         if encoding(&payload) != ENCRYPTED {
             return Ok(payload);
         }
+
         let id = payload.metadata.get(KEY_ID).map(|id| String::from_utf8_lossy(id)).unwrap_or_default();
         let key =
             self.keys.get(&*id).ok_or_else(|| CodecError::Payload(format!("there is no key {id:?}")))?;
+
         let text = payload.data.split_first_chunk_mut().and_then(|(nonce, text)| {
             key.open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), text).ok()
         });

@@ -61,6 +61,7 @@ impl<'de, M: Message + Name + Default> Deserialize<'de> for Protobuf<M> {
                 M::full_name()
             )));
         }
+
         let bytes = STANDARD.decode(base64).map_err(D::Error::custom)?;
         M::decode(bytes.as_slice()).map(Protobuf).map_err(D::Error::custom)
     }
@@ -91,7 +92,7 @@ pub(super) fn to_json(payload: &Payload) -> Vec<u8> {
         payload.metadata.get(MESSAGE_TYPE).map(|name| String::from_utf8_lossy(name).into_owned());
     let envelope =
         Envelope { message_type: message_type.unwrap_or_default(), base64: STANDARD.encode(&payload.data) };
-    serde_json::to_vec(&envelope).unwrap_or_default()
+    serde_json::to_vec(&envelope).expect("strings are valid JSON")
 }
 
 /// A payload as JSON, for comparison during replay. A protobuf message becomes an object keyed by field number.
@@ -102,12 +103,20 @@ pub(crate) fn comparable(payload: &Payload) -> Option<Value> {
 }
 
 fn open_envelopes(value: &mut Value) {
-    let envelope = value.as_object().and_then(|_| Envelope::deserialize(&*value).ok());
-    match (envelope.and_then(|it| fields(&STANDARD.decode(it.base64).ok()?, LEVELS_MAX)), value) {
-        (Some(message), value) => *value = message,
-        (None, Value::Array(items)) => items.iter_mut().for_each(open_envelopes),
-        (None, Value::Object(fields)) => fields.values_mut().for_each(open_envelopes),
-        (None, _) => {}
+    if value.is_object()
+        && let Ok(envelope) = Envelope::deserialize(&*value)
+        && let Ok(bytes) = STANDARD.decode(envelope.base64)
+        && let Some(message) = fields(&bytes, LEVELS_MAX)
+    {
+        *value = message;
+    } else if let Value::Array(items) = value {
+        for item in items {
+            open_envelopes(item);
+        }
+    } else if let Value::Object(fields) = value {
+        for field in fields.values_mut() {
+            open_envelopes(field);
+        }
     }
 }
 
@@ -131,6 +140,7 @@ fn fields(mut bytes: &[u8], levels: u8) -> Option<Value> {
         };
         all.entry(number.to_string()).or_default().push(value);
     }
+
     let is_entry =
         |value: &Value| value.as_object().is_some_and(|it| it.keys().all(|key| key == "1" || key == "2"));
     for values in all.values_mut().filter(|values| values.len() > 1 && values.iter().all(is_entry)) {

@@ -126,7 +126,11 @@ fn find_rename(
 
 /// Adds another kind of suspicion, if this is called during [`watch`].
 pub(crate) fn suspect(describe: impl FnOnce() -> String) {
-    FOUND.with_borrow_mut(|found| found.as_mut().map(|found| found.push(describe())));
+    FOUND.with_borrow_mut(|found| {
+        if let Some(found) = found {
+            found.push(describe());
+        }
+    });
 }
 
 /// Suspects a removed argument if more than `count` were recorded.

@@ -28,7 +28,10 @@ pub(super) fn bytes<T: Serialize + ?Sized>(value: &T) -> Option<Vec<u8>> {
 
 /// The encoded elements of a tuple.
 pub(super) fn elements<T: Serialize + ?Sized>(value: &T) -> Option<Result<Vec<Payload>, CodecError>> {
-    match is_tuple::<T>().then(|| value.serialize(Probe { splits_tuple: true }))? {
+    if !is_tuple::<T>() {
+        return None;
+    }
+    match value.serialize(Probe { splits_tuple: true }) {
         Ok(Shape::Tuple(elements)) => Some(elements.0.into_iter().collect()),
         _ => None,
     }
@@ -92,6 +95,7 @@ impl Serializer for Probe {
         if ![type_name::<&Vec<u8>>(), type_name::<&[u8]>()].contains(&type_name::<I>()) {
             return Err(Other);
         }
+
         let byte = |item: I::Item| match item.serialize(self)? {
             Shape::Byte(byte) => Ok(byte),
             _ => Err(Other),
@@ -108,7 +112,7 @@ impl Serializer for Probe {
     }
 
     fn serialize_tuple(self, _: usize) -> Result<Elements, Other> {
-        self.splits_tuple.then(Elements::default).ok_or(Other)
+        if self.splits_tuple { Ok(Elements::default()) } else { Err(Other) }
     }
 
     other! { Shape:

@@ -55,10 +55,13 @@ pub trait AppError: fmt::Debug + fmt::Display + Sized + 'static {
 /// The derived [`AppError::details`].
 #[doc(hidden)]
 pub fn encode_details(kind: &str, error: &impl Serialize) -> Option<Payload> {
-    let encoded = codec::encode(error);
-    let mut details = encoded
-        .inspect_err(|error| tracing::error!(kind, %error, "an error is sent without its value"))
-        .ok()?;
+    let mut details = match codec::encode(error) {
+        Ok(details) => details,
+        Err(error) => {
+            tracing::error!(kind, %error, "an error is sent without its value");
+            return None;
+        }
+    };
     codec::mark_checked(&mut details, kind);
     Some(details)
 }
@@ -118,19 +121,19 @@ impl Error {
 
     /// Converts a standard error. A type-erased one has no `type_name`, and takes after the failure that it wraps.
     pub(super) fn of(error: &(dyn std::error::Error + 'static), type_name: Option<&str>) -> Self {
+        let message = chain(error);
+        let cancelled = is_cancelled(error);
+        if let Some(RemoteError { kind, retryable, cause, .. }) = failed_call(error) {
+            return Self { kind, message, retryable, cancelled, cause };
+        }
+
         let errors = || std::iter::successors(Some(error), |&error| error.source());
-        let (kind, retryable, cause) = if let Some(call) = failed_call(error) {
-            (call.kind, call.retryable, call.cause)
-        } else {
-            let cause = errors().find_map(failed_call).map(Box::new);
-            let (kind, retryable) =
-                errors().find_map(classify).unwrap_or_else(|| match (type_name, &cause) {
-                    (None, Some(call)) => (call.kind.clone(), call.retryable),
-                    _ => (type_name.unwrap_or("Error").into(), true),
-                });
-            (kind, retryable, cause)
-        };
-        Self { kind, message: chain(error), retryable, cancelled: is_cancelled(error), cause }
+        let cause = errors().find_map(failed_call).map(Box::new);
+        let (kind, retryable) = errors().find_map(classify).unwrap_or_else(|| match (type_name, &cause) {
+            (None, Some(call)) => (call.kind.clone(), call.retryable),
+            _ => (type_name.unwrap_or("Error").into(), true),
+        });
+        Self { kind, message, retryable, cancelled, cause }
     }
 }
 

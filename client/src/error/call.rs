@@ -99,8 +99,13 @@ pub(super) fn failed_call(error: &(dyn std::error::Error + 'static)) -> Option<R
 /// Answers the probe of [`failed_call`], if there is one.
 pub(super) fn provide(error: &impl AppError) {
     if REQUEST.take().is_some() {
-        let (kind, message, cause) = (error.kind(), error.to_string(), error.caused_by().map(Box::new));
-        REQUEST.set(Some(Some(RemoteError { kind, message, retryable: error.retryable(), cause })));
+        let failure = RemoteError {
+            kind: error.kind(),
+            message: error.to_string(),
+            cause: error.caused_by().map(Box::new),
+            retryable: error.retryable(),
+        };
+        REQUEST.set(Some(Some(failure)));
     }
 }
 
@@ -158,9 +163,11 @@ impl<E: AppError> AppError for CallError<E> {
         remote: &RemoteError,
         details: Option<&everlog_proto::api::common::v1::Payload>,
     ) -> Result<Option<Self>, crate::codec::CodecError> {
-        Ok(Some(
-            E::restore(remote, details)?.map_or_else(|| CallError::Other(remote.clone()), CallError::App),
-        ))
+        let error = match E::restore(remote, details)? {
+            Some(error) => CallError::App(error),
+            None => CallError::Other(remote.clone()),
+        };
+        Ok(Some(error))
     }
 }
 

@@ -63,7 +63,10 @@ impl std::fmt::Display for Divergence {
             "non-deterministic workflow: the history has {recorded} (event {event_id}), but the code now \
              produces {produced} (last durable call: {after})"
         )?;
-        advice.map_or(Ok(()), |advice| write!(f, ". {advice}"))
+        if let Some(advice) = advice {
+            write!(f, ". {advice}")?;
+        }
+        Ok(())
     }
 }
 
@@ -79,17 +82,18 @@ pub(crate) fn check(
     let diverge = |event_id, recorded: String, produced: String| {
         Err(Box::new(Divergence { event_id, recorded, produced, after: after.to_owned(), advice: None }))
     };
+
     let mut begun = Vec::new();
     let mut commands = produced.iter().peekable();
     for event in &recorded.commands {
         // A patch marked deprecated in the history may have been removed from the code, and a patch deprecated in the
         // code may be absent from the history.
-        while let Some(Command::Patch { deprecated: true, .. }) = commands.peek() {
-            if commands.peek().is_some_and(|command| is_event_of(command, event)) {
-                break;
-            }
+        while let Some(patch @ Command::Patch { deprecated: true, .. }) = commands.peek()
+            && !is_event_of(patch, event)
+        {
             commands.next();
         }
+
         match commands.peek() {
             Some(command) if is_event_of(command, event) => {
                 check_values(command, event, strictness, after)?;
@@ -98,16 +102,16 @@ pub(crate) fn check(
             }
             _ if needs_no_command(event) => {}
             Some(command) => {
-                let at = command.input().map(|(_, at)| format!(" at {}:{}", at.file(), at.line()));
-                return diverge(
-                    event.event_id,
-                    describe(event),
-                    format!("{command}{}", at.unwrap_or_default()),
-                );
+                let produced = match command.input() {
+                    Some((_, at)) => format!("{command} at {}:{}", at.file(), at.line()),
+                    None => command.to_string(),
+                };
+                return diverge(event.event_id, describe(event), produced);
             }
             None => return diverge(event.event_id, describe(event), "nothing".into()),
         }
     }
+
     match commands.find(|command| !matches!(command, Command::Patch { deprecated: true, .. })) {
         None => Ok(begun),
         Some(command) => diverge(recorded.last_event_id(), "no further command".into(), command.to_string()),
@@ -156,6 +160,7 @@ fn other_outcome(command: &Command, event: &HistoryEvent) -> Option<(String, Str
     else {
         return None;
     };
+
     let (recorded, produced) = match (completed.outcome.as_ref()?.value.as_ref()?, produced) {
         (outcome::Value::Success(_), Err(failure)) => {
             ("a success".into(), format!("the failure {:?}", failure.message))
@@ -208,6 +213,7 @@ pub(crate) fn describe(event: &HistoryEvent) -> String {
         }
         _ => String::new(),
     };
+
     if detail.is_empty() { kind } else { format!("{kind}({detail})") }
 }
 
@@ -244,6 +250,7 @@ fn other_input(command: &Command, event: &HistoryEvent) -> Option<(String, Strin
             _ => return None,
         },
     };
+
     let (recorded, produced) = other_payloads(recorded, produced)?;
     Some((
         format!("{} with the input {recorded}", describe(event)),
@@ -256,8 +263,10 @@ fn other_value(command: &Command, event: &HistoryEvent) -> Option<(String, Strin
     let (recorded, produced): (&Payloads, &Payloads) = match (command, event.attributes.as_ref()?) {
         (Command::StartTimer { after, .. }, Attributes::TimerStartedEventAttributes(a)) => {
             let recorded = from_wire(a.start_to_fire_timeout.as_ref())?;
-            return (recorded != *after && *after < TIMER_COMPARED_MAX)
-                .then(|| (format!("{} of {recorded:?}", describe(event)), command.to_string()));
+            if recorded == *after || *after >= TIMER_COMPARED_MAX {
+                return None;
+            }
+            return Some((format!("{} of {recorded:?}", describe(event)), command.to_string()));
         }
         (Command::Complete(result), Attributes::WorkflowExecutionCompletedEventAttributes(a)) => {
             (a.result.as_ref()?, result)
@@ -274,6 +283,7 @@ fn other_value(command: &Command, event: &HistoryEvent) -> Option<(String, Strin
         },
         _ => return None,
     };
+
     let (recorded, produced) = other_payloads(&recorded.payloads, &produced.payloads)?;
     Some((format!("{} with {recorded}", describe(event)), format!("{command} with {produced}")))
 }
@@ -287,6 +297,7 @@ fn other_payloads(recorded: &[Payload], produced: &[Payload]) -> Option<(String,
     if recorded.len() <= produced.len() && recorded.iter().zip(produced).all(same) {
         return None;
     }
+
     let shown = |input: &[Payload]| {
         let texts = input.iter().map(|payload| String::from_utf8_lossy(&payload.data));
         texts.collect::<Vec<_>>().join(", ").chars().take(SHOWN_CHARACTERS_MAX).collect::<String>()
@@ -343,8 +354,9 @@ fn is_event_of(command: &Command, event: &HistoryEvent) -> bool {
         ) => id_of(a.workflow_execution.as_ref()) == id,
         (Command::ScheduleOperation(s), Attributes::NexusOperationScheduledEventAttributes(a)) => {
             let requested = &s.attributes;
-            (&a.endpoint, &a.service, &a.operation)
-                == (&requested.endpoint, &requested.service, &requested.operation)
+            a.endpoint == requested.endpoint
+                && a.service == requested.service
+                && a.operation == requested.operation
         }
         (
             Command::CancelOperation { scheduled_event_id, .. },
@@ -360,13 +372,13 @@ fn is_event_of(command: &Command, event: &HistoryEvent) -> bool {
         (_, Attributes::MarkerRecordedEventAttributes(_)) => match (command, &marker::read(event)) {
             (Command::Patch { id, .. }, Some(Marker::Patch { id: recorded, .. })) => id == recorded,
             (Command::Value { seq, name, .. }, Some(Marker::Value { seq: at, name: recorded, .. })) => {
-                (seq, name) == (at, recorded)
+                seq == at && name == recorded
             }
             (Command::SkipSignal { number, .. }, Some(Marker::SkippedSignal { number: recorded, .. })) => {
                 number == recorded
             }
             (Command::LocalResult { seq, call, .. }, Some(Marker::Local { seq: at, name, .. })) => {
-                (seq, &call.name) == (at, name)
+                seq == at && call.name == *name
             }
             _ => false,
         },
@@ -392,10 +404,11 @@ fn same_names(produced: &BTreeMap<String, Payload>, recorded: &HashMap<String, P
 
 /// Converts `TIMER_STARTED` to `TimerStarted`.
 fn camel(name: &str) -> String {
-    name.split('_')
-        .flat_map(|word| {
-            let (first, rest) = word.split_at(word.len().min(1));
-            first.chars().chain(rest.to_ascii_lowercase().chars().collect::<Vec<_>>())
-        })
-        .collect()
+    let mut camel = String::new();
+    for word in name.split('_') {
+        let mut letters = word.chars();
+        camel.extend(letters.next());
+        camel.extend(letters.map(|letter| letter.to_ascii_lowercase()));
+    }
+    camel
 }

@@ -93,25 +93,28 @@ pub(crate) fn steps(
     live_started_id: i64,
 ) -> Result<VecDeque<Step>, HistoryError> {
     check_dense(&events)?;
-    let outcomes = task_outcomes(&events);
-    let mut outcomes = outcomes.into_iter();
+
+    let mut outcomes = task_outcomes(&events).into_iter();
     let mut steps = VecDeque::new();
-    let (mut delivered, mut reset_run_id) = (Vec::new(), None);
+    let mut delivered = Vec::new();
+    let mut reset_run_id = None;
     let mut closing: Option<Closing> = None;
     for event in events {
+        // A task that is skipped must consume its outcome too.
         let is_started = matches!(event.attributes, Some(Attributes::WorkflowTaskStartedEventAttributes(_)));
         let outcome = if is_started { outcomes.next() } else { None };
         if event.event_id <= after {
             continue;
         }
+
         match &event.attributes {
             Some(Attributes::WorkflowTaskStartedEventAttributes(started)) => {
-                let counts = match outcome {
-                    Some(TaskOutcome::Completed) => true,
-                    Some(TaskOutcome::Open) => event.event_id == live_started_id,
-                    _ => false,
+                let has_step = match outcome.expect("every started task has an outcome") {
+                    TaskOutcome::Completed => true,
+                    TaskOutcome::Open => event.event_id == live_started_id,
+                    TaskOutcome::Failed => false,
                 };
-                if counts {
+                if has_step {
                     steps.extend(closing.take().map(Step::Closing));
                     steps.push_back(Step::Opening(Opening {
                         events: std::mem::take(&mut delivered),
@@ -147,6 +150,7 @@ pub(crate) fn steps(
             _ => delivered.push(event),
         }
     }
+
     steps.extend(closing.map(Step::Closing));
     Ok(steps)
 }

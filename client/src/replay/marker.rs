@@ -102,7 +102,10 @@ pub(super) fn read(event: &HistoryEvent) -> Option<Marker<'_>> {
                 name: data.activity_type,
                 attempt: data.attempt,
                 input: detail(INPUT_DETAIL),
-                result: marker.failure.as_ref().map_or(Ok(detail(RESULT_DETAIL)), Err),
+                result: match &marker.failure {
+                    Some(failure) => Err(failure),
+                    None => Ok(detail(RESULT_DETAIL)),
+                },
             })
         }
         _ => None,
@@ -117,10 +120,8 @@ pub(super) fn patch(id: String, deprecated: bool) -> Written {
 
 pub(super) fn value(seq: Seq, name: String, value: Payload) -> Written {
     let data = codec::encode_clear(&ValueData { seq: seq.number, name })?;
-    Ok(write(
-        VALUE,
-        [(DATA_DETAIL, data), (RESULT_DETAIL, Payloads { payloads: vec![value], ..Default::default() })],
-    ))
+    let result = Payloads { payloads: vec![value], ..Default::default() };
+    Ok(write(VALUE, [(DATA_DETAIL, data), (RESULT_DETAIL, result)]))
 }
 
 pub(super) fn skipped_signal(name: String, number: u64) -> Written {
@@ -141,6 +142,7 @@ pub(super) fn local(
         ..LocalData::default()
     };
     let mut marker = write(LOCAL, [(DATA_DETAIL, codec::encode_clear(&data)?), (INPUT_DETAIL, call.input)]);
+
     match result {
         Ok(value) => marker.details.extend(value.map(|value| (RESULT_DETAIL.to_owned(), value))),
         Err(failure) => marker.failure = Some(*failure),

@@ -151,9 +151,8 @@ impl Replayer {
     }
 
     /// Replays the history from the beginning up to each of its workflow tasks, as a worker does after a cache miss.
-    /// The repetition exposes non-determinism, with `strict_inputs` also that of hash map iteration order.
-    /// For long histories the prefixes are
-    /// sampled, to about 100,000 events in total.
+    /// The repetition exposes non-determinism, with `strict_inputs` also that of hash map iteration order. For long
+    /// histories the prefixes are sampled, to about 100,000 events in total.
     #[doc = example!("Replayer::new().workflow(order).check_prefixes(&handle.history().await?)?;")]
     pub fn check_prefixes(&self, history: &History) -> Result<Report, ReplayError> {
         let steps = steps(history.events.clone(), 0, 0).map_err(TaskError::from)?;
@@ -164,6 +163,7 @@ impl Replayer {
                 Step::Opening(_) => None,
             })
             .collect();
+
         let stride = ends.iter().sum::<usize>() / PREFIX_EVENTS_MAX + 1;
         for end in ends.into_iter().step_by(stride) {
             let events = history.events.iter().take(end).cloned().collect();
@@ -201,14 +201,17 @@ impl Replayer {
     pub fn check_dir(&self, path: impl AsRef<Path>) -> Result<Vec<Report>, ReplayError> {
         let directory = path.as_ref().to_owned();
         let failed = |error| ReplayError::File { path: directory.clone(), error };
+
         let mut files = Vec::new();
         for entry in std::fs::read_dir(&directory).map_err(failed)? {
             files.push(entry.map_err(failed)?.path());
         }
         files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
+
         if files.is_empty() {
             return Err(ReplayError::NoHistories(directory));
         }
+
         files.sort();
         files.into_iter().map(|file| self.check_file(file)).collect()
     }
@@ -218,6 +221,7 @@ impl Replayer {
         self.codecs
             .decode(&mut history)
             .map_err(|error| TaskError::from(HistoryError::Unreadable(error.to_string())))?;
+
         let events = history.events;
         let count = events.len();
         let name = workflow_name(&events).map_err(TaskError::from)?;
@@ -227,15 +231,18 @@ impl Replayer {
 
         let (warn, warnings) = mpsc::channel();
         let warn = Box::new(move |warning: &str| drop(warn.send(warning.to_owned())));
-        let (namespace, strictness) = match &self.produced_in {
-            Some(namespace) => (namespace.clone(), Strictness::Values),
-            None if self.strict_inputs => ("replay".into(), Strictness::Inputs),
-            None => ("replay".into(), Strictness::Commands(warn)),
+        let strictness = match &self.produced_in {
+            Some(_) => Strictness::Values,
+            None if self.strict_inputs => Strictness::Inputs,
+            None => Strictness::Commands(warn),
         };
+
+        let namespace = self.produced_in.as_deref().unwrap_or("replay").to_owned();
         let mut identity = Identity { namespace, ..identity_of(&first) };
         if identity.workflow_id.is_empty() {
             identity.workflow_id.clone_from(&name);
         }
+
         let mut run = Run::new(Arc::clone(definition), identity, &first)?.strictness(strictness);
         let steps = steps(events, 0, 0).map_err(TaskError::from)?;
         let tasks = steps.iter().filter(|step| matches!(step, Step::Opening(_))).count();

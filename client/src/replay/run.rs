@@ -140,8 +140,10 @@ impl Run {
         let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = &first.attributes else {
             return Err(HistoryError::Beginning(first.event_id).into());
         };
+
         let info = Info::new(&identity, first, started);
         let state = RunState::new(info, inherited(started));
+
         let inherited_cancel =
             started.header.as_ref().is_some_and(|header| header.fields.contains_key(CANCELLED_FIELD));
         if inherited_cancel {
@@ -150,6 +152,7 @@ impl Run {
         for (name, input) in unread(started.header.as_ref()) {
             state.deliver(&name, input);
         }
+
         let wakes = WakeTracker::new();
         Ok(Self {
             state,
@@ -223,28 +226,31 @@ impl Run {
     }
 
     /// Applies `steps`. If the last workflow task has started but not completed, it runs live and is not replayed.
-    pub(crate) fn advance(&mut self, mut steps: VecDeque<Step>) -> Result<(), TaskError> {
+    pub(crate) fn advance(&mut self, steps: VecDeque<Step>) -> Result<(), TaskError> {
         if self.wakes.is_foreign() {
             return Err(TaskError::ForeignWake { after: self.state.last_call() });
         }
+
         self.wakes.set_inside(true);
-        let result = (|| {
-            while let Some(step) = steps.pop_front() {
-                match step {
-                    Step::Opening(opening) => {
-                        let closing = match steps.front() {
-                            Some(Step::Closing(closing)) => Some(closing),
-                            _ => None,
-                        };
-                        self.open(opening, closing)?;
-                    }
-                    Step::Closing(closing) => self.close(&closing)?,
-                }
-            }
-            self.report_suspects()
-        })();
+        let result = self.apply_steps(steps);
         self.wakes.set_inside(false);
         result
+    }
+
+    fn apply_steps(&mut self, mut steps: VecDeque<Step>) -> Result<(), TaskError> {
+        while let Some(step) = steps.pop_front() {
+            match step {
+                Step::Opening(opening) => {
+                    let closing = match steps.front() {
+                        Some(Step::Closing(closing)) => Some(closing),
+                        _ => None,
+                    };
+                    self.open(opening, closing)?;
+                }
+                Step::Closing(closing) => self.close(&closing)?,
+            }
+        }
+        self.report_suspects()
     }
 
     pub(crate) fn is_pinned(&self) -> Option<bool> {
@@ -311,12 +317,14 @@ impl Run {
         if name == METADATA_QUERY {
             return self.metadata().map_err(|error| error.to_string());
         }
+
         if let Some(handler) = self.state.query_handler(name) {
-            return catch_unwind(AssertUnwindSafe(|| handler(args).map_err(|error| error.to_string())))
-                .unwrap_or_else(|panic| {
-                    Err(format!("the query panicked: {}", failure::panic_message(&*panic)))
-                });
+            return match catch_unwind(AssertUnwindSafe(|| handler(args))) {
+                Ok(answer) => answer.map_err(|error| error.to_string()),
+                Err(panic) => Err(format!("the query panicked: {}", failure::panic_message(&*panic))),
+            };
         }
+
         if name == STATE_QUERY {
             return Err("the workflow has not published its state (yet)".into());
         }
@@ -331,6 +339,7 @@ impl Run {
         let mut queries = self.state.query_names();
         queries.push(STACK_QUERY.into());
         let (signals, updates) = self.state.message_names();
+
         let definition = json!({
             "type": self.definition.name,
             "queryDefinitions": named(queries),
@@ -340,9 +349,12 @@ impl Run {
         codec::protobuf::of_json("temporal.api.sdk.v1.WorkflowMetadata", &json!({ "definition": definition }))
     }
 
+    /// Delivers a task's events, then its updates, and in a replay the results of its local activities. `closing` is
+    /// `None` for the live task.
     fn open(&mut self, opening: Opening, closing: Option<&Closing>) -> Result<(), TaskError> {
         self.rewind = rewind::Rewind::Possible(self.position());
         self.timers.track(&opening.events);
+
         let replaying = closing.is_some();
         let mut ahead = LookAhead::default();
         if let Some(closing) = closing {
@@ -355,6 +367,7 @@ impl Run {
         self.last_started_id = opening.started_event_id;
         self.last_event_id = opening.started_event_id;
         self.reapplying = opening.events.iter().any(|event| Update::from_admission(event).is_some());
+
         for event in &opening.events {
             let concerns_code = self.apply(event)?;
             if concerns_code && !self.closed {
@@ -365,32 +378,36 @@ impl Run {
             }
         }
         self.had_no_events = opening.events.is_empty();
+
         match closing {
-            Some(closing) => closing.commands.iter().try_for_each(|event| self.replay_update(event))?,
-            None => {
-                // A reset reapplies updates as admitted events, with or without a protocol message.
-                let sent = std::mem::take(&mut self.updates);
-                let mut updates: Vec<_> = opening.events.iter().filter_map(Update::from_admission).collect();
-                updates.retain(|update| sent.iter().all(|other| other.id != update.id));
-                updates.into_iter().chain(sent).try_for_each(|update| self.update(update))?;
+            Some(closing) => {
+                for event in &closing.commands {
+                    self.replay_update(event)?;
+                }
             }
+            None => self.deliver_updates(&opening)?,
         }
+
+        // A continue-as-new may have waited for the reapplied updates.
         if std::mem::take(&mut self.reapplying) && !self.closed {
             self.poll()?;
         }
-        for marker in closing.iter().flat_map(|closing| &closing.commands) {
-            self.apply_local_marker(marker)?;
-        }
-        if replaying {
+
+        if let Some(closing) = closing {
+            for event in &closing.commands {
+                self.apply_local_marker(event)?;
+            }
             self.issue();
         }
         Ok(())
     }
 
+    /// Checks the commands of the last task against the events that the server has recorded for them.
     fn close(&mut self, closing: &Closing) -> Result<(), TaskError> {
         let produced = std::mem::take(&mut self.issued);
         let begun = check(&produced, closing, &self.strictness, &self.state.last_call())
             .map_err(TaskError::Divergence)?;
+
         self.state.record_event_ids(begun);
         self.timers.track(&closing.commands);
         self.last_event_id = closing.last_event_id();
@@ -444,16 +461,18 @@ impl Run {
             }
             Some(Attributes::WorkflowExecutionCancelRequestedEventAttributes(_)) => {
                 // The workflow has returned, but its detached calls will now not finish.
-                if let (Some(Outcome::Returned(result @ Ok(_))), false) = (&mut self.outcome, self.closed) {
+                if !self.closed
+                    && let Some(Outcome::Returned(result @ Ok(_))) = &mut self.outcome
+                {
                     *result = Err(RunFailure { failure: failure::cancelled(None), cancelled: true });
                 }
                 self.state.cancel();
                 true
             }
-            Some(Attributes::TimerFiredEventAttributes(fired)) => fired
-                .timer_id
-                .parse()
-                .is_ok_and(|id| self.state.resolve(Series::Timer.at(id), Resolution::Fired)),
+            Some(Attributes::TimerFiredEventAttributes(fired)) => match fired.timer_id.parse() {
+                Ok(id) => self.state.resolve(Series::Timer.at(id), Resolution::Fired),
+                Err(_) => false,
+            },
             Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(started)) => {
                 self.state.child_started(started.initiated_event_id)
             }
@@ -483,8 +502,8 @@ impl Run {
                 answer @ (Attributes::ExternalWorkflowExecutionCancelRequestedEventAttributes(_)
                 | Attributes::RequestCancelExternalWorkflowExecutionFailedEventAttributes(_)),
             ) => {
-                return Ok(outcome(answer)
-                    .is_some_and(|(begun, resolution)| self.state.resolve_begun(begun, resolution)));
+                let (begun_event_id, resolution) = outcome(answer).expect("both events have an outcome");
+                return Ok(self.state.resolve_begun(begun_event_id, resolution));
             }
             attributes => match attributes.as_ref().and_then(outcome) {
                 Some((begun_event_id, resolution)) => self.state.resolve_begun(begun_event_id, resolution),
@@ -492,6 +511,7 @@ impl Run {
                 None => return Err(unsupported(event).into()),
             },
         };
+
         if known || self.closed {
             return Ok(known);
         }
@@ -504,14 +524,33 @@ impl Run {
         })))
     }
 
+    /// Delivers the updates of the live task.
+    fn deliver_updates(&mut self, opening: &Opening) -> Result<(), TaskError> {
+        // A reset reapplies updates as admitted events, with or without a protocol message.
+        let sent = std::mem::take(&mut self.updates);
+        let mut reapplied: Vec<_> = opening.events.iter().filter_map(Update::from_admission).collect();
+        reapplied.retain(|update| sent.iter().all(|other| other.id != update.id));
+
+        for update in reapplied.into_iter().chain(sent) {
+            self.update(update)?;
+        }
+        Ok(())
+    }
+
     /// Validates an update, then accepts or rejects it.
     fn update(&mut self, mut update: Update) -> Result<(), TaskError> {
+        debug_assert!(
+            !self.state.is_replaying(),
+            "a replay takes the acceptance of an update from the history"
+        );
         if self.closed {
             return Ok(());
         }
+
         let reapplied = self.admitted.remove(&update.id);
         let has_sender = reapplied.is_none();
         update.request = update.request.or(reapplied);
+
         let (name, input) = update.input();
         if !has_sender {
             // An earlier run has accepted it.
@@ -535,10 +574,12 @@ impl Run {
         else {
             return Ok(());
         };
+
         let mut update = Update::from_history(accepted);
         update.request = update.request.or_else(|| self.admitted.remove(&update.id));
         let (name, input) = update.input();
         self.state.check_accepted_update(event.event_id, &name, &input)?;
+
         if self.closed { Ok(()) } else { self.accept(update) }
     }
 
@@ -568,13 +609,16 @@ impl Run {
             Ok(data) => Resolution::Completed(data.clone()),
             Err(failure) => Resolution::Failed(Some(failure.clone())),
         };
+
         self.state.push(Command::LocalResult { seq, call: Box::new(call), attempt, result });
         self.state.resolve(seq, resolution);
         if self.closed { Ok(()) } else { self.poll() }
     }
 
     fn poll(&mut self) -> Result<(), TaskError> {
+        debug_assert!(!self.closed, "no code of a closed run is polled");
         self.rewind = rewind::Rewind::Impossible;
+
         let info = &self.state.info;
         let replaying = self.state.is_replaying();
         let span = tracing::info_span!("workflow", workflow = info.workflow_id, run = info.run_id, replaying)
@@ -584,26 +628,33 @@ impl Run {
         polled
     }
 
+    /// Polls the workflow until it has closed, or only an event can resume it.
     fn poll_until_idle(&mut self) -> Result<(), TaskError> {
         self.state.invalidate_conditions();
         for _ in 0..SELF_WAKES_MAX {
             if self.outcome.is_some() || self.state.has_next_run() {
-                if self.state.has_detached() || (self.reapplying && self.outcome.is_none()) {
+                let must_stay_open = self.state.has_detached() || (self.reapplying && self.outcome.is_none());
+                if must_stay_open {
                     self.state.emit_cancels();
                     self.state.fail_orphaned_updates();
                     return Ok(());
                 }
                 self.finish()?;
             }
+
             let Some(future) = &mut self.future else { return Ok(()) };
-            self.before_poll.iter().for_each(|hook| hook());
+            if let Some(hook) = &self.before_poll {
+                hook();
+            }
             self.wakes.take_woken();
             self.state.shields.set(0);
             let mut context = Context::from_waker(&self.waker);
             let polled = catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(&mut context)));
+
             // First, because a panic may be its consequence.
             self.state.check_task()?;
             let polled = polled.map_err(|panic| TaskError::Panicked(failure::panic_message(&*panic)))?;
+
             if let Poll::Ready(result) = polled {
                 self.outcome = Some(Outcome::Returned(result));
                 self.state.take_next_run();
@@ -612,11 +663,14 @@ impl Run {
             if self.state.has_next_run() {
                 continue;
             }
+
             self.state.emit_cancels();
             self.state.fail_orphaned_updates();
             if self.wakes.take_woken() {
                 continue;
             }
+
+            // All other code is idle. Conditions go first, and then the receivers that have yielded to them.
             self.state.wake_conditions();
             if self.wakes.take_woken() {
                 continue;
@@ -636,7 +690,10 @@ impl Run {
         if !self.state.has_conditions() {
             return Err(TaskError::ForeignAwait { after: self.state.last_call() });
         }
-        self.state.update_in_progress().map_or(Ok(()), |name| Err(TaskError::Unanswered(name)))
+        match self.state.update_in_progress() {
+            Some(name) => Err(TaskError::Unanswered(name)),
+            None => Ok(()),
+        }
     }
 
     /// Closes the run after the workflow has returned or has asked to continue as new. If the next run could not
@@ -652,11 +709,14 @@ impl Run {
                 self.state.restart(next);
                 return self.begin(Some(&input));
             }
+
             if !can_carry {
                 return Err(TaskError::Backlog(next.workflow));
             }
             self.outcome = Some(Outcome::NextRun(next));
         }
+
+        debug_assert!(self.outcome.is_some(), "a run closes with an outcome");
         self.state.emit_final_cancels();
         self.shut_down();
         self.state.fail_orphaned_updates();
@@ -675,7 +735,8 @@ impl Run {
 
     /// Finishes the step and records the commands that the history must match.
     fn issue(&mut self) {
-        let outcome = self.outcome.take_if(|_| self.closed);
+        // A workflow that has returned stays open for its detached calls and compensations.
+        let outcome = if self.closed { self.outcome.take() } else { None };
         if matches!(outcome, Some(Outcome::Returned(_)))
             && !self.state.is_replaying()
             && let unread @ [(name, _), ..] = self.state.take_unread().as_slice()
@@ -685,6 +746,7 @@ impl Run {
                 unread.len()
             ));
         }
+
         match outcome {
             Some(Outcome::Returned(Ok(result))) => self.state.push(Command::Complete(result)),
             Some(Outcome::Returned(Err(failed))) if failed.cancelled && self.state.is_cancelled() => {
@@ -702,6 +764,7 @@ impl Run {
             }
             None => {}
         }
+
         self.issued = self.state.take_commands();
     }
 
@@ -734,6 +797,7 @@ fn inherited(started: &WorkflowExecutionStartedEventAttributes) -> ContinueAsNew
     };
     let mut header = fields(started.header.as_ref().map(|header| &header.fields));
     header.retain(|name, _| !name.starts_with(UNREAD_PREFIX));
+
     ContinueAsNew {
         header,
         memo: fields(started.memo.as_ref().map(|memo| &memo.fields)),
@@ -748,11 +812,15 @@ fn look_ahead(closing: &Closing) -> LookAhead {
     for event in &closing.commands {
         let Some(marker) = marker::read(event) else { continue };
         match marker {
-            Marker::Patch { id, .. } => ahead.patches.extend([id]),
-            Marker::Value { seq, name, value } => {
-                ahead.values.extend([(seq, (name, event.event_id, value.clone()))])
+            Marker::Patch { id, .. } => {
+                ahead.patches.insert(id);
             }
-            Marker::SkippedSignal { number, .. } => ahead.skipped_signals.extend([number]),
+            Marker::Value { seq, name, value } => {
+                ahead.values.insert(seq, (name, event.event_id, value.clone()));
+            }
+            Marker::SkippedSignal { number, .. } => {
+                ahead.skipped_signals.insert(number);
+            }
             Marker::Local { .. } => {}
         }
     }
@@ -763,8 +831,7 @@ fn look_ahead(closing: &Closing) -> LookAhead {
 fn carry(unread: Vec<(String, Payloads)>) -> BTreeMap<String, Payload> {
     let mut fields = BTreeMap::new();
     for (position, (name, input)) in unread.into_iter().enumerate() {
-        let parts = input.payloads.len();
-        if parts == 0 {
+        if input.payloads.is_empty() {
             fields.insert(format!("{UNREAD_PREFIX}{position:06}/none/{name}"), Payload::default());
         }
         for (part, payload) in input.payloads.into_iter().enumerate() {
@@ -784,9 +851,10 @@ fn unread(header: Option<&Header>) -> Vec<(String, Payloads)> {
         let (Some(position), Some(part), Some(name)) = (parts.next(), parts.next(), parts.next()) else {
             continue;
         };
-        let message = messages.entry(position).or_insert_with(|| (name.to_owned(), Payloads::default()));
+
+        let (_, input) = messages.entry(position).or_insert_with(|| (name.to_owned(), Payloads::default()));
         if part != "none" {
-            message.1.payloads.push(payload.clone());
+            input.payloads.push(payload.clone());
         }
     }
     messages.into_values().collect()

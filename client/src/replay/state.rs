@@ -308,7 +308,9 @@ impl<T> Channel<T> {
     }
 
     fn wake_all(&mut self) {
-        std::mem::take(&mut self.waits).into_values().for_each(|wait| wait.waker.wake());
+        for wait in std::mem::take(&mut self.waits).into_values() {
+            wait.waker.wake();
+        }
     }
 }
 
@@ -379,6 +381,7 @@ impl RunState {
             child_ids,
             last_call: LastCall::new("none", None),
         };
+
         Rc::new(Self {
             info,
             shields: Cell::new(0),
@@ -394,7 +397,9 @@ impl RunState {
 
     /// Reports a problem that does not fail the workflow task. Its text continues "workflow ID".
     pub(crate) fn report(&self, severity: Severity, problem: &str) {
-        self.on_problem.get().inspect(|report| report(severity, problem));
+        if let Some(report) = self.on_problem.get() {
+            report(severity, problem);
+        }
     }
 
     pub(crate) fn warn(&self, problem: &str) {
@@ -411,6 +416,12 @@ impl Inner {
 
     fn new_wait(&self, at: CallSite, waker: &Waker) -> Wait {
         Wait { waker: waker.clone(), at, branch: self.branches.current }
+    }
+
+    fn wake_signal_receivers(&mut self) {
+        for channel in self.channels.values_mut() {
+            channel.wake_all();
+        }
     }
 
     /// Appends a command, after the cancel commands of all futures dropped so far.
@@ -433,7 +444,8 @@ impl Inner {
             is_shielded: false,
             waker: None,
         };
-        self.slots.insert(seq, slot);
+        let earlier = self.slots.insert(seq, slot);
+        debug_assert!(earlier.is_none(), "a sequence number is used once");
     }
 
     /// Starts a future if it is withheld.
@@ -446,6 +458,7 @@ impl Inner {
         }
     }
 
+    /// Cancels a future. Its slot remains only if the server knows the command, and may still resolve it.
     fn abandon(&mut self, seq: Seq) {
         let Some(slot) = self.slots.get_mut(&seq) else { return };
         match slot.phase {
@@ -459,7 +472,8 @@ impl Inner {
                 }
                 slot.abandoned = true;
                 slot.waker = None;
-                if !std::mem::replace(&mut slot.stopping, true) {
+                if !slot.stopping {
+                    slot.stopping = true;
                     self.pending_cancels.insert(seq);
                 }
             }

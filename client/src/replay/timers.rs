@@ -26,8 +26,10 @@ impl Timers {
             match &event.attributes {
                 Some(Attributes::TimerStartedEventAttributes(started)) => {
                     let duration = from_wire(started.start_to_fire_timeout.as_ref()).unwrap_or_default();
-                    let due = timestamp_to_system(event.event_time.as_ref()).checked_add(duration);
-                    self.0.extend(due.map(|due| (event.event_id, due)));
+                    let started_at = timestamp_to_system(event.event_time.as_ref());
+                    if let Some(due) = started_at.checked_add(duration) {
+                        self.0.insert(event.event_id, due);
+                    }
                 }
                 Some(Attributes::TimerFiredEventAttributes(fired)) => {
                     self.0.remove(&fired.started_event_id);
@@ -45,6 +47,7 @@ impl Timers {
         // Waiting for as long as a timer is overdue gives exponential backoff.
         let wait = |due: &SystemTime| due.duration_since(now).unwrap_or_else(|overdue| overdue.duration());
         let fired = self.0.values().min().map(|due| wait(due) + FIRE_DELAY);
-        fired.into_iter().chain(queued.map(|duration| duration / START_DELAY_DIVISOR)).min()
+        let started = queued.map(|duration| duration / START_DELAY_DIVISOR);
+        fired.into_iter().chain(started).min()
     }
 }

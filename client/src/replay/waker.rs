@@ -28,7 +28,8 @@ impl WakeTracker {
     }
 
     pub(super) fn set_inside(&self, inside: bool) {
-        self.inside.store(inside, Ordering::SeqCst);
+        let was_inside = self.inside.swap(inside, Ordering::SeqCst);
+        debug_assert_ne!(was_inside, inside, "the engine enters and leaves a run in turn");
     }
 
     /// Whether the workflow was woken since the last call.

@@ -31,7 +31,9 @@ pub(super) async fn handle(
     polled: PollActivityTaskQueueResponse,
     slot: OwnedSemaphorePermit,
 ) {
-    let (task, heartbeats, began) = (to_task(&polled), HeartbeatState::new(), Instant::now());
+    let task = to_task(&polled);
+    let heartbeats = HeartbeatState::new();
+    let began = Instant::now();
     let window = shared.windows.of(&task.run_id);
     if let Some(test) = &shared.problems.test
         && polled.retry_policy.as_ref().is_some_and(|retry| retry.maximum_attempts == 0)
@@ -39,20 +41,27 @@ pub(super) async fn handle(
     {
         test.unlimited_attempt(&task.name, &task.run_id, &task.activity_id).await;
     }
+
     let Some(outcome) = run(&shared, &polled, &task, &heartbeats).await else { return };
     if let Outcome::Failed(failed) = &outcome {
         shared.problems.attempt_failed(&task, failed);
     }
-    let credits = match event_bytes(&polled, &outcome).filter(|_| !task.workflow_id.is_empty()) {
-        Some(bytes) => tokio::select! {
+
+    // The result of a standalone activity enters no workflow's buffer.
+    let credits = match event_bytes(&polled, &outcome) {
+        Some(bytes) if !task.workflow_id.is_empty() => tokio::select! {
             credits = window.acquire(bytes, delay_max(&polled, &task, began.elapsed())) => credits,
             () = shared.reached(Phase::Stopping) => None,
         },
-        None => None,
+        _ => None,
     };
+
     let details = heartbeats.details.borrow().clone();
     let is_recorded = report(&shared, &polled, outcome, details).await;
-    drop((slot, polled));
+
+    // Only the credits are held until the result has left the buffer.
+    drop(slot);
+    drop(polled);
     if is_recorded && credits.is_some() {
         window.flushed().await;
     }
@@ -100,6 +109,7 @@ async fn run(
     let Some(definition) = shared.registry.find_activity(&task.name) else {
         return Some(Outcome::Failed(unknown_activity(&task.name)));
     };
+
     let timeout = task.start_to_close;
     let reporter = heartbeat::Reporter {
         shared: Arc::clone(shared),
@@ -108,9 +118,10 @@ async fn run(
         task_token: polled.task_token.clone(),
         heartbeat_timeout: task.heartbeat_timeout,
     };
+
     let acx = Acx::new(task.clone(), Arc::clone(heartbeats), shared.registry.deps());
-    let (client, input) = (shared.client.clone(), polled.input.clone());
-    // Spawned as a separate task, so that a panic fails only the attempt.
+    let client = shared.client.clone();
+    let input = polled.input.clone();
     let span = tracing::info_span!(
         "activity",
         activity = polled.activity_id,
@@ -119,6 +130,8 @@ async fn run(
         run = acx.run_id(),
         attempt = acx.attempt()
     );
+
+    // Spawned as a separate task, so that a panic fails only the attempt.
     let mut running = tokio::spawn(
         async move {
             let attempt = (definition.run)(acx.clone(), input.as_ref());
@@ -129,6 +142,7 @@ async fn run(
     let aborts = Abort(running.abort_handle());
     let reports = tokio::spawn(reporter.clone().run());
     let reports = Abort(reports.abort_handle());
+
     let outcome = tokio::select! {
         joined = &mut running => Some(match joined {
             Ok(outcome) => outcome,
@@ -151,7 +165,9 @@ async fn run(
             None
         }
     };
-    drop((aborts, reports));
+
+    drop(aborts);
+    drop(reports);
     outcome
 }
 
@@ -175,6 +191,7 @@ async fn report(
     let task_token = polled.task_token.clone();
     let plan = Plan::slow(REPORT_ATTEMPT, REPORT_TOTAL);
     let pool = &shared.client.pool;
+
     let reported = match outcome {
         Outcome::Completed(result) => {
             let request = RespondActivityTaskCompletedRequest {
@@ -203,12 +220,14 @@ async fn report(
             rpc!(pool, plan, respond_activity_task_canceled, request).map(drop)
         }
     };
+
     let Err(error) = reported else { return true };
     let name = polled.activity_type.as_ref().map_or("", |kind| &kind.name);
     shared.problems.request_failed("report the outcome of activity", name, &error);
     if !error.is_too_large() {
         return false;
     }
+
     let message = format!("the outcome of the activity is too large to report: {error}");
     let failure = Box::new(failure::plain(message, "TooLarge", false));
     Box::pin(report(shared, polled, Outcome::Failed(failure), None)).await

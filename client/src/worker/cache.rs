@@ -64,7 +64,9 @@ impl Cache {
         self.next_use += 1;
         let used = self.next_use;
         self.by_use.insert(used, run_id.clone());
-        self.runs.insert(run_id, Entry { run, queries, busy, used });
+        let replaced = self.runs.insert(run_id, Entry { run, queries, busy, used });
+        debug_assert!(replaced.is_none(), "a run is taken from the cache before it is put back");
+
         self.evict();
     }
 

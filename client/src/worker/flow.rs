@@ -51,6 +51,7 @@ impl Windows {
         if let Some(window) = all.get(run_id).and_then(Weak::upgrade) {
             return window;
         }
+
         let window = Arc::new(Window {
             all: self.clone(),
             run_id: run_id.to_owned(),

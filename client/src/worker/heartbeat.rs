@@ -50,11 +50,13 @@ impl Reporter {
         let interval =
             self.heartbeat_timeout.map_or(INTERVAL_MAX, |timeout| timeout.mul_f64(INTERVAL_FRACTION));
         let interval = interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
+
         let mut details = self.heartbeats.details.subscribe();
         // The activity may have heartbeated before this task subscribed.
         if details.borrow().is_some() {
             details.mark_changed();
         }
+
         while details.changed().await.is_ok() {
             let latest = details.borrow_and_update().clone();
             if self.send(latest, interval).await.is_break() {
@@ -72,6 +74,7 @@ impl Reporter {
             namespace: self.shared.client.namespace().to_owned(),
             ..Default::default()
         };
+
         let plan = Plan::slow(interval.max(Duration::from_secs(1)), interval.max(Duration::from_secs(5)));
         match rpc!(self.shared.client.pool, plan, record_activity_task_heartbeat, request) {
             Ok(response) if response.cancel_requested => self.heartbeats.set_stop(Stop::Requested),

@@ -64,15 +64,21 @@ async fn run(
     has_timer: bool,
 ) -> LocalDone {
     let retry = task.options.retry.clone().unwrap_or_default();
-    let (began, mut attempt) = (Instant::now(), 1);
+    let began = Instant::now();
     let left = || task.options.schedule_to_close.map(|all| all.saturating_sub(began.elapsed()));
     // A deadline may end the retries, and then their timing matters.
-    let test = shared.problems.test.as_ref().filter(|_| !has_timer && left().is_none());
+    let has_deadline = has_timer || left().is_some();
+    let test = if has_deadline { None } else { shared.problems.test.as_ref() };
+
+    let mut attempt = 1;
     loop {
         let context = to_task(&execution, &task, attempt, left());
-        if let Some(test) = test.filter(|_| retry.is_unlimited()) {
+        if let Some(test) = test
+            && retry.is_unlimited()
+        {
             test.unlimited_attempt(&context.name, &context.run_id, &context.activity_id).await;
         }
+
         let failed = match attempt_once(&shared, &task, context.clone()).await {
             Outcome::Completed(result) => {
                 return LocalDone { seq: task.seq, attempt, result: Ok(Some(result)) };
@@ -81,6 +87,7 @@ async fn run(
             Outcome::Cancelled => Box::new(failure::cancelled(None)),
         };
         shared.problems.attempt_failed(&context, &failed);
+
         let delay = match failure::retryable_kind(&failed) {
             Some(kind) => {
                 retry.next_delay(attempt, kind).filter(|delay| left().is_none_or(|left| *delay < left))
@@ -115,9 +122,11 @@ async fn attempt_once(shared: &Shared, task: &LocalTask, context: Task) -> Outco
     let Some(definition) = shared.registry.find_activity(&context.name) else {
         return Outcome::Failed(unknown_activity(&context.name));
     };
+
     let timeout = context.start_to_close.unwrap_or(ATTEMPT_TIMEOUT_DEFAULT);
     let heartbeats = HeartbeatState::new();
     let acx = Acx::new(context, Arc::clone(&heartbeats), shared.registry.deps());
+
     let input = task.call.input.clone();
     let mut running = JoinSet::new();
     let async_completion = Arc::clone(&heartbeats);
@@ -132,6 +141,7 @@ async fn attempt_once(shared: &Shared, task: &LocalTask, context: Task) -> Outco
             }
         }
     });
+
     match tokio::time::timeout(timeout, running.join_next()).await {
         Ok(Some(Ok(outcome))) => outcome,
         Ok(Some(Err(error))) => {

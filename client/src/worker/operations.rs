@@ -85,6 +85,7 @@ where
             let begun = client.start_encoded(W::NAME, input.with(W::encode)).id(&id);
             (id, begun.with_nexus_callback(start, token))
         });
+
         Box::pin(async move {
             let (id, begun) = begun.map_err(unreadable)?;
             match begun.await {
@@ -105,7 +106,7 @@ fn unreadable(error: codec::CodecError) -> Error {
 
 fn to_token(client: &Client, workflow_id: &str) -> String {
     let token = Token { t: 1, ns: client.namespace().to_owned(), wid: workflow_id.to_owned() };
-    URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).unwrap_or_default())
+    URL_SAFE_NO_PAD.encode(serde_json::to_vec(&token).expect("a number and strings are valid JSON"))
 }
 
 pub(super) async fn handle(
@@ -121,6 +122,7 @@ pub(super) async fn handle(
         Some(request::Variant::CancelOperation(cancel)) => format!("{}/{}", cancel.service, cancel.operation),
         None => String::new(),
     };
+
     let handling = async {
         match request.variant {
             Some(request::Variant::StartOperation(start)) => {
@@ -140,9 +142,11 @@ pub(super) async fn handle(
         report(&shared, Severity::Warning, &name, "timed out");
         return;
     };
+
     let identity = shared.client.pool.identity.clone();
     let namespace = shared.client.namespace().to_owned();
-    let (pool, task_token) = (&shared.client.pool, polled.task_token);
+    let pool = &shared.client.pool;
+    let task_token = polled.task_token;
     let reported = match outcome {
         Ok(response) => {
             let response = Some(Response { variant: Some(response) });
@@ -167,6 +171,7 @@ pub(super) async fn handle(
             rpc!(pool, Plan::quick(), respond_nexus_task_failed, request).map(drop)
         }
     };
+
     if let Err(error) = reported {
         shared.problems.request_failed("report the outcome of Nexus operation", &name, &error);
     }
@@ -183,7 +188,11 @@ fn report(shared: &Shared, severity: Severity, name: &str, problem: &str) {
 
 /// Parses a `request-timeout` header, such as `9500ms` or `9.5s`. `None` for other headers.
 fn request_timeout(name: &str, value: &str) -> Option<Duration> {
-    let value = name.eq_ignore_ascii_case("request-timeout").then_some(value)?.strip_suffix('s')?;
+    if !name.eq_ignore_ascii_case("request-timeout") {
+        return None;
+    }
+
+    let value = value.strip_suffix('s')?;
     let (number, per_second) = value.strip_suffix('m').map_or((value, 1.0), |number| (number, 1e3));
     Duration::try_from_secs_f64(number.parse::<f64>().ok()? / per_second).ok()
 }
@@ -199,6 +208,7 @@ async fn begin(
         report(shared, Severity::Error, name, "is not registered with this worker");
         return Err(rejection("NOT_FOUND", &what));
     };
+
     let redact = |error: &Error| shared.client.pool.codecs.redact(&error.to_string());
     let starting = AssertUnwindSafe(async { operation(shared.client.on_queue(&shared.queue), start).await });
     let started = starting.catch_unwind().await.unwrap_or_else(|panic| {
@@ -207,6 +217,7 @@ async fn begin(
     if let Err(error) = &started {
         report(shared, Severity::Warning, name, &format!("failed: {error}"));
     }
+
     let variant = match started {
         Ok(Started::Done(payload)) => {
             let done = start_operation_response::Sync { payload: Some(payload), ..Default::default() };
@@ -248,6 +259,7 @@ async fn stop(shared: &Shared, token: &str) -> Result<response::Variant, Handler
     let Some(token) = token.filter(|token| token.ns == shared.client.namespace()) else {
         return Err(rejection("BAD_REQUEST", "not a token of this worker's operations"));
     };
+
     match shared.client.handle_untyped(token.wid).cancel().await {
         // A closed workflow needs no cancellation.
         Ok(()) | Err(ClientError::NotFound(_)) => {

@@ -37,11 +37,11 @@ const REJECTED_WAIT_MAX: Duration = Duration::from_secs(30);
 const LAST_POLL_MAX: Duration = Duration::from_secs(2);
 
 pub(super) async fn workflows(shared: Arc<Shared>, scaling: Arc<Scaling>, at: usize, sticky: bool) {
-    let task_queue = match shared.sticky_queue.clone().filter(|_| sticky) {
-        Some(name) => {
+    let task_queue = match shared.sticky_queue.clone() {
+        Some(name) if sticky => {
             TaskQueue { name, kind: TaskQueueKind::Sticky as i32, normal_name: shared.queue.clone() }
         }
-        None => to_queue(shared.queue.clone()),
+        _ => to_queue(shared.queue.clone()),
     };
     let request = PollWorkflowTaskQueueRequest {
         namespace: shared.client.namespace().to_owned(),
@@ -51,19 +51,19 @@ pub(super) async fn workflows(shared: Arc<Shared>, scaling: Arc<Scaling>, at: us
         deployment_options: shared.version.as_ref().map(Version::to_wire),
         ..Default::default()
     };
-    let (polling, running) = (Arc::clone(&shared), Arc::clone(&shared));
+
     run(
         &shared,
         &shared.workflow_slots,
         &scaling,
         at,
         |route| {
-            let mut stub = polling.client.pool.stub(route);
+            let mut stub = shared.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_workflow_task_queue(request).await }
         },
         |task: &PollWorkflowTaskQueueResponse| (task.task_token.is_empty(), task.poller_scaling_decision),
-        |task, slot| running.spawn(workflow_tasks::handle(Arc::clone(&running), task, slot)),
+        |task, slot| shared.spawn(workflow_tasks::handle(Arc::clone(&shared), task, slot)),
     )
     .await;
 }
@@ -77,19 +77,19 @@ pub(super) async fn activities(shared: Arc<Shared>, scaling: Arc<Scaling>, at: u
         deployment_options: shared.version.as_ref().map(Version::to_wire),
         ..Default::default()
     };
-    let (polling, running) = (Arc::clone(&shared), Arc::clone(&shared));
+
     run(
         &shared,
         &shared.activity_slots,
         &scaling,
         at,
         |route| {
-            let mut stub = polling.client.pool.stub(route);
+            let mut stub = shared.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_activity_task_queue(request).await }
         },
         |task: &PollActivityTaskQueueResponse| (task.task_token.is_empty(), task.poller_scaling_decision),
-        |task, slot| running.spawn(activity_tasks::handle(Arc::clone(&running), task, slot)),
+        |task, slot| shared.spawn(activity_tasks::handle(Arc::clone(&shared), task, slot)),
     )
     .await;
 }
@@ -103,19 +103,19 @@ pub(super) async fn operations(shared: Arc<Shared>, scaling: Arc<Scaling>, at: u
         deployment_options: shared.version.as_ref().map(Version::to_wire),
         ..Default::default()
     };
-    let (polling, running) = (Arc::clone(&shared), Arc::clone(&shared));
+
     run(
         &shared,
         &shared.operation_slots,
         &scaling,
         at,
         |route| {
-            let mut stub = polling.client.pool.stub(route);
+            let mut stub = shared.client.pool.stub(route);
             let request = with_timeout(request.clone());
             async move { stub.poll_nexus_task_queue(request).await }
         },
         |task: &PollNexusTaskQueueResponse| (task.task_token.is_empty(), task.poller_scaling_decision),
-        |task, slot| running.spawn(operation_tasks::handle(Arc::clone(&running), task, slot)),
+        |task, slot| shared.spawn(operation_tasks::handle(Arc::clone(&shared), task, slot)),
     )
     .await;
 }
@@ -144,6 +144,7 @@ async fn run<Task, Polled>(
             () = shared.reached(Phase::Stopping) => return,
         };
         let Ok(slot) = slot else { return };
+
         let answer = tokio::select! {
             answer = tokio::time::timeout(POLL_TIMEOUT, poll(&route)) => answer,
             () = last_poll(shared) => return,
@@ -153,11 +154,16 @@ async fn run<Task, Polled>(
                 if retrying.take().is_some() {
                     tracing::info!(queue = shared.queue, "polling recovered");
                 }
+
                 let mut task = task.into_inner();
                 let (is_empty, advice) = inspect(&task);
-                scaling.advise(
-                    advice.map_or(-i32::from(is_empty), |advice| advice.poll_request_delta_suggestion),
-                );
+                let more_pollers = match advice {
+                    Some(advice) => advice.poll_request_delta_suggestion,
+                    None if is_empty => -1,
+                    None => 0,
+                };
+                scaling.advise(more_pollers);
+
                 match shared.client.pool.codecs.decode(&mut task) {
                     Ok(()) if is_empty => {}
                     Ok(()) => begin(task, slot),
@@ -175,17 +181,22 @@ async fn run<Task, Polled>(
             Ok(Err(status)) => status,
             Err(_) => Status::unavailable("the poll timed out"),
         };
+
         drop(slot);
         if shared.is_stopping() {
             return;
         }
+
         if status.code() == Code::ResourceExhausted {
             scaling.halve();
         }
         route.advance();
-        let (queue, reason) = (&shared.queue, crate::client::explain(&status));
+
+        let queue = &shared.queue;
+        let reason = crate::client::explain(&status);
         let message = format!("a poll of task queue {queue:?} failed and will be retried: {reason}");
         shared.problems.report(Severity::Warning, &format!("poll {:?}", status.code()), &message);
+
         let backoff = retrying.get_or_insert_with(|| {
             let max = if is_rejection(&status) { REJECTED_WAIT_MAX } else { WAIT_MAX };
             Backoff::new(FIRST_WAIT, max)

@@ -46,16 +46,19 @@ impl Problems {
         if let Some(test) = &self.test {
             test.problem(severity, message);
         }
+
         let admitted =
             self.limiter.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now(), topic, message);
         let Some(message) = admitted else {
             tracing::debug!("{message}");
             return;
         };
+
         match severity {
             Severity::Warning => tracing::warn!("{message}"),
             Severity::Error => tracing::error!("{message}"),
         }
+
         match &self.on_error {
             Some(callback) => callback(&message),
             None if tracing::dispatcher::has_been_set() => {}
@@ -83,6 +86,7 @@ impl Problems {
             UNKNOWN_ACTIVITY | "Codec" => (Severity::Error, "failed"),
             _ => (Severity::Warning, "failed"),
         };
+
         let mut message = match workflow_id.as_str() {
             "" => format!("attempt {attempt} of activity {name:?} {verb}"),
             id => format!("attempt {attempt} of activity {name:?} of workflow {id:?} {verb}"),
@@ -113,10 +117,12 @@ impl Limiter {
         if self.window_end.is_none_or(|end| end <= now) {
             *self = Self { window_end: Some(now + WINDOW), admitted: HashMap::new() };
         }
+
         let admitted = self.admitted.entry(topic.to_owned()).or_default();
         if admitted.len() == MESSAGES_MAX || admitted.iter().any(|earlier| earlier == message) {
             return None;
         }
+
         admitted.push(message.to_owned());
         Some(match admitted.len() {
             MESSAGES_MAX => format!("{message} (similar messages are suppressed for up to {WINDOW:?})"),

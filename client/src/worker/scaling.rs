@@ -42,6 +42,7 @@ impl Scaling {
     fn change(&self, change: impl FnOnce(usize) -> usize) {
         self.wanted.send_if_modified(|wanted| {
             let next = change(*wanted).clamp(self.min, self.max);
+            // Only an increase can activate a waiting poller.
             std::mem::replace(wanted, next) < next
         });
     }

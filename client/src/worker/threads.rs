@@ -228,6 +228,7 @@ impl ThreadPool {
             capacity: Capacity { runs: cache.runs.div_ceil(threads), bytes: cache.bytes / threads },
             blocked: Arc::default(),
         };
+
         for _ in 0..threads {
             let (jobs, inbox) = mpsc::channel();
             let thread = pool.spawn_thread(jobs, Arc::new(Mutex::new(inbox)))?;
@@ -242,9 +243,14 @@ impl ThreadPool {
         inbox: Arc<Mutex<mpsc::Receiver<Job>>>,
     ) -> std::io::Result<ThreadHandle> {
         let thread = ThreadHandle { jobs, inbox, work: Arc::default() };
-        let (registry, capacity, blocked) = (self.registry.clone(), self.capacity, Arc::clone(&self.blocked));
-        let (inbox, work) = (Arc::clone(&thread.inbox), Arc::clone(&thread.work));
-        let (problems, strict_inputs) = (self.problems.clone(), self.strict_inputs);
+        let registry = self.registry.clone();
+        let problems = self.problems.clone();
+        let strict_inputs = self.strict_inputs;
+        let capacity = self.capacity;
+        let blocked = Arc::clone(&self.blocked);
+        let inbox = Arc::clone(&thread.inbox);
+        let work = Arc::clone(&thread.work);
+
         // Runs are not `Send`, so the cache is created on its thread.
         std::thread::Builder::new().name("everlog-workflows".into()).spawn(move || {
             let thread = Thread { registry, problems, strict_inputs, cache: Cache::new(capacity), work };
@@ -252,6 +258,7 @@ impl ThreadPool {
                 blocked.runs().remove(&run_id);
             }
         })?;
+
         self.keep_lockstep(&thread);
         Ok(thread)
     }
@@ -310,10 +317,12 @@ impl ThreadPool {
                 }
             }
         }
-        Reply::Failed(match self.is_blocked(run_id) {
-            true => TaskError::Blocked(BLOCKED_MAX),
-            false => TaskError::Panicked("the workflow thread has exited".into()),
-        })
+
+        if self.is_blocked(run_id) {
+            Reply::Failed(TaskError::Blocked(BLOCKED_MAX))
+        } else {
+            Reply::Failed(TaskError::Panicked("the workflow thread has exited".into()))
+        }
     }
 
     fn is_blocked(&self, run_id: &str) -> bool {
@@ -323,14 +332,17 @@ impl ThreadPool {
     /// Replaces the run's thread if it is blocked. The new thread continues with the queued jobs.
     fn replace_if_blocked(&self, run_id: &str) {
         let mut thread = self.slot(run_id).lock().unwrap_or_else(PoisonError::into_inner);
-        let (old, mut blocked) = (Arc::clone(&thread), self.blocked.runs());
+        let old = Arc::clone(&thread);
+        let mut blocked = self.blocked.runs();
         let mut state = old.work.state();
         let Some(culprit) = state.blocked_by() else { return };
-        let fresh = match blocked.len() {
-            ABANDONED_MAX.. => return self.blocked.limit_reached.notify_one(),
-            _ => self.spawn_thread(thread.jobs.clone(), Arc::clone(&thread.inbox)),
-        };
-        match fresh {
+
+        if blocked.len() >= ABANDONED_MAX {
+            self.blocked.limit_reached.notify_one();
+            return;
+        }
+
+        match self.spawn_thread(thread.jobs.clone(), Arc::clone(&thread.inbox)) {
             Ok(fresh) => {
                 tracing::error!(run = culprit, "a workflow blocks its thread, which is replaced");
                 state.is_abandoned = true;
@@ -369,6 +381,7 @@ impl Thread {
             let job = inbox.lock().unwrap_or_else(PoisonError::into_inner).recv().ok()?;
             let run_id = job.run_id().to_owned();
             self.work.begin(run_id.clone());
+
             // The requester may have gone away, so send errors are ignored.
             match job {
                 Job::Advance(job, reply) => drop(reply.send(self.advance(job))),
@@ -380,6 +393,7 @@ impl Thread {
                 Job::Evict(run_id, _) => drop(self.cache.take(&run_id)),
                 Job::Barrier(barrier) => drop(barrier),
             }
+
             if !self.work.end() {
                 return Some(run_id);
             }
@@ -390,12 +404,13 @@ impl Thread {
         let run_id = job.identity.run_id.clone();
         // If another handler has the run, a query replays its own copy, while a later attempt replaces the run.
         let is_held_by_other = self.is_held_by_other(&run_id, job.handler);
-        let cached =
-            if is_held_by_other && job.only_query.is_some() { None } else { self.cache.take(&run_id) };
+        if is_held_by_other && job.only_query.is_none() {
+            drop(self.cache.take(&run_id));
+        }
+        let entry = if is_held_by_other { None } else { self.cache.take(&run_id) };
+
         let first_event_id = job.events.first().map(|event| event.event_id);
-        let cached = cached
-            .filter(|_| !is_held_by_other)
-            .and_then(|entry| entry.run.resume(job.previous_started_id, first_event_id));
+        let cached = entry.and_then(|entry| entry.run.resume(job.previous_started_id, first_event_id));
         let mut run = match cached {
             Some(run) => run,
             None if first_event_id == Some(1) => match self.new_run(&job) {
@@ -404,25 +419,26 @@ impl Thread {
             },
             None => return Reply::NeedHistory(job),
         };
+
         let events = std::mem::take(&mut job.events);
         run.expect(std::mem::take(&mut job.updates));
-        match apply_task(run, events, &job) {
-            Err(error) => Reply::Failed(error),
-            Ok((run, false)) => {
-                self.cache.put(run_id, run, Vec::new(), None);
-                Reply::Late
-            }
-            Ok((run, true)) => match job.only_query.take() {
-                Some(query) => {
-                    let answer = run.query(&query.query_type, query.query_args.as_ref());
-                    if !run.is_closed() && !is_held_by_other {
-                        self.cache.put(run_id, run, Vec::new(), None);
-                    }
-                    Reply::Answer(answer)
-                }
-                None => self.run_locals_or_finish(run_id, job.handler, run, std::mem::take(&mut job.queries)),
-            },
+        let (run, is_in_time) = match apply_task(run, events, &job) {
+            Ok(applied) => applied,
+            Err(error) => return Reply::Failed(error),
+        };
+        if !is_in_time {
+            self.cache.put(run_id, run, Vec::new(), None);
+            return Reply::Late;
         }
+
+        let Some(query) = job.only_query else {
+            return self.run_locals_or_finish(run_id, job.handler, run, job.queries);
+        };
+        let answer = run.query(&query.query_type, query.query_args.as_ref());
+        if !run.is_closed() && !is_held_by_other {
+            self.cache.put(run_id, run, Vec::new(), None);
+        }
+        Reply::Answer(answer)
     }
 
     fn is_held_by_other(&self, run_id: &str, handler: Handler) -> bool {
@@ -460,7 +476,9 @@ impl Thread {
         if !run.has_locals() {
             return self.finish(run_id, run, queries, None);
         }
-        let (task_timeout, next_timer) = (run.task_timeout(), run.next_timer());
+
+        let task_timeout = run.task_timeout();
+        let next_timer = run.next_timer();
         self.cache.put(run_id, run, queries, Some(handler));
         Reply::Working { locals, task_timeout, next_timer }
     }
@@ -479,14 +497,18 @@ impl Thread {
             (id, answer)
         };
         let answers = queries.into_iter().map(answer).collect();
+
         let closed = run.is_closed();
         let is_pinned = run.is_pinned();
-        let (rejections, first_of_sdk) = (run.take_rejections(), !run.sdk_recorded);
+        let rejections = run.take_rejections();
+        let first_of_sdk = !run.sdk_recorded;
+
         // If the server discards a speculative task, it reuses event ids that this run has already seen.
         let may_be_discarded = !heartbeat && run.may_be_discarded();
         if !closed && (!may_be_discarded || run.rewind()) {
             self.cache.put(run_id, run, Vec::new(), continuing);
         }
+
         Reply::Done(Done {
             commands,
             rejections,
@@ -503,11 +525,14 @@ impl Thread {
         let name = workflow_name(&job.events)?;
         let definition = self.registry.find_workflow(&name).ok_or(TaskError::UnknownWorkflow(name))?;
         let first = job.events.first().ok_or(HistoryError::Empty)?;
-        let work = Arc::clone(&self.work);
-        let (problems, name, id) = (self.problems.clone(), definition.name, job.identity.workflow_id.clone());
+
+        let problems = self.problems.clone();
+        let name = definition.name;
+        let id = job.identity.workflow_id.clone();
         let report = move |severity, problem: &str| {
             problems.report(severity, &format!("code of {name}"), &format!("workflow {id:?} {problem}"));
         };
+
         let strictness = if self.strict_inputs {
             Strictness::Inputs
         } else {
@@ -516,6 +541,8 @@ impl Thread {
                 report(Severity::Warning, &format!("continues, although {difference}"))
             }))
         };
+
+        let work = Arc::clone(&self.work);
         let run = Run::new(definition, job.identity.clone(), first)?;
         Ok(run.strictness(strictness).on_problem(report).before_poll(move || work.reset_timer()))
     }
@@ -529,10 +556,12 @@ fn apply_task(mut run: Run, events: Vec<HistoryEvent>, job: &WorkflowJob) -> Res
         Some(Step::Opening(_)) if job.started_id > 0 => steps.pop_back(),
         _ => None,
     };
+
     run.advance(steps)?;
     if live.is_some() && job.received.elapsed() >= run.task_timeout() {
         return Ok((run, false));
     }
+
     run.advance(live.into_iter().collect())?;
     if job.started_id > 0 && run.last_started_id() != job.started_id {
         let message =

@@ -55,10 +55,12 @@ pub(super) async fn handle(
     let handler = Handler::new();
     let run_id = task.workflow_execution.as_ref().map(|run| run.run_id.clone()).unwrap_or_default();
     let in_flight = shared.windows.of(&run_id).begin_task();
+
     let mut next = Some(task);
     while let Some(task) = next.take() {
         next = handle_one(&shared, handler, &in_flight, &mut locals, task).await;
     }
+
     if !locals.is_empty() {
         // The local activities are aborted here, and a cached run would wait for them forever.
         shared.threads.evict(&run_id, handler);
@@ -77,9 +79,12 @@ async fn handle_one(
     let execution = task.workflow_execution.take().unwrap_or_default();
     let run_id = execution.run_id.clone();
     let workflow = &execution.workflow_id;
-    if let Some(test) = shared.problems.test.as_ref().filter(|_| task.query.is_none()) {
+    if let Some(test) = &shared.problems.test
+        && task.query.is_none()
+    {
         test.workflow_task(workflow);
     }
+
     let job = match to_job(shared, handler, &execution, &mut task, received.into_std()).await {
         Ok(job) => job,
         Err(error) => {
@@ -88,6 +93,7 @@ async fn handle_one(
             return None;
         }
     };
+
     let mut reply = shared.threads.advance(Box::new(job)).await;
     loop {
         reply = match reply {
@@ -103,8 +109,9 @@ async fn handle_one(
             },
             Reply::Working { locals: tasks, task_timeout, next_timer } => {
                 locals.begin(&execution, tasks, next_timer.is_some());
-                let heartbeat = received
-                    + task_timeout.mul_f64(HEARTBEAT_FRACTION).min(next_timer.unwrap_or(Duration::MAX));
+                let open_for =
+                    task_timeout.mul_f64(HEARTBEAT_FRACTION).min(next_timer.unwrap_or(Duration::MAX));
+                let heartbeat = received + open_for;
                 tokio::select! {
                     done = locals.next() => shared.threads.local_done(&run_id, handler, done).await,
                     () = tokio::time::sleep_until(heartbeat) => shared.threads.flush(&run_id, handler).await,
@@ -176,6 +183,7 @@ async fn to_job(
         let token = std::mem::take(&mut task.next_page_token);
         events.extend(read_history(shared, execution, token).await?);
     }
+
     let only_query = task.query.clone();
     let started_id = if only_query.is_some() { 0 } else { task.started_event_id };
     Ok(WorkflowJob {
@@ -227,6 +235,7 @@ async fn read_history(
             ..Default::default()
         };
         let response = rpc!(shared.client.pool, Plan::quick(), get_workflow_execution_history, request)?;
+
         events.extend(response.history.unwrap_or_default().events);
         next_page_token = response.next_page_token;
         if next_page_token.is_empty() {
@@ -252,12 +261,14 @@ async fn complete(
             return None;
         }
     };
+
+    let sticky_queue = if stays { shared.sticky_queue.clone() } else { None };
     let request = RespondWorkflowTaskCompletedRequest {
         task_token: task.task_token.clone(),
         commands,
         messages,
         identity: shared.client.pool.identity.clone(),
-        sticky_attributes: shared.sticky_queue.clone().filter(|_| stays).map(|name| to_sticky(shared, name)),
+        sticky_attributes: sticky_queue.map(|name| to_sticky(shared, name)),
         return_new_workflow_task: !shared.is_stopping() || done.heartbeat,
         force_create_new_workflow_task: done.heartbeat,
         query_results: to_results(shared, done.answers),
@@ -279,6 +290,7 @@ async fn complete(
             .map_or(0, |version| version.behavior(done.is_pinned) as i32),
         ..Default::default()
     };
+
     let plan = Plan::slow(REPORT_ATTEMPT, REPORT_TOTAL);
     match rpc!(shared.client.pool, plan, respond_workflow_task_completed, request) {
         Ok(response) => {
@@ -371,6 +383,7 @@ async fn answer_query(
         namespace: shared.client.namespace().to_owned(),
         ..Default::default()
     };
+
     match answer {
         Ok(answer) => {
             request.completed_type = QueryResultType::Answered as i32;
@@ -382,6 +395,7 @@ async fn answer_query(
             request.error_message = shared.client.pool.codecs.redact(&message);
         }
     }
+
     if let Err(error) = rpc!(shared.client.pool, Plan::quick(), respond_query_task_completed, request) {
         let name = task.query.as_ref().map_or("", |query| &query.query_type);
         shared.problems.request_failed("answer query", name, &error);
@@ -407,6 +421,7 @@ async fn fail(
     if task.attempt > 1 {
         return;
     }
+
     let (cause, kind) = match error {
         TaskError::Undecodable { .. } => {
             (WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure, "Undecodable")
@@ -427,6 +442,7 @@ async fn fail(
         resource_id: format!("workflow:{workflow}"),
         ..Default::default()
     };
+
     if let Err(error) = rpc!(shared.client.pool, Plan::quick(), respond_workflow_task_failed, request) {
         shared.problems.request_failed("report a failed task of workflow", workflow, &error);
     }

@@ -64,12 +64,15 @@ impl<Out: DeserializeOwned, E: AppError> Future for Awaited<Out, E> {
         let Poll::Ready(resolved) = self.state.poll_slot(ticket, context.waker()) else {
             return Poll::Pending;
         };
+
         self.is_done = true;
         let Ok(Resolved { resolution, event_id, what, at }) = resolved else {
             return Poll::Ready(Err(CallError::Cancelled));
         };
+
         let decoded =
             self.state.decode(event_id, || format!("the outcome of {what} at {at}"), || outcome(resolution));
+        // Without a value the task has failed, and the workflow must not proceed.
         decoded.map_or(Poll::Pending, Poll::Ready)
     }
 }

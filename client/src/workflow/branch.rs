@@ -56,7 +56,8 @@ impl<F: Future> Branch<F> {
         let Some(state) = RunState::current() else { return true };
 
         let cleans_up = self.owns_future() && self.precedes_cancellation && state.is_interrupted();
-        if let Some(id) = self.id.filter(|_| cleans_up)
+        if cleans_up
+            && let Some(id) = self.id
             && state.clean_up(id, || Pin::new(&mut *self).poll(context).is_pending())
         {
             return false;
@@ -74,9 +75,12 @@ impl<F> Branch<F> {
     }
 
     fn drop_future(&mut self, state: &RunState, reason: DropReason) {
-        if let Some(id) = self.id.filter(|_| !self.owns_future()) {
+        if !self.owns_future()
+            && let Some(id) = self.id
+        {
             state.suspend_branch(id);
         }
+
         let Some(future) = self.future.take() else { return };
         let reason = if self.options.is_cancellable { DropReason::Intended } else { reason };
 
@@ -100,6 +104,7 @@ impl<F: Future> Future for Branch<F> {
         let id = *this.id.get_or_insert_with(|| state.new_branch());
         this.precedes_cancellation |= !state.is_cancelled();
         let polled = state.in_branch(id, this.options, || future.poll(context));
+
         if polled.is_ready() {
             state.finish_branch(id);
             this.future = None;

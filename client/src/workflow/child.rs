@@ -160,7 +160,8 @@ impl<Out, E> Child<Out, E> {
     /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"cx.child(order, 500).memo("note", "a gift").await?;"#)]
     pub fn memo(self, key: impl Into<String>, value: impl Serialize) -> Self {
-        let (key, value) = (key.into(), written(codec::encode(&value)));
+        let key = key.into();
+        let value = written(codec::encode(&value));
         self.with(|child| drop(child.memo.get_or_insert_with(Memo::default).fields.insert(key, value)))
     }
 
@@ -170,7 +171,8 @@ impl<Out, E> Child<Out, E> {
     /// If the value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
     #[doc = example!(r#"cx.child(order, 500).search_attribute("Region", "eu").await?;"#)]
     pub fn search_attribute(self, name: impl Into<String>, value: impl Serialize) -> Self {
-        let (name, value) = (name.into(), written(codec::encode_attribute(&value)));
+        let name = name.into();
+        let value = written(codec::encode_attribute(&value));
         self.with(|child| {
             let attributes = child.search_attributes.get_or_insert_with(SearchAttributes::default);
             attributes.indexed_fields.insert(name, value);

@@ -266,14 +266,18 @@ impl Cx {
                 self.state.decode(event_id, what, || codec::decode(&data))
             }
             (seq, Some(Recorded::Compute)) => {
-                let data = codec::encode(&compute())
-                    .inspect(|data| self.state.record_value(seq, name, data.clone()));
+                let data = codec::encode(&compute());
+                if let Ok(data) = &data {
+                    self.state.record_value(seq, name, data.clone());
+                }
+
                 // Decode on the first execution too, so that a lossy encoding gives the same value as in a replay.
                 let value = data.and_then(|data| codec::decode(&data));
                 Some(value.unwrap_or_else(|error| panic!("cx.run({name:?}): {error}")))
             }
             (_, None) => None,
         };
+
         match value {
             Some(value) => value,
             // The task has failed, and the workflow must not proceed.
@@ -339,8 +343,8 @@ impl Cx {
     /// Whether the workflow should continue as new: the server suggests it, or the history has 4,096 events or more.
     ///
     /// False while accepted updates are unanswered, another branch handles a signal, a saga is unfinished, or more than
-    /// 2 MiB of signals are unread. From then on, new updates
-    /// wait for the next run, unless the workflow needs them to proceed or has answered none for 30 seconds.
+    /// 2 MiB of signals are unread. From then on, new updates wait for the next run, unless the workflow needs them to
+    /// proceed or has answered none for 30 seconds.
     #[doc = example!(
         "while !cx.is_history_long() {",
         "    cx.call(charge, 500).await?;",

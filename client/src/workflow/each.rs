@@ -49,6 +49,7 @@ where
         let mut sum = initial;
         while let Some(output) = poll_fn(|context| self.poll_next(context, Result::is_err)).await {
             if output.is_err() && self.cx.state.is_interrupted() {
+                // Start no further item, and let those in flight clean up.
                 self.window = 0;
                 (&mut self).await;
             }

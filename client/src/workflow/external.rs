@@ -53,17 +53,14 @@ impl<'a> External<'a> {
 
     #[track_caller]
     fn signal_encoded(&self, name: &str, input: Result<Payloads, CodecError>) -> Sent {
-        let (at, target) = (Location::caller(), self.target.clone());
+        let at = Location::caller();
+        let target = self.target.clone();
         let signal = |input| {
-            self.cx.state.begin(
-                Series::Other,
-                format!("signal({}, {name:?})", target.workflow_id),
-                at,
-                |seq| {
-                    let name = name.to_owned();
-                    Command::SignalExternal(Box::new(SignalExternal { seq, target, name, input, at }))
-                },
-            )
+            let what = format!("signal({}, {name:?})", target.workflow_id);
+            self.cx.state.begin(Series::Other, what, at, |seq| {
+                let name = name.to_owned();
+                Command::SignalExternal(Box::new(SignalExternal { seq, target, name, input, at }))
+            })
         };
         Sent(Awaited::new(self.cx, input.map(signal)))
     }
@@ -72,7 +69,8 @@ impl<'a> External<'a> {
     #[doc = example!(r#"cx.workflow("order-7").cancel().await?;"#)]
     #[track_caller]
     pub fn cancel(&self) -> Sent {
-        let (at, target) = (Location::caller(), self.target.clone());
+        let at = Location::caller();
+        let target = self.target.clone();
         let what = format!("cancel({})", target.workflow_id);
         let ticket =
             self.cx.state.begin(Series::Other, what, at, |seq| Command::CancelExternal { seq, target });

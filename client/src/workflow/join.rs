@@ -124,11 +124,16 @@ impl<F: Future> Group<F> {
     ) -> Option<F::Output> {
         let mut woken = std::mem::take(&mut *self.woken.positions());
         while let Some(position) = woken.pop_first() {
+            // A waker may outlive its future.
             let Some(index) = position.checked_sub(self.taken) else { continue };
             let Some(future @ MaybeDone::Running(_)) = self.futures.get_mut(index) else { continue };
+
             let part = Part { position, woken: Arc::clone(&self.woken), whole: context.waker().clone() };
-            let is_done = future.poll_done(&mut Context::from_waker(&Waker::from(Arc::new(part))));
-            self.running -= usize::from(is_done);
+            let waker = Waker::from(Arc::new(part));
+            if future.poll_done(&mut Context::from_waker(&waker)) {
+                self.running -= 1;
+            }
+
             if let MaybeDone::Done(output) = future
                 && let Some(fatal) = output.take_if(|output| is_fatal(output))
             {
@@ -167,7 +172,9 @@ impl<F: Future> JoinAll<F> {
         I::Item: IntoFuture<IntoFuture = F>,
     {
         let mut group = Group::new();
-        futures.into_iter().for_each(|future| group.push(future));
+        for future in futures {
+            group.push(future);
+        }
         Self { group }
     }
 }
@@ -213,17 +220,23 @@ impl<F: Future> Future for SelectAll<F> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         if self.winner.is_none() {
-            let poll = |(position, future): (usize, &mut Branch<F>)| match Pin::new(future).poll(context) {
-                Poll::Ready(output) => Some((position, output)),
-                Poll::Pending => None,
-            };
-            self.winner = self.futures.iter_mut().enumerate().find_map(poll);
+            for (position, future) in self.futures.iter_mut().enumerate() {
+                if let Poll::Ready(output) = Pin::new(future).poll(context) {
+                    self.winner = Some((position, output));
+                    break;
+                }
+            }
         }
+
         if self.winner.is_some() {
             self.futures.retain_mut(|future| !future.poll_stop(context));
         }
 
-        let have_stopped = self.futures.is_empty();
-        self.winner.take_if(|_| have_stopped).map_or(Poll::Pending, Poll::Ready)
+        if self.futures.is_empty()
+            && let Some(winner) = self.winner.take()
+        {
+            return Poll::Ready(winner);
+        }
+        Poll::Pending
     }
 }

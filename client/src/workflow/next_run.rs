@@ -81,6 +81,7 @@ impl IntoFuture for NextRun {
             if !next.input.payloads.is_empty() && !cx.is_replaying() {
                 report_early_input(&cx, at);
             }
+
             cx.wait_for_handlers(at).await;
             assert!(
                 !cx.state.has_saga(),
@@ -91,6 +92,7 @@ impl IntoFuture for NextRun {
                 "cx.continue_as_new at {at}: a handler has changed a `State` after the input of the next run was \
                  computed. Await `cx.all_handlers_finished()` before computing it"
             );
+
             cx.state.continue_as_new(next);
             pending().await
         })
@@ -108,6 +110,7 @@ fn report_early_input(cx: &Cx, at: CallSite) {
     } else {
         return;
     };
+
     let problem = format!(
         "computed the input of its next run at {at}, while another branch may be handling a message; await \
          `cx.all_handlers_finished()` first"

@@ -43,9 +43,9 @@ impl Saga {
 
         if result.is_err() {
             let mut unfinished = state.compensate(saga.id);
-            poll_fn(|context| match state.poll_stopped(&mut unfinished, context.waker()) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            poll_fn(|context| {
+                let is_undone = state.poll_stopped(&mut unfinished, context.waker());
+                if is_undone { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;
         }

@@ -82,11 +82,13 @@ impl<F: Future> Future for Timeout<F> {
         {
             return Poll::Ready(Ok(output));
         }
+
         // The limit also applies to a future that outlasts the cancellation of the workflow.
         Rc::clone(&self.sleep.state).shield(|| {
             if !self.sleep.done {
                 let _ = ready!(Pin::new(&mut self.sleep).poll(context));
             }
+
             // It has an outcome, which may be a message, and only waits for what an expiry would wait for too.
             if !self.has_expired && self.future.is_stopping(&self.sleep.state) {
                 return Poll::Pending;

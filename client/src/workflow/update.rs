@@ -142,12 +142,14 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
         let handler = &handler;
         let mut handlers = Group::new();
         let mut next = Some(receive);
+
         poll_fn(|context| {
             loop {
                 let is_nested = state.in_handler.replace(true);
                 handlers.poll(context);
                 state.in_handler.set(is_nested);
                 while handlers.take_first().is_some() {}
+
                 let Some(receive) = &mut next else {
                     return if handlers.running() == 0 { Poll::Ready(Cancelled) } else { Poll::Pending };
                 };
@@ -181,8 +183,10 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
     fn take(&self) -> Option<(In, Reply<Out>)> {
         loop {
             let (id, input) = self.state.take_update(&self.name)?;
-            let (state, name) = (Rc::clone(&self.state), Rc::clone(&self.name));
+            let state = Rc::clone(&self.state);
+            let name = Rc::clone(&self.name);
             let mut reply = Reply { state, name, id: Some(id), types: PhantomData };
+
             // Decoding fails only if another receiver of this name, with another type, has accepted the update.
             match input.and_then(|input| decode(&input)) {
                 Ok(input) => return Some((input, reply)),
@@ -219,6 +223,7 @@ impl<In: DeserializeOwned + 'static, Out> Future for ReceiveUpdate<In, Out> {
         if state.is_interrupted() {
             return Poll::Ready(Err(Cancelled));
         }
+
         if let Some(update) = self.updates.take() {
             return Poll::Ready(Ok(update));
         }

@@ -139,6 +139,7 @@ impl Command {
                 (CommandType::ContinueAsNewWorkflowExecution, next.into_attributes())
             }
         };
+
         Ok(WireCommand {
             command_type: kind as i32,
             user_metadata,
@@ -161,6 +162,7 @@ impl ScheduleActivity {
             ..
         } = self.options;
         let elsewhere = queue.as_ref().is_some_and(|queue| *queue != self.own_queue);
+
         Attributes::ScheduleActivityTaskCommandAttributes(ScheduleActivityTaskCommandAttributes {
             activity_id: self.seq.to_string(),
             activity_type: Some(ActivityType { name: self.name }),

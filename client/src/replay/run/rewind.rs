@@ -34,7 +34,9 @@ pub(super) struct Position {
 impl Run {
     /// Undoes a step that had neither events nor commands. Returns false if that is impossible.
     pub(crate) fn rewind(&mut self) -> bool {
+        debug_assert!(self.may_be_discarded(), "only a step without events and commands is undone");
         let Rewind::Possible(before) = self.rewind else { return false };
+
         self.rewind = Rewind::Done(self.position());
         self.seek(before);
         true
@@ -55,6 +57,7 @@ impl Run {
             _ if self.last_started_id == previous_started_id => {}
             _ => return None,
         }
+
         is_contiguous(&self).then_some(self)
     }
 
@@ -70,7 +73,9 @@ impl Run {
     }
 
     fn seek(&mut self, to: Position) {
-        (self.last_event_id, self.last_started_id) = (to.last_event_id, to.started_event_id);
+        self.last_event_id = to.last_event_id;
+        self.last_started_id = to.started_event_id;
+
         let opening = Opening {
             events: Vec::new(),
             started_event_id: to.started_event_id,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 use std::rc::Rc;
 
-use super::{Channel, Inner, RunState, Slot};
+use super::{Inner, RunState, Slot};
 use crate::error::Severity;
 use crate::replay::command::CallSite;
 use crate::replay::seq::{Seq, Series};
@@ -124,8 +124,9 @@ impl Branches {
 
     /// Counts an await that a cancellation interrupts. Returns whether it must stay pending instead.
     pub(super) fn ignores_cancellation(&mut self) -> bool {
-        self.interruptions = self.interruptions.map(|count| count + 1);
-        self.interruptions > Some(INTERRUPTIONS_MAX)
+        let Some(count) = &mut self.interruptions else { return false };
+        *count += 1;
+        *count > INTERRUPTIONS_MAX
     }
 
     /// Whether the running code must yield before it receives a signal.
@@ -139,11 +140,11 @@ impl Branches {
 impl RunState {
     /// The run that this thread is polling. `None` outside of workflows, and while a run is evicted or unwinds.
     pub(crate) fn current() -> Option<Rc<RunState>> {
-        CURRENT
-            .try_with(|current| current.borrow().clone())
-            .ok()
-            .flatten()
-            .filter(|_| !std::thread::panicking())
+        if std::thread::panicking() {
+            return None;
+        }
+        // A destructor may call this while the thread exits.
+        CURRENT.try_with(|current| current.borrow().clone()).ok().flatten()
     }
 
     pub(in crate::replay) fn enter<T>(self: Rc<Self>, poll: impl FnOnce() -> T) -> T {
@@ -176,7 +177,8 @@ impl RunState {
         let polled = poll();
 
         let Branches { nodes, handling, current, .. } = &mut self.inner.borrow_mut().branches;
-        nodes.entry(branch).and_modify(|node| node.has_slow_handler |= handling.contains_key(&branch));
+        let node = nodes.get_mut(&branch).expect("a branch is not removed while it is polled");
+        node.has_slow_handler |= handling.contains_key(&branch);
         *current = parent;
         polled
     }
@@ -193,12 +195,18 @@ impl RunState {
     /// Removes a branch that is dropped. Returns the signal on which it was working, unless it only waited for another.
     pub(crate) fn remove_branch(&self, branch: BranchId) -> Option<String> {
         let inner = &mut *self.inner.borrow_mut();
-        let signals = inner.branches.handling.remove(&branch).filter(|_| {
+        let mut interrupted = None;
+        if let Some(mut signals) = inner.branches.handling.remove(&branch) {
             let mut calls = inner.slots.iter().filter(|(seq, _)| seq.series != Series::Timer);
-            calls.any(|(_, call)| inner.branches.awaits(branch, call)) || !inner.awaits_signal(branch)
-        });
+            let awaits_call = calls.any(|(_, call)| inner.branches.awaits(branch, call));
+            if awaits_call || !inner.awaits_signal(branch) {
+                interrupted =
+                    Some(signals.pop().expect("a branch is listed only while it handles a signal").name);
+            }
+        }
+
         inner.branches.nodes.remove(&branch);
-        Some(signals?.pop()?.name)
+        interrupted
     }
 
     /// Removes a branch whose future was borrowed, and lives on. Its calls and timers keep its signal, until they are
@@ -221,11 +229,14 @@ impl RunState {
 
         let inner = &mut *self.inner.borrow_mut();
         inner.branches.interruptions = outer;
+        if !is_pending {
+            return false;
+        }
+
         let mut sagas = inner.sagas.values().filter_map(|saga| saga.branch);
-        is_pending
-            && (inner.slots.values().any(|slot| slot.waker.is_some() && inner.branches.awaits(branch, slot))
-                || sagas.any(|waiter| inner.branches.depends_on(branch, waiter))
-                || inner.awaits_signal(branch))
+        inner.slots.values().any(|slot| slot.waker.is_some() && inner.branches.awaits(branch, slot))
+            || sagas.any(|waiter| inner.branches.depends_on(branch, waiter))
+            || inner.awaits_signal(branch)
     }
 
     /// Reports an error that a losing branch is about to return, because `select!` discards it.
@@ -268,6 +279,7 @@ impl RunState {
         let Inner { branches, sagas, .. } = &mut *self.inner.borrow_mut();
         let mut busy = branches.handling.keys().copied().chain(sagas.values().filter_map(|saga| saga.branch));
         let has_handler = busy.any(|branch| branches.runs_beside(branch));
+
         branches.is_awaited |= has_handler;
         if !has_handler {
             branches.finished_at = self.event_id.get();
@@ -292,7 +304,7 @@ impl RunState {
         if has_yielded {
             inner.branches.is_awaited = false;
             inner.conditions_stale = true;
-            inner.channels.values_mut().for_each(Channel::wake_all);
+            inner.wake_signal_receivers();
         }
         has_yielded
     }
@@ -300,13 +312,10 @@ impl RunState {
     /// The names of the signals whose handlers are awaited.
     pub(super) fn awaited_handlers(&self) -> Vec<String> {
         let branches = &self.inner.borrow().branches;
-        branches
-            .handling
-            .values()
-            .flatten()
-            .filter(|_| branches.is_awaited)
-            .map(|signal| signal.name.clone())
-            .collect()
+        if !branches.is_awaited {
+            return Vec::new();
+        }
+        branches.handling.values().flatten().map(|signal| signal.name.clone()).collect()
     }
 }
 
@@ -322,6 +331,7 @@ impl Inner {
         let fills_batch = outer.any(|first| {
             first.name == name && !first.is_optional && first.at != Some(at) && first.last_timer < last_timer
         });
+
         let is_optional = fills_batch || branches.options(branches.current).has_deadline;
         Handled { name: name.to_owned(), is_optional, at: Some(at), last_timer }
     }

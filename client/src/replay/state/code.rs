@@ -9,7 +9,7 @@ use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use super::branches::Handled;
 use super::dropped::{Received, hash_input};
 use super::{
-    CARRIED_BYTES_MAX, Channel, Inner, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded,
+    CARRIED_BYTES_MAX, Inner, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded,
     Resolution, Resolved, RunState, Signal, Slot, Ticket, Until, carried_size,
 };
 use crate::activity::ActivityOptions;
@@ -46,15 +46,11 @@ impl RunState {
         let input_hash = hash_input(&what, &call.input.payloads);
         self.check_repeated_call(inner, &what, call.at, input_hash);
 
-        let phase =
-            if inner.cancelled && !ticket.shielded { Phase::LocalWithheld } else { Phase::LocalWaiting };
-        inner.add_slot(
-            ticket.seq,
-            what,
-            call.at,
-            input_hash,
-            phase(Box::new(LocalTask { seq: ticket.seq, call, options })),
-        );
+        let at = call.at;
+        let task = Box::new(LocalTask { seq: ticket.seq, call, options });
+        let is_withheld = inner.cancelled && !ticket.shielded;
+        let phase = if is_withheld { Phase::LocalWithheld(task) } else { Phase::LocalWaiting(task) };
+        inner.add_slot(ticket.seq, what, at, input_hash, phase);
         ticket
     }
 
@@ -85,6 +81,7 @@ impl RunState {
         } else if inner.branches.ignores_cancellation() {
             return Poll::Pending;
         }
+
         let Some(slot) = inner.slots.get_mut(&ticket.seq).filter(|slot| !slot.abandoned) else {
             return if inner.cancelled { Poll::Ready(Err(Cancelled)) } else { Poll::Pending };
         };
@@ -92,13 +89,15 @@ impl RunState {
         if let Some(signal) = slot.handles.take() {
             inner.branches.begin_handling(signal);
         }
-        self.calls_polled.update(|count| count + u64::from(ticket.seq.series != Series::Timer));
+        if ticket.seq.series != Series::Timer {
+            self.calls_polled.update(|count| count + 1);
+        }
 
         if matches!(slot.phase, Phase::Done(_)) {
             let Some(Slot { phase: Phase::Done(resolution), resolved_by, what, at, .. }) =
                 inner.slots.remove(&ticket.seq)
             else {
-                return Poll::Pending;
+                unreachable!("the slot was just found resolved");
             };
             inner.dropped.last_received = match resolution {
                 Resolution::Fired | Resolution::Completed(_) => Received::Success,
@@ -112,10 +111,12 @@ impl RunState {
                 inner.abandon(ticket.seq);
                 return Poll::Ready(Err(Cancelled));
             }
-            if !std::mem::replace(&mut slot.stopping, true) {
+            if !slot.stopping {
+                slot.stopping = true;
                 inner.pending_cancels.insert(ticket.seq);
             }
         }
+
         slot.is_shielded = ticket.shielded || self.shields.get() > 0;
         slot.waker = Some(waker.clone());
         Poll::Pending
@@ -125,7 +126,9 @@ impl RunState {
     pub(crate) fn poll_started(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<(), CallError<Error>>> {
         {
             let inner = &mut *self.inner.borrow_mut();
-            inner.slots.entry(ticket.seq).and_modify(|slot| slot.awaited_by = Some(inner.branches.current));
+            if let Some(slot) = inner.slots.get_mut(&ticket.seq) {
+                slot.awaited_by = Some(inner.branches.current);
+            }
             match inner.slots.get(&ticket.seq).map(|slot| &slot.phase) {
                 Some(Phase::Issued { kind: Kind::Child { is_started: true, .. }, .. }) => {
                     return Poll::Ready(Ok(()));
@@ -137,6 +140,8 @@ impl RunState {
                 _ => {}
             }
         }
+
+        // The child is unresolved, so only a cancellation makes this ready.
         self.poll_slot(ticket, waker).map(|_| Err(CallError::Cancelled))
     }
 
@@ -147,6 +152,7 @@ impl RunState {
         let Some(slot) = inner.slots.get_mut(&ticket.seq).filter(|slot| !slot.abandoned) else { return };
         slot.abandoned = true;
         slot.waker = None;
+
         match slot.phase {
             Phase::Done(_) => drop(inner.slots.remove(&ticket.seq)),
             Phase::Issued { kind: Kind::Child { is_started: true, .. }, .. } if until == Until::Started => {}
@@ -244,11 +250,13 @@ impl RunState {
         if is_interrupted {
             return Poll::Ready(Err(Cancelled));
         }
-        let Some(signal) = channel.queue.pop_front_if(|_| may_receive && !inner.branches.yields()) else {
+        // `yields` comes last, because it notes that a receiver must be resumed.
+        if channel.queue.is_empty() || !may_receive || inner.branches.yields() {
             channel.waits.insert(wait, pending);
             return Poll::Pending;
-        };
+        }
 
+        let signal = channel.queue.pop_front().expect("the queue is not empty");
         self.receive_signal(inner, wanted, &signal);
         Poll::Ready(Ok(signal))
     }
@@ -265,10 +273,12 @@ impl RunState {
         if !holds && !is_interrupted {
             inner.conditions.insert(wait, inner.new_wait(at, waker));
             if self.is_in_handler(inner) && inner.handler_conditions.insert(wait) && inner.signal_holds > 0 {
-                inner.channels.values_mut().for_each(Channel::wake_all);
+                // A signal that is held back may be the one that makes the condition true.
+                inner.wake_signal_receivers();
             }
             return Poll::Pending;
         }
+
         inner.conditions.remove(&wait);
         inner.handler_conditions.remove(&wait);
         inner.conditions_stale = true;
@@ -290,8 +300,10 @@ impl RunState {
     /// The header to propagate to activities and children.
     pub(crate) fn header_to_wire(&self) -> Option<Header> {
         let fields = &self.inner.borrow().inherited.header;
-        (!fields.is_empty())
-            .then(|| Header { fields: fields.clone().into_iter().collect(), ..Default::default() })
+        if fields.is_empty() {
+            return None;
+        }
+        Some(Header { fields: fields.clone().into_iter().collect(), ..Default::default() })
     }
 
     /// A field of the memo.
@@ -350,6 +362,7 @@ impl RunState {
         if !inner.replaying {
             return (seq, Some(Recorded::Compute));
         }
+
         match inner.ahead.values.remove(&seq) {
             Some((recorded, event_id, data)) if recorded == name => {
                 inner.push(Command::Value { seq, name: name.to_owned(), data: data.clone() });
@@ -382,6 +395,7 @@ impl RunState {
         if let Some(known) = inner.patches.get(id) {
             return *known;
         }
+
         let new_code = deprecated || !inner.replaying || inner.ahead.patches.contains(id);
         inner.patches.insert(id.to_owned(), new_code);
         if new_code {
@@ -477,6 +491,8 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         inner.last_call = LastCall::new(what.clone(), Some(at));
         let command = make(ticket.seq);
+
+        debug_assert_eq!(command.begins(), Some(ticket.seq), "a command has the number of its future");
         let input_hash = hash_input(&what, command.input().map_or(&[], |(input, _)| input));
         self.check_repeated_call(inner, &what, at, input_hash);
 

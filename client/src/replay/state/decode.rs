@@ -25,6 +25,7 @@ impl RunState {
     ) -> Option<T> {
         let (decoded, renames) =
             if self.is_replaying() { renames::watch(decode) } else { (decode(), Vec::new()) };
+
         match decoded {
             Ok(value) => {
                 for rename in renames {
@@ -50,10 +51,12 @@ impl RunState {
             skip();
             return None;
         }
+
         // Other SDKs skip a signal without a marker.
         if self.inner.borrow().ahead.is_of_other_sdk {
             return decode().ok();
         }
+
         // If a compiler has checked the signal for this workflow, it is not malformed, but from another release.
         if self.is_replaying() || self.is_typed(signal) {
             return self.decode(signal.event_id, || format!("the signal {name:?}"), decode);

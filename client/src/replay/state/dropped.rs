@@ -55,7 +55,9 @@ impl Dropped {
 pub(super) fn hash_input(what: &str, input: &[Payload]) -> u64 {
     let mut hasher = DefaultHasher::new();
     what.hash(&mut hasher);
-    input.iter().for_each(|payload| payload.data.hash(&mut hasher));
+    for payload in input {
+        payload.data.hash(&mut hasher);
+    }
     hasher.finish()
 }
 
@@ -69,7 +71,8 @@ impl RunState {
         destroy();
 
         let dropped = &mut self.inner.borrow_mut().dropped;
-        let stopping = std::mem::replace(&mut dropped.stopping, outer_stopping).unwrap_or_default();
+        let stopping = std::mem::replace(&mut dropped.stopping, outer_stopping)
+            .expect("a nested call restores the list");
         dropped.reason = outer_reason;
         dropped.wait_for(&stopping);
         stopping
@@ -96,17 +99,20 @@ impl RunState {
     /// Reports a call that is dropped by accident, or remembers it in case it is started again.
     pub(super) fn check_dropped_call(&self, inner: &mut Inner, seq: Seq) {
         let Dropped { reason, last_received, .. } = inner.dropped;
-        let Some(slot) = inner.slots.get(&seq).filter(|_| reason != DropReason::Intended && !inner.cancelled)
-        else {
+        if reason == DropReason::Intended || inner.cancelled {
             return;
-        };
-        let (what, at) = (&slot.what, slot.at);
+        }
+
+        let Some(slot) = inner.slots.get(&seq) else { return };
+        let what = &slot.what;
+        let at = slot.at;
 
         // An error that is passed on drops the calls that had started before it.
         let is_new = matches!(slot.phase, Phase::Queued | Phase::LocalWaiting(_));
         if last_received == Received::Failure && !is_new {
             return;
         }
+
         if let Some(signal) = &slot.handles {
             let problem = format!("dropped {what} at {at} while it handled a signal {:?}", signal.name);
             return self.report_drop(inner, Severity::Error, &problem);
@@ -120,6 +126,7 @@ impl RunState {
             Phase::Issued { kind: Kind::Child { outlives_parent: true, .. }, .. } if inner.closing => return,
             phase => matches!(phase, Phase::Issued { .. } | Phase::LocalRunning(_)),
         };
+
         if slot.awaited_by.is_none() && reason == DropReason::OutOfScope {
             let problem =
                 format!("dropped {what} at {at}, which was never awaited. `.await` it, or `.detach()` it");
@@ -142,6 +149,7 @@ impl RunState {
         } else {
             return;
         };
+
         let problem = format!(
             "dropped {what} at {at} while it ran, and started it again, so both may take effect. Create the call \
              before the loop, and select on `&mut call`"

@@ -1,15 +1,14 @@
 //! Operations of the engine on the shared state, as it applies events.
 
-use std::collections::BTreeMap;
-use std::task::Waker;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::{
-    Channel, FIRST_EVENT_ID, Inner, Kind, LocalCall, LocalTask, LookAhead, Phase, QueryHandler, Resolution,
-    RunState, Slot, Until, Wait, generators,
+    FIRST_EVENT_ID, Inner, Kind, LocalCall, LocalTask, LookAhead, Phase, QueryHandler, Resolution, RunState,
+    Slot, Until, Wait, carried_size, generators,
 };
 use crate::codec;
 use crate::error::Error;
@@ -30,9 +29,12 @@ impl RunState {
         inner.suggest_continue_as_new = opening.suggest_continue_as_new;
         inner.has_new_version = opening.has_new_version;
         inner.ahead = ahead;
+
         if let Some(run_id) = &opening.reset_run_id {
             (inner.random, inner.child_ids) = generators(run_id);
         }
+
+        // `try_signal` may take a signal before its event is applied.
         for event in &opening.events {
             if let Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) = &event.attributes {
                 let input = codec::join_signal(signal.input.as_ref(), signal.header.as_ref());
@@ -46,11 +48,13 @@ impl RunState {
     pub(in crate::replay) fn resolve(&self, seq: Seq, resolution: Resolution) -> bool {
         let inner = &mut *self.inner.borrow_mut();
         let Some(slot) = inner.slots.get_mut(&seq) else { return false };
+
         // A resolved future must not be cancelled; the server would reject the command.
         inner.commands.retain(|command| command.cancels() != Some(seq));
         if let Some(waker) = slot.waker.take() {
             waker.wake();
         }
+
         if !slot.abandoned {
             slot.phase = Phase::Done(resolution);
             slot.resolved_by = self.event_id.get();
@@ -88,12 +92,14 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         let Some(&seq) = inner.initiated.get(&initiated_event_id) else { return false };
         let Some(slot) = inner.slots.get_mut(&seq) else { return false };
+
         if let Phase::Issued { kind: Kind::Child { is_started, .. }, .. } = &mut slot.phase {
             *is_started = true;
         }
         if inner.detached.get(&seq) == Some(&Until::Started) {
             inner.detached.remove(&seq);
         }
+
         if slot.stopping {
             inner.pending_cancels.insert(seq);
         }
@@ -148,16 +154,28 @@ impl RunState {
     pub(in crate::replay) fn cancel(&self) {
         let inner = &mut *self.inner.borrow_mut();
         inner.cancelled = true;
+
         // Otherwise a detached call that never ends would make the workflow impossible to cancel.
-        for seq in std::mem::take(&mut inner.detached).keys().filter(|_| !inner.replaying) {
-            if let Some(slot) = inner.slots.get(seq) {
+        for seq in std::mem::take(&mut inner.detached).keys() {
+            if !inner.replaying
+                && let Some(slot) = inner.slots.get(seq)
+            {
                 self.warn(&format!("was cancelled, and no longer waits for the detached {}", slot.what));
             }
         }
-        std::mem::take(&mut inner.cancel_waits).into_values().for_each(|wait| wait.waker.wake());
-        inner.channels.values_mut().for_each(Channel::wake_all);
-        inner.updates.values_mut().for_each(|updates| updates.channel.wake_all());
-        inner.slots.values_mut().filter_map(|slot| slot.waker.take()).for_each(Waker::wake);
+
+        for wait in std::mem::take(&mut inner.cancel_waits).into_values() {
+            wait.waker.wake();
+        }
+        inner.wake_signal_receivers();
+        for updates in inner.updates.values_mut() {
+            updates.channel.wake_all();
+        }
+        for slot in inner.slots.values_mut() {
+            if let Some(waker) = slot.waker.take() {
+                waker.wake();
+            }
+        }
     }
 
     /// Notes that workflow code is about to run, and may make any condition true.
@@ -169,7 +187,9 @@ impl RunState {
     pub(in crate::replay) fn wake_conditions(&self) {
         let inner = &mut *self.inner.borrow_mut();
         if std::mem::take(&mut inner.conditions_stale) {
-            inner.conditions.values().for_each(|wait| wait.waker.wake_by_ref());
+            for wait in inner.conditions.values() {
+                wait.waker.wake_by_ref();
+            }
         }
     }
 
@@ -215,6 +235,12 @@ impl RunState {
     /// Takes the commands of the step and marks their slots as issued.
     pub(in crate::replay) fn take_commands(&self) -> Vec<Command> {
         let inner = &mut *self.inner.borrow_mut();
+        debug_assert!(inner.upcoming.values().all(VecDeque::is_empty), "a step ends after all its signals");
+        debug_assert!(
+            inner.handler_conditions.iter().all(|wait| inner.conditions.contains_key(wait)),
+            "a handler waits only on a pending condition"
+        );
+
         let commands = std::mem::take(&mut inner.commands);
         for command in &commands {
             let kind = match command {
@@ -231,11 +257,13 @@ impl RunState {
                 Command::SignalExternal(_) | Command::CancelExternal { .. } => Kind::External,
                 _ => Kind::Timer,
             };
+            // A history that does not match the code can fire a timer that is still queued.
             if let Some(slot) = command.begins().and_then(|seq| inner.slots.get_mut(&seq))
                 && matches!(slot.phase, Phase::Queued)
             {
                 slot.phase = Phase::Issued { event_id: None, kind };
             }
+
             // The server never reports on a cancelled timer again.
             if let Command::CancelTimer { seq } = command {
                 inner.slots.remove(seq);
@@ -249,7 +277,9 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         for (seq, id) in initiated {
             if let Some(Slot { phase: Phase::Issued { event_id, kind }, .. }) = inner.slots.get_mut(&seq) {
+                debug_assert!(event_id.is_none(), "a future is started by one event");
                 *event_id = Some(id);
+                // The event that fires a timer has the timer's own id.
                 if !matches!(kind, Kind::Timer) {
                     inner.initiated.insert(id, seq);
                 }
@@ -312,11 +342,17 @@ impl RunState {
     /// Takes the unread signals.
     pub(in crate::replay) fn take_unread(&self) -> Vec<(String, Payloads)> {
         let inner = &mut *self.inner.borrow_mut();
-        inner.unread_bytes = 0;
         let mut unread = Vec::new();
         for (name, channel) in &mut inner.channels {
             unread.extend(channel.queue.drain(..).map(|signal| (name.clone(), signal.input)));
         }
+
+        debug_assert_eq!(
+            inner.unread_bytes,
+            unread.iter().map(|(_, input)| carried_size(input)).sum::<usize>(),
+            "the counter has the size of the unread signals"
+        );
+        inner.unread_bytes = 0;
         unread
     }
 
@@ -383,20 +419,23 @@ impl Inner {
 
     pub(super) fn emit_cancels(&mut self) {
         for seq in std::mem::take(&mut self.pending_cancels) {
-            match self.slots.get(&seq).map(|slot| &slot.phase) {
-                Some(Phase::Issued { kind: Kind::Timer, .. }) => {
-                    self.commands.push(Command::CancelTimer { seq });
-                }
-                Some(Phase::Issued { kind: Kind::Activity { .. }, event_id: Some(scheduled_event_id) }) => {
-                    let scheduled_event_id = *scheduled_event_id;
+            // It may have been resolved since.
+            let Some(Slot { phase: Phase::Issued { kind, event_id }, stopping, .. }) = self.slots.get(&seq)
+            else {
+                continue;
+            };
+            debug_assert!(stopping, "only a future that is stopping is cancelled");
+
+            match (kind, *event_id) {
+                (Kind::Timer, _) => self.commands.push(Command::CancelTimer { seq }),
+                (Kind::Activity { .. }, Some(scheduled_event_id)) => {
                     self.commands.push(Command::CancelActivity { seq, scheduled_event_id });
                 }
-                Some(Phase::Issued { kind: Kind::Operation, event_id: Some(scheduled_event_id) }) => {
-                    let scheduled_event_id = *scheduled_event_id;
+                (Kind::Operation, Some(scheduled_event_id)) => {
                     self.commands.push(Command::CancelOperation { seq, scheduled_event_id });
                 }
                 // A child that has not started yet is cancelled once it starts.
-                Some(Phase::Issued { kind: Kind::Child { id, is_started: true, .. }, .. }) => {
+                (Kind::Child { id, is_started: true, .. }, _) => {
                     self.commands.push(Command::CancelChild { seq, id: id.clone() });
                 }
                 _ => {}

@@ -41,6 +41,7 @@ impl RunState {
     pub(crate) fn add_step(&self, id: u64, step: Ticket, compensation: Ticket) {
         let inner = &mut *self.inner.borrow_mut();
         let slot = inner.slots.get_mut(&compensation.seq).expect("an unfinished call has a slot");
+
         if let Some(at) =
             inner.commands.iter().rposition(|command| command.begins() == Some(compensation.seq))
         {
@@ -70,10 +71,12 @@ impl RunState {
     /// Cancels the steps and begins the compensations, unless that is done. Returns the calls that have yet to end.
     pub(crate) fn compensate(&self, id: u64) -> Vec<Seq> {
         let inner = &mut *self.inner.borrow_mut();
-        if !std::mem::replace(&mut inner.saga(id).has_failed, true) {
+        if !inner.saga(id).has_failed {
+            inner.saga(id).has_failed = true;
             for step in inner.saga(id).running.clone() {
                 inner.abandon(step);
             }
+
             // A later saga that was dropped may be nested in this one, and is undone first.
             let nested = inner.sagas.range(id + 1..).filter(|(_, later)| later.branch.is_none());
             let nested: Vec<Seq> = nested.flat_map(|(_, later)| later.unfinished()).collect();
@@ -102,7 +105,9 @@ impl RunState {
     /// Starts the compensation that has waited for this call, if there is one.
     pub(super) fn continue_saga(&self, inner: &mut Inner, ended: Seq, failure: Option<String>) {
         let compensated = inner.sagas.values_mut().find(|saga| saga.compensating == Some(ended));
-        if let Some((saga, failure)) = compensated.zip(failure) {
+        if let Some(saga) = compensated
+            && let Some(failure) = failure
+        {
             // A dropped saga cannot return its error.
             let severity = if saga.branch.is_some() { Severity::Warning } else { Severity::Error };
             if !inner.replaying {
@@ -131,8 +136,11 @@ impl Inner {
         self.sagas.get_mut(&id).expect("a saga outlives its future")
     }
 
+    /// Starts the next compensation if no call of the saga is running. Removes a dropped saga after its last one.
     fn advance_saga(&mut self, id: u64) {
-        let Some(saga) = self.sagas.get_mut(&id) else { return };
+        let saga = self.sagas.get_mut(&id).expect("a saga exists until it is undone");
+        debug_assert!(saga.has_failed, "only a failed saga is undone");
+
         saga.running.retain(|seq| self.slots.contains_key(seq));
         if !saga.running.is_empty() {
             return;

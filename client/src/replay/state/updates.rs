@@ -75,7 +75,7 @@ impl Drop for SignalHold<'_> {
     fn drop(&mut self) {
         if let Ok(mut inner) = self.0.inner.try_borrow_mut() {
             inner.signal_holds -= 1;
-            inner.channels.values_mut().for_each(Channel::wake_all);
+            inner.wake_signal_receivers();
         }
     }
 }
@@ -114,13 +114,19 @@ impl RunState {
     pub(crate) fn take_update(&self, name: &str) -> Option<(String, Result<Payloads, String>)> {
         let (Accepted { id, input, at }, mut validators) = {
             let inner = &mut *self.inner.borrow_mut();
-            let updates = inner.updates.get_mut(name).filter(|_| inner.next_run.is_none())?;
+            if inner.next_run.is_some() {
+                return None;
+            }
+
+            let updates = inner.updates.get_mut(name)?;
             let accepted = updates.channel.queue.pop_front()?;
             updates.in_progress += 1;
             inner.dropped.last_received = Received::Message;
             inner.last_call = LastCall::new(format!("update {name:?} received"), None);
             (accepted, updates.validators.clone())
         };
+
+        // The others have passed this input, and their state has not changed since.
         validators.retain(|validator| validator.added.max(validator.state_changed.get()) > at);
         let verdict = validators.iter().try_for_each(|validator| run_check(&*validator.check, &input));
         Some((id, verdict.map(|()| input)))
@@ -185,10 +191,8 @@ impl RunState {
 
     /// Safe in destructors, which may run while the state is borrowed.
     fn with_updates(&self, name: &str, change: impl FnOnce(&mut Updates)) {
-        if let Ok(mut inner) = self.inner.try_borrow_mut()
-            && let Some(updates) = inner.updates.get_mut(name)
-        {
-            change(updates);
+        if let Ok(mut inner) = self.inner.try_borrow_mut() {
+            change(inner.updates.get_mut(name).expect("the channel of a receiver is never removed"));
         }
     }
 }
@@ -209,6 +213,7 @@ impl RunState {
             let is_idle = || inner.slots.values().all(|slot| slot.waker.is_none());
             is_awaited && updates.in_progress == 0 && (may_unblock || is_idle())
         };
+
         let open = inner.updates.get(name).filter(|updates| updates.receivers > 0);
         let defers =
             inner.next_run.is_some() || (inner.drains > 0 && open.is_some_and(|open| !is_needed(open)));
@@ -233,6 +238,7 @@ impl RunState {
                 }
             }
         };
+
         run_check(&|input| check_type(input).map_err(|error| error.to_string()), input)?;
         validators.iter().try_for_each(|validator| run_check(&*validator.check, input))
     }
@@ -270,14 +276,17 @@ impl RunState {
     pub(in crate::replay) fn fail_orphaned_updates(&self) {
         let Inner { updates, commands, closing, .. } = &mut *self.inner.borrow_mut();
         for (name, updates) in updates.iter_mut().filter(|(_, updates)| *closing || updates.receivers == 0) {
-            commands.extend(updates.channel.queue.drain(..).map(|Accepted { id, .. }| {
-                Command::AnswerUpdate { id, outcome: Err(Box::new(failure::rejected(closed(name)))) }
-            }));
+            for Accepted { id, .. } in updates.channel.queue.drain(..) {
+                let failure = Box::new(failure::rejected(closed(name)));
+                commands.push(Command::AnswerUpdate { id, outcome: Err(failure) });
+            }
         }
     }
 
     pub(super) fn remove_validators(&self) {
-        self.inner.borrow_mut().updates.values_mut().for_each(|updates| updates.validators.clear());
+        for updates in self.inner.borrow_mut().updates.values_mut() {
+            updates.validators.clear();
+        }
     }
 }
 
