@@ -11,25 +11,29 @@ mod handle;
 mod list;
 mod pool;
 mod profile;
+mod query;
 mod schedule;
 mod standalone;
 mod start;
+mod status;
 mod update;
 mod watch;
 
+pub use crate::reuse::ReusePolicy;
 pub use activity::OpenActivity;
 pub use connect::{Addresses, Connect};
 pub use everlog_proto::api::enums::v1::IndexedValueType as AttributeType;
 pub use execution::{
     ActivityDescription, ActivityExecution, Description, Execution, ExecutionStatus, PendingActivity,
 };
-pub use handle::{Handle, Query, Signal};
+pub use handle::{Handle, Signal};
 pub use list::List;
 pub use pool::{Headers, OperatorService, Service};
-pub(crate) use pool::{Plan, Pool, Route, explain, is_too_large, rpc};
+pub(crate) use pool::{Plan, Pool, Route, explain, rpc};
+pub use query::Query;
 pub use schedule::{OverlapPolicy, Schedule, ScheduleDescription, ScheduleHandle, ScheduleSummary};
 pub use standalone::{ActivityHandle, StartActivity};
-pub use start::{ReusePolicy, Start};
+pub use start::Start;
 pub use update::{Update, UpdateHandle};
 pub use watch::Watch;
 

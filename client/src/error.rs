@@ -11,11 +11,13 @@ pub(crate) mod app;
 mod call;
 mod client;
 mod convert;
-pub(crate) mod registry;
+mod remote;
 
 pub use app::{AppError, Error, Result};
-pub use call::{CallError, RemoteError, TimeoutKind};
+pub use call::{CallError, TimeoutKind};
+pub(crate) use client::is_too_large;
 pub use client::{ActivityError, ClientError, ResultError, UpdateError};
+pub use remote::RemoteError;
 
 use serde::{Deserialize, Serialize};
 

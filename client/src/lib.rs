@@ -81,6 +81,7 @@ mod priority;
 mod random;
 pub mod replay;
 mod retry;
+mod reuse;
 mod time;
 pub mod worker;
 pub mod workflow;
@@ -162,8 +163,8 @@ pub mod __private {
     pub use inventory::submit;
 
     pub use crate::codec::renames::expect_arguments;
+    pub use crate::error::app::registry::ErrorType;
     pub use crate::error::app::{decode_details, encode_details};
-    pub use crate::error::registry::ErrorType;
 
     /// Converts the error of a call into the workflow's error type.
     #[doc(hidden)]

@@ -18,6 +18,7 @@
 pub(crate) mod check;
 pub(crate) mod command;
 pub(crate) mod history;
+pub(crate) mod info;
 #[cfg(feature = "json-history")]
 mod json;
 mod marker;

@@ -12,7 +12,6 @@ mod condition;
 mod cx;
 mod each;
 mod external;
-mod info;
 mod join;
 mod local;
 pub mod message;
@@ -25,27 +24,29 @@ mod state;
 mod timer;
 mod update;
 
+pub use crate::replay::info::Info;
+pub use crate::replay::state::INBOX_SIGNAL;
 pub use branch::Branch;
 pub use call::Call;
 pub use child::{Child, ParentClosePolicy};
 pub use condition::WaitUntil;
-pub use cx::{Cx, Never, Recordable};
+pub use cx::{Cx, Recordable};
 pub use each::Each;
 pub use external::{External, Sent};
-pub use info::Info;
 pub use join::{JoinAll, MaybeDone, SelectAll};
 pub use local::Local;
-pub use next_run::NextRun;
+pub use next_run::{Never, NextRun};
 pub use operation::Operation;
 pub use saga::Saga;
 pub use shield::Shielded;
-pub use signal::{INBOX_SIGNAL, Receive, Signals};
+pub use signal::{Receive, Signals};
 pub use state::{Queries, State};
 pub use timer::{Sleep, Timeout, WaitCancelled};
 pub use update::{ReceiveUpdate, Reply, Updates};
 
 use std::future::Future;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use everlog_proto::api::common::v1::Payloads;
 use serde::Serialize;
@@ -54,6 +55,7 @@ use serde::de::DeserializeOwned;
 use crate::codec::{self, CodecError};
 use crate::error::{AppError, Error};
 use crate::failure;
+use crate::replay::Replayer;
 use crate::replay::run::{Definition, RunFailure};
 
 /// A workflow definition. `#[workflow]` implements it for a unit type with the function's name.
@@ -104,9 +106,9 @@ pub(crate) fn definition<W: Workflow>() -> Definition {
     Definition {
         name: W::NAME,
         is_pinned: W::PINNED,
-        start: Box::new(|cx, input| {
+        start: Box::new(|state, input| {
             let input = W::decode(input)?;
-            let state = Rc::clone(&cx.state);
+            let cx = Cx::new(Rc::clone(&state));
             let future = W::run(cx, input);
 
             Ok(Box::pin(async move {
@@ -122,5 +124,14 @@ pub(crate) fn definition<W: Workflow>() -> Definition {
                 }
             }))
         }),
+    }
+}
+
+impl Replayer {
+    /// Registers a workflow.
+    #[doc = example!(r#"Replayer::new().workflow(order).check_dir("histories")?;"#)]
+    pub fn workflow<W: Workflow>(mut self, _: impl FnOnce() -> W) -> Self {
+        self.workflows.insert(W::NAME, Arc::new(definition::<W>()));
+        self
     }
 }

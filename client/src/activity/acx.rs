@@ -2,6 +2,7 @@
 
 use std::any::{Any, TypeId, type_name};
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -14,7 +15,6 @@ use tokio::sync::watch;
 
 use crate::codec;
 use crate::error::Cancelled;
-use crate::workflow::Never;
 
 /// The activity context: task information, heartbeats, cancellation and dependencies.
 #[derive(Clone)]
@@ -190,7 +190,7 @@ impl Acx {
     ///     client.activity(token).complete(true).await
     /// }
     /// ```
-    pub async fn leave_open(&self) -> Never {
+    pub async fn leave_open(&self) -> Infallible {
         self.heartbeats.completes_async.send_replace(true);
         std::future::pending().await
     }

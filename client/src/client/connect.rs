@@ -239,7 +239,7 @@ impl Connect {
             format!("{}@{}", std::process::id(), &random[..8])
         });
         let pool = Arc::new(Pool::new(Settings {
-            addresses: self.addresses,
+            addresses: self.addresses.0,
             namespace: self.namespace,
             identity,
             deadline: self.deadline,

@@ -3,26 +3,21 @@
 use std::future::{Future, IntoFuture};
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::time::Duration;
 
 use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
-use everlog_proto::api::enums::v1::{EventType, QueryRejectCondition};
-use everlog_proto::api::errordetails::v1::QueryFailedFailure;
+use everlog_proto::api::enums::v1::EventType;
 use everlog_proto::api::history::v1::history_event::Attributes;
 use everlog_proto::api::history::v1::{History, HistoryEvent};
-use everlog_proto::api::query::v1::WorkflowQuery;
 use everlog_proto::api::workflowservice::v1::{
-    GetWorkflowExecutionHistoryRequest, QueryWorkflowRequest, QueryWorkflowResponse,
-    RequestCancelWorkflowExecutionRequest, SignalWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
+    GetWorkflowExecutionHistoryRequest, RequestCancelWorkflowExecutionRequest,
+    SignalWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::chain::{Chain, next_run};
-use super::execution::ExecutionStatus;
 use super::pool::{Plan, rpc};
-use super::start::detail;
-use super::{Description, Update, UpdateHandle, Watch};
+use super::{Description, Query, Update, UpdateHandle, Watch};
 use crate::codec::{self, Argument, CodecError};
 use crate::error::{AppError, CallError, ClientError, ResultError};
 use crate::failure;
@@ -30,10 +25,6 @@ use crate::interceptor::Request;
 use crate::replay::run::STATE_QUERY;
 use crate::workflow::message::{HasInbox, QueryOf, SignalOf, UpdateOf};
 use crate::workflow::{INBOX_SIGNAL, Returns};
-
-/// Timeout of one query attempt. The server's own limit is 10 s.
-const QUERY_ATTEMPT: Duration = Duration::from_secs(15);
-const QUERY_TOTAL: Duration = Duration::from_secs(20);
 
 /// A handle to a workflow of the type `W`, which determines its [messages](crate::workflow::message) and its result.
 ///
@@ -149,13 +140,13 @@ impl<W> Handle<W> {
     /// Sends a query that has arguments.
     #[doc = example!("let each = handle.query_with(order::share, 4).await?;")]
     pub fn query_with<Q: QueryOf<W>>(&self, query: Q, input: impl Argument<Q::Input>) -> Query<Q::Output> {
-        self.build_query(query.name(), input.with(codec::encode_args))
+        Query::new(self.chain.clone(), query.name(), input.with(codec::encode_args))
     }
 
     /// Sends a query by its name, without checks at compile time. `()` is no argument, and a tuple is several.
     #[doc = example!(r#"let total: u64 = handle.query_named("total", ()).await?;"#)]
     pub fn query_named<T>(&self, name: &str, input: impl Serialize) -> Query<T> {
-        self.build_query(name, codec::encode_args(&input))
+        Query::new(self.chain.clone(), name, codec::encode_args(&input))
     }
 
     /// Queries the value of [`Cx::publish`](crate::Cx::publish), without checks at compile time.
@@ -235,23 +226,6 @@ impl<W> Handle<W> {
             if next_page_token.is_empty() {
                 return Ok(History { events });
             }
-        }
-    }
-
-    fn build_query<T>(&self, name: &str, args: Result<Payloads, CodecError>) -> Query<T> {
-        Query {
-            chain: self.chain.clone(),
-            request: args.map(|args| QueryWorkflowRequest {
-                namespace: self.chain.client.namespace().to_owned(),
-                execution: Some(self.current()),
-                query: Some(WorkflowQuery {
-                    query_type: name.to_owned(),
-                    query_args: Some(args),
-                    ..Default::default()
-                }),
-                ..Default::default()
-            }),
-            types: PhantomData,
         }
     }
 
@@ -363,71 +337,5 @@ impl IntoFuture for Signal {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
-    }
-}
-
-/// A query request; `.await` sends it.
-#[must_use = "nothing is sent until it is awaited"]
-pub struct Query<T> {
-    chain: Chain,
-    request: Result<QueryWorkflowRequest, CodecError>,
-    types: PhantomData<fn() -> T>,
-}
-
-impl<T> Query<T> {
-    pub(super) async fn send(&self) -> Result<Payloads, ClientError> {
-        let mut request = self.request.clone()?;
-        self.chain.client.pool.interceptors.request(Request::Query(&mut request));
-
-        let response = match query_latest(&self.chain, request).await {
-            Ok(response) => response,
-            Err(ClientError::Rejected(status))
-                if let Some(mut failed) = detail::<QueryFailedFailure>(&status) =>
-            {
-                self.chain.client.pool.codecs.decode(&mut failed)?;
-                let why =
-                    failed.failure.map_or_else(|| status.message().to_owned(), |failure| failure.message);
-                return Err(ClientError::QueryFailed(why));
-            }
-            Err(error) => return Err(error),
-        };
-
-        if let Some(rejected) = response.query_rejected {
-            let status = ExecutionStatus::from_wire(rejected.status);
-            return Err(ClientError::QueryFailed(format!("the workflow is {status:?}")));
-        }
-        Ok(response.query_result.unwrap_or_default())
-    }
-}
-
-/// Queries the latest run of a chain. That takes one request while the known run is open.
-async fn query_latest(
-    chain: &Chain,
-    mut request: QueryWorkflowRequest,
-) -> Result<QueryWorkflowResponse, ClientError> {
-    let pool = &chain.client.pool;
-    let plan = Plan::slow(QUERY_ATTEMPT, QUERY_TOTAL);
-    let known = chain.known_run();
-
-    if !known.is_empty() {
-        let mut if_open = request.clone();
-        if_open.execution.get_or_insert_default().run_id = known;
-        if_open.set_query_reject_condition(QueryRejectCondition::NotOpen);
-        match rpc!(pool, plan, query_workflow, if_open) {
-            Ok(QueryWorkflowResponse { query_rejected: Some(_), .. }) | Err(ClientError::NotFound(_)) => {}
-            answer => return answer,
-        }
-
-        request.execution.get_or_insert_default().run_id = chain.latest().await?.execution.run_id;
-    }
-    rpc!(pool, plan, query_workflow, request)
-}
-
-impl<T: DeserializeOwned + 'static> IntoFuture for Query<T> {
-    type Output = Result<T, ClientError>;
-    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
-
-    fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { Ok(codec::decode_one(Some(&self.send().await?))?) })
     }
 }

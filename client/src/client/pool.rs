@@ -21,10 +21,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-use super::connect::Addresses;
 use super::profile::Tls;
 use crate::codec::Codecs;
-use crate::error::ClientError;
+use crate::error::{ClientError, is_too_large};
 use crate::interceptor::Interceptors;
 use crate::retry::Backoff;
 use crate::{SDK_NAME, SDK_VERSION};
@@ -71,7 +70,7 @@ pub(crate) struct Pool {
 
 /// The configuration of a [`Pool`].
 pub(crate) struct Settings {
-    pub(crate) addresses: Addresses,
+    pub(crate) addresses: Vec<String>,
     pub(crate) namespace: String,
     pub(crate) identity: String,
     pub(crate) deadline: Duration,
@@ -282,13 +281,6 @@ impl Verdict {
     }
 }
 
-/// Whether the request exceeded the server's gRPC message size limit.
-pub(crate) fn is_too_large(status: &Status) -> bool {
-    matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange)
-        && (status.message().contains("message larger than max")
-            || status.message().contains("message length too large"))
-}
-
 /// The status message, followed by any causes that it does not already contain.
 pub(crate) fn explain(status: &Status) -> String {
     let mut text = status.message().to_owned();
@@ -416,7 +408,7 @@ mod tests {
     #[tokio::test]
     async fn an_unreachable_cluster_is_reported_with_its_addresses() {
         let pool = Pool::new(Settings {
-            addresses: Addresses::from("127.0.0.1:1,127.0.0.1:2"),
+            addresses: vec!["127.0.0.1:1".into(), "127.0.0.1:2".into()],
             namespace: "default".into(),
             identity: "me".into(),
             deadline: Duration::from_millis(300),

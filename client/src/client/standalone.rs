@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::pool::{Plan, rpc};
-use super::start::detail;
+use super::status::detail;
 use super::{ActivityDescription, Client, ReusePolicy};
 use crate::activity::ActivityOptions;
 use crate::codec::{self, CodecError};

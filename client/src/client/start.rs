@@ -10,19 +10,17 @@ use everlog_proto::api::common::v1::callback;
 use everlog_proto::api::common::v1::{
     Callback, Header, Memo, Payload, Payloads, SearchAttributes, WorkflowType,
 };
-use everlog_proto::api::enums::v1::{WorkflowIdConflictPolicy, WorkflowIdReusePolicy};
-use everlog_proto::api::errordetails::v1::WorkflowExecutionAlreadyStartedFailure;
+use everlog_proto::api::enums::v1::WorkflowIdConflictPolicy;
 use everlog_proto::api::nexus::v1::StartOperationRequest;
 use everlog_proto::api::sdk::v1::UserMetadata;
 use everlog_proto::api::workflowservice::v1::{
     SignalWithStartWorkflowExecutionRequest, StartWorkflowExecutionRequest,
 };
-use prost::Message as _;
 use serde::Serialize;
-use tonic::{Code, Status};
 
 use super::chain::Chain;
 use super::pool::{Plan, rpc};
+use super::status::name_conflict;
 use super::{Client, Handle, Update};
 use crate::codec::{self, Argument, CodecError};
 use crate::error::ClientError;
@@ -30,33 +28,12 @@ use crate::interceptor::Request;
 use crate::priority::{set_fairness, set_priority};
 use crate::replay::command::to_queue;
 use crate::retry::Retry;
+use crate::reuse::ReusePolicy;
 use crate::time::to_wire;
 use crate::workflow::message::{SignalOf, UpdateOf};
 
 /// Callback header that identifies the Nexus operation if its completion arrives before the start response.
 const OPERATION_TOKEN: &str = "nexus-operation-token";
-
-/// The workflow id reuse policy: whether an id may be used again after its last run has closed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum ReusePolicy {
-    /// Always.
-    #[default]
-    Allow,
-    /// Only if the last run did not complete successfully.
-    AllowAfterFailure,
-    /// Never.
-    Reject,
-}
-
-impl ReusePolicy {
-    pub(crate) fn to_wire(self) -> WorkflowIdReusePolicy {
-        match self {
-            ReusePolicy::Allow => WorkflowIdReusePolicy::AllowDuplicate,
-            ReusePolicy::AllowAfterFailure => WorkflowIdReusePolicy::AllowDuplicateFailedOnly,
-            ReusePolicy::Reject => WorkflowIdReusePolicy::RejectDuplicate,
-        }
-    }
-}
 
 /// A builder for a workflow start; `.await` starts it. The request id is generated with the builder, so retrying after
 /// a lost response (automatically, or with a clone of the builder) starts only one run.
@@ -353,24 +330,4 @@ fn with_signal(
         user_metadata: start.user_metadata,
         ..Default::default()
     }
-}
-
-/// Converts `AlreadyExists` into [`ClientError::AlreadyStarted`] with the conflicting run id.
-pub(super) fn name_conflict(error: ClientError, id: String) -> ClientError {
-    match error {
-        ClientError::Rejected(status) if status.code() == Code::AlreadyExists => {
-            let run_id =
-                detail::<WorkflowExecutionAlreadyStartedFailure>(&status).map(|detail| detail.run_id);
-            ClientError::AlreadyStarted { id, run_id: run_id.unwrap_or_default() }
-        }
-        other => other,
-    }
-}
-
-/// The error detail of type `T` in a status, if any.
-pub(super) fn detail<T: prost::Message + prost::Name + Default>(status: &Status) -> Option<T> {
-    let details = everlog_proto::rpc::Status::decode(status.details()).ok()?.details;
-    let named = |url: &str| url.rsplit('/').next() == Some(&T::full_name());
-    let found = details.into_iter().find(|any| named(&any.type_url))?;
-    T::decode(found.value.as_slice()).ok()
 }

@@ -21,7 +21,7 @@ use tonic::Code;
 use super::Client;
 use super::chain::Chain;
 use super::pool::{Plan, rpc};
-use super::start::{detail, name_conflict};
+use super::status::{detail, name_conflict};
 use crate::codec::{self, CodecError};
 use crate::error::{ClientError, Error, UpdateError};
 use crate::{failure, interceptor};

@@ -6,8 +6,8 @@ use everlog_proto::api::workflowservice::v1::GetWorkflowExecutionHistoryRequest;
 use serde::de::DeserializeOwned;
 
 use super::chain::Chain;
-use super::handle::Query;
 use super::pool::{Plan, rpc};
+use super::query::Query;
 use crate::codec;
 use crate::error::ClientError;
 

@@ -1,13 +1,16 @@
 //! The errors of workflows and activities.
 
+pub(super) mod probe;
+pub(crate) mod registry;
+
 use std::fmt;
 
 use everlog_proto::api::common::v1::Payload;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::call::failed_call;
-use super::registry::classify;
+use self::probe::failed_call;
+use self::registry::classify;
 use super::{RemoteError, is_cancelled};
 use crate::codec::{self, CodecError};
 

@@ -1,11 +1,11 @@
 //! Errors of calls made by a workflow.
 
-use std::cell::Cell;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AppError, Cancelled};
+use super::app::probe::provide;
+use super::{AppError, Cancelled, RemoteError};
 
 /// The failure of an activity, child workflow or Nexus operation called by a workflow.
 #[doc = example!(
@@ -41,19 +41,6 @@ pub enum TimeoutKind {
     Heartbeat,
 }
 
-/// An untyped failure received from the server.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RemoteError {
-    /// The failure type.
-    pub kind: String,
-    /// The failure message.
-    pub message: String,
-    /// Whether the failure is retryable.
-    pub retryable: bool,
-    /// The underlying failure, if any.
-    pub cause: Option<Box<RemoteError>>,
-}
-
 impl<E> CallError<E> {
     /// Whether this is a cancellation.
     #[doc = example!(
@@ -80,32 +67,6 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
             CallError::Panicked(message) => write!(f, "panicked: {message}"),
             CallError::Other(error) => error.fmt(f),
         }
-    }
-}
-
-thread_local! {
-    /// `Some(None)` while [`failed_call`] probes an error, then the probe's result. A `dyn Error` cannot be downcast to
-    /// a `CallError` of unknown `E`, and `Error::provide`, which is meant for this, is not stable.
-    static REQUEST: Cell<Option<Option<RemoteError>>> = const { Cell::new(None) };
-}
-
-/// The failure of a call, if the error is a [`CallError`], a type-erased `Error`, or a transparent wrapper of one.
-pub(super) fn failed_call(error: &(dyn std::error::Error + 'static)) -> Option<RemoteError> {
-    REQUEST.set(Some(None));
-    let _ = error.source();
-    REQUEST.take().flatten()
-}
-
-/// Answers the probe of [`failed_call`], if there is one.
-pub(super) fn provide(error: &impl AppError) {
-    if REQUEST.take().is_some() {
-        let failure = RemoteError {
-            kind: error.kind(),
-            message: error.to_string(),
-            cause: error.caused_by().map(Box::new),
-            retryable: error.retryable(),
-        };
-        REQUEST.set(Some(Some(failure)));
     }
 }
 
@@ -168,21 +129,5 @@ impl<E: AppError> AppError for CallError<E> {
             None => CallError::Other(remote.clone()),
         };
         Ok(Some(error))
-    }
-}
-
-impl fmt::Display for RemoteError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.kind.is_empty() {
-            f.write_str(&self.message)
-        } else {
-            write!(f, "{}: {}", self.kind, self.message)
-        }
-    }
-}
-
-impl std::error::Error for RemoteError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        self.cause.as_deref().map(|cause| cause as _)
     }
 }

@@ -58,7 +58,7 @@ pub enum ClientError {
 impl ClientError {
     /// Whether the request exceeded the server's gRPC message size limit.
     pub(crate) fn is_too_large(&self) -> bool {
-        matches!(self, ClientError::Rejected(status) if crate::client::is_too_large(status))
+        matches!(self, ClientError::Rejected(status) if is_too_large(status))
     }
 
     /// The gRPC code of the server's rejection, if there was one.
@@ -77,6 +77,13 @@ impl ClientError {
             ClientError::Codec(_) | ClientError::Address { .. } | ClientError::Config(_) => None,
         }
     }
+}
+
+/// Whether the request exceeded the server's gRPC message size limit.
+pub(crate) fn is_too_large(status: &tonic::Status) -> bool {
+    matches!(status.code(), tonic::Code::ResourceExhausted | tonic::Code::OutOfRange)
+        && (status.message().contains("message larger than max")
+            || status.message().contains("message length too large"))
 }
 
 impl From<tonic::Status> for ClientError {

@@ -8,7 +8,7 @@
 use std::error::Error as StdError;
 use std::fmt;
 
-use super::call::provide;
+use super::app::probe::provide;
 use super::{AppError as _, Cancelled, Error, short_type_name};
 
 /// Converts an `E`.

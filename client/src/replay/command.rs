@@ -15,7 +15,6 @@ use everlog_proto::api::enums::v1::ParentClosePolicy;
 use everlog_proto::api::failure::v1::Failure;
 
 use super::seq::Seq;
-use super::state::LocalCall;
 use super::update::Update;
 use crate::activity::ActivityOptions;
 
@@ -97,6 +96,15 @@ pub(crate) struct ScheduleActivity {
     /// The workflow's task queue, the default for the activity.
     pub(crate) own_queue: String,
     pub(crate) options: ActivityOptions,
+    pub(crate) at: CallSite,
+}
+
+/// The invocation of a local activity.
+#[derive(Debug, Clone)]
+pub(crate) struct LocalCall {
+    pub(crate) name: String,
+    pub(crate) input: Payloads,
+    pub(crate) header: Option<Header>,
     pub(crate) at: CallSite,
 }
 

@@ -4,8 +4,15 @@ use std::time::SystemTime;
 
 use everlog_proto::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 
-use crate::replay::run::Identity;
 use crate::time::timestamp_to_system;
+
+/// The namespace and ids of a run.
+#[derive(Debug, Clone)]
+pub(crate) struct Identity {
+    pub(crate) namespace: String,
+    pub(crate) workflow_id: String,
+    pub(crate) run_id: String,
+}
 
 /// The immutable attributes of a run.
 #[derive(Debug, Clone)]
@@ -34,7 +41,7 @@ pub struct Info {
 }
 
 impl Info {
-    pub(crate) fn new(
+    pub(super) fn new(
         identity: &Identity,
         first: &HistoryEvent,
         started: &WorkflowExecutionStartedEventAttributes,

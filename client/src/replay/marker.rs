@@ -10,7 +10,6 @@ use everlog_proto::api::history::v1::history_event::Attributes;
 use serde::{Deserialize, Serialize};
 
 use super::seq::{Seq, Series};
-use super::state::LocalCall;
 use crate::codec::{self, CodecError};
 
 const PATCH: &str = "core_patch";
@@ -130,7 +129,8 @@ pub(super) fn skipped_signal(name: String, number: u64) -> Written {
 
 pub(super) fn local(
     seq: Seq,
-    call: LocalCall,
+    name: String,
+    input: Payloads,
     attempt: u32,
     result: Result<Option<Payloads>, Box<Failure>>,
 ) -> Written {
@@ -138,10 +138,10 @@ pub(super) fn local(
         seq: seq.number,
         attempt,
         activity_id: seq.to_string(),
-        activity_type: call.name,
+        activity_type: name,
         ..LocalData::default()
     };
-    let mut marker = write(LOCAL, [(DATA_DETAIL, codec::encode_clear(&data)?), (INPUT_DETAIL, call.input)]);
+    let mut marker = write(LOCAL, [(DATA_DETAIL, codec::encode_clear(&data)?), (INPUT_DETAIL, input)]);
 
     match result {
         Ok(value) => marker.details.extend(value.map(|value| (RESULT_DETAIL.to_owned(), value))),

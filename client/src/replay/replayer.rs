@@ -11,11 +11,10 @@ use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::check::Strictness;
 use super::history::{HistoryError, Step, steps};
-use super::run::{Definition, Identity, Run, workflow_name};
+use super::info::Identity;
+use super::run::{Definition, Run, workflow_name};
 use super::{Divergence, TaskError};
 use crate::codec::{Codecs, PayloadCodec};
-use crate::worker::Registry;
-use crate::workflow::{self, Workflow};
 
 /// Approximate budget of events replayed over all prefixes of one history.
 const PREFIX_EVENTS_MAX: usize = 100_000;
@@ -33,7 +32,8 @@ const PREFIX_EVENTS_MAX: usize = 100_000;
 /// ```
 #[derive(Default)]
 pub struct Replayer {
-    workflows: HashMap<&'static str, Arc<Definition>>,
+    /// Filled by [`Replayer::workflow`] and [`Replayer::registry`], in the layers that know those types.
+    pub(crate) workflows: HashMap<&'static str, Arc<Definition>>,
     codecs: Codecs,
     strict_inputs: bool,
     /// The namespace in which this very code has produced the histories, if it has.
@@ -102,20 +102,6 @@ impl Replayer {
     #[doc = example!("let replayer = Replayer::new().workflow(order);")]
     pub fn new() -> Self {
         Self::default()
-    }
-
-    /// Registers a workflow.
-    #[doc = example!(r#"Replayer::new().workflow(order).check_dir("histories")?;"#)]
-    pub fn workflow<W: Workflow>(mut self, _: impl FnOnce() -> W) -> Self {
-        self.workflows.insert(W::NAME, Arc::new(workflow::definition::<W>()));
-        self
-    }
-
-    /// Registers all workflows of a worker's registry.
-    #[doc = example!(r#"Replayer::new().registry(&registry).check_dir("histories")?;"#)]
-    pub fn registry(mut self, registry: &Registry) -> Self {
-        self.workflows.extend(registry.all_workflows());
-        self
     }
 
     /// Adds a payload codec for decoding histories; see [`Connect::codec`](crate::client::Connect::codec).

@@ -23,6 +23,7 @@ use super::TaskError;
 use super::check::{Divergence, Strictness, check, describe};
 use super::command::{Command, ContinueAsNew};
 use super::history::{Closing, HistoryError, Opening, Step, unsupported};
+use super::info::{Identity, Info};
 use super::marker::{self, Marker};
 use super::outcome::outcome;
 use super::seq::{Seq, Series};
@@ -34,7 +35,6 @@ use crate::codec::{self, CodecError};
 use crate::error::Severity;
 use crate::failure;
 use crate::time::from_wire;
-use crate::workflow::{Cx, Info};
 
 /// Maximum number of times a workflow may wake itself between two events.
 const SELF_WAKES_MAX: u32 = 10_000;
@@ -68,7 +68,7 @@ pub(crate) struct Definition {
     pub(crate) start: Box<Start>,
 }
 
-type Start = dyn Fn(Cx, Option<&Payloads>) -> Result<WorkflowFuture, CodecError> + Send + Sync;
+type Start = dyn Fn(Rc<RunState>, Option<&Payloads>) -> Result<WorkflowFuture, CodecError> + Send + Sync;
 
 pub(crate) struct Run {
     state: Rc<RunState>,
@@ -111,14 +111,6 @@ pub(crate) struct Run {
 enum Outcome {
     Returned(Result<Payloads, RunFailure>),
     NextRun(ContinueAsNew),
-}
-
-/// The namespace and ids of a run.
-#[derive(Debug, Clone)]
-pub(crate) struct Identity {
-    pub(crate) namespace: String,
-    pub(crate) workflow_id: String,
-    pub(crate) run_id: String,
 }
 
 /// The workflow type name of a history.
@@ -725,9 +717,9 @@ impl Run {
 
     /// Creates the workflow's future. Decoding the input runs user code, which may panic.
     fn begin(&mut self, input: Option<&Payloads>) -> Result<(), TaskError> {
-        let cx = Cx::new(Rc::clone(&self.state));
+        let state = Rc::clone(&self.state);
         let what = || "the workflow's input".to_owned();
-        let start = || self.state.decode(FIRST_EVENT_ID, what, || (self.definition.start)(cx, input));
+        let start = || self.state.decode(FIRST_EVENT_ID, what, || (self.definition.start)(state, input));
         self.future = catch_unwind(AssertUnwindSafe(start))
             .map_err(|panic| TaskError::Panicked(failure::panic_message(&*panic)))?;
         self.state.check_task()

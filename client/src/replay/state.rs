@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use everlog_proto::api::common::v1::{Header, Payload, Payloads};
+use everlog_proto::api::common::v1::{Payload, Payloads};
 use everlog_proto::api::failure::v1::Failure;
 use prost::Message as _;
 
@@ -33,13 +33,16 @@ use self::dropped::Dropped;
 use self::sagas::Saga;
 use self::updates::Updates;
 use super::TaskError;
-use super::command::{CallSite, Command, ContinueAsNew};
+use super::command::{CallSite, Command, ContinueAsNew, LocalCall};
+use super::info::Info;
 use super::seq::{Counters, Seq};
 use crate::activity::ActivityOptions;
 use crate::codec::CodecError;
 use crate::error::{RemoteError, Severity};
 use crate::random::Random;
-use crate::workflow::Info;
+
+/// The signal name that `handle.send(..)` uses.
+pub const INBOX_SIGNAL: &str = "inbox";
 
 /// Maximum size of the unread signals carried over continue-as-new: half of the server's message size limit.
 const CARRIED_BYTES_MAX: usize = 2 << 20;
@@ -268,15 +271,6 @@ pub(crate) struct LocalTask {
     pub(crate) seq: Seq,
     pub(crate) call: LocalCall,
     pub(crate) options: ActivityOptions,
-}
-
-/// The invocation of a local activity.
-#[derive(Debug, Clone)]
-pub(crate) struct LocalCall {
-    pub(crate) name: String,
-    pub(crate) input: Payloads,
-    pub(crate) header: Option<Header>,
-    pub(crate) at: CallSite,
 }
 
 /// The random generators for workflow code and for child workflow ids.

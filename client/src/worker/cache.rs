@@ -4,11 +4,23 @@
 //! run's next task.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use everlog_proto::api::query::v1::WorkflowQuery;
 
-use super::threads::Handler;
 use crate::replay::run::Run;
+
+/// Identifies the async task that handles a workflow task and runs its local activities. A query or a later attempt may
+/// reach the same run concurrently.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Handler(u64);
+
+impl Handler {
+    pub(super) fn new() -> Self {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        Self(NEXT.fetch_add(1, Ordering::Relaxed))
+    }
+}
 
 pub(super) struct Cache {
     runs: HashMap<String, Entry>,

@@ -2,7 +2,6 @@
 
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::registry::{Operation, Started};
 use super::shared::Shared;
 use crate::Severity;
 use crate::client::{Client, Plan, rpc};
@@ -31,17 +31,6 @@ use crate::workflow::Workflow;
 
 /// Used for requests without a `request-timeout` header.
 const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(300);
-
-/// A type-erased Nexus operation handler.
-pub(crate) type Operation = dyn Fn(Client, StartOperationRequest) -> Starting + Send + Sync;
-type Starting = Pin<Box<dyn Future<Output = Result<Started, Error>> + Send>>;
-
-/// The result of starting an operation.
-pub(crate) enum Started {
-    Done(Payload),
-    /// The operation is asynchronous, backed by the workflow with this id.
-    Running(String),
-}
 
 /// The token of a workflow-backed operation, in the format of the official SDKs.
 #[derive(Serialize, Deserialize)]

@@ -2,13 +2,17 @@
 
 use std::collections::HashMap;
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use everlog_proto::api::common::v1::Payload;
 use everlog_proto::api::enums::v1::TaskQueueType;
+use everlog_proto::api::nexus::v1::StartOperationRequest;
 
-use super::operations::Operation;
 use crate::activity::{self, Activity, Acx, Deps};
-use crate::replay::run;
+use crate::client::Client;
+use crate::error::Error;
+use crate::replay::{Replayer, run};
 use crate::workflow::{self, Workflow};
 
 /// The workflows, activities and dependencies of a worker. Clones share their contents, so a running worker sees later
@@ -24,6 +28,17 @@ struct Known {
     /// By service and name.
     operations: HashMap<(String, String), Arc<Operation>>,
     deps: Arc<Deps>,
+}
+
+/// A type-erased Nexus operation handler.
+pub(super) type Operation = dyn Fn(Client, StartOperationRequest) -> Starting + Send + Sync;
+type Starting = Pin<Box<dyn Future<Output = Result<Started, Error>> + Send>>;
+
+/// The result of starting an operation.
+pub(super) enum Started {
+    Done(Payload),
+    /// The operation is asynchronous, backed by the workflow with this id.
+    Running(String),
 }
 
 impl Registry {
@@ -83,7 +98,7 @@ impl Registry {
         read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    pub(crate) fn all_workflows(&self) -> HashMap<&'static str, Arc<run::Definition>> {
+    fn all_workflows(&self) -> HashMap<&'static str, Arc<run::Definition>> {
         self.read(|known| known.workflows.clone())
     }
 
@@ -109,5 +124,14 @@ impl Registry {
             ];
             kinds.into_iter().filter(|(_, is_empty)| !is_empty).map(|(kind, _)| kind).collect()
         })
+    }
+}
+
+impl Replayer {
+    /// Registers all workflows of a worker's registry.
+    #[doc = example!(r#"Replayer::new().registry(&registry).check_dir("histories")?;"#)]
+    pub fn registry(mut self, registry: &Registry) -> Self {
+        self.workflows.extend(registry.all_workflows());
+        self
     }
 }

@@ -5,7 +5,6 @@
 //! thread is abandoned; a new thread takes over the job queue.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
@@ -17,7 +16,7 @@ use everlog_proto::api::query::v1::WorkflowQuery;
 use tokio::sync::{Notify, oneshot};
 
 use super::Registry;
-use super::cache::{Cache, Capacity, Entry};
+use super::cache::{Cache, Capacity, Entry, Handler};
 use super::problems::Problems;
 use crate::Severity;
 use crate::random::Random;
@@ -25,7 +24,8 @@ use crate::replay::TaskError;
 use crate::replay::check::Strictness;
 use crate::replay::command::Command;
 use crate::replay::history::{HistoryError, Step, steps};
-use crate::replay::run::{Identity, Run, workflow_name};
+use crate::replay::info::Identity;
+use crate::replay::run::{Run, workflow_name};
 use crate::replay::seq::Seq;
 use crate::replay::state::LocalTask;
 use crate::replay::update::Update;
@@ -34,18 +34,6 @@ use crate::replay::update::Update;
 const BLOCKED_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of abandoned threads. Beyond it the worker stops, and its process must be restarted.
 pub(super) const ABANDONED_MAX: usize = 16;
-
-/// Identifies the async task that handles a workflow task and runs its local activities. A query or a later attempt may
-/// reach the same run concurrently.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Handler(u64);
-
-impl Handler {
-    pub(super) fn new() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        Self(NEXT.fetch_add(1, Ordering::Relaxed))
-    }
-}
 
 /// A workflow task, as sent to a workflow thread.
 #[derive(Debug)]

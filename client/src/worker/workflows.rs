@@ -20,10 +20,11 @@ use everlog_proto::api::workflowservice::v1::{
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::cache::Handler;
 use super::flow::TaskInFlight;
 use super::locals::Locals;
 use super::shared::Shared;
-use super::threads::{Done, Handler, Reply, WorkflowJob};
+use super::threads::{Done, Reply, WorkflowJob};
 use super::{Version, activities};
 use crate::Severity;
 use crate::client::{Plan, rpc};
@@ -32,7 +33,7 @@ use crate::failure;
 use crate::interceptor::WorkflowTask;
 use crate::replay::TaskError;
 use crate::replay::command::Command;
-use crate::replay::run::Identity;
+use crate::replay::info::Identity;
 use crate::replay::update::Update;
 use crate::time::to_wire;
 use crate::{SDK_NAME, SDK_VERSION};

@@ -8,7 +8,6 @@ use std::task::{Context, Poll};
 
 use serde::de::DeserializeOwned;
 
-use super::Cx;
 use crate::codec::{self, CodecError};
 use crate::error::{AppError, CallError, RemoteError};
 use crate::failure;
@@ -25,8 +24,8 @@ pub(super) struct Awaited<Out, E> {
 }
 
 impl<Out, E> Awaited<Out, E> {
-    pub(super) fn new(cx: &Cx, ticket: Result<Ticket, CodecError>) -> Self {
-        Self { state: Rc::clone(&cx.state), ticket, is_done: false, types: PhantomData }
+    pub(super) fn new(state: &Rc<RunState>, ticket: Result<Ticket, CodecError>) -> Self {
+        Self { state: Rc::clone(state), ticket, is_done: false, types: PhantomData }
     }
 
     /// Changes the command, which has not been sent yet.

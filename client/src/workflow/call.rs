@@ -2,13 +2,13 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payloads;
 use serde::de::DeserializeOwned;
 
-use super::Cx;
 use super::awaited::Awaited;
 use crate::activity::ActivityOptions;
 use crate::codec::CodecError;
@@ -16,7 +16,7 @@ use crate::error::{AppError, CallError, Error};
 use crate::priority::{set_fairness, set_priority};
 use crate::replay::command::{CallSite, Command, ScheduleActivity};
 use crate::replay::seq::Series;
-use crate::replay::state::Until;
+use crate::replay::state::{RunState, Until};
 use crate::retry::Retry;
 
 /// A scheduled activity. Dropping it unfinished requests cancellation of the activity.
@@ -28,27 +28,27 @@ pub struct Call<Out, E = Error>(pub(super) Awaited<Out, E>);
 
 impl<Out, E> Call<Out, E> {
     pub(super) fn schedule(
-        cx: &Cx,
+        state: &Rc<RunState>,
         name: &str,
         input: Result<Payloads, CodecError>,
         options: ActivityOptions,
         at: CallSite,
     ) -> Self {
-        let header = cx.state.header_to_wire();
+        let header = state.header_to_wire();
         let schedule = |input| {
-            cx.state.begin(Series::Activity, format!("call({name})"), at, |seq| {
+            state.begin(Series::Activity, format!("call({name})"), at, |seq| {
                 Command::ScheduleActivity(Box::new(ScheduleActivity {
                     seq,
                     name: name.to_owned(),
                     input,
                     header,
-                    own_queue: cx.info().task_queue.clone(),
+                    own_queue: state.info.task_queue.clone(),
                     options,
                     at,
                 }))
             })
         };
-        Self(Awaited::new(cx, input.map(schedule)))
+        Self(Awaited::new(state, input.map(schedule)))
     }
 
     /// Sets the start-to-close timeout: the limit for one attempt.
@@ -106,7 +106,7 @@ impl<Out, E> Call<Out, E> {
     }
 
     /// On workflow cancellation, waits until the activity has stopped, even if it has no heartbeat timeout. A `select!`
-    /// or a [`Cx::timeout`] that drops the call waits for that too.
+    /// or a [`Cx::timeout`](super::Cx::timeout) that drops the call waits for that too.
     #[doc = example!("cx.call(charge, 500).wait_cancelled().await?;")]
     pub fn wait_cancelled(self) -> Self {
         self.configure(|options| options.wait_cancelled = true)
@@ -115,7 +115,8 @@ impl<Out, E> Call<Out, E> {
     /// Runs the activity without awaiting its result, even after a cancellation. A failure is logged.
     ///
     /// The run stays open until the activity has finished, unless the workflow is cancelled in the meantime. For an
-    /// activity that should end with the workflow, keep [`Cx::cancellable`] of its call in a variable instead.
+    /// activity that should end with the workflow, keep [`Cx::cancellable`](super::Cx::cancellable) of its call in a
+    /// variable instead.
     #[doc = example!("cx.call(charge, 500).detach();")]
     pub fn detach(self) {
         self.0.detach(Until::Finished);

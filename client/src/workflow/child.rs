@@ -2,6 +2,7 @@
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,16 +12,15 @@ use everlog_proto::api::enums::v1::ParentClosePolicy as WirePolicy;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Cx;
 use super::awaited::{Awaited, codec_error};
-use crate::client::ReusePolicy;
 use crate::codec::{self, CodecError};
 use crate::error::{AppError, CallError, Error};
 use crate::priority::{set_fairness, set_priority};
 use crate::replay::command::{CallSite, Command, StartChild, to_queue};
 use crate::replay::seq::Series;
-use crate::replay::state::Until;
+use crate::replay::state::{RunState, Until};
 use crate::retry::Retry;
+use crate::reuse::ReusePolicy;
 use crate::time::to_wire;
 
 /// The action applied to a child workflow when its parent closes.
@@ -63,23 +63,28 @@ pub struct Child<Out, E = Error> {
 }
 
 impl<Out, E> Child<Out, E> {
-    pub(super) fn start(cx: &Cx, name: &str, input: Result<Payloads, CodecError>, at: CallSite) -> Self {
-        let workflow_id = cx.state.child_id();
+    pub(super) fn start(
+        state: &Rc<RunState>,
+        name: &str,
+        input: Result<Payloads, CodecError>,
+        at: CallSite,
+    ) -> Self {
+        let workflow_id = state.child_id();
         let start = |input| {
             let attributes = StartChildWorkflowExecutionCommandAttributes {
                 workflow_id,
                 workflow_type: Some(WorkflowType { name: name.to_owned() }),
-                task_queue: Some(to_queue(cx.info().task_queue.clone())),
+                task_queue: Some(to_queue(state.info.task_queue.clone())),
                 input: Some(input),
-                header: cx.state.header_to_wire(),
+                header: state.header_to_wire(),
                 parent_close_policy: WirePolicy::Terminate as i32,
                 ..Default::default()
             };
-            cx.state.begin(Series::Other, format!("child({name})"), at, |seq| {
+            state.begin(Series::Other, format!("child({name})"), at, |seq| {
                 Command::StartChild(Box::new(StartChild { seq, attributes, summary: None, at }))
             })
         };
-        Self { awaited: Awaited::new(cx, input.map(start)), until: Until::Finished }
+        Self { awaited: Awaited::new(state, input.map(start)), until: Until::Finished }
     }
 
     /// Sets the workflow id. Defaults to a deterministic random UUID.
@@ -190,7 +195,7 @@ impl<Out, E> Child<Out, E> {
         self
     }
 
-    /// Waits until the child has started. It can then be signalled through [`Cx::workflow`].
+    /// Waits until the child has started. It can then be signalled through [`Cx::workflow`](super::Cx::workflow).
     ///
     /// # Errors
     /// If the child could not be started, or this workflow was cancelled first.

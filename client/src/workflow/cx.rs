@@ -1,40 +1,34 @@
 //! The workflow context: the only interface between workflow code and the outside.
+//!
+//! It is a facade: the futures and receivers that it creates work on the state of the run, and do not know it.
 
-use std::future::{Future, IntoFuture, poll_fn};
+use std::future::{Future, IntoFuture};
 use std::panic::Location;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::message::Parameter as _;
+use super::condition::{WAITS_FOR_ITSELF, wait_for_handlers};
 use super::{
-    Branch, Call, Child, Each, External, INBOX_SIGNAL, Info, JoinAll, Local, NextRun, Operation, Saga,
-    SelectAll, Shielded, Signals, Sleep, State, Timeout, Untyped, Updates, WaitCancelled, WaitUntil,
-    Workflow,
+    Branch, Call, Child, Each, INBOX_SIGNAL, Info, JoinAll, Local, NextRun, Operation, Saga, SelectAll,
+    Shielded, Signals, Sleep, State, Timeout, Untyped, Updates, WaitCancelled, WaitUntil, Workflow,
 };
 use crate::activity::{Activity, ActivityOptions};
 use crate::codec::{self, Argument, Payload};
 use crate::error::Result;
-use crate::replay::command::CallSite;
 use crate::replay::run::STATE_QUERY;
 use crate::replay::state::{FIRST_EVENT_ID, Recorded, RunState};
 
 /// History length at which [`Cx::continue_as_new_if_long`] continues as new even without the server's suggestion.
 const HISTORY_EVENTS_LONG: i64 = 4_096;
-const WAITS_FOR_ITSELF: &str =
-    "an update handler cannot continue as new or wait for all handlers; do that beside `serve`";
 
 /// The workflow context: activities, child workflows, timers, signals, updates and queries. It is not `Send`.
 #[derive(Clone)]
 pub struct Cx {
-    pub(crate) state: Rc<RunState>,
+    pub(super) state: Rc<RunState>,
 }
-
-/// The output of a future that never returns; `match` it with no arms.
-pub type Never = std::convert::Infallible;
 
 /// A value that [`Cx::run`] can record in the history.
 #[diagnostic::on_unimplemented(
@@ -48,7 +42,7 @@ pub trait Recordable: Serialize + DeserializeOwned {}
 impl<T: Serialize + DeserializeOwned> Recordable for T {}
 
 impl Cx {
-    pub(crate) fn new(state: Rc<RunState>) -> Self {
+    pub(super) fn new(state: Rc<RunState>) -> Self {
         Self { state }
     }
 
@@ -68,7 +62,7 @@ impl Cx {
         activity: impl FnOnce() -> A,
         input: impl Argument<A::Input>,
     ) -> Call<A::Output, A::Error> {
-        Call::schedule(self, A::NAME, input.with(A::encode), activity().options(), Location::caller())
+        Call::schedule(&self.state, A::NAME, input.with(A::encode), activity().options(), Location::caller())
     }
 
     /// Schedules an activity by type name, for example one implemented in another language. `input` is `()`, one
@@ -78,7 +72,13 @@ impl Cx {
     )]
     #[track_caller]
     pub fn call_named<Out: DeserializeOwned>(&self, name: &str, input: impl Serialize) -> Call<Out> {
-        Call::schedule(self, name, codec::encode_args(&input), ActivityOptions::default(), Location::caller())
+        Call::schedule(
+            &self.state,
+            name,
+            codec::encode_args(&input),
+            ActivityOptions::default(),
+            Location::caller(),
+        )
     }
 
     /// Runs a local activity: on this worker, within the current workflow task. It bypasses the task queue and records
@@ -90,7 +90,7 @@ impl Cx {
         activity: impl FnOnce() -> A,
         input: impl Argument<A::Input>,
     ) -> Local<A::Output, A::Error> {
-        Local::start(self, A::NAME, input.with(A::encode), activity().options(), Location::caller())
+        Local::start(&self.state, A::NAME, input.with(A::encode), activity().options(), Location::caller())
     }
 
     /// Starts a child workflow. See [`Child`] for the options; `.await` waits for its result.
@@ -101,7 +101,7 @@ impl Cx {
         _: impl FnOnce() -> W,
         input: impl Argument<W::Input>,
     ) -> Child<W::Output, W::Error> {
-        Child::start(self, W::NAME, input.with(W::encode), Location::caller())
+        Child::start(&self.state, W::NAME, input.with(W::encode), Location::caller())
     }
 
     /// Starts a child workflow by type name, for example one implemented in another language. `input` is `()`, one
@@ -109,13 +109,7 @@ impl Cx {
     #[doc = example!(r#"let text: String = cx.child_named("Greeting", "Ada").queue("python").await?;"#)]
     #[track_caller]
     pub fn child_named<Out: DeserializeOwned>(&self, name: &str, input: impl Serialize) -> Child<Out> {
-        Child::start(self, name, codec::encode_args(&input), Location::caller())
-    }
-
-    /// A handle for signalling or cancelling an external workflow.
-    #[doc = example!(r#"cx.workflow("order-7").signal(order::discount, 10).await?;"#)]
-    pub fn workflow(&self, id: impl Into<String>) -> External<'_> {
-        External::new(self, id.into())
+        Child::start(&self.state, name, codec::encode_args(&input), Location::caller())
     }
 
     /// Starts a Nexus operation of a service at an endpoint.
@@ -128,7 +122,12 @@ impl Cx {
         operation: &str,
         input: impl Serialize,
     ) -> Operation<Out> {
-        Operation::schedule(self, [endpoint, service, operation], codec::encode(&input), Location::caller())
+        Operation::schedule(
+            &self.state,
+            [endpoint, service, operation],
+            codec::encode(&input),
+            Location::caller(),
+        )
     }
 
     /// Maps items to futures and runs at most `window` of them concurrently. Results are in the order of the items.
@@ -147,7 +146,7 @@ impl Cx {
         F: FnMut(I::Item) -> T,
         T: IntoFuture,
     {
-        Each::new(self, items.into_iter(), window, begin)
+        Each::new(&self.state, items.into_iter(), window, begin)
     }
 
     /// Limits the time spent waiting for a future. On expiry, returns `Err(Elapsed)` and cancels the future.
@@ -168,7 +167,7 @@ impl Cx {
     #[doc = example!("cx.sleep(30 * MINUTE).await?;")]
     #[track_caller]
     pub fn sleep(&self, duration: Duration) -> Sleep {
-        Sleep::start(self, duration, Location::caller())
+        Sleep::start(&self.state, duration, Location::caller())
     }
 
     /// Starts a durable timer that fires at `until`, measured against [`Cx::now`].
@@ -191,7 +190,7 @@ impl Cx {
     /// Only untyped calls can send them.
     #[doc = example!(r#"let percent: u32 = cx.signals(&format!("vote-{token}")).recv().await?;"#)]
     pub fn signals<M: DeserializeOwned>(&self, name: &str) -> Signals<M> {
-        Signals::open(self, name)
+        Signals::new(&self.state, name)
     }
 
     /// A receiver of updates that are not [declared](super::message). Only untyped calls can send them, and only while
@@ -201,7 +200,7 @@ impl Cx {
         "reply.send(cents + 500);"
     )]
     pub fn updates<In: DeserializeOwned + 'static>(&self, name: &str) -> Updates<In, Untyped> {
-        Updates::open(self, name)
+        Updates::new(&self.state, name)
     }
 
     /// Sets the result of the untyped query `state`, for the CLI, the Web UI and `handle.state()`. A [`State`]
@@ -218,7 +217,7 @@ impl Cx {
     /// Creates a variable that concurrent branches, validators and queries share.
     #[doc = example!("let items = cx.state(Vec::new());", r#"items.modify(|items| items.push("tea"));"#)]
     pub fn state<T>(&self, value: T) -> State<T> {
-        State::new(self, value)
+        State::new(&self.state, value)
     }
 
     /// Waits until `condition` holds. It is evaluated at once, and again whenever other code of the workflow has run.
@@ -226,7 +225,7 @@ impl Cx {
     #[doc = example!("cx.wait_until(|| total.get() >= 500).await?;")]
     #[track_caller]
     pub fn wait_until<F: Fn() -> bool>(&self, condition: F) -> WaitUntil<F> {
-        WaitUntil::new(self, condition, Location::caller())
+        WaitUntil::new(&self.state, condition, Location::caller())
     }
 
     /// Waits until every update that the workflow has received is answered, and no other branch handles a signal or
@@ -240,17 +239,7 @@ impl Cx {
     #[doc = example!("cx.all_handlers_finished().await;")]
     #[track_caller]
     pub fn all_handlers_finished(&self) -> impl Future<Output = ()> {
-        self.wait_for_handlers(Location::caller())
-    }
-
-    pub(super) async fn wait_for_handlers(&self, at: CallSite) {
-        assert!(!self.state.in_handler.get(), "{WAITS_FOR_ITSELF}");
-        self.state.end_own_handlers();
-        let _drain = self.state.drain();
-        let _signals = self.state.hold_signals();
-
-        let mut finished = WaitUntil::new(self, || self.state.are_handlers_finished(), at);
-        poll_fn(|context| self.state.shield(|| Pin::new(&mut finished).poll(context).map(drop))).await;
+        wait_for_handlers(&self.state, Location::caller())
     }
 
     /// Runs a side effect: computes a small value once and records it in the history. A replay returns the recorded
@@ -317,7 +306,7 @@ impl Cx {
         input: impl Argument<W::Input>,
     ) -> NextRun {
         match input.with(W::encode) {
-            Ok(input) => NextRun::new(self, W::NAME, input),
+            Ok(input) => NextRun::new(&self.state, W::NAME, input),
             Err(error) => panic!("cx.continue_as_new: {error}"),
         }
     }
@@ -393,7 +382,7 @@ impl Cx {
     )]
     #[track_caller]
     pub fn shielded<F: IntoFuture>(&self, work: F) -> Shielded<F::IntoFuture> {
-        Shielded::new(self, work.into_future())
+        Shielded::new(&self.state, work.into_future())
     }
 
     /// Runs steps that take effect together or not at all; see [`Saga::step`].
@@ -420,7 +409,7 @@ impl Cx {
     /// The error of `steps`. If a compensation fails permanently, the others still run, and the error has the kind
     /// `CompensationFailed`.
     pub async fn saga<T>(&self, steps: impl AsyncFnOnce(&Saga) -> Result<T>) -> Result<T> {
-        Saga::run(self, steps).await
+        Saga::run(&self.state, steps).await
     }
 
     /// Declares that `work` may be dropped unfinished. That is then not reported, and continue-as-new does not wait
@@ -440,7 +429,7 @@ impl Cx {
     #[doc = example!("cx.cancelled().await;")]
     #[track_caller]
     pub fn cancelled(&self) -> WaitCancelled {
-        WaitCancelled::new(self)
+        WaitCancelled::new(&self.state)
     }
 
     /// Whether cancellation of the workflow has been requested.

@@ -2,15 +2,16 @@
 
 use std::future::{Future, IntoFuture, poll_fn};
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
-use super::Cx;
 use super::join::Group;
+use crate::replay::state::RunState;
 
-/// The future of [`Cx::each`].
+/// The future of [`Cx::each`](super::Cx::each).
 #[must_use = "futures do nothing unless awaited"]
 pub struct Each<I, F, T: IntoFuture> {
-    cx: Cx,
+    state: Rc<RunState>,
     items: I,
     begin: F,
     window: usize,
@@ -25,10 +26,10 @@ where
     T: IntoFuture,
 {
     #[track_caller]
-    pub(super) fn new(cx: &Cx, items: I, window: usize, begin: F) -> Self {
+    pub(super) fn new(state: &Rc<RunState>, items: I, window: usize, begin: F) -> Self {
         let window = window.max(1);
         let mut each =
-            Self { cx: cx.clone(), items, begin, window, group: Group::new(), outputs: Vec::new() };
+            Self { state: Rc::clone(state), items, begin, window, group: Group::new(), outputs: Vec::new() };
         each.fill();
         each
     }
@@ -48,7 +49,7 @@ where
     {
         let mut sum = initial;
         while let Some(output) = poll_fn(|context| self.poll_next(context, Result::is_err)).await {
-            if output.is_err() && self.cx.state.is_interrupted() {
+            if output.is_err() && self.state.is_interrupted() {
                 // Start no further item, and let those in flight clean up.
                 self.window = 0;
                 (&mut self).await;

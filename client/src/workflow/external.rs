@@ -22,11 +22,15 @@ pub struct External<'a> {
     target: Target,
 }
 
-impl<'a> External<'a> {
-    pub(super) fn new(cx: &'a Cx, workflow_id: String) -> Self {
-        Self { cx, target: Target { workflow_id, run_id: String::new() } }
+impl Cx {
+    /// A handle for signalling or cancelling an external workflow.
+    #[doc = example!(r#"cx.workflow("order-7").signal(order::discount, 10).await?;"#)]
+    pub fn workflow(&self, id: impl Into<String>) -> External<'_> {
+        External { cx: self, target: Target { workflow_id: id.into(), run_id: String::new() } }
     }
+}
 
+impl External<'_> {
     /// Targets this run instead of the current one.
     #[doc = example!(
         r#"# let run_id = "";"#,
@@ -62,7 +66,7 @@ impl<'a> External<'a> {
                 Command::SignalExternal(Box::new(SignalExternal { seq, target, name, input, at }))
             })
         };
-        Sent(Awaited::new(self.cx, input.map(signal)))
+        Sent(Awaited::new(&self.cx.state, input.map(signal)))
     }
 
     /// Requests cancellation of the workflow.
@@ -74,7 +78,7 @@ impl<'a> External<'a> {
         let what = format!("cancel({})", target.workflow_id);
         let ticket =
             self.cx.state.begin(Series::Other, what, at, |seq| Command::CancelExternal { seq, target });
-        Sent(Awaited::new(self.cx, Ok(ticket)))
+        Sent(Awaited::new(&self.cx.state, Ok(ticket)))
     }
 }
 

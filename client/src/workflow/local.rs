@@ -2,36 +2,36 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payloads;
 use serde::de::DeserializeOwned;
 
-use super::Cx;
 use super::awaited::Awaited;
 use crate::activity::ActivityOptions;
 use crate::codec::CodecError;
 use crate::error::{AppError, CallError};
-use crate::replay::command::CallSite;
-use crate::replay::state::LocalCall;
+use crate::replay::command::{CallSite, LocalCall};
+use crate::replay::state::RunState;
 use crate::retry::Retry;
 
-/// A running local activity; see [`Cx::local`].
+/// A running local activity; see [`Cx::local`](super::Cx::local).
 #[must_use = "a local activity whose call is dropped is abandoned; `.await` it"]
 pub struct Local<Out, E>(Awaited<Out, E>);
 
 impl<Out, E> Local<Out, E> {
     pub(super) fn start(
-        cx: &Cx,
+        state: &Rc<RunState>,
         name: &str,
         input: Result<Payloads, CodecError>,
         options: ActivityOptions,
         at: CallSite,
     ) -> Self {
-        let header = cx.state.header_to_wire();
+        let header = state.header_to_wire();
         let call = |input| LocalCall { name: name.to_owned(), input, header, at };
-        Self(Awaited::new(cx, input.map(|input| cx.state.start_local(call(input), options))))
+        Self(Awaited::new(state, input.map(|input| state.start_local(call(input), options))))
     }
 
     /// Sets the start-to-close timeout: the limit for one attempt.

@@ -44,11 +44,13 @@
 //! languages, a [`Handle`](crate::client::Handle) has the unchecked `signal_named`, `update_named` and `query_named`.
 
 use std::marker::PhantomData;
+use std::rc::Rc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Cx, Queries, Signals, State, Updates, Workflow};
+use crate::codec;
 
 /// The name of a message that the workflow `W` receives through a parameter of type `P`.
 pub struct Message<W, P> {
@@ -164,5 +166,32 @@ impl<W, Out: DeserializeOwned> QueryOf<W> for Message<W, State<Out>> {
 
     fn name(&self) -> &'static str {
         self.name
+    }
+}
+
+impl<M: DeserializeOwned> Parameter for Signals<M> {
+    fn open(cx: &Cx, name: &str) -> Self {
+        Self::new(&cx.state, name)
+    }
+}
+
+impl<In: DeserializeOwned + 'static, Out> Parameter for Updates<In, Out> {
+    fn open(cx: &Cx, name: &str) -> Self {
+        Self::new(&cx.state, name)
+    }
+}
+
+impl<T: Default + Serialize + 'static> Parameter for State<T> {
+    fn open(cx: &Cx, name: &str) -> Self {
+        let state = Self::new(&cx.state, T::default());
+        let value = Rc::clone(&state.value);
+        cx.state.add_query(name.to_owned(), Rc::new(move |_| codec::encode_one(&*value.borrow())));
+        state
+    }
+}
+
+impl<In, Out> Parameter for Queries<In, Out> {
+    fn open(_: &Cx, name: &str) -> Self {
+        Self::new(name)
     }
 }

@@ -3,15 +3,20 @@
 use std::future::{Future, IntoFuture, pending};
 use std::panic::Location;
 use std::pin::Pin;
+use std::rc::Rc;
 
 use everlog_proto::api::common::v1::Payload;
 use serde::Serialize;
 
-use super::{Cx, Never};
+use super::condition::wait_for_handlers;
 use crate::codec;
 use crate::error::Severity;
 use crate::replay::command::{CallSite, ContinueAsNew};
+use crate::replay::state::RunState;
 use crate::retry::Retry;
+
+/// The output of a future that never returns; `match` it with no arms.
+pub type Never = std::convert::Infallible;
 
 /// A builder for continue-as-new; `.await` closes the current run and starts the next.
 ///
@@ -21,15 +26,15 @@ use crate::retry::Retry;
 /// If a value cannot be serialized as JSON. The workflow task then fails until the code is fixed.
 #[must_use = "the next run starts when this is awaited"]
 pub struct NextRun {
-    cx: Cx,
+    state: Rc<RunState>,
     next: ContinueAsNew,
     at: CallSite,
 }
 
 impl NextRun {
     #[track_caller]
-    pub(super) fn new(cx: &Cx, workflow: &str, input: codec::Payloads) -> Self {
-        Self { next: cx.state.next_run_of(workflow, input), cx: cx.clone(), at: Location::caller() }
+    pub(super) fn new(state: &Rc<RunState>, workflow: &str, input: codec::Payloads) -> Self {
+        Self { next: state.next_run_of(workflow, input), state: Rc::clone(state), at: Location::caller() }
     }
 
     /// Sets a field of the memo.
@@ -53,8 +58,9 @@ impl NextRun {
         self
     }
 
-    /// Starts the next run of a pinned workflow on the current version of its deployment; see [`Cx::should_upgrade`].
-    /// That version must be able to decode the input and the unread signals.
+    /// Starts the next run of a pinned workflow on the current version of its deployment; see
+    /// [`Cx::should_upgrade`](super::Cx::should_upgrade). That version must be able to decode the input and the unread
+    /// signals.
     #[doc = example!("match cx.continue_as_new(order, 500).upgrade().await {}")]
     pub fn upgrade(mut self) -> Self {
         self.next.upgrades = true;
@@ -74,36 +80,36 @@ impl IntoFuture for NextRun {
     type IntoFuture = Pin<Box<dyn Future<Output = Never>>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { cx, next, at } = self;
+        let Self { state, next, at } = self;
         Box::pin(async move {
-            let requested = cx.state.tick();
-            let _signals = cx.state.hold_signals();
-            if !next.input.payloads.is_empty() && !cx.is_replaying() {
-                report_early_input(&cx, at);
+            let requested = state.tick();
+            let _signals = state.hold_signals();
+            if !next.input.payloads.is_empty() && !state.is_replaying() {
+                report_early_input(&state, at);
             }
 
-            cx.wait_for_handlers(at).await;
+            wait_for_handlers(&state, at).await;
             assert!(
-                !cx.state.has_saga(),
+                !state.has_saga(),
                 "cx.continue_as_new: the compensations of a saga would be lost. Continue after the saga"
             );
             assert!(
-                next.input.payloads.is_empty() || cx.state.state_changed.get() < requested,
+                next.input.payloads.is_empty() || state.state_changed.get() < requested,
                 "cx.continue_as_new at {at}: a handler has changed a `State` after the input of the next run was \
                  computed. Await `cx.all_handlers_finished()` before computing it"
             );
 
-            cx.state.continue_as_new(next);
+            state.continue_as_new(next);
             pending().await
         })
     }
 }
 
 /// Reports an input that may miss the effect of a handler. With a `State`, a test fails even if it wins that race.
-fn report_early_input(cx: &Cx, at: CallSite) {
-    let may_race = cx.state.may_race_with_handler();
-    let is_racing = !cx.state.are_handlers_finished();
-    let severity = if may_race && (is_racing || cx.state.state_changed.get() > 0) {
+fn report_early_input(state: &RunState, at: CallSite) {
+    let may_race = state.may_race_with_handler();
+    let is_racing = !state.are_handlers_finished();
+    let severity = if may_race && (is_racing || state.state_changed.get() > 0) {
         Severity::Error
     } else if may_race || is_racing {
         Severity::Warning
@@ -115,7 +121,7 @@ fn report_early_input(cx: &Cx, at: CallSite) {
         "computed the input of its next run at {at}, while another branch may be handling a message; await \
          `cx.all_handlers_finished()` first"
     );
-    cx.state.report(severity, &problem);
+    state.report(severity, &problem);
 }
 
 fn written(value: Result<Payload, codec::CodecError>) -> Payload {

@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -9,13 +10,12 @@ use everlog_proto::api::command::v1::ScheduleNexusOperationCommandAttributes;
 use everlog_proto::api::common::v1::Payload;
 use serde::de::DeserializeOwned;
 
-use super::Cx;
 use super::awaited::Awaited;
 use crate::codec::CodecError;
 use crate::error::{CallError, Error};
 use crate::replay::command::{CallSite, Command, ScheduleOperation};
 use crate::replay::seq::Series;
-use crate::replay::state::Until;
+use crate::replay::state::{RunState, Until};
 use crate::time::to_wire;
 
 /// A scheduled Nexus operation. Dropping it unfinished requests its cancellation.
@@ -26,7 +26,7 @@ pub struct Operation<Out>(Awaited<Out, Error>);
 
 impl<Out> Operation<Out> {
     pub(super) fn schedule(
-        cx: &Cx,
+        state: &Rc<RunState>,
         [endpoint, service, operation]: [&str; 3],
         input: Result<Payload, CodecError>,
         at: CallSite,
@@ -39,11 +39,11 @@ impl<Out> Operation<Out> {
                 input: Some(input),
                 ..Default::default()
             };
-            cx.state.begin(Series::Other, format!("nexus({service}/{operation})"), at, |seq| {
+            state.begin(Series::Other, format!("nexus({service}/{operation})"), at, |seq| {
                 Command::ScheduleOperation(Box::new(ScheduleOperation { seq, attributes, at }))
             })
         };
-        Self(Awaited::new(cx, input.map(schedule)))
+        Self(Awaited::new(state, input.map(schedule)))
     }
 
     /// Sets the schedule-to-close timeout: the limit for all attempts together.

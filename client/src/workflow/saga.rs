@@ -1,15 +1,16 @@
 //! Sagas: steps that are all undone if one fails.
 
 use std::future::poll_fn;
+use std::rc::Rc;
 use std::task::Poll;
 
-use super::{Call, Cx};
+use super::Call;
 use crate::error::{Cancelled, Error, Result};
 use crate::replay::state::RunState;
 
-/// The steps of a [`Cx::saga`].
+/// The steps of a [`Cx::saga`](super::Cx::saga).
 pub struct Saga {
-    cx: Cx,
+    state: Rc<RunState>,
     id: u64,
 }
 
@@ -27,13 +28,15 @@ impl Saga {
         "cx.saga(async |saga| Ok(saga.step(cx.call(charge, 500), cx.call(refund, 500)).await?)).await?;"
     )]
     pub fn step<Out, E, Undone, F>(&self, step: Call<Out, E>, compensation: Call<Undone, F>) -> Call<Out, E> {
-        self.cx.state.add_step(self.id, step.0.expect_ticket(), compensation.0.into_ticket());
+        self.state.add_step(self.id, step.0.expect_ticket(), compensation.0.into_ticket());
         step
     }
 
-    pub(super) async fn run<T>(cx: &Cx, steps: impl AsyncFnOnce(&Saga) -> Result<T>) -> Result<T> {
-        let state = &cx.state;
-        let saga = Saga { cx: cx.clone(), id: state.begin_saga() };
+    pub(super) async fn run<T>(
+        state: &Rc<RunState>,
+        steps: impl AsyncFnOnce(&Saga) -> Result<T>,
+    ) -> Result<T> {
+        let saga = Saga { state: Rc::clone(state), id: state.begin_saga() };
 
         let mut result = steps(&saga).await;
         // The last step may have outlasted a cancellation, on which other branches have already acted.

@@ -6,11 +6,10 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use super::Cx;
 use crate::replay::command::CallSite;
 use crate::replay::state::RunState;
 
-/// The future of [`Cx::shielded`].
+/// The future of [`Cx::shielded`](super::Cx::shielded).
 #[must_use = "futures do nothing unless awaited"]
 pub struct Shielded<F> {
     state: Rc<RunState>,
@@ -22,13 +21,8 @@ pub struct Shielded<F> {
 
 impl<F: Future> Shielded<F> {
     #[track_caller]
-    pub(super) fn new(cx: &Cx, work: F) -> Self {
-        Self {
-            state: Rc::clone(&cx.state),
-            work: Box::pin(work),
-            at: Location::caller(),
-            is_in_flight: false,
-        }
+    pub(super) fn new(state: &Rc<RunState>, work: F) -> Self {
+        Self { state: Rc::clone(state), work: Box::pin(work), at: Location::caller(), is_in_flight: false }
     }
 }
 

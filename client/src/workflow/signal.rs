@@ -12,14 +12,9 @@ use std::task::{Context, Poll};
 
 use serde::de::DeserializeOwned;
 
-use super::Cx;
-use super::message::Parameter;
 use crate::error::Cancelled;
 use crate::replay::command::CallSite;
 use crate::replay::state::RunState;
-
-/// The signal name that `handle.send(..)` uses.
-pub const INBOX_SIGNAL: &str = "inbox";
 
 /// A receiver of the signals of one name. As a parameter of a workflow it [declares](super::message) the signal.
 pub struct Signals<M> {
@@ -28,14 +23,12 @@ pub struct Signals<M> {
     types: PhantomData<fn() -> M>,
 }
 
-impl<M: DeserializeOwned> Parameter for Signals<M> {
-    fn open(cx: &Cx, name: &str) -> Self {
-        cx.state.open_signals(name);
-        Self { state: Rc::clone(&cx.state), name: name.into(), types: PhantomData }
-    }
-}
-
 impl<M: DeserializeOwned> Signals<M> {
+    pub(super) fn new(state: &Rc<RunState>, name: &str) -> Self {
+        state.open_signals(name);
+        Self { state: Rc::clone(state), name: name.into(), types: PhantomData }
+    }
+
     /// Receives the next signal, in the order in which the server accepted them.
     ///
     /// A signal that does not decode as `M` is logged and skipped if its sender was untyped, as in the official SDKs.

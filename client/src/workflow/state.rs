@@ -7,17 +7,15 @@ use std::rc::Rc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Cx;
-use super::message::Parameter;
 use crate::codec;
 use crate::replay::state::RunState;
 
 /// A variable that concurrent branches of a workflow can change, and that validators, queries and
-/// [conditions](Cx::wait_until) can read. Access goes through closures, so no borrow lasts across an `await`.
+/// [conditions](super::Cx::wait_until) can read. Access goes through closures, so no borrow lasts across an `await`.
 ///
 /// As a parameter of a workflow it starts with the default value, and [declares](super::message) a query that returns
-/// the current one. [`Cx::state`] creates one that is not queried. Like any variable, it reaches the next run only
-/// through the input of continue-as-new.
+/// the current one. [`Cx::state`](super::Cx::state) creates one that is not queried. Like any variable, it reaches the
+/// next run only through the input of continue-as-new.
 ///
 /// # Panics
 /// If it is changed inside [`State::with`], or accessed inside [`State::modify`].
@@ -29,8 +27,8 @@ pub struct State<T> {
 }
 
 impl<T> State<T> {
-    pub(super) fn new(cx: &Cx, value: T) -> Self {
-        Self { run: Rc::clone(&cx.state), value: Rc::new(RefCell::new(value)), changed: Rc::default() }
+    pub(super) fn new(state: &Rc<RunState>, value: T) -> Self {
+        Self { run: Rc::clone(state), value: Rc::new(RefCell::new(value)), changed: Rc::default() }
     }
 
     /// Returns a copy of the value.
@@ -64,20 +62,17 @@ impl<T> State<T> {
     }
 }
 
-impl<T: Default + Serialize + 'static> Parameter for State<T> {
-    fn open(cx: &Cx, name: &str) -> Self {
-        let state = Self::new(cx, T::default());
-        let value = Rc::clone(&state.value);
-        cx.state.add_query(name.to_owned(), Rc::new(move |_| codec::encode_one(&*value.borrow())));
-        state
-    }
-}
-
 /// A workflow parameter that [declares](super::message) a query with a computed result. The query fails until
 /// [`Queries::answer`] is called.
 pub struct Queries<In, Out> {
     name: String,
     types: PhantomData<fn(In) -> Out>,
+}
+
+impl<In, Out> Queries<In, Out> {
+    pub(super) fn new(name: &str) -> Self {
+        Self { name: name.to_owned(), types: PhantomData }
+    }
 }
 
 impl<In: DeserializeOwned + 'static, Out: Serialize + 'static> Queries<In, Out> {
@@ -90,11 +85,5 @@ impl<In: DeserializeOwned + 'static, Out: Serialize + 'static> Queries<In, Out> 
             self.name,
             Rc::new(move |input| codec::encode_one(&handler(&value.borrow(), codec::decode_args(input)?))),
         );
-    }
-}
-
-impl<In, Out> Parameter for Queries<In, Out> {
-    fn open(_: &Cx, name: &str) -> Self {
-        Self { name: name.to_owned(), types: PhantomData }
     }
 }

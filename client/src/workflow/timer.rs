@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use super::{Branch, Cx};
+use super::Branch;
 use crate::error::{Cancelled, Elapsed};
 use crate::replay::command::{CallSite, Command};
 use crate::replay::state::{RunState, Ticket};
@@ -21,8 +21,8 @@ pub struct Sleep {
 }
 
 impl Sleep {
-    pub(super) fn start(cx: &Cx, duration: Duration, at: CallSite) -> Self {
-        Self { ticket: cx.state.start_timer(duration, at), state: Rc::clone(&cx.state), done: false }
+    pub(super) fn start(state: &Rc<RunState>, duration: Duration, at: CallSite) -> Self {
+        Self { ticket: state.start_timer(duration, at), state: Rc::clone(state), done: false }
     }
 
     /// Sets a one-line summary, shown in the Web UI.
@@ -56,7 +56,7 @@ impl Drop for Sleep {
     }
 }
 
-/// The future of [`Cx::timeout`].
+/// The future of [`Cx::timeout`](super::Cx::timeout).
 #[must_use = "futures do nothing unless awaited"]
 pub struct Timeout<F> {
     future: Branch<F>,
@@ -101,7 +101,7 @@ impl<F: Future> Future for Timeout<F> {
     }
 }
 
-/// The future of [`Cx::cancelled`].
+/// The future of [`Cx::cancelled`](super::Cx::cancelled).
 #[must_use = "futures do nothing unless awaited"]
 pub struct WaitCancelled {
     state: Rc<RunState>,
@@ -111,8 +111,8 @@ pub struct WaitCancelled {
 
 impl WaitCancelled {
     #[track_caller]
-    pub(super) fn new(cx: &Cx) -> Self {
-        Self { wait: cx.state.tick(), at: Location::caller(), state: Rc::clone(&cx.state) }
+    pub(super) fn new(state: &Rc<RunState>) -> Self {
+        Self { wait: state.tick(), at: Location::caller(), state: Rc::clone(state) }
     }
 }
 

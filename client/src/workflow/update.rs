@@ -15,8 +15,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::join::Group;
-use super::message::Parameter;
-use super::{Cx, State, Untyped};
+use super::{State, Untyped};
 use crate::codec::{self, Argument};
 use crate::error::{AppError, Cancelled, Result};
 use crate::failure;
@@ -49,14 +48,12 @@ pub struct Updates<In, Out = ()> {
     types: PhantomData<fn(Out) -> In>,
 }
 
-impl<In: DeserializeOwned + 'static, Out> Parameter for Updates<In, Out> {
-    fn open(cx: &Cx, name: &str) -> Self {
-        cx.state.open_updates(name, |input| codec::decode_args::<In>(Some(input)).map(drop));
-        Self { state: Rc::clone(&cx.state), name: name.into(), types: PhantomData }
-    }
-}
-
 impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
+    pub(super) fn new(state: &Rc<RunState>, name: &str) -> Self {
+        state.open_updates(name, |input| codec::decode_args::<In>(Some(input)).map(drop));
+        Self { state: Rc::clone(state), name: name.into(), types: PhantomData }
+    }
+
     /// Adds a validator, which applies for the rest of the run. If it returns an error or panics, the update is
     /// rejected with that message, and nothing is recorded in the history.
     ///
@@ -93,7 +90,7 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
         ReceiveUpdate {
             at: Location::caller(),
             wait: self.state.tick(),
-            updates: Self::open(&Cx::new(Rc::clone(&self.state)), &self.name),
+            updates: Self::new(&self.state, &self.name),
         }
     }
 
@@ -111,8 +108,8 @@ impl<In: DeserializeOwned + 'static, Out> Updates<In, Out> {
     /// cancelled, when the handlers have finished.
     ///
     /// Dropping the future cancels the running handlers and fails their updates, so await
-    /// [`Cx::all_handlers_finished`] first, also after a cancellation. A handler itself cannot continue as new; let
-    /// another branch do that after `cx.wait_until(|| cx.is_history_long())`.
+    /// [`Cx::all_handlers_finished`](super::Cx::all_handlers_finished) first, also after a cancellation. A handler
+    /// itself cannot continue as new; let another branch do that after `cx.wait_until(|| cx.is_history_long())`.
     #[doc = example!(
         "select! {",
         "    cancelled = add.serve(async |cents| Ok(cx.call(charge, cents).await?)) => return Err(cancelled.into()),",
@@ -260,7 +257,7 @@ impl<Out: Serialize> Reply<Out> {
 }
 
 impl Reply<Untyped> {
-    /// Completes an update of [`Cx::updates`] with a result of any type.
+    /// Completes an update of [`Cx::updates`](super::Cx::updates) with a result of any type.
     #[doc = example!(r#"cx.updates::<()>("greet").recv().await?.1.send("Hello!");"#)]
     pub fn send(self, value: impl Serialize) {
         self.complete(&value);

@@ -97,7 +97,7 @@ impl Command {
             Command::Value { seq, name, data } => record(marker::value(seq, name, data)?),
             Command::SkipSignal { name, number } => record(marker::skipped_signal(name, number)?),
             Command::LocalResult { seq, call, attempt, result } => {
-                record(marker::local(seq, *call, attempt, result)?)
+                record(marker::local(seq, call.name, call.input, attempt, result)?)
             }
             Command::Memo(fields) => (
                 CommandType::ModifyWorkflowProperties,

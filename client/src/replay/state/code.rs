@@ -9,8 +9,8 @@ use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use super::branches::Handled;
 use super::dropped::{Received, hash_input};
 use super::{
-    CARRIED_BYTES_MAX, Inner, Kind, LastCall, LocalCall, LocalTask, Phase, QueryHandler, Recorded,
-    Resolution, Resolved, RunState, Signal, Slot, Ticket, Until, carried_size,
+    CARRIED_BYTES_MAX, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded, Resolution, Resolved,
+    RunState, Signal, Slot, Ticket, Until, carried_size,
 };
 use crate::activity::ActivityOptions;
 use crate::codec;
@@ -18,7 +18,7 @@ use crate::error::{CallError, Cancelled, Error};
 use crate::random::Random;
 use crate::replay::TaskError;
 use crate::replay::check::Divergence;
-use crate::replay::command::{CallSite, Command, ContinueAsNew};
+use crate::replay::command::{CallSite, Command, ContinueAsNew, LocalCall};
 use crate::replay::seq::{Seq, Series};
 
 const CONFIGURED_LATE: &str =

@@ -7,17 +7,16 @@ use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::{
-    FIRST_EVENT_ID, Inner, Kind, LocalCall, LocalTask, LookAhead, Phase, QueryHandler, Resolution, RunState,
-    Slot, Until, Wait, carried_size, generators,
+    FIRST_EVENT_ID, INBOX_SIGNAL, Inner, Kind, LocalTask, LookAhead, Phase, QueryHandler, Resolution,
+    RunState, Slot, Until, Wait, carried_size, generators,
 };
 use crate::codec;
 use crate::error::Error;
 use crate::failure;
 use crate::replay::TaskError;
-use crate::replay::command::{Command, ContinueAsNew};
+use crate::replay::command::{Command, ContinueAsNew, LocalCall};
 use crate::replay::history::Opening;
 use crate::replay::seq::Seq;
-use crate::workflow::INBOX_SIGNAL;
 
 impl RunState {
     pub(in crate::replay) fn open(&self, opening: &Opening, replaying: bool, ahead: LookAhead) {

@@ -23,8 +23,9 @@ use crate::replay::TaskError;
 use crate::replay::check::describe;
 use crate::replay::command::Command;
 use crate::replay::history::steps;
+use crate::replay::info::Identity;
 use crate::replay::marker;
-use crate::replay::run::{Definition, Identity, Run};
+use crate::replay::run::{Definition, Run};
 use crate::replay::update::Update;
 use crate::workflow::{self, Workflow};
 
@@ -422,7 +423,7 @@ impl Sim {
                 self.marker(marker::skipped_signal(name, number).unwrap())
             }
             Command::LocalResult { seq, call, attempt, result } => {
-                self.marker(marker::local(seq, *call, attempt, result).unwrap());
+                self.marker(marker::local(seq, call.name, call.input, attempt, result).unwrap());
             }
             command @ (Command::StartChild(_)
             | Command::CancelChild { .. }
