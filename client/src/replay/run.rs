@@ -1,8 +1,9 @@
 //! The state machine of one workflow run: applies history events, polls the workflow's future, collects its commands.
 
+mod carry_over;
 mod rewind;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -11,14 +12,15 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use everlog_proto::api::common::v1::{Header, Payload, Payloads};
+use everlog_proto::api::common::v1::{Payload, Payloads};
 use everlog_proto::api::failure::v1::Failure;
+use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_proto::api::history::v1::history_event::Attributes;
-use everlog_proto::api::history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes};
 use everlog_proto::api::protocol::v1::Message;
 use everlog_proto::api::update::v1::Request;
 use serde_json::json;
 
+use self::carry_over::{CANCELLED_FIELD, carry, inherited, unread};
 use super::TaskError;
 use super::check::{Divergence, Strictness, check, describe};
 use super::command::{Command, ContinueAsNew};
@@ -40,10 +42,6 @@ use crate::time::from_wire;
 const SELF_WAKES_MAX: u32 = 10_000;
 /// The server's default workflow task timeout.
 const TASK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// Prefix of the header fields that carry unread signals over continue-as-new.
-const UNREAD_PREFIX: &str = "everlog-unread/";
-/// Header field that carries a cancellation request over continue-as-new.
-const CANCELLED_FIELD: &str = "everlog-unread/cancellation";
 /// The query that returns the published state.
 pub(crate) const STATE_QUERY: &str = "state";
 /// The query that lists what the workflow waits for.
@@ -782,23 +780,6 @@ impl Drop for Run {
     }
 }
 
-/// The attributes that the next run inherits by default.
-fn inherited(started: &WorkflowExecutionStartedEventAttributes) -> ContinueAsNew {
-    let fields = |fields: Option<&HashMap<String, Payload>>| -> BTreeMap<_, _> {
-        fields.into_iter().flatten().map(|(name, value)| (name.clone(), value.clone())).collect()
-    };
-    let mut header = fields(started.header.as_ref().map(|header| &header.fields));
-    header.retain(|name, _| !name.starts_with(UNREAD_PREFIX));
-
-    ContinueAsNew {
-        header,
-        memo: fields(started.memo.as_ref().map(|memo| &memo.fields)),
-        search_attributes: fields(started.search_attributes.as_ref().map(|found| &found.indexed_fields)),
-        retry: started.retry_policy.clone(),
-        ..ContinueAsNew::default()
-    }
-}
-
 fn look_ahead(closing: &Closing) -> LookAhead {
     let mut ahead = LookAhead { closing_event_id: closing.completed_event_id, ..LookAhead::default() };
     for event in &closing.commands {
@@ -817,37 +798,4 @@ fn look_ahead(closing: &Closing) -> LookAhead {
         }
     }
     ahead
-}
-
-/// Encodes unread signals as header fields of the next run. Headers are unordered, so the key includes the position.
-fn carry(unread: Vec<(String, Payloads)>) -> BTreeMap<String, Payload> {
-    let mut fields = BTreeMap::new();
-    for (position, (name, input)) in unread.into_iter().enumerate() {
-        if input.payloads.is_empty() {
-            fields.insert(format!("{UNREAD_PREFIX}{position:06}/none/{name}"), Payload::default());
-        }
-        for (part, payload) in input.payloads.into_iter().enumerate() {
-            fields.insert(format!("{UNREAD_PREFIX}{position:06}/{part:04}/{name}"), payload);
-        }
-    }
-    fields
-}
-
-/// Decodes the unread signals carried over from the previous run.
-fn unread(header: Option<&Header>) -> Vec<(String, Payloads)> {
-    let fields: BTreeMap<_, _> = header.iter().flat_map(|header| &header.fields).collect();
-    let mut messages: BTreeMap<&str, (String, Payloads)> = BTreeMap::new();
-    for (key, payload) in fields {
-        let Some(rest) = key.strip_prefix(UNREAD_PREFIX) else { continue };
-        let mut parts = rest.splitn(3, '/');
-        let (Some(position), Some(part), Some(name)) = (parts.next(), parts.next(), parts.next()) else {
-            continue;
-        };
-
-        let (_, input) = messages.entry(position).or_insert_with(|| (name.to_owned(), Payloads::default()));
-        if part != "none" {
-            input.payloads.push(payload.clone());
-        }
-    }
-    messages.into_values().collect()
 }
