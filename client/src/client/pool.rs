@@ -21,10 +21,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-use super::connect::Addresses;
 use super::profile::Tls;
 use crate::codec::Codecs;
-use crate::error::ClientError;
+use crate::error::{ClientError, is_too_large};
 use crate::interceptor::Interceptors;
 use crate::retry::Backoff;
 use crate::{SDK_NAME, SDK_VERSION};
@@ -71,7 +70,7 @@ pub(crate) struct Pool {
 
 /// The configuration of a [`Pool`].
 pub(crate) struct Settings {
-    pub(crate) addresses: Addresses,
+    pub(crate) addresses: Vec<String>,
     pub(crate) namespace: String,
     pub(crate) identity: String,
     pub(crate) deadline: Duration,
@@ -146,18 +145,19 @@ impl Pool {
             tls,
             transport,
         } = settings;
+
         let headers = Headers::new(&namespace, &headers)?;
-        let nodes: Result<Vec<_>, _> = addresses
-            .into_iter()
-            .map(|address| Node::new(address, headers.clone(), &tls, &transport))
-            .collect();
-        let nodes = nodes?;
+        let mut nodes = Vec::new();
+        for address in addresses {
+            nodes.push(Node::new(address, headers.clone(), &tls, &transport)?);
+        }
         if nodes.is_empty() {
             return Err(ClientError::Address {
                 address: String::new(),
                 reason: "no address was given".into(),
             });
         }
+
         Ok(Self {
             nodes,
             preferred: AtomicUsize::new(0),
@@ -197,6 +197,7 @@ impl Pool {
         Sent: Future<Output = Result<Response<Res>, Status>>,
     {
         self.codecs.encode(&mut message)?;
+
         let started = Instant::now();
         let total = plan.total.unwrap_or(self.deadline);
         let mut backoff = Backoff::new(FIRST_WAIT, WAIT_MAX);
@@ -207,11 +208,13 @@ impl Pool {
                 None if self.nodes.len() > 1 => FAILOVER_ATTEMPT_TIMEOUT.min(left),
                 None => left,
             };
+
             let preferred = self.preferred.load(Ordering::Relaxed);
             let stub = self.nodes[preferred % self.nodes.len()].stub.clone();
             let mut request = Request::new(message.clone());
             request.set_timeout(attempt);
             let sent = Instant::now();
+
             let status = match tokio::time::timeout(attempt, send(stub, request)).await {
                 Ok(Ok(response)) => {
                     let mut answer = response.into_inner();
@@ -226,6 +229,7 @@ impl Pool {
                 // The server has the same deadline, by a clock that may run slightly faster.
                 Ok(Err(_)) | Err(_) => Status::unavailable(format!("no response within {attempt:?}")),
             };
+
             let verdict = Verdict::of(&status);
             if verdict == Verdict::Final {
                 return Err(status.into());
@@ -236,6 +240,7 @@ impl Pool {
                 let _ =
                     self.preferred.compare_exchange(preferred, next, Ordering::Relaxed, Ordering::Relaxed);
             }
+
             let wait = backoff.wait();
             if started.elapsed() + wait >= total {
                 return Err(self.give_up(status, started.elapsed()));
@@ -276,13 +281,6 @@ impl Verdict {
     }
 }
 
-/// Whether the request exceeded the server's gRPC message size limit.
-pub(crate) fn is_too_large(status: &Status) -> bool {
-    matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange)
-        && (status.message().contains("message larger than max")
-            || status.message().contains("message length too large"))
-}
-
 /// The status message, followed by any causes that it does not already contain.
 pub(crate) fn explain(status: &Status) -> String {
     let mut text = status.message().to_owned();
@@ -313,6 +311,7 @@ impl Node {
             .user_agent(format!("{SDK_NAME}/{SDK_VERSION}"))
             .map_err(|error| bad(error.to_string()))?;
         let endpoint = if url.starts_with("https://") { secure(endpoint, tls, bad)? } else { endpoint };
+
         let channel = transport(&endpoint);
         let operator = OperatorServiceClient::with_interceptor(channel.clone(), headers.clone());
         let stub = WorkflowServiceClient::with_interceptor(channel, headers)
@@ -368,6 +367,7 @@ impl Headers {
                 Ok((key, value))
             })
             .collect();
+
         let namespace = namespace.parse().map_err(|_| bad(namespace, "not a valid namespace name"))?;
         Ok(Self { namespace, more: more? })
     }
@@ -408,7 +408,7 @@ mod tests {
     #[tokio::test]
     async fn an_unreachable_cluster_is_reported_with_its_addresses() {
         let pool = Pool::new(Settings {
-            addresses: Addresses::from("127.0.0.1:1,127.0.0.1:2"),
+            addresses: vec!["127.0.0.1:1".into(), "127.0.0.1:2".into()],
             namespace: "default".into(),
             identity: "me".into(),
             deadline: Duration::from_millis(300),

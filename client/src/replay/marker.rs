@@ -10,7 +10,6 @@ use everlog_proto::api::history::v1::history_event::Attributes;
 use serde::{Deserialize, Serialize};
 
 use super::seq::{Seq, Series};
-use super::state::LocalCall;
 use crate::codec::{self, CodecError};
 
 const PATCH: &str = "core_patch";
@@ -102,7 +101,10 @@ pub(super) fn read(event: &HistoryEvent) -> Option<Marker<'_>> {
                 name: data.activity_type,
                 attempt: data.attempt,
                 input: detail(INPUT_DETAIL),
-                result: marker.failure.as_ref().map_or(Ok(detail(RESULT_DETAIL)), Err),
+                result: match &marker.failure {
+                    Some(failure) => Err(failure),
+                    None => Ok(detail(RESULT_DETAIL)),
+                },
             })
         }
         _ => None,
@@ -117,10 +119,8 @@ pub(super) fn patch(id: String, deprecated: bool) -> Written {
 
 pub(super) fn value(seq: Seq, name: String, value: Payload) -> Written {
     let data = codec::encode_clear(&ValueData { seq: seq.number, name })?;
-    Ok(write(
-        VALUE,
-        [(DATA_DETAIL, data), (RESULT_DETAIL, Payloads { payloads: vec![value], ..Default::default() })],
-    ))
+    let result = Payloads { payloads: vec![value], ..Default::default() };
+    Ok(write(VALUE, [(DATA_DETAIL, data), (RESULT_DETAIL, result)]))
 }
 
 pub(super) fn skipped_signal(name: String, number: u64) -> Written {
@@ -129,7 +129,8 @@ pub(super) fn skipped_signal(name: String, number: u64) -> Written {
 
 pub(super) fn local(
     seq: Seq,
-    call: LocalCall,
+    name: String,
+    input: Payloads,
     attempt: u32,
     result: Result<Option<Payloads>, Box<Failure>>,
 ) -> Written {
@@ -137,10 +138,11 @@ pub(super) fn local(
         seq: seq.number,
         attempt,
         activity_id: seq.to_string(),
-        activity_type: call.name,
+        activity_type: name,
         ..LocalData::default()
     };
-    let mut marker = write(LOCAL, [(DATA_DETAIL, codec::encode_clear(&data)?), (INPUT_DETAIL, call.input)]);
+    let mut marker = write(LOCAL, [(DATA_DETAIL, codec::encode_clear(&data)?), (INPUT_DETAIL, input)]);
+
     match result {
         Ok(value) => marker.details.extend(value.map(|value| (RESULT_DETAIL.to_owned(), value))),
         Err(failure) => marker.failure = Some(*failure),

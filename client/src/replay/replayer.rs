@@ -11,11 +11,10 @@ use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::check::Strictness;
 use super::history::{HistoryError, Step, steps};
-use super::run::{Definition, Identity, Run, workflow_name};
+use super::info::Identity;
+use super::run::{Definition, Run, workflow_name};
 use super::{Divergence, TaskError};
 use crate::codec::{Codecs, PayloadCodec};
-use crate::worker::Registry;
-use crate::workflow::{self, Workflow};
 
 /// Approximate budget of events replayed over all prefixes of one history.
 const PREFIX_EVENTS_MAX: usize = 100_000;
@@ -33,7 +32,8 @@ const PREFIX_EVENTS_MAX: usize = 100_000;
 /// ```
 #[derive(Default)]
 pub struct Replayer {
-    workflows: HashMap<&'static str, Arc<Definition>>,
+    /// Filled by [`Replayer::workflow`] and [`Replayer::registry`], in the layers that know those types.
+    pub(crate) workflows: HashMap<&'static str, Arc<Definition>>,
     codecs: Codecs,
     strict_inputs: bool,
     /// The namespace in which this very code has produced the histories, if it has.
@@ -104,20 +104,6 @@ impl Replayer {
         Self::default()
     }
 
-    /// Registers a workflow.
-    #[doc = example!(r#"Replayer::new().workflow(order).check_dir("histories")?;"#)]
-    pub fn workflow<W: Workflow>(mut self, _: impl FnOnce() -> W) -> Self {
-        self.workflows.insert(W::NAME, Arc::new(workflow::definition::<W>()));
-        self
-    }
-
-    /// Registers all workflows of a worker's registry.
-    #[doc = example!(r#"Replayer::new().registry(&registry).check_dir("histories")?;"#)]
-    pub fn registry(mut self, registry: &Registry) -> Self {
-        self.workflows.extend(registry.all_workflows());
-        self
-    }
-
     /// Adds a payload codec for decoding histories; see [`Connect::codec`](crate::client::Connect::codec).
     #[doc = example!(r#"Replayer::new().workflow(order).codec(codec::Compression).check_dir("histories")?;"#)]
     pub fn codec(mut self, codec: impl PayloadCodec) -> Self {
@@ -151,9 +137,8 @@ impl Replayer {
     }
 
     /// Replays the history from the beginning up to each of its workflow tasks, as a worker does after a cache miss.
-    /// The repetition exposes non-determinism, with `strict_inputs` also that of hash map iteration order.
-    /// For long histories the prefixes are
-    /// sampled, to about 100,000 events in total.
+    /// The repetition exposes non-determinism, with `strict_inputs` also that of hash map iteration order. For long
+    /// histories the prefixes are sampled, to about 100,000 events in total.
     #[doc = example!("Replayer::new().workflow(order).check_prefixes(&handle.history().await?)?;")]
     pub fn check_prefixes(&self, history: &History) -> Result<Report, ReplayError> {
         let steps = steps(history.events.clone(), 0, 0).map_err(TaskError::from)?;
@@ -164,6 +149,7 @@ impl Replayer {
                 Step::Opening(_) => None,
             })
             .collect();
+
         let stride = ends.iter().sum::<usize>() / PREFIX_EVENTS_MAX + 1;
         for end in ends.into_iter().step_by(stride) {
             let events = history.events.iter().take(end).cloned().collect();
@@ -201,14 +187,17 @@ impl Replayer {
     pub fn check_dir(&self, path: impl AsRef<Path>) -> Result<Vec<Report>, ReplayError> {
         let directory = path.as_ref().to_owned();
         let failed = |error| ReplayError::File { path: directory.clone(), error };
+
         let mut files = Vec::new();
         for entry in std::fs::read_dir(&directory).map_err(failed)? {
             files.push(entry.map_err(failed)?.path());
         }
         files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
+
         if files.is_empty() {
             return Err(ReplayError::NoHistories(directory));
         }
+
         files.sort();
         files.into_iter().map(|file| self.check_file(file)).collect()
     }
@@ -218,6 +207,7 @@ impl Replayer {
         self.codecs
             .decode(&mut history)
             .map_err(|error| TaskError::from(HistoryError::Unreadable(error.to_string())))?;
+
         let events = history.events;
         let count = events.len();
         let name = workflow_name(&events).map_err(TaskError::from)?;
@@ -227,15 +217,18 @@ impl Replayer {
 
         let (warn, warnings) = mpsc::channel();
         let warn = Box::new(move |warning: &str| drop(warn.send(warning.to_owned())));
-        let (namespace, strictness) = match &self.produced_in {
-            Some(namespace) => (namespace.clone(), Strictness::Values),
-            None if self.strict_inputs => ("replay".into(), Strictness::Inputs),
-            None => ("replay".into(), Strictness::Commands(warn)),
+        let strictness = match &self.produced_in {
+            Some(_) => Strictness::Values,
+            None if self.strict_inputs => Strictness::Inputs,
+            None => Strictness::Commands(warn),
         };
+
+        let namespace = self.produced_in.as_deref().unwrap_or("replay").to_owned();
         let mut identity = Identity { namespace, ..identity_of(&first) };
         if identity.workflow_id.is_empty() {
             identity.workflow_id.clone_from(&name);
         }
+
         let mut run = Run::new(Arc::clone(definition), identity, &first)?.strictness(strictness);
         let steps = steps(events, 0, 0).map_err(TaskError::from)?;
         let tasks = steps.iter().filter(|step| matches!(step, Step::Opening(_))).count();

@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use everlog_proto::api::common::v1::{Header, Payload, Payloads};
+use everlog_proto::api::common::v1::{Payload, Payloads};
 use everlog_proto::api::failure::v1::Failure;
 use prost::Message as _;
 
@@ -33,13 +33,16 @@ use self::dropped::Dropped;
 use self::sagas::Saga;
 use self::updates::Updates;
 use super::TaskError;
-use super::command::{CallSite, Command, ContinueAsNew};
+use super::command::{CallSite, Command, ContinueAsNew, LocalCall};
+use super::info::Info;
 use super::seq::{Counters, Seq};
 use crate::activity::ActivityOptions;
 use crate::codec::CodecError;
 use crate::error::{RemoteError, Severity};
 use crate::random::Random;
-use crate::workflow::Info;
+
+/// The signal name that `handle.send(..)` uses.
+pub const INBOX_SIGNAL: &str = "inbox";
 
 /// Maximum size of the unread signals carried over continue-as-new: half of the server's message size limit.
 const CARRIED_BYTES_MAX: usize = 2 << 20;
@@ -270,15 +273,6 @@ pub(crate) struct LocalTask {
     pub(crate) options: ActivityOptions,
 }
 
-/// The invocation of a local activity.
-#[derive(Debug, Clone)]
-pub(crate) struct LocalCall {
-    pub(crate) name: String,
-    pub(crate) input: Payloads,
-    pub(crate) header: Option<Header>,
-    pub(crate) at: CallSite,
-}
-
 /// The random generators for workflow code and for child workflow ids.
 fn generators(run_id: &str) -> (Random, Random) {
     (Random::from_text(run_id), Random::from_text(&format!("{run_id}/children")))
@@ -308,7 +302,9 @@ impl<T> Channel<T> {
     }
 
     fn wake_all(&mut self) {
-        std::mem::take(&mut self.waits).into_values().for_each(|wait| wait.waker.wake());
+        for wait in std::mem::take(&mut self.waits).into_values() {
+            wait.waker.wake();
+        }
     }
 }
 
@@ -379,6 +375,7 @@ impl RunState {
             child_ids,
             last_call: LastCall::new("none", None),
         };
+
         Rc::new(Self {
             info,
             shields: Cell::new(0),
@@ -394,7 +391,9 @@ impl RunState {
 
     /// Reports a problem that does not fail the workflow task. Its text continues "workflow ID".
     pub(crate) fn report(&self, severity: Severity, problem: &str) {
-        self.on_problem.get().inspect(|report| report(severity, problem));
+        if let Some(report) = self.on_problem.get() {
+            report(severity, problem);
+        }
     }
 
     pub(crate) fn warn(&self, problem: &str) {
@@ -411,6 +410,12 @@ impl Inner {
 
     fn new_wait(&self, at: CallSite, waker: &Waker) -> Wait {
         Wait { waker: waker.clone(), at, branch: self.branches.current }
+    }
+
+    fn wake_signal_receivers(&mut self) {
+        for channel in self.channels.values_mut() {
+            channel.wake_all();
+        }
     }
 
     /// Appends a command, after the cancel commands of all futures dropped so far.
@@ -433,7 +438,8 @@ impl Inner {
             is_shielded: false,
             waker: None,
         };
-        self.slots.insert(seq, slot);
+        let earlier = self.slots.insert(seq, slot);
+        debug_assert!(earlier.is_none(), "a sequence number is used once");
     }
 
     /// Starts a future if it is withheld.
@@ -446,6 +452,7 @@ impl Inner {
         }
     }
 
+    /// Cancels a future. Its slot remains only if the server knows the command, and may still resolve it.
     fn abandon(&mut self, seq: Seq) {
         let Some(slot) = self.slots.get_mut(&seq) else { return };
         match slot.phase {
@@ -459,7 +466,8 @@ impl Inner {
                 }
                 slot.abandoned = true;
                 slot.waker = None;
-                if !std::mem::replace(&mut slot.stopping, true) {
+                if !slot.stopping {
+                    slot.stopping = true;
                     self.pending_cancels.insert(seq);
                 }
             }

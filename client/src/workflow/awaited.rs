@@ -8,7 +8,6 @@ use std::task::{Context, Poll};
 
 use serde::de::DeserializeOwned;
 
-use super::Cx;
 use crate::codec::{self, CodecError};
 use crate::error::{AppError, CallError, RemoteError};
 use crate::failure;
@@ -25,8 +24,8 @@ pub(super) struct Awaited<Out, E> {
 }
 
 impl<Out, E> Awaited<Out, E> {
-    pub(super) fn new(cx: &Cx, ticket: Result<Ticket, CodecError>) -> Self {
-        Self { state: Rc::clone(&cx.state), ticket, is_done: false, types: PhantomData }
+    pub(super) fn new(state: &Rc<RunState>, ticket: Result<Ticket, CodecError>) -> Self {
+        Self { state: Rc::clone(state), ticket, is_done: false, types: PhantomData }
     }
 
     /// Changes the command, which has not been sent yet.
@@ -64,12 +63,15 @@ impl<Out: DeserializeOwned, E: AppError> Future for Awaited<Out, E> {
         let Poll::Ready(resolved) = self.state.poll_slot(ticket, context.waker()) else {
             return Poll::Pending;
         };
+
         self.is_done = true;
         let Ok(Resolved { resolution, event_id, what, at }) = resolved else {
             return Poll::Ready(Err(CallError::Cancelled));
         };
+
         let decoded =
             self.state.decode(event_id, || format!("the outcome of {what} at {at}"), || outcome(resolution));
+        // Without a value the task has failed, and the workflow must not proceed.
         decoded.map_or(Poll::Pending, Poll::Ready)
     }
 }

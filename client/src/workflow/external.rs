@@ -22,11 +22,15 @@ pub struct External<'a> {
     target: Target,
 }
 
-impl<'a> External<'a> {
-    pub(super) fn new(cx: &'a Cx, workflow_id: String) -> Self {
-        Self { cx, target: Target { workflow_id, run_id: String::new() } }
+impl Cx {
+    /// A handle for signalling or cancelling an external workflow.
+    #[doc = example!(r#"cx.workflow("order-7").signal(order::discount, 10).await?;"#)]
+    pub fn workflow(&self, id: impl Into<String>) -> External<'_> {
+        External { cx: self, target: Target { workflow_id: id.into(), run_id: String::new() } }
     }
+}
 
+impl External<'_> {
     /// Targets this run instead of the current one.
     #[doc = example!(
         r#"# let run_id = "";"#,
@@ -53,30 +57,28 @@ impl<'a> External<'a> {
 
     #[track_caller]
     fn signal_encoded(&self, name: &str, input: Result<Payloads, CodecError>) -> Sent {
-        let (at, target) = (Location::caller(), self.target.clone());
+        let at = Location::caller();
+        let target = self.target.clone();
         let signal = |input| {
-            self.cx.state.begin(
-                Series::Other,
-                format!("signal({}, {name:?})", target.workflow_id),
-                at,
-                |seq| {
-                    let name = name.to_owned();
-                    Command::SignalExternal(Box::new(SignalExternal { seq, target, name, input, at }))
-                },
-            )
+            let what = format!("signal({}, {name:?})", target.workflow_id);
+            self.cx.state.begin(Series::Other, what, at, |seq| {
+                let name = name.to_owned();
+                Command::SignalExternal(Box::new(SignalExternal { seq, target, name, input, at }))
+            })
         };
-        Sent(Awaited::new(self.cx, input.map(signal)))
+        Sent(Awaited::new(&self.cx.state, input.map(signal)))
     }
 
     /// Requests cancellation of the workflow.
     #[doc = example!(r#"cx.workflow("order-7").cancel().await?;"#)]
     #[track_caller]
     pub fn cancel(&self) -> Sent {
-        let (at, target) = (Location::caller(), self.target.clone());
+        let at = Location::caller();
+        let target = self.target.clone();
         let what = format!("cancel({})", target.workflow_id);
         let ticket =
             self.cx.state.begin(Series::Other, what, at, |seq| Command::CancelExternal { seq, target });
-        Sent(Awaited::new(self.cx, Ok(ticket)))
+        Sent(Awaited::new(&self.cx.state, Ok(ticket)))
     }
 }
 

@@ -97,7 +97,7 @@ impl Command {
             Command::Value { seq, name, data } => record(marker::value(seq, name, data)?),
             Command::SkipSignal { name, number } => record(marker::skipped_signal(name, number)?),
             Command::LocalResult { seq, call, attempt, result } => {
-                record(marker::local(seq, *call, attempt, result)?)
+                record(marker::local(seq, call.name, call.input, attempt, result)?)
             }
             Command::Memo(fields) => (
                 CommandType::ModifyWorkflowProperties,
@@ -139,6 +139,7 @@ impl Command {
                 (CommandType::ContinueAsNewWorkflowExecution, next.into_attributes())
             }
         };
+
         Ok(WireCommand {
             command_type: kind as i32,
             user_metadata,
@@ -161,6 +162,7 @@ impl ScheduleActivity {
             ..
         } = self.options;
         let elsewhere = queue.as_ref().is_some_and(|queue| *queue != self.own_queue);
+
         Attributes::ScheduleActivityTaskCommandAttributes(ScheduleActivityTaskCommandAttributes {
             activity_id: self.seq.to_string(),
             activity_type: Some(ActivityType { name: self.name }),
