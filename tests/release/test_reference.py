@@ -7,7 +7,7 @@ import tomllib
 import urllib.request
 
 import pytest
-from harness import servers
+from harness import cluster, servers
 from support import ROOT, eventually, run
 from support.documents import documents
 
@@ -95,10 +95,11 @@ def test_keys_page(everlog):
 
 
 def test_metrics_page(everlog):
-    port = servers.free_ports(4)
-    command = [str(everlog), "dev", "--headless", "--data-dir={directory}/data", "--set=backup.target={directory}/to"]
+    port = cluster.free_ports(4)
+    command = [everlog, "dev", "--headless", "--data-dir=data", "--set=backup.target=to"]
     command += [f"--{name}port={port + at}" for at, name in enumerate(("", "metrics-", "peer-", "http-"))]
-    with servers.Server("reference", [f"127.0.0.1:{port}"], command):
+    with servers.Server("reference", [f"127.0.0.1:{port}"]) as server:
+        server.start(*command)
         eventually(lambda: urllib.request.urlopen(f"http://127.0.0.1:{port + 1}/readyz"), "a ready node")
         text = urllib.request.urlopen(f"http://127.0.0.1:{port + 1}/metrics").read().decode()
     found = re.findall(r"# HELP (\S+) (.*)\n# TYPE \1 (.*)", text)

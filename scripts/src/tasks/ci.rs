@@ -183,7 +183,8 @@ mod tests {
         let files = Workspace::find()?.files()?;
         let suites: Vec<&str> = files
             .iter()
-            .filter_map(|file| file.strip_prefix("tests/conformance/")?.strip_suffix("/runner.py"))
+            .filter_map(|file| file.strip_prefix("tests/conformance/")?.split_once("/test_"))
+            .map(|(suite, _)| suite)
             .collect();
         assert!(suites.contains(&"differential"), "the suites have moved");
 

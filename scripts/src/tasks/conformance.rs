@@ -12,14 +12,14 @@ use crate::{
 };
 
 /// The suites that run programs of our Rust crate.
-const NEED_CLIENT_PROGRAMS: [&str; 3] = ["all", "examples", "replay"];
+const NEED_CLIENT_PROGRAMS: [&str; 2] = ["examples", "replay"];
 
 /// Arguments are passed on; see `tests/conformance/run.py --help`.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let server = tools::ci_binary(workspace, "everlog")?;
 
     let names_a_suite =
-        arguments.iter().any(|name| workspace.has(format!("tests/conformance/{name}/runner.py")));
+        arguments.iter().any(|name| workspace.has(format!("tests/conformance/{name}/__init__.py")));
     if !names_a_suite || arguments.iter().any(|name| NEED_CLIENT_PROGRAMS.contains(&name.as_str())) {
         build_client_programs(workspace)?;
     }

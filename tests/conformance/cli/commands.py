@@ -10,19 +10,15 @@ import pathlib
 import re
 import shlex
 import subprocess
-import time
 
 from harness import servers
-from harness.report import Result
 
 TABLE = pathlib.Path(__file__).parent / "without_scenario.txt"
-NAME = "cli/every_command"
 JOBS_MAX = 4
 
 
-def check(succeeded) -> Result:
+def check(succeeded):
     """`succeeded` are the command lines that scenarios ran on the server under test with exit code 0."""
-    begun = time.monotonic()
     there = every_command()
     shown = {command_of(line, there) for line in succeeded}
     excused = without_scenario()
@@ -30,7 +26,7 @@ def check(succeeded) -> Result:
     complaints += [f"has a scenario now, remove its line from {TABLE.name}: {c}" for c in sorted(shown & excused.keys())]
     complaints += [f"is in {TABLE.name}, but is not a command: {c}" for c in sorted(excused.keys() - there)]
     complaints += [f"has no reason in {TABLE.name}: {c}" for c, reason in sorted(excused.items()) if not reason]
-    return Result(NAME, time.monotonic() - begun, "\n".join(complaints))
+    assert not complaints, "\n".join(complaints)
 
 
 def without_scenario() -> dict[str, str]:

@@ -35,7 +35,7 @@ class Script:
     doc: str
     function: object
     seconds: float  # The approximate duration; used only to start slow scripts first.
-    settings: str  # A key of `runner.SETTINGS`.
+    settings: str  # A key of `playback.SETTINGS`.
     heavy: bool  # Uses megabytes or thousands of items: it runs last, so that it does not stall other scripts.
     tight: bool = False  # Must observe a backoff of one second: it runs first, while the server is nearly idle.
 
@@ -54,13 +54,13 @@ def script(function=None, *, seconds=1.0, by_default=False, lowered=False, opted
 
 
 class Case:
-    def __init__(self, script, connection, nonce, timeout_scale):
+    def __init__(self, name, connection, nonce, timeout_scale):
         self.connection = connection
         self.timeout_scale = timeout_scale
         self.renderer = Renderer()
         self.lines = []
         self.nonce = nonce
-        self.id = f"{script.name.partition('/')[2]}-{nonce}"
+        self.id = f"{name.rpartition('/')[2]}-{nonce}"
         self.queue = f"queue-{self.id}"
         self.sticky_queue = f"sticky-{self.id}"
         self.namespace = "default"

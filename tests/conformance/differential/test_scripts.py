@@ -2,54 +2,62 @@
 
 import contextlib
 import functools
-import importlib
-import pkgutil
-import traceback
 
+import pytest
 from fields import table
-from harness import servers, wire
+from harness import servers
 from harness.comparison import ABORTED, Comparison, Side
-from harness.report import Result, selected
+from harness.parallel import selected
 
-from . import lowered, matrix, opted_in, scripts
-from .case import SCRIPTS, Case
 from .matrix import coverage
+from .playback import SETTINGS, all_scripts, transcript
 
+# Heavy scripts finish last, so their tests wait last.
+SCRIPTS = sorted(all_scripts(), key=lambda script: script.heavy)
 # More heavy scripts at a time are no faster, and make each other's tasks time out.
 HEAVY_JOBS_MAX = 4
 # Few enough that calls do not queue, even on an unoptimized server.
 TIGHT_JOBS_MAX = 4
-# The directories of the lines that an aborted transcript names.
-SOURCES = (*scripts.__path__, *matrix.__path__)
-SETTINGS = {
-    "usual": servers.SWITCHED_ON,
-    "default": {},
-    "lowered": servers.SWITCHED_ON | lowered.SETTINGS,
-    "opted in": servers.SWITCHED_ON | opted_in.SETTINGS,
-}
 
 
-def all_scripts():
-    for module in pkgutil.iter_modules(scripts.__path__):
-        importlib.import_module(f"{scripts.__name__}.{module.name}")
-    return SCRIPTS
+@pytest.fixture(scope="module")
+def comparison(options):
+    return Comparison("differential", functools.partial(serve, options), functools.partial(waves, options), options)
 
 
-def run(options, report):
-    def skip_reason(script):
-        if script.settings != "usual" and options.server:
-            return "it needs other settings than those of a running server"
-        if script.name.endswith("-import") and options.server:
-            return "it needs the peer port of the server"
+@pytest.fixture(scope="module")
+def results(request, comparison, options):
+    chosen = [script for script in selected(request, "script") if not skip_reason(script, options)]
+    with comparison.running(chosen, SCRIPTS) as results:
+        yield results
 
-    servers_of, waves_of = functools.partial(serve, options), functools.partial(waves, options)
-    comparison = Comparison("differential", servers_of, waves_of, options, report)
-    comparison.run(all_scripts(), skip_reason)
 
-    if options.server and selected(name := "differential/matrix.outcomes_of_everlog", options):
-        report.skip(name, "they are asserted only on a server that is known to be Everlog: use --everlog")
-    if selected(name := "differential/matrix.has_no_empty_cell", options):
-        report.add(Result(name, 0.0, "\n".join(coverage.gaps(comparison.recordings.answers))))
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name.removeprefix("differential/"))
+def test_script(script, results, options):
+    if reason := skip_reason(script, options):
+        pytest.skip(reason)
+    results.check(script.name)
+
+
+@pytest.mark.usefixtures("results")
+def test_every_transcript_has_a_case(comparison):
+    orphans = list(comparison.orphans(SCRIPTS))
+    assert not orphans, "\n".join(orphans)
+
+
+def test_matrix_has_no_empty_cell(comparison, options):
+    gaps = list(coverage.gaps(comparison.recordings.answers))
+    assert not gaps, "\n".join(gaps)
+    if options.server:
+        pytest.skip("the cells assert Everlog's own outcomes only with --everlog")
+
+
+def skip_reason(script, options):
+    if options.server and script.settings != "usual":
+        return "it needs other settings than those of a running server"
+    if options.server and script.name.endswith("-import"):
+        return "it needs the peer port of the server"
+    return None
 
 
 def waves(options, chosen):
@@ -68,8 +76,7 @@ def serve(options, chosen, is_temporal):
     with contextlib.ExitStack() as stack:
         for name in (name for name in SETTINGS if any(script.settings == name for script in chosen)):
             server = stack.enter_context(start(options, SETTINGS[name]))
-            connection = wire.Connection(server.addresses, server.http, server.import_command())
-            connections[name] = stack.enter_context(contextlib.closing(connection))
+            connections[name] = server.connect()
         run_one = transcript if is_temporal else checked_transcript
         yield Side(server.name, lambda script, nonce: run_one(script, connections[script.settings], nonce, options))
 
@@ -81,21 +88,3 @@ def checked_transcript(script, connection, nonce, options) -> list[str]:
     watched = table.Watched(connection)
     lines = transcript(script, watched, nonce, options)
     return lines + [f"{ABORTED}fields/ names this script for {field}" for field in watched.unproven(script.name)]
-
-
-def transcript(script, connection, nonce, options) -> list[str]:
-    return play(script, Case(script, connection, nonce, options.timeout_scale))
-
-
-def play(script, case) -> list[str]:
-    """The answers of one server, as lines. Never raises: an exception becomes the last line."""
-    try:
-        script.function(case)
-        case.conclude()
-    except Exception as error:
-        frames = (it for it in traceback.extract_tb(error.__traceback__) if it.filename.startswith(SOURCES))
-        line = " > ".join(f"{it.filename}:{it.lineno}" for it in frames)
-        case.lines.append(f"{ABORTED}{type(error).__name__}: {case.renderer.text(str(error))} ({line})")
-    finally:
-        case.clean_up()
-    return case.lines

@@ -6,14 +6,16 @@ import os
 import pathlib
 import subprocess
 import sys
-import time
 
+import pytest
 from harness import cargo, servers
-from harness.report import Result, selected
+from harness.parallel import cancelling, selected
+from harness.plugin import OPTIONS
 
 DIRECTORY = pathlib.Path(__file__).resolve().parents[3] / "client" / "examples"
 PRINTS = "//! Prints: "
 SECONDS_MAX = 120
+JOBS_MAX = 4
 # Line limits that keep the examples short: whole programs in rustfmt's default layout, without comments.
 LINES_MAX = {
     "hello": 24,
@@ -30,34 +32,48 @@ LINES_MAX = {
 }
 
 
-def run(options, report):
-    chosen = [source for source in sorted(DIRECTORY.glob("*.rs")) if selected(f"examples/{source.stem}", options)]
-    with contextlib.ExitStack() as stack:
-        running = [stack.enter_context(servers.under_test(options))]
-        if options.live:
-            running.append(stack.enter_context(servers.reference(options)))
-        pool = stack.enter_context(concurrent.futures.ThreadPoolExecutor(4))
-        for job in [pool.submit(one, source, server, options) for source in chosen for server in running]:
-            report.add(job.result())
-    for source in chosen:
-        if most := LINES_MAX.get(source.stem):
-            count = lines_of(source)
-            report.add(Result(f"examples/{source.stem} has {count} lines", 0, f"{most} at most" * (count > most)))
+def pytest_generate_tests(metafunc):
+    if "case" in metafunc.fixturenames:
+        sides = ("tested", "temporal") if metafunc.config.stash[OPTIONS].live else ("tested",)
+        cases = [(source.stem, side) for source in sorted(DIRECTORY.glob("*.rs")) for side in sides]
+        metafunc.parametrize("case", cases, ids="-".join)
 
 
-def one(source, server, options) -> Result:
-    begun = time.monotonic()
-    expected = [line.removeprefix(PRINTS) for line in source.read_text().splitlines() if line.startswith(PRINTS)]
-    command = [cargo.beside_server(options, f"examples/{source.stem}"), ",".join(server.addresses)]
-    environment = {**os.environ, "PYTHON": sys.executable}
+@pytest.fixture(scope="module")
+def runs(request, server, options):
+    env = dict(os.environ, PYTHON=sys.executable)
     timeout = SECONDS_MAX * options.timeout_scale
-    try:
-        ended = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=timeout)
-        is_right = ended.returncode == 0 and expected and all(line.strip("`") in ended.stdout for line in expected)
-        complaint = "" if is_right else f"it should print {expected}\n{ended.stdout}{ended.stderr}"
-    except subprocess.TimeoutExpired as late:
-        complaint = f"timed out after {late.timeout:g} s\n{late.stdout}\n{late.stderr}"
-    return Result(f"examples/{source.stem} on {server.name}", time.monotonic() - begun, complaint)
+    sides = {"tested": server}
+
+    def run(name, side):
+        command = [cargo.beside_server(options, f"examples/{name}"), ",".join(sides[side].addresses)]
+        try:
+            return subprocess.run(command, capture_output=True, text=True, env=env, timeout=timeout)
+        except subprocess.TimeoutExpired as late:
+            pytest.fail(f"timed out after {timeout:g} s\n{late.stdout}\n{late.stderr}")
+
+    with contextlib.ExitStack() as stack:
+        if options.live:
+            sides["temporal"] = stack.enter_context(servers.reference(options))
+        threads = stack.enter_context(cancelling(concurrent.futures.ThreadPoolExecutor(JOBS_MAX)))
+        yield {case: threads.submit(run, *case) for case in selected(request, "case")}
+
+
+def test_output(case, runs):
+    name, _side = case
+    source = (DIRECTORY / f"{name}.rs").read_text()
+    expected = [line.removeprefix(PRINTS).strip("`") for line in source.splitlines() if line.startswith(PRINTS)]
+    assert expected
+
+    done = runs[case].result()
+    assert done.returncode == 0, done.stdout + done.stderr
+    for line in expected:
+        assert line in done.stdout, done.stdout + done.stderr
+
+
+@pytest.mark.parametrize("name", LINES_MAX)
+def test_length(name):
+    assert lines_of(DIRECTORY / f"{name}.rs") <= LINES_MAX[name]
 
 
 def lines_of(source) -> int:

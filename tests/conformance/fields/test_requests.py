@@ -2,18 +2,19 @@
 
 import concurrent.futures
 import contextlib
-import time
 
-from differential import runner as differential
+import pytest
+from differential import playback
 from differential.case import Case
 from harness import servers, wire
 from harness.comparison import NONCE, is_aborted, new_nonce
-from harness.report import Result, selected
+from harness.parallel import cancelling, selected
 
 from .table import Watched, claims
 
 # Without its page token, a script would read the first page forever.
 CALLS_MAX = 500
+SCRIPTS = [script for script in playback.all_scripts() if script.name in claims("requests")]
 
 
 class Diverged(Exception):
@@ -24,11 +25,11 @@ class Trial(Case):
     """A run of a script with ids of its own, so that one server can run the script many times."""
 
     def __init__(self, script, connection, options, expected=None):
-        super().__init__(script, connection, new_nonce(), options.timeout_scale)
+        super().__init__(script.name, connection, new_nonce(), options.timeout_scale)
         self.script, self.expected, self.calls = script, expected, 0
 
     def run(self) -> list[str]:
-        differential.play(self.script, self)
+        playback.play(self.script, self)
         return self.transcript()
 
     def transcript(self) -> list[str]:
@@ -46,21 +47,24 @@ class Trial(Case):
             raise Diverged
 
 
-def run(options, report):
-    named = [it for it in differential.all_scripts() if it.name in claims("requests") and selected(it.name, options)]
-    for settings in sorted({script.settings for script in named}):
-        with (
-            servers.under_test(options, differential.SETTINGS[settings]) as server,
-            contextlib.closing(wire.Connection(server.addresses, server.http)) as connection,
-            concurrent.futures.ThreadPoolExecutor(options.jobs) as executor,
-        ):
-            checks = [executor.submit(check, it, connection, options) for it in named if it.settings == settings]
-            for future in concurrent.futures.as_completed(checks):
-                report.add(future.result())
+@pytest.fixture(scope="module")
+def checks(request, options):
+    scripts = selected(request, "script")
+    with contextlib.ExitStack() as stack:
+        connections = {
+            settings: stack.enter_context(servers.under_test(options, playback.SETTINGS[settings])).connect()
+            for settings in {script.settings for script in scripts}
+        }
+        threads = stack.enter_context(cancelling(concurrent.futures.ThreadPoolExecutor(options.jobs)))
+        yield {it.name: threads.submit(check, it, connections[it.settings], options) for it in scripts}
 
 
-def check(script, connection, options) -> Result:
-    start = time.monotonic()
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name.removeprefix("differential/"))
+def test_fields_have_an_effect(script, checks):
+    checks[script.name].result()
+
+
+def check(script, connection, options):
     control = Trial(script, connection, options).run()
 
     def is_same(removed):
@@ -69,4 +73,4 @@ def check(script, connection, options) -> Result:
     complaints = [f"{field} has no effect" for field in sorted(claims("requests")[script.name]) if is_same(field)]
     if is_aborted(control) or not is_same(None):
         complaints.append("the script does not give the same transcript twice, so a difference proves nothing")
-    return Result(script.name.replace("differential/", "fields/"), time.monotonic() - start, "\n".join(complaints))
+    assert not complaints, "\n".join(complaints)

@@ -12,9 +12,10 @@ import sys
 import time
 import uuid
 
+import pytest
 from harness import stalls, wire
 from harness.cluster import WAIT_SECONDS_MAX
-from harness.report import Result, selected
+from harness.report import show
 from security.site import Site
 
 CALM_SECONDS = 5
@@ -68,42 +69,48 @@ class Watched:
         return int(re.search(r"RssAnon:\s*(\d+)", status)[1]) // 1024
 
 
-def run(options, report):
-    if not options.starts_everlog:
-        return report.skip("flood/*", "this part starts its own Everlog nodes: use --everlog")
-    with Site(options.everlog) as site, Site(options.everlog) as other:
-        target, control = Watched(site), Watched(other)
+@pytest.fixture(scope="module")
+def site(everlog):
+    with Site(everlog) as site:
+        yield site
+
+
+@pytest.fixture(scope="module")
+def nodes(site, everlog):
+    with Site(everlog) as other:
+        target = Watched(site)
+        control = Watched(other)
         calm(target, control)  # The first calls of a node are slower.
-        for port, attack in ((port, it) for port, attacks in ATTACKS.items() for it in attacks):
-            if selected(name := f"flood/{port}.{attack}", options):
-                report.add(one(name, attack, getattr(target.node, port), target, control))
+        yield target, control
+
         time.sleep(REST_SECONDS)
-        print(f"after {REST_SECONDS} s idle: {target.megabytes()} MB, control {control.megabytes()} MB")
+        show(f"after {REST_SECONDS} s idle: {target.megabytes()} MB, control {control.megabytes()} MB")
 
 
-def one(name, attack, address, target, control):
-    begun, site = time.monotonic(), target.site
+@pytest.mark.parametrize("port, attack", [(port, it) for port, attacks in ATTACKS.items() for it in attacks])
+def test_attack(port, attack, site, nodes, request):
+    target, control = nodes
+    begun = time.monotonic()
     usual = calm(target, control)[0]
     before = f"before {target.megabytes()} MB, control {control.megabytes()} MB"
+
+    address = getattr(target.node, port)
     attacker = site.spawn("attacker", sys.executable, "-m", "flood.attacks", attack, address, site.ca, target.key)
+    request.addfinalizer(attacker.kill)
     site.repeated = 0
-    try:
-        with stalls.Monitor("flood") as monitor:
-            attacked, spared, connect, peak = watch(target, control, lambda: attacker.poll() is None)
-            stall = monitor.stall(begun, time.monotonic())
-        target.caller.call("DescribeWorkflowExecution", execution={"workflow_id": target.latest})
-    except wire.Failure as failure:
-        attacker.kill()
-        return Result(name, time.monotonic() - begun, f"{failure!r}\n{site.tails()}", "")
-    if site.repeated and not stall:
-        return Result(name, time.monotonic() - begun, f"calls needed {site.repeated} retries\n{site.tails()}")
+    with stalls.Monitor("flood") as monitor:
+        attacked, spared, connect, peak = watch(target, control, lambda: attacker.poll() is None)
+        stall = monitor.stall(begun, time.monotonic())
+
+    target.caller.call("DescribeWorkflowExecution", execution={"workflow_id": target.latest})
+    assert stall or not site.repeated, f"calls needed {site.repeated} retries"
+    assert attacker.returncode == 0
 
     done = (site.directory / "attacker.log").read_text().splitlines()[-1]
-    shown = (
+    show(
         f"{done}; p99 {attacked:.1f} ms, calm {usual:.1f}, control {spared:.1f}; "
         f"a new caller {connect:.1f} s at most; {peak} MB at most, {before}"
     )
-    return Result(name, time.monotonic() - begun, site.tails() if attacker.returncode else "", shown)
 
 
 def watch(target, control, is_running):

@@ -12,8 +12,10 @@ import subprocess
 import sys
 import tempfile
 
+import pytest
+
+from .cluster import die_with_parent
 from .environment import cache_dir
-from .servers import die_with_parent
 
 LINES_SHOWN_MAX = 40
 # Variables that `cargo run` sets for the xtask. The build script of `ring` depends on them, so inheriting them would
@@ -62,12 +64,12 @@ def built_server() -> pathlib.Path:
     for profile in ("release", "debug"):
         if (target / profile / "everlog").exists():
             return target / profile / "everlog"
-    sys.exit("no server under test: build everlog, or give --server, --everlog or --against-itself")
+    raise pytest.UsageError("no server under test: build everlog, or give --server, --everlog or --against-itself")
 
 
 def beside_server(options, name) -> str:
     """A program of our workspace, which `cargo x conformance` builds beside the server."""
     path = pathlib.Path(options.everlog or built_server()).resolve().parent / name
     if not path.exists():
-        sys.exit(f"{path} is not built: run `cargo x conformance`")
+        pytest.fail(f"{path} is not built: run `cargo x conformance`")
     return str(path)

@@ -1,16 +1,27 @@
-"""Everlog nodes as an operator runs them: a process for each, and other programs beside them."""
+"""The launcher of local servers: `Processes` runs programs, and `Cluster` runs Everlog nodes as an operator does.
+
+The kernel signals every child when this process exits, so that a killed run leaves no server behind.
+"""
 
 import contextlib
+import ctypes
 import os
 import pathlib
+import random
+import signal
+import socket
 import subprocess
+import sys
 import tempfile
 import time
 
 from harness import wire
-from harness.servers import die_with_parent, free_ports
 
 WAIT_SECONDS_MAX = 120
+STOP_SECONDS_MAX = 30
+LOG_LINES_SHOWN = 10
+# Random, so that suites that start at the same time do not compete for the same ports.
+FIRST_PORT = random.randrange(20000, 30000)
 SETTINGS = ("raft.shards=2", "store.segment_bytes=8388608", "store.batch_bytes_max=4194304")
 
 
@@ -33,19 +44,101 @@ def free_address():
     return f"127.0.0.1:{free_ports(1)}"
 
 
+def free_ports(count: int) -> int:
+    """The first of `count` consecutive unused ports.
+
+    Taken below the range from which the kernel gives ports to outgoing connections, so that none of those can take one
+    before the server does.
+    """
+    for port in range(FIRST_PORT, 32000, count):
+        if all(is_free(port + i) for i in range(count)):
+            return port
+    raise RuntimeError("no free port")
+
+
+_given = set()
+
+
+def is_free(port: int) -> bool:
+    if port in _given:
+        return False
+    with socket.socket() as s:
+        try:
+            s.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+    _given.add(port)
+    return True
+
+
+def die_with_parent():
+    """Makes Linux send SIGTERM to the child when this process exits, for any reason."""
+    if sys.platform == "linux":
+        pr_set_pdeathsig = 1
+        ctypes.CDLL(None).prctl(pr_set_pdeathsig, signal.SIGTERM)
+
+
 def kill(process):
     process.kill()
     process.wait()
 
 
-class Cluster(contextlib.ExitStack):
-    """A context manager that kills its processes and removes its directory on exit."""
+class Processes(contextlib.ExitStack):
+    """Programs with a temporary directory for their data and logs. On exit they are killed, and it is removed."""
+
+    def __init__(self):
+        super().__init__()
+        self.directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(prefix="conformance-")))
+        self.env = {key: it for key, it in os.environ.items() if not key.startswith(("AWS_", "OTEL_"))}
+
+    def spawn(self, name, *command, env=()):
+        with (self.directory / f"{name}.log").open("ab") as log:
+            streams = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
+            env = self.env | dict(env)
+            process = subprocess.Popen(command, cwd=self.directory, env=env, preexec_fn=die_with_parent, **streams)
+        self.callback(kill, process)
+        return process
+
+    def terminate(self, process):
+        process.terminate()
+        try:
+            process.wait(STOP_SECONDS_MAX)
+        except subprocess.TimeoutExpired:
+            print(f"{process.args[0]} ignored SIGTERM:\n{self.tails()}", file=sys.stderr)
+
+    def run(self, *command, code=0):
+        """The output of a command, which must exit with `code`."""
+        done = subprocess.run(
+            command, capture_output=True, text=True, cwd=self.directory, env=self.env, timeout=WAIT_SECONDS_MAX
+        )
+        output = done.stdout + done.stderr
+        assert done.returncode == code, f"{command} exited with {done.returncode}:\n{output}"
+        return output
+
+    def until_ready(self, name, process, is_ready):
+        def probe():
+            assert process.poll() is None, f"{name} exited with code {process.returncode}:\n{self.tails()}"
+            return is_ready()
+
+        try:
+            until(probe, True, f"{name} to be ready")
+        except TimeoutError as error:
+            raise TimeoutError(f"{error}\n{self.tails()}") from None
+
+    def tails(self):
+        return "\n".join(
+            f"{log.stem}: {line}"
+            for log in sorted(self.directory.glob("*.log"))
+            for line in log.read_text(errors="replace").splitlines()[-LOG_LINES_SHOWN:]
+        )
+
+
+class Cluster(Processes):
+    """Three nodes, with a process for each, that are not started yet."""
 
     def __init__(self, binary):
         super().__init__()
         self.binary = pathlib.Path(binary).resolve()
-        self.directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(prefix="conformance-")))
-        self.env = {key: it for key, it in os.environ.items() if not key.startswith(("AWS_", "OTEL_"))}
         self.nodes = [Node(self, number) for number in (1, 2, 3)]
         self.env["EVERLOG_PEER"] = self.nodes[0].peer
 
@@ -58,30 +151,8 @@ class Cluster(contextlib.ExitStack):
             node.until_ready()
         return self.nodes
 
-    def spawn(self, name, *command, env=()):
-        with (self.directory / f"{name}.log").open("ab") as log:
-            env = self.env | dict(env)
-            process = subprocess.Popen(
-                command, stdout=log, stderr=log, cwd=self.directory, env=env, preexec_fn=die_with_parent
-            )
-        self.callback(kill, process)
-        return process
-
-    def run(self, *command, code=0):
-        """The output of a command, which must exit with `code`."""
-        done = subprocess.run(
-            command, capture_output=True, text=True, cwd=self.directory, env=self.env, timeout=WAIT_SECONDS_MAX
-        )
-        output = done.stdout + done.stderr
-        assert done.returncode == code, f"{command} exited with {done.returncode}:\n{output}"
-        return output
-
     def everlog(self, *arguments, code=0):
         return self.run(self.binary, *arguments, code=code)
-
-    def tails(self):
-        logs = sorted(self.directory.glob("*.log"))
-        return "\n".join(f"{it.stem}: {line}" for it in logs for line in it.read_text().splitlines()[-5:])
 
 
 class Node:
@@ -104,11 +175,10 @@ class Node:
         kill(self.process)
 
     def until_ready(self):
-        def status():
-            assert self.process.poll() is None, f"{self.name} has exited"
-            return wire.over_http(self.metrics, "GET", "/readyz")[0]
+        def is_ready():
+            return wire.over_http(self.metrics, "GET", "/readyz")[0] == 200
 
-        until(status, 200, f"{self.name} to be ready")
+        self.cluster.until_ready(self.name, self.process, is_ready)
 
     def call(self, method, metadata=(), **fields):
         request = wire.METHODS.request(method, {"namespace": "default", **fields})

@@ -21,7 +21,8 @@ import secrets
 import time
 
 from harness import stalls, transcripts
-from harness.report import Result, selected
+from harness.parallel import Results, cancelling
+from harness.report import Report, Result, known_differences, show, show_void
 from harness.transcripts import abridged, depth
 
 # The suffix of all ids. It is constant on fresh servers, so that recordings can contain it.
@@ -32,6 +33,8 @@ ABORTED = "*** "
 # a deployment then overwrites what it has just set.
 TEMPORAL_ATTEMPTS_MAX = 3
 TRANSIENT = re.compile("! (Unavailable|DeadlineExceeded)")
+# Recording any test removes the orphans; this one starts no server.
+ORPHANS_TEST = "test_every_transcript_has_a_case"
 REPEAT_JOBS_MAX = 4
 DIFF_LINES_MAX = 120
 DIFF_CONTEXT_LINES = 6
@@ -65,48 +68,50 @@ class Comparison:
     `waves(cases)` divides cases into groups that run one after another, each with its degree of parallelism.
     """
 
-    def __init__(self, part, serve, waves, options, report):
-        self.part, self.serve, self.waves, self.options, self.report = part, serve, waves, options, report
+    def __init__(self, part, serve, waves, options, report=None):
+        self.part = part
+        self.serve = serve
+        self.waves = waves
+        self.options = options
+        # Two Temporal servers have no differences, known or not.
+        self.report = report or Report(known={} if options.against_itself else known_differences())
         self.recordings = transcripts.of_temporal(part)
         self.pins = transcripts.of_everlog(part)
-        self.complaints = []
         # A server that was already running may have seen the constant nonce before, which the recordings depend on.
         self.uses_recordings = not (options.server or options.temporal)
         self.nonce = NONCE if self.uses_recordings else new_nonce()
 
-    def run(self, every_case, skip_reason=lambda case: None):
-        cases = []
-        for case in (it for it in every_case if selected(it.name, self.options)):
-            if reason := skip_reason(case):
-                self.report.skip(case.name, reason)
-            else:
-                cases.append(case)
-        for number in range(1, stalls.ATTEMPTS_MAX + 1):
-            cases = cases and self.round(cases, number)
+    def run(self, cases):
+        """Runs all cases of a part to their end. The report then has the failures."""
+        with self.running(cases, cases) as results:
+            for case in cases:
+                results.wait(case.name)
 
-        names = {case.name for case in every_case}
+    @contextlib.contextmanager
+    def running(self, chosen, every_case):
+        """Yields the `Results` of the chosen cases. With `--record`, saves the transcripts if all have run."""
         if self.options.record:
-            self.save(names)
-        elif not self.options.only:
-            self.report.add(Result(f"{self.part}/every_transcript_has_a_case", 0.0, "\n".join(self.orphans(names))))
+            for name in self.recordings.answers.keys() - {case.name for case in every_case}:
+                del self.recordings.answers[name]
+            for name in self.stale_pins():
+                del self.pins.answers[name]
+
+        with Results(self.rounds(chosen)) as results:
+            yield results
+
+        if self.options.record and len(results.finished) == len(chosen):
+            self.recordings.save()
+            self.pins.save()
         if self.options.common:
-            show_common(self.complaints)
+            show_common(result.complaint for result in self.report.failed)
 
-    def save(self, names):
-        for name in self.recordings.answers.keys() - names:
-            del self.recordings.answers[name]
-        self.recordings.save()
-
-        for name in self.stale_pins():
-            del self.pins.answers[name]
-        self.pins.save()
-
-    def orphans(self, names):
+    def orphans(self, every_case):
         """Yields a complaint for each recording, pin and known difference that no case uses."""
+        names = {case.name for case in every_case}
         for name in sorted(self.recordings.answers.keys() - names):
-            yield f"{name} is recorded but does not exist; {self.how_to_record(name)}"
+            yield f"{name} is recorded but does not exist; {self.how_to_record(ORPHANS_TEST)}"
         for name in self.stale_pins():
-            yield f"{name} is pinned but is not a known difference; {self.how_to_record(name)}"
+            yield f"{name} is pinned but is not a known difference; {self.how_to_record(ORPHANS_TEST)}"
         for name in sorted(self.report.known.keys() - names):
             if name.startswith(f"{self.part}/"):
                 yield f"{name} does not exist; remove its line from known_differences.txt"
@@ -117,8 +122,13 @@ class Comparison:
             return []
         return sorted(self.pins.answers.keys() - self.report.known.keys())
 
+    def rounds(self, cases):
+        for number in range(1, stalls.ATTEMPTS_MAX + 1):
+            if cases:
+                cases = yield from self.round(cases, number)
+
     def round(self, cases, number):
-        """Runs the cases on fresh servers, and returns those whose attempt was void."""
+        """Runs the cases on fresh servers. Yields their results, and returns the cases whose attempt was void."""
         void = []
         with contextlib.ExitStack() as stack:
             tested = stack.enter_context(self.serve(cases, is_temporal=False))
@@ -126,11 +136,13 @@ class Comparison:
             monitor = stack.enter_context(stalls.Monitor(self.part))
             for wave, jobs in self.waves(cases):
                 executor = concurrent.futures.ThreadPoolExecutor(jobs if number == 1 else min(jobs, REPEAT_JOBS_MAX))
-                stack.callback(executor.shutdown, cancel_futures=True)
+                stack.enter_context(cancelling(executor))
                 futures = [executor.submit(self.attempt, case, tested, temporal) for case in wave]
                 for future in concurrent.futures.as_completed(futures):
                     attempt = future.result()
-                    if not self.conclude(attempt, monitor, may_repeat=number < stalls.ATTEMPTS_MAX):
+                    if result := self.conclude(attempt, monitor, may_repeat=number < stalls.ATTEMPTS_MAX):
+                        yield result
+                    else:
                         void.append(attempt.case)
         return void
 
@@ -161,15 +173,15 @@ class Comparison:
     def recorded(self, name) -> list[list[str]]:
         return [without(answer, self.options.ignore) for answer in self.recordings.answers.get(name, ())]
 
-    def conclude(self, attempt, monitor, may_repeat) -> bool:
-        """Reports an attempt, and returns whether it counts."""
+    def conclude(self, attempt, monitor, may_repeat) -> Result | None:
+        """The result of an attempt, unless it is void."""
         name = attempt.case.name
         live = [answer for answer in attempt.answers if not is_aborted(answer)]
         if self.options.record and live:
             self.record(attempt, live)
 
         recorded = self.recorded(name)
-        result = Result(name, attempt.end - attempt.start)
+        result = Result(name)
         if attempt.answers and not live:
             result.complaint = "\n".join(["the case does not work on Temporal:", *attempt.answers[-1]])
         elif self.uses_recordings and not recorded:
@@ -183,11 +195,11 @@ class Comparison:
             result.shown += "\n".join([attempt.case.doc or "", *(live or recorded or [[]])[-1], ""])
 
         if result.complaint and may_repeat and (stall := monitor.stall(attempt.start, attempt.end)):
-            self.report.void(result, stall)
-            return False
-        self.complaints.append(result.complaint)
-        self.report.add(result)
-        return True
+            show_void(result, stall, self.report.out)
+            return None
+        if result.complaint:
+            self.report.failed.append(result)
+        return result
 
     def record(self, attempt, live):
         name = attempt.case.name
@@ -236,7 +248,7 @@ class Comparison:
         return f"{advice}\n{diff(recorded, abridged(answer), 'recorded', 'Temporal')}"
 
     def how_to_record(self, name) -> str:
-        return f"run `tests/conformance/run.py --record --only {name.partition('/')[2]} {self.part}`"
+        return f"run `tests/conformance/run.py --record -k {name.rpartition('/')[2]} {self.part}`"
 
 
 def worth_recording(answers) -> list[list[str]]:
@@ -286,5 +298,4 @@ def show_common(complaints):
     for complaint in complaints:
         changed = {line for line in complaint.splitlines() if re.match(r"[-+] ", line)}
         cases.update({re.sub(r"\s+", " ", NAMES.sub("..", line)) for line in changed})
-    for line, count in cases.most_common(COMMON_LINES_MAX):
-        print(f"     {count:4} cases  {line}")
+    show("\n".join(f"{count:4} cases  {line}" for line, count in cases.most_common(COMMON_LINES_MAX)))

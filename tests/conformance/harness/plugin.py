@@ -1,65 +1,28 @@
-"""The command line: selects servers, parts and cases. Each part is a package whose `runner.run` starts its servers."""
+"""The pytest plugin of the conformance suite: its command line, and the fixtures that all parts share."""
 
 import argparse
-import importlib
 import os
 import pathlib
 import signal
-import sys
-import time
 
-from harness import cargo, environment
-from harness.report import Report, Result, known_differences
+import pytest
 
-PARTS = (
-    "selftest",
-    "differential",
-    "idempotency",
-    "sdk",
-    "cli",
-    "replay",
-    "examples",
-    "security",
-    "largest",
-    "newer",
-    "migration",
-)
-# Run only on request: they need a browser, Prometheus, or a quiet machine.
-MORE_PARTS = ("ui", "operations", "flood", "fields")
+from harness import cargo, environment, servers
+
+# The others run only on request: they need a browser, Prometheus, or a quiet machine.
+DEFAULT_PARTS = "selftest differential idempotency sdk cli replay examples security largest newer migration".split()
+RECORDED_PARTS = ["differential", "cli"]
+OPTIONS = pytest.StashKey[argparse.Namespace]()
 
 
-def main() -> int:
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    options = parse(sys.argv[1:])
-    if options.starts_everlog and options.parts != ["selftest"]:
-        options.everlog = pathlib.Path(options.everlog or cargo.built_server()).resolve()
-        # For programs that start a server of their own.
-        os.environ["EVERLOG"] = str(options.everlog)
-
-    # Two Temporal servers have no differences, known or not.
-    report = Report(known={} if options.against_itself else known_differences())
-    for part in options.parts:
-        start = time.monotonic()
-        before = report.total()
-        importlib.import_module(f"{part}.runner").run(options, report)
-        if report.total() == before and not options.only:
-            report.add(Result(f"{part}/*", 0.0, "the part neither ran nor skipped a case"))
-        print(f"part {part}: {time.monotonic() - start:.0f} s", flush=True)
-    return report.finish()
+def pytest_addoption(parser):
+    add_options(parser.getgroup("conformance").addoption)
 
 
-def parse(arguments):
-    parser = argparse.ArgumentParser(
-        prog="run.py",
-        description="Runs the conformance suite (raw gRPC scripts, SDK programs and CLI commands) against the server "
-        "under test, and compares its answers with those of Temporal's development server.",
-    )
-    option = parser.add_argument
-    option("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} or all (default); {', '.join(MORE_PARTS)}")
-    tested = parser.add_mutually_exclusive_group().add_argument
-    tested("--server", metavar="HOST:PORT[,HOST:PORT..]", help="test a server that is already running; implies --live")
-    tested("--everlog", metavar="BINARY", help="start this binary as the server under test")
-    tested(
+def add_options(option):
+    option("--server", metavar="HOST:PORT[,HOST:PORT..]", help="test a server that is already running; implies --live")
+    option("--everlog", metavar="BINARY", help="start this binary as the server under test")
+    option(
         "--against-itself",
         action="store_true",
         help="test a second Temporal server, to show that the cases are deterministic; implies --live",
@@ -69,12 +32,6 @@ def parse(arguments):
     option("--temporal", metavar="HOST:PORT", help="use a Temporal server that is already running; implies --live")
     option(environment.NEWEST, action="store_true", help="use the newest SDKs for Python and TypeScript")
     option("--nodes", type=int, default=1, help="number of nodes to start with --everlog")
-    option(
-        "--only",
-        metavar="PATTERN",
-        action="append",
-        help="run only cases whose name contains or matches this; may be repeated",
-    )
     option("--partition", metavar="K/N", type=partition, default="1/1", help="run the Kth of N shares of `largest`")
     option("--jobs", type=int, default=24, help="number of scripts to run concurrently")
     option("--timeout-scale", type=float, default=1.0, help="factor for deadlines, on slow machines")
@@ -82,19 +39,18 @@ def parse(arguments):
     option("--screenshots", metavar="DIRECTORY", help="directory in which the ui part saves a screenshot of each page")
     option("--show", action="store_true", help="print Temporal's transcript of every case")
     option("--common", action="store_true", help="at the end, list the differences by frequency")
-    option(
-        "--ignore",
-        metavar="REGEX",
-        help="for development: omit matching lines of the transcripts, and the lines indented under them",
-    )
-    options = parser.parse_args(arguments)
-    if unknown := set(options.parts) - {*PARTS, *MORE_PARTS, "all"}:
-        parser.error(f"no such part: {', '.join(sorted(unknown))}")
+    option("--ignore-lines", metavar="REGEX", help="omit matching lines of the transcripts, and the lines under them")
+
+
+def resolved(parsed) -> argparse.Namespace:
+    """A validated copy of the options, with the implied ones."""
+    options = argparse.Namespace(**vars(parsed))
+    options.ignore = parsed.ignore_lines
+    if sum(map(bool, (options.server, options.everlog, options.against_itself))) > 1:
+        raise pytest.UsageError("give only one of --server, --everlog and --against-itself")
     if options.record and (options.server or options.temporal or options.ignore):
-        parser.error("--record needs fresh servers and whole transcripts: omit --server, --temporal and --ignore")
-    options.named_parts = options.parts
-    if not options.parts or "all" in options.parts:
-        options.parts = ("differential", "cli") if options.record else PARTS
+        raise pytest.UsageError("--record needs fresh servers and all lines: omit --server, --temporal, --ignore-lines")
+
     options.live = bool(options.live or options.record or options.server or options.temporal or options.against_itself)
     options.starts_everlog = not (options.server or options.against_itself)
     return options
@@ -108,5 +64,53 @@ def partition(text) -> slice:
     return slice(number - 1, None, count)
 
 
-if __name__ == "__main__":
-    sys.exit(main())
+def pytest_sessionstart(session):
+    # Tears the fixtures down, as Ctrl-C does.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    config = session.config
+    options = config.stash[OPTIONS] = resolved(config.option)
+
+    # Parts and node ids are relative to the suite, whatever the working directory is.
+    parts = options.file_or_dir or (RECORDED_PARTS if options.record else DEFAULT_PARTS)
+    config.args = [str(config.rootpath / part.removeprefix("tests/conformance/")) for part in parts]
+
+    if options.starts_everlog and parts != ["selftest"]:
+        options.everlog = pathlib.Path(options.everlog or cargo.built_server()).resolve()
+        # For programs that start a server of their own.
+        os.environ["EVERLOG"] = str(options.everlog)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    directories = {item.path.parent for item in items}
+    for part in map(pathlib.Path, config.args):
+        if part.parent == config.rootpath and part not in directories:
+            raise pytest.UsageError(f"no test was collected in {part}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    """Adds the `tails()` of a test's fixtures to its failure, such as the last lines of its servers' logs."""
+    report = yield
+    if report.failed:
+        report.sections += [("logs", it.tails()) for it in item.funcargs.values() if hasattr(it, "tails")]
+    return report
+
+
+@pytest.fixture(scope="session")
+def options(pytestconfig):
+    return pytestconfig.stash[OPTIONS]
+
+
+@pytest.fixture(scope="session")
+def everlog(options) -> pathlib.Path:
+    """The binary, for tests that start nodes of their own."""
+    if not options.starts_everlog:
+        pytest.skip("it starts its own Everlog nodes: use --everlog")
+    return options.everlog
+
+
+@pytest.fixture(scope="module")
+def server(options):
+    with servers.under_test(options) as server:
+        yield server

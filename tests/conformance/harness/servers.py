@@ -1,29 +1,13 @@
-"""Starting and stopping Temporal and Everlog servers.
+"""The development servers of Temporal and Everlog: their settings and command lines. `cluster.py` launches them."""
 
-A server is started on a free port, waited for until it answers, and stopped with SIGTERM. Its output goes to a file
-that is shown only if it fails to start or to stop. The kernel signals every child when this process exits, so that a
-killed run leaves no server behind.
-"""
-
-import ctypes
+import contextlib
 import json
-import os
 import pathlib
-import random
-import shutil
-import signal
-import socket
 import subprocess
 import sys
-import tempfile
-import time
 
 from harness import wire
-
-START_SECONDS_MAX = 60
-STOP_SECONDS_MAX = 30
-# Random, so that suites that start at the same time do not compete for the same ports.
-FIRST_PORT = random.randrange(20000, 30000)
+from harness.cluster import Processes, free_ports, until
 
 # Temporal's rate limits would make results depend on the suite's speed, its four partitions per queue would make the
 # order of tasks nondeterministic, and its checks before a deletion take up to a minute. Workflows see no difference.
@@ -61,159 +45,118 @@ SWITCHED_ON = {
 STABLE_LEADERS = ("raft.balance_ms=0", "raft.election_min_ms=3000", "raft.election_max_ms=4000")
 
 
-class Server:
-    """A server that this suite starts and stops, or (without `command`) one that is already running."""
+class Server(Processes):
+    """The addresses of a server's nodes, and the processes that run beside it, such as workers."""
 
-    def __init__(self, name, addresses, command=None, http=None, ui=None, peer=None):
+    def __init__(self, name, addresses, http=None, ui=None):
+        super().__init__()
         self.name = name
         self.addresses = addresses
         # The HTTP API of each node; for a server that is already running, the default port.
         self.http = http or [default_http_address(address) for address in addresses]
         self.ui = ui
-        self.peer = peer  # The peer port of an Everlog node.
-        self.command = command
-        self.process = None
-        self.directory = None
+        # Imports this server's workflows into itself. Only an Everlog server that this suite has started has it.
+        self.import_command = None
 
-    def __enter__(self):
-        if self.command:
-            self.directory = tempfile.mkdtemp(prefix=f"conformance-{self.name}-")
-            self.log = pathlib.Path(self.directory) / "output.log"
-            command = [part.replace("{directory}", self.directory) for part in self.command]
-            with self.log.open("wb") as out:
-                self.process = subprocess.Popen(
-                    command,
-                    stdout=out,
-                    stderr=subprocess.STDOUT,
-                    stdin=subprocess.DEVNULL,
-                    cwd=self.directory,
-                    preexec_fn=die_with_parent,
-                )
-        try:
-            self.wait_until_ready()
-        except BaseException:
-            self.stop()
-            raise
-        return self
+    def start(self, *command):
+        process = self.spawn(self.name, *command)
+        # `everlog dev` must stop its other nodes before their directory is removed.
+        self.callback(self.terminate, process)
+        self.until_ready(self.name, process, self.is_ready)
 
-    def __exit__(self, *_):
-        self.stop()
+    def is_ready(self) -> bool:
+        return all(map(wire.is_ready, self.addresses))
 
-    def wait_until_ready(self):
-        """Waits until every address answers for the namespace `default`."""
-        deadline = time.monotonic() + START_SECONDS_MAX
-        for address in self.addresses:
-            while not wire.is_ready(address):
-                if self.process and self.process.poll() is not None:
-                    sys.exit(f"{self.name} exited with code {self.process.returncode}:\n{self.tail()}")
-                if time.monotonic() > deadline:
-                    sys.exit(f"{self.name} at {address} is not ready:\n{self.tail()}")
-                time.sleep(0.1)
-
-    def stop(self):
-        if self.process and self.process.poll() is None:
-            self.process.send_signal(signal.SIGTERM)
-            try:
-                self.process.wait(STOP_SECONDS_MAX)
-            except subprocess.TimeoutExpired:
-                print(f"{self.name} ignored SIGTERM:\n{self.tail()}", file=sys.stderr)
-                self.process.kill()
-                self.process.wait()
-        if self.directory:
-            shutil.rmtree(self.directory, ignore_errors=True)
-
-    def import_command(self):
-        """The command that imports this server's workflows into itself, or None if it is not Everlog."""
-        return self.peer and [self.command[0], "import", "--address", self.addresses[0], "--peer", self.peer]
-
-    def tail(self) -> str:
-        if not self.process:
-            return "(not started by this suite)"
-        return "\n".join(self.log.read_text(errors="replace").splitlines()[-20:])
-
-
-class StableCluster(Server):
-    """Several Everlog nodes whose leaders are spread before the first case, and do not change afterwards."""
-
-    def __init__(self, addresses, command, http, ui):
-        peer_port = free_ports(len(addresses))
-        command = [*command, "--nodes", str(len(addresses)), "--peer-port", str(peer_port)]
-        super().__init__("everlog", addresses, command + [f"--set={it}" for it in STABLE_LEADERS], http, ui)
-        self.peer = f"127.0.0.1:{peer_port}"
-
-    def wait_until_ready(self):
-        """Also assigns the leaders round-robin, so that calls and messages between shards cross nodes."""
-        super().wait_until_ready()
-        deadline = time.monotonic() + START_SECONDS_MAX
-        while report := self.spread_leaders():
-            if time.monotonic() > deadline:
-                sys.exit(f"cannot spread the leaders of {self.name}:\n{report}\n{self.tail()}")
-            time.sleep(0.1)
-
-    def spread_leaders(self) -> str:
-        """Requests the transfers that are still needed. Returns an empty string if there were none, else a report."""
-        status = self.cluster("status", "--json")
-        nodes = [node for node in json.loads(status.stdout or "{}").get("nodes", []) if node.get("shards")]
-        if len(nodes) < len(self.addresses):
-            return f"not all nodes report their shards: {status.stderr}"
-        transfers = [
-            self.cluster("transfer-leader", f"--shard={shard['shard']}", f"--to={node['node']}")
-            for node in nodes
-            for shard in node["shards"]
-            if shard["shard"] % len(nodes) + 1 == node["node"] and not shard["serving"]
-        ]
-        return "\n".join(f"exit code {it.returncode}: {it.stdout}{it.stderr}" for it in transfers)
-
-    def cluster(self, *arguments):
-        command = [self.command[0], "cluster", "--peer", self.peer, *arguments]
-        return subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)
+    def connect(self) -> wire.Connection:
+        return self.enter_context(contextlib.closing(wire.Connection(self.addresses, self.http, self.import_command)))
 
 
 def under_test(options, switched_on=SWITCHED_ON, with_ui=False, nodes=None):
     """The server that the command line selects for testing."""
     if options.server:
-        return Server("the server under test", options.server.split(","))
+        return already_running("the server under test", options.server.split(","))
     if options.against_itself:
         return temporal("second-temporal", switched_on, with_ui)
-    return everlog(options.everlog, nodes or options.nodes, switched_on=switched_on, with_ui=with_ui)
+    return everlog(options.everlog, nodes or options.nodes, switched_on, with_ui)
 
 
 def reference(options, switched_on=SWITCHED_ON):
     """The Temporal server to compare with. One that is already running is expected to have the usual settings."""
     if options.temporal and switched_on == SWITCHED_ON:
-        return Server("temporal", [options.temporal])
+        return already_running("temporal", [options.temporal])
     return temporal("temporal", switched_on)
 
 
+@contextlib.contextmanager
+def already_running(name, addresses):
+    with Server(name, addresses) as server:
+        until(server.is_ready, True, f"{name} at {addresses} to be ready")
+        yield server
+
+
+@contextlib.contextmanager
 def temporal(name, switched_on, with_ui=False):
-    """Temporal's development server, in memory, on a free port."""
-    port, http, ui = free_ports(1), free_ports(1), free_ports(1)
-    command = [temporal_cli(), "server", "start-dev", "--ip", "127.0.0.1"]
-    command += ["--ui-port", str(ui)] if with_ui else ["--headless"]
-    command += ["--port", str(port), "--http-port", str(http), "--log-level", "error"]
-    for key, value in {**TEMPORAL_SETTINGS, **callback_url(http), **switched_on}.items():
-        command += ["--dynamic-config-value", f"{key}={value}"]
-    return Server(name, [f"127.0.0.1:{port}"], command, [f"127.0.0.1:{http}"], f"127.0.0.1:{ui}")
+    """Temporal's development server, in memory."""
+    port, http, ui = (free_ports(1) for _ in range(3))
+    flags = ["--ip=127.0.0.1", f"--port={port}", f"--http-port={http}", "--log-level=error"]
+    flags += [f"--ui-port={ui}" if with_ui else "--headless"]
+    flags += dynamic_flags(TEMPORAL_SETTINGS | callback_url(http) | switched_on)
+
+    with Server(name, local_addresses(port, 1), local_addresses(http, 1), f"127.0.0.1:{ui}") as server:
+        server.start(temporal_cli(), "server", "start-dev", *flags)
+        yield server
 
 
-def everlog(binary, nodes, with_ui=False, switched_on=SWITCHED_ON):
-    """Everlog, one node or several, its data in a directory that is removed afterwards."""
-    port, http = free_ports(nodes), free_ports(nodes)
-    command = [str(pathlib.Path(binary).resolve()), "dev", "--port", str(port), "--http-port", str(http)]
+@contextlib.contextmanager
+def everlog(binary, nodes, switched_on, with_ui):
+    """`everlog dev`. The leaders of several nodes are spread before the first case, and do not change afterwards."""
+    port, http, ui, peer_port = (free_ports(nodes) for _ in range(4))
+    peer = f"--peer=127.0.0.1:{peer_port}"
+    flags = [f"--port={port}", f"--http-port={http}", f"--peer-port={peer_port}", "--data-dir=data"]
     # Frequent checkpoints, so that the cases read histories from sled.
-    command += ["--data-dir", "{directory}/data", "--set=store.checkpoint_seconds=2"]
-    for key, value in {**callback_url(http), **switched_on}.items():
-        command += ["--dynamic-config-value", f"{key}={value}"]
-    ui_port = free_ports(nodes)
+    flags += ["--set=store.checkpoint_seconds=2", *dynamic_flags(callback_url(http) | switched_on)]
     if with_ui:
-        command += ["--ui-port", str(ui_port)]
-    addresses = [f"127.0.0.1:{port + i}" for i in range(nodes)]
-    over_http = [f"127.0.0.1:{http + i}" for i in range(nodes)]
-    ui = f"127.0.0.1:{ui_port}"
+        flags += [f"--ui-port={ui}"]
     if nodes > 1:
-        return StableCluster(addresses, command, over_http, ui)
-    peer_port = free_ports(1)
-    return Server("everlog", addresses, [*command, f"--peer-port={peer_port}"], over_http, ui, f"127.0.0.1:{peer_port}")
+        flags += [f"--nodes={nodes}", *(f"--set={it}" for it in STABLE_LEADERS)]
+
+    with Server("everlog", local_addresses(port, nodes), local_addresses(http, nodes), f"127.0.0.1:{ui}") as server:
+        server.import_command = [str(binary), "import", "--address", server.addresses[0], peer]
+        server.start(binary, "dev", *flags)
+        if nodes > 1:
+            until(lambda: spread_leaders([binary, "cluster", peer], nodes), "", "the leaders to be spread")
+        yield server
+
+
+def spread_leaders(command, count) -> str:
+    """Assigns the leaders round-robin, so that calls and messages between shards cross nodes.
+
+    Returns an empty string if no transfer was needed, else a report.
+    """
+
+    def cluster(*arguments):
+        return subprocess.run([*command, *arguments], capture_output=True, text=True, stdin=subprocess.DEVNULL)
+
+    status = cluster("status", "--json")
+    nodes = [node for node in json.loads(status.stdout or "{}").get("nodes", []) if node.get("shards")]
+    if len(nodes) < count:
+        return f"not all nodes report their shards: {status.stderr}"
+
+    transfers = [
+        cluster("transfer-leader", f"--shard={shard['shard']}", f"--to={node['node']}")
+        for node in nodes
+        for shard in node["shards"]
+        if shard["shard"] % len(nodes) + 1 == node["node"] and not shard["serving"]
+    ]
+    return "\n".join(f"exit code {it.returncode}: {it.stdout}{it.stderr}" for it in transfers)
+
+
+def local_addresses(first_port, count):
+    return [f"127.0.0.1:{first_port + offset}" for offset in range(count)]
+
+
+def dynamic_flags(settings):
+    return [f"--dynamic-config-value={key}={value}" for key, value in settings.items()]
 
 
 def callback_url(http_port):
@@ -230,37 +173,3 @@ def default_http_address(address) -> str:
 def temporal_cli() -> str:
     """The `temporal` program of the suite's own environment."""
     return str(pathlib.Path(sys.executable).parent / "temporal")
-
-
-def free_ports(count: int) -> int:
-    """The first of `count` consecutive unused ports.
-
-    Taken below the range from which the kernel gives ports to outgoing connections, so that none of those can take one
-    before the server does.
-    """
-    for port in range(FIRST_PORT, 32000, count):
-        if all(is_free(port + i) for i in range(count)):
-            return port
-    raise RuntimeError("no free port")
-
-
-_given = set()
-
-
-def is_free(port: int) -> bool:
-    if port in _given:
-        return False
-    with socket.socket() as s:
-        try:
-            s.bind(("127.0.0.1", port))
-        except OSError:
-            return False
-    _given.add(port)
-    return True
-
-
-def die_with_parent():
-    """Makes Linux send SIGTERM to the child when this process exits, for any reason."""
-    if sys.platform == "linux":
-        pr_set_pdeathsig = 1
-        ctypes.CDLL(None).prctl(pr_set_pdeathsig, signal.SIGTERM)

@@ -4,20 +4,24 @@ A case sends its call, and sends it again at once and after each of some other c
 run, the start of the next one. Every retry must succeed, name the same run, and change nothing.
 """
 
+import pytest
 from differential import operations, standalone
+from differential.case import Case
 from differential.commands import continue_as_new, schedule_activity, seconds
 from differential.nexus import endpoint, go_on, poll_nexus
 from differential.scripts import deployments, schedules
 from differential.scripts.updates import finish
 from harness import wire
+from harness.comparison import new_nonce
 
-CASES = []
 ID = {"request_id": "once"}
 
 
-def case(function):
-    CASES.append(function)
-    return function
+@pytest.fixture
+def t(request, server, options):
+    if options.against_itself:
+        pytest.skip("Temporal applies many of these retries a second time")
+    return Case(request.node.name, server.connect(), new_nonce(), options.timeout_scale)
 
 
 def check(t, call, state, *others):
@@ -70,38 +74,32 @@ def next_run(t):
     t.step(continue_as_new(t))
 
 
-@case
-def start_workflow_execution(t):
+def test_start_workflow_execution(t):
     check(t, lambda: t.start(**ID), workflow, next_run, terminate, begin)
 
 
-@case
-def start_that_attaches(t):
+def test_start_that_attaches(t):
     begin(t)
     policy = "WORKFLOW_ID_CONFLICT_POLICY_USE_EXISTING"
     fields = {"workflow_id_conflict_policy": policy, "on_conflict_options": {"attach_request_id": True}}
     check(t, lambda: t.start(**fields, **ID), workflow, terminate, begin)
 
 
-@case
-def signal_with_start_workflow_execution(t):
+def test_signal_with_start_workflow_execution(t):
     check(t, lambda: t.signal_with_start(**ID), workflow, terminate, begin)
 
 
-@case
-def signal_workflow_execution(t):
+def test_signal_workflow_execution(t):
     begin(t)
     check(t, lambda: t.signal(**ID), workflow, terminate, begin, next_run)
 
 
-@case
-def request_cancel_workflow_execution(t):
+def test_request_cancel_workflow_execution(t):
     begin(t)
     check(t, lambda: t.cancel(**ID), workflow, terminate, begin)
 
 
-@case
-def reset_workflow_execution(t):
+def test_reset_workflow_execution(t):
     def reset(request_id, run_id=""):
         fields = {"workflow_execution": {"workflow_id": t.id, "run_id": run_id}, "workflow_task_finish_event_id": 4}
         return t.call("ResetWorkflowExecution", request_id=request_id, **fields)
@@ -125,15 +123,13 @@ def served_once(t, send):
     return call
 
 
-@case
-def update_workflow_execution(t):
+def test_update_workflow_execution(t):
     begin(t)
     request = {"meta": {"update_id": "u"}, "input": {"name": "change"}, **ID}
     check(t, served_once(t, lambda: t.update(request=request)), workflow, next_run, terminate, begin)
 
 
-@case
-def execute_multi_operation(t):
+def test_execute_multi_operation(t):
     fields = {"workflow_id_conflict_policy": "WORKFLOW_ID_CONFLICT_POLICY_USE_EXISTING", **ID}
     check(t, served_once(t, lambda: t.update_with_start(**fields)), workflow, next_run, terminate, begin)
 
@@ -146,14 +142,12 @@ def unpause(t, **fields):
     return t.call("UnpauseWorkflowExecution", workflow_id=t.id, **fields)
 
 
-@case
-def pause_workflow_execution(t):
+def test_pause_workflow_execution(t):
     begin(t)
     check(t, lambda: pause(t, **ID), workflow, unpause, pause, terminate, begin)
 
 
-@case
-def unpause_workflow_execution(t):
+def test_unpause_workflow_execution(t):
     begin(t)
     pause(t, **ID)
     check(t, lambda: unpause(t, **ID), workflow, pause, terminate, begin, pause)
@@ -162,8 +156,7 @@ def unpause_workflow_execution(t):
 # Activities, of workflows and standalone
 
 
-@case
-def pause_activity(t):
+def test_pause_activity(t):
     def command(method, **fields):
         return t.call(method, execution={"workflow_id": t.id}, id="a", **fields)
 
@@ -194,23 +187,19 @@ def check_command(t, command, opposite):
 PAUSE, UNPAUSE, RESET = ((f"{verb}ActivityExecution", {}) for verb in ("Pause", "Unpause", "Reset"))
 
 
-@case
-def pause_activity_execution(t):
+def test_pause_activity_execution(t):
     check_command(t, PAUSE, UNPAUSE)
 
 
-@case
-def unpause_activity_execution(t):
+def test_unpause_activity_execution(t):
     check_command(t, UNPAUSE, PAUSE)
 
 
-@case
-def reset_activity_execution(t):
+def test_reset_activity_execution(t):
     check_command(t, RESET, PAUSE)
 
 
-@case
-def update_activity_execution_options(t):
+def test_update_activity_execution_options(t):
     def timeout(value):
         options, mask = {"start_to_close_timeout": seconds(value)}, {"paths": ["start_to_close_timeout"]}
         return "UpdateActivityExecutionOptions", {"activity_options": options, "update_mask": mask}
@@ -218,27 +207,23 @@ def update_activity_execution_options(t):
     check_command(t, timeout(20), timeout(30))
 
 
-@case
-def one_request_id_for_two_activities(t):
+def test_one_request_id_for_two_activities(t):
     t.start()
     t.step(schedule_activity(t, "a"), schedule_activity(t, "b"))
     for name in "ab":
         check(t, lambda: t.call("PauseActivityExecution", workflow_id=t.id, activity_id=name, **ID), workflow)
 
 
-@case
-def start_activity_execution(t):
+def test_start_activity_execution(t):
     check(t, lambda: standalone.start(t, **ID), activity, standalone.terminate, standalone.start, standalone.terminate)
 
 
-@case
-def request_cancel_activity_execution(t):
+def test_request_cancel_activity_execution(t):
     standalone.start(t)
     check(t, lambda: standalone.cancel(t, **ID), activity, standalone.start)
 
 
-@case
-def terminate_activity_execution(t):
+def test_terminate_activity_execution(t):
     standalone.start(t)
     check(t, lambda: standalone.terminate(t, **ID), activity, standalone.start)
 
@@ -251,21 +236,18 @@ def operation(t):
     return info.run_id, info.status, info.HasField("cancellation_info")
 
 
-@case
-def start_nexus_operation_execution(t):
+def test_start_nexus_operation_execution(t):
     endpoint(t)
     check(t, lambda: operations.start(t, **ID), operation, operations.terminate, operations.start, operations.terminate)
 
 
-@case
-def request_cancel_nexus_operation_execution(t):
+def test_request_cancel_nexus_operation_execution(t):
     operations.begin(t)
     go_on(t, poll_nexus(t))
     check(t, lambda: operations.cancel(t, **ID), operation, operations.terminate, operations.start)
 
 
-@case
-def terminate_nexus_operation_execution(t):
+def test_terminate_nexus_operation_execution(t):
     operations.begin(t)
     check(t, lambda: operations.terminate(t, **ID), operation, operations.start)
 
@@ -283,19 +265,16 @@ def update(t, notes, **fields):
     return t.call("UpdateSchedule", schedule_id=t.id, schedule=changed, **fields)
 
 
-@case
-def create_schedule(t):
+def test_create_schedule(t):
     check(t, lambda: schedules.create(t, **ID), schedule, lambda _: update(t, "changed"), schedules.delete)
 
 
-@case
-def update_schedule(t):
+def test_update_schedule(t):
     token = schedules.create(t).conflict_token
     check(t, lambda: update(t, "first", conflict_token=token, **ID), schedule, lambda _: update(t, "second"))
 
 
-@case
-def rejected_call_is_not_remembered(t):
+def test_rejected_call_is_not_remembered(t):
     stale = schedules.create(t).conflict_token
     update(t, "first")
     assert update(t, "second", conflict_token=stale, **ID) is None
@@ -306,8 +285,7 @@ def rejected_call_is_not_remembered(t):
     check(t, lambda: unpause(t, **ID), workflow)
 
 
-@case
-def patch_schedule(t):
+def test_patch_schedule(t):
     schedules.create(t)
     check(t, lambda: schedules.patch(t, pause="stop", **ID), schedule, lambda _: schedules.patch(t, unpause="go"))
 
@@ -323,12 +301,10 @@ def create_version(t, build_id="other", **fields):
     return t.call("CreateWorkerDeploymentVersion", deployment_version=deployments.version(t, build_id), **fields)
 
 
-@case
-def create_worker_deployment(t):
+def test_create_worker_deployment(t):
     check(t, lambda: create_deployment(t, **ID), deployments.described, create_version)
 
 
-@case
-def create_worker_deployment_version(t):
+def test_create_worker_deployment_version(t):
     create_deployment(t)
     check(t, lambda: create_version(t, "1", **ID), deployments.described, create_version)

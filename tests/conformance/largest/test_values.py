@@ -2,13 +2,16 @@
 
 import concurrent.futures
 import contextlib
+import functools
 import os
 import queue
 import re
 import sys
-import time
 
-from harness.report import Result, selected
+import pytest
+from harness.parallel import cancelling, selected
+from harness.plugin import OPTIONS
+from harness.report import show
 from security.issuer import Issuer
 
 from . import values
@@ -16,6 +19,7 @@ from .cases import CASES
 from .node import Node
 from .trial import SlowRestart, Trial
 
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="it measures its nodes through /proc")
 NODES_MAX = 8
 RESTART_ATTEMPTS = 3
 # One field for each place in which a node keeps what a tenant sends.
@@ -39,50 +43,75 @@ SAMPLE = {
 }
 
 
-def run(options, report):
-    if not options.starts_everlog or sys.platform != "linux":
-        return report.skip("largest/*", "this part starts its own Everlog nodes: use --everlog, on Linux")
-    if options.only and "largest" not in options.named_parts:
+def pytest_generate_tests(metafunc):
+    if "field" not in metafunc.fixturenames:
         return
-    is_whole = "largest" in options.named_parts
-    count, idle = min(len(os.sched_getaffinity(0)), options.jobs, NODES_MAX), queue.SimpleQueue()
-    # A node exits with the thread that has started it, so the threads outlive the nodes.
-    with concurrent.futures.ThreadPoolExecutor(count) as threads, Issuer() as issuer, contextlib.ExitStack() as stack:
-        nodes = [stack.enter_context(Node(options.everlog, issuer)) for _ in range(count)]
+
+    options = metafunc.config.stash[OPTIONS]
+    is_named = any("largest" in argument for argument in options.file_or_dir)
+    names = sorted(SAMPLE)
+    if is_named and options.starts_everlog and sys.platform == "linux":
+        fields, _complaints = plan(options.everlog)
+        names = list(fields)
+    metafunc.parametrize("field", names[options.partition])
+
+
+@pytest.fixture(scope="module")
+def trials(request, everlog, options):
+    fields, _complaints = plan(everlog)
+    count = min(len(os.sched_getaffinity(0)), options.jobs, NODES_MAX)
+    idle = queue.SimpleQueue()
+
+    def run(field):
+        node = idle.get()
+        try:
+            return try_field(node, *fields[field])
+        except Exception as error:
+            node.is_used = True
+            raise AssertionError(f"{error!r}\n{node.tails()}") from error
+        finally:
+            idle.put(node)
+
+    with Issuer() as issuer, contextlib.ExitStack() as stack:
+        nodes = [stack.enter_context(Node(everlog, issuer)) for _ in range(count)]
+        # A node exits with the thread that has started it, so the same threads calibrate the nodes and use them.
+        threads = stack.enter_context(cancelling(concurrent.futures.ThreadPoolExecutor(count)))
         list(threads.map(Node.calibrate, nodes))
         for node in nodes:
             idle.put(node)
+        yield {field: threads.submit(run, field) for field in selected(request, "field")}
 
-        def check(field):
-            node, begun, complaint, outcome = idle.get(), time.monotonic(), "", ""
+
+def test_every_method_has_a_valid_request(everlog):
+    fields, complaints = plan(everlog)
+    assert not complaints, "\n".join(complaints)
+    assert SAMPLE <= fields.keys()
+
+
+def test_field(field, trials, options):
+    outcome = trials[field].result()
+    if options.show:
+        show(outcome)
+
+
+@functools.cache
+def plan(everlog):
+    """The arguments of each field's trial, and a complaint for each method that has no case whose request succeeds."""
+    fields = {}
+    seen = set()
+    with Issuer() as issuer, Node(everlog, issuer) as node:
+        node.replace()
+        complaints = [f"{it} has no case" for it in node.methods if it not in CASES]
+        for name, case in CASES.items():
             try:
-                outcome = try_field(node, *fields[field])
+                request = Trial(node, case).valid_request()
+                for path, field in paths(case, request):
+                    is_repetition = field in seen and "." in path
+                    fields[f"{name}/{path}"] = case, path, request, values.sizes(request, path, is_repetition)
+                    seen.add(field)
             except Exception as error:
-                complaint, node.is_used = f"{error!r}\n{node.tails()}", True
-            idle.put(node)
-            report.add(Result(f"largest/{field}", time.monotonic() - begun, complaint, outcome * options.show))
-
-        fields = plan(nodes[0], report)
-        chosen = [it for it in fields if (is_whole or it in SAMPLE) and selected(f"largest/{it}", options)]
-        list(threads.map(check, chosen[options.partition]))
-
-
-def plan(node, report):
-    """Checks that every method has a case whose request succeeds. Returns the arguments of each trial."""
-    begun, fields, seen = time.monotonic(), {}, set()
-    complaints = [f"{it} has no case" for it in node.methods if it not in CASES]
-    for name, case in CASES.items():
-        try:
-            request = Trial(node, case).valid_request()
-            for path, field in paths(case, request):
-                is_repetition = field in seen and "." in path
-                fields[f"{name}/{path}"] = case, path, request, values.sizes(request, path, is_repetition)
-                seen.add(field)
-        except Exception as error:
-            complaints.append(f"{name}: {error!r}")
-    complaints += [f"the sample has the unknown field {it}" for it in SAMPLE - set(fields)]
-    report.add(Result("largest/every_method_has_a_valid_request", time.monotonic() - begun, "\n".join(complaints)))
-    return fields
+                complaints.append(f"{name}: {error!r}")
+    return fields, complaints
 
 
 def paths(case, request):

@@ -7,12 +7,12 @@ import json
 import logging
 import re
 import time
-import traceback
 import uuid
 
+import pytest
 from harness import servers
 from harness.cluster import WAIT_SECONDS_MAX, Cluster
-from harness.report import Result, selected
+from harness.report import show
 from temporalio.api.enums.v1 import PendingActivityState
 from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
 from temporalio.client import Client, WorkflowHistory, WorkflowUpdateStage
@@ -20,27 +20,23 @@ from temporalio.worker import Replayer, Worker
 
 from .workflows import Activities, Mover
 
-NAME = "migration/from_temporal"
 KINDS = ("signal", "timer", "parent", "retry", "held", "update", "chain", "unbegun", "reset")
 AT_A_TIME = 16
 
 
-def run(options, report):
-    if not selected(NAME, options):
-        return
-    if not options.starts_everlog:
-        return report.skip(NAME, "this part starts its own Everlog nodes: use --everlog")
+@pytest.fixture
+def cluster(everlog):
+    with Cluster(everlog) as cluster:
+        cluster.bootstrap()
+        yield cluster
+
+
+def test_from_temporal(cluster, options):
     # Some activities fail on purpose.
     logging.getLogger("temporalio.activity").setLevel(logging.ERROR)
-    begun, complaint, shown = time.monotonic(), "", ""
-    with servers.reference(options) as temporal, Cluster(options.everlog) as cluster:
-        try:
-            cluster.bootstrap()
-            move = Move(cluster, temporal.addresses[0], options.workflows)
-            shown = asyncio.run(asyncio.wait_for(move.run(), 2 * WAIT_SECONDS_MAX + options.workflows))
-        except Exception as error:
-            complaint = f"{error!r}\n{traceback.format_exc()}{cluster.tails()}"
-    report.add(Result(NAME, time.monotonic() - begun, complaint, shown))
+    with servers.reference(options) as temporal:
+        move = Move(cluster, temporal.addresses[0], options.workflows)
+        show(asyncio.run(asyncio.wait_for(move.run(), 2 * WAIT_SECONDS_MAX + options.workflows)))
 
 
 def outcomes(summary):

@@ -12,16 +12,11 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from temporalio.api.nexus.v1 import PropagatedSerializationContext
 from temporalio.api.update.v1 import Request
 
-CASES = {}
 CONTEXT = PropagatedSerializationContext(endpoint="the-endpoint", service="the-service", operation="the-operation")
 ENCODED = CONTEXT.SerializeToString()
 WITH_CONTEXT = {"propagated_nexus_serialization_context": CONTEXT}
 TOO_LONG = {"propagated_nexus_serialization_context": {"service": "s" * 1001}}
 LONG = {"start_to_close_timeout": seconds(600)}
-
-
-def case(function):
-    CASES[f"newer/{function.__name__}"] = function
 
 
 def has_context(message):
@@ -44,8 +39,7 @@ def update_with_context(t, update_id):
     return pending
 
 
-@case
-def context_of_a_workflow(t):
+def test_context_of_a_workflow(t):
     """A retry, a successor and a reset keep the context. A child and a new chain do not get it."""
     assert rejected(t, t.start(**TOO_LONG), "InvalidArgument")
     t.start(retry_policy={"maximum_attempts": 2}, **WITH_CONTEXT)
@@ -61,8 +55,7 @@ def context_of_a_workflow(t):
     assert not has_context(t.history())
 
 
-@case
-def context_of_an_update(t):
+def test_context_of_an_update(t):
     """Every response about an update has the context of its first request."""
     t.start()
     t.step()
@@ -77,8 +70,7 @@ def context_of_an_update(t):
     assert has_context(t.poll_update().join())
 
 
-@case
-def context_of_standalone_executions(t):
+def test_context_of_standalone_executions(t):
     """An activity has the context of its start, and an operation that of its target."""
     assert rejected(t, standalone.start(t, **TOO_LONG), "InvalidArgument")
     standalone.start(t, **LONG, **WITH_CONTEXT)
@@ -91,8 +83,7 @@ def context_of_standalone_executions(t):
     assert (context.endpoint, context.service, context.operation) == (nexus.endpoint_name(t), "service", "work")
 
 
-@case
-def imported(t):
+def test_imported(t):
     """An imported run has its context and the totals of its external payloads."""
     t.start(input=external(1, 2), **WITH_CONTEXT)
     t.cluster.everlog("export", "files", "--address", t.cluster.nodes[0].api, "--workflow-id", t.id)
@@ -104,8 +95,7 @@ def imported(t):
     assert has_context(described) and (info.external_payload_count, info.external_payload_size_bytes) == (2, 3)
 
 
-@case
-def worker_commands_survive_a_restart(t):
+def test_worker_commands_survive_a_restart(t):
     """The next leader sends the pending commands of a closed run and of a standalone activity."""
     tasks = running(t, a="one")
     standalone.start(t, **LONG)
@@ -116,8 +106,7 @@ def worker_commands_survive_a_restart(t):
     assert [receive(t, worker, tasks) for worker in ("one", "two")] == [["a"], [t.id]]
 
 
-@case
-def deleted_after_its_worker_commands(t):
+def test_deleted_after_its_worker_commands(t):
     """A deleted workflow cancels its activities, and is removed once the worker has responded."""
     tasks = running(t, a="one")
     t.call("DeleteWorkflowExecution", workflow_execution={"workflow_id": t.id})
@@ -125,8 +114,7 @@ def deleted_after_its_worker_commands(t):
     t.until(lambda: rejected(t, t.describe(), "NotFound"), "the deletion")
 
 
-@case
-def pages_across_a_restart(t):
+def test_pages_across_a_restart(t):
     """Pages are lost with their task. The largest completion is then committed, through all nodes, and only once."""
     marker, pages = record_marker(details={"large": payloads("x" * 2_000_000)}), 10
     t.start(workflow_task_timeout=LONG_TASK_TIMEOUT)
@@ -140,8 +128,7 @@ def pages_across_a_restart(t):
     assert len(t.events()) == 4 + 2 * (pages + 1)
 
 
-@case
-def schedules_counted_in_groups(t):
+def test_schedules_counted_in_groups(t):
     """Schedules are grouped by a search attribute, which Temporal rejects."""
     add_attribute(t)
     schedules.create(t, search_attributes=colour("red"))
@@ -149,15 +136,13 @@ def schedules_counted_in_groups(t):
     assert [(it.group_values[0].data, it.count) for it in groups] == [(b'"red"', 1)], groups
 
 
-@case
-def nexus_batches_are_advertised(t):
+def test_nexus_batches_are_advertised(t):
     """The pinned SDK does not know the capability, so it is found by its field number."""
     capabilities = t.quiet("DescribeNamespace").namespace_info.capabilities
     assert 18 in [field.field_number for field in UnknownFieldSet(capabilities)]
 
 
-@case
-def deadline_of_a_delayed_activity(t):
+def test_deadline_of_a_delayed_activity(t):
     """SDKs compute it from the task, and must get the server's."""
     standalone.start(t, start_delay=seconds(0.2), schedule_to_close_timeout=seconds(600))
     task = t.poll_activity()

@@ -4,9 +4,3 @@ import pathlib
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 ALERTS = ROOT / "docs/alerts.yml"
-CASES = {}
-
-
-def case(function):
-    CASES[f"{function.__module__.replace('.', '/')}/{function.__name__}"] = function
-    return function

@@ -8,8 +8,6 @@ import boto3
 from harness import wire
 from harness.cluster import Node, free_address, until
 
-from . import case
-
 BUCKET = "backups"
 TARGET = f"s3://{BUCKET}/of/ours"
 
@@ -51,8 +49,7 @@ def restore(t, names):
     node.start_workflow("afterwards")
 
 
-@case
-def manually(t):
+def test_manually(t):
     s3 = object_store(t)
     s3.create_bucket(Bucket=BUCKET)
     node, names = t.bootstrap()[0], [f"large-{number}" for number in range(10)]
@@ -76,8 +73,7 @@ def manually(t):
     assert "builds on" in t.everlog("backup", "verify", TARGET, code=1)
 
 
-@case
-def on_a_schedule(t):
+def test_on_a_schedule(t):
     """Backups fail until the bucket exists. Then old ones are deleted as new ones are made."""
     s3, seen = object_store(t), set()
     t.bootstrap(f"backup.target={TARGET}", "backup.every_seconds=2", "backup.keep=2", "backup.increments_max=1")

@@ -8,11 +8,11 @@ import shutil
 import subprocess
 import urllib.parse
 
+import pytest
 from harness import wire
 from harness.cluster import free_address, until
-from harness.report import Skipped
 
-from . import ALERTS, ROOT, case
+from . import ALERTS, ROOT
 
 DISK_BYTES = 200 << 20
 
@@ -57,8 +57,7 @@ class Prometheus:
         until(alerts, expected, "alerts")
 
 
-@case
-def nodes_die(t):
+def test_nodes_die(t):
     watch, (_, two, three) = Prometheus(t), t.nodes
     three.kill()
     watch.until_alerts("NodeDown", "UnderReplicated")
@@ -69,8 +68,7 @@ def nodes_die(t):
     watch.until_alerts()
 
 
-@case
-def a_disk_is_lost_while_a_node_is_down(t):
+def test_a_disk_is_lost_while_a_node_is_down(t):
     watch, (_, two, three) = Prometheus(t), t.nodes
     three.kill()
     two.kill()
@@ -82,8 +80,7 @@ def a_disk_is_lost_while_a_node_is_down(t):
     watch.until_alerts()
 
 
-@case
-def a_node_is_drained(t):
+def test_a_node_is_drained(t):
     watch = Prometheus(t)
     t.everlog("cluster", "drain", "2")
     watch.until_alerts("NodeOutOfService")
@@ -91,8 +88,7 @@ def a_node_is_drained(t):
     watch.until_alerts()
 
 
-@case
-def a_queue_has_no_workers(t):
+def test_a_queue_has_no_workers(t):
     watch, node = Prometheus(t), t.nodes[0]
     node.start_workflow("waits", "pay-ments")
     watch.until_alerts("QueueWithoutWorkers")
@@ -101,8 +97,7 @@ def a_queue_has_no_workers(t):
     watch.until_alerts()
 
 
-@case
-def a_clock_is_wrong(t):
+def test_a_clock_is_wrong(t):
     t.run("cc", "-shared", "-fPIC", "-o", "machine.so", ROOT / "tests/cluster/src/cluster/machine.c", "-ldl")
     t.nodes[0].env = {"LD_PRELOAD": t.directory / "machine.so", "EVERLOG_TEST_MACHINE": t.directory}
     watch, clock = Prometheus(t), t.directory / "clock"
@@ -112,11 +107,10 @@ def a_clock_is_wrong(t):
     watch.until_alerts()
 
 
-@case
-def disks_fill(t):
+def test_disks_fill(t):
     """All nodes share a small tmpfs, mounted in a private mount namespace."""
     if subprocess.run(["unshare", "--map-root-user", "--mount", "true"], capture_output=True).returncode:
-        raise Skipped("this machine does not allow user namespaces")
+        pytest.skip("this machine does not allow user namespaces")
     mount = f"mkdir disk && mount -t tmpfs -o size={DISK_BYTES} everlog-test disk && exec sleep infinity"
     holder = t.spawn("disk", "unshare", "--map-root-user", "--mount", "sh", "-c", mount)
     disk = pathlib.Path(f"/proc/{holder.pid}/root{t.directory}/disk")
@@ -132,8 +126,7 @@ def disks_fill(t):
     watch.until_alerts()
 
 
-@case
-def the_dashboard_has_its_metrics(t):
+def test_the_dashboard_has_its_metrics(t):
     """Every dashboard query returns data, with the labels that its legend uses."""
     watch, node = Prometheus(t, "backup.target=backups"), t.nodes[0]
     panels = json.loads((ROOT / "docs/dashboard.json").read_text())["panels"]

@@ -3,7 +3,7 @@
 import json
 import re
 
-from . import ALERTS, case
+from . import ALERTS
 
 CHECKS = ("started", "bootstrapped", "namespaces", "applied", "leaders", "recovered", "member", "joined", "disk")
 BACKUP = "backup_last_success_timestamp_seconds"
@@ -88,7 +88,7 @@ def series(node, metrics):
         yield {"series": f'{name}{{job="everlog",instance="{node}",{label}}}', "values": f"{values}x420"}
 
 
-def test(alert, fault):
+def rule_test(alert, fault):
     first = HEALTHY | {BACKUP: "0+60"} | fault
     fired = {
         "expr": 'group by (alertname) (count_over_time(ALERTS{alertstate="firing"}[1d]))',
@@ -99,10 +99,9 @@ def test(alert, fault):
     return {"name": str(fault), "interval": "1m", "input_series": metrics, "promql_expr_test": [fired]}
 
 
-@case
-def each_alert_fires_alone(t):
+def test_each_alert_fires_alone(t):
     untried = set(re.findall(r"alert: Everlog(\w+)", ALERTS.read_text())) - {alert for alert, _ in FAULTS}
     assert not untried, f"there is no case for {untried}"
-    tests = {"rule_files": [str(ALERTS)], "tests": [test(*it) for it in FAULTS]}
+    tests = {"rule_files": [str(ALERTS)], "tests": [rule_test(*it) for it in FAULTS]}
     (t.directory / "tests.yml").write_text(json.dumps(tests))
     t.run("promtool", "test", "rules", "tests.yml")

@@ -11,8 +11,6 @@ from harness.cluster import WAIT_SECONDS_MAX, free_address, until
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2 as messages
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2_grpc as service
 
-from . import case
-
 CALL = "temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution"
 
 
@@ -61,8 +59,7 @@ def follow_a_start(t, collector):
             assert (sender == str(node.id)) == ((span.trace_id, span.parent_span_id) in callers), span
 
 
-@case
-def over_http(t):
+def test_over_http(t):
     collector = Collector()
 
     class Handler(http.server.BaseHTTPRequestHandler):
@@ -80,8 +77,7 @@ def over_http(t):
     follow_a_start(t, collector)
 
 
-@case
-def over_grpc(t):
+def test_over_grpc(t):
     collector, server = Collector(), grpc.server(concurrent.futures.ThreadPoolExecutor(1))
     service.add_TraceServiceServicer_to_server(collector, server)
     t.env |= exporting("grpc", f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}")
@@ -90,8 +86,7 @@ def over_grpc(t):
     follow_a_start(t, collector)
 
 
-@case
-def a_dead_collector_harms_nothing(t):
+def test_a_dead_collector_harms_nothing(t):
     """One collector is unreachable, and one never responds. Calls succeed, and the nodes shut down cleanly."""
     silent = "%s:%d" % t.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()
     ways = ("http/protobuf", free_address()), ("http/protobuf", silent), ("grpc", silent)

@@ -9,12 +9,10 @@ import contextlib
 import json
 import os
 import subprocess
-import time
 import traceback
 from datetime import timedelta
 
-from harness.report import Result
-from harness.servers import die_with_parent
+from harness.cluster import die_with_parent
 from temporalio.api.workflowservice import v1 as api
 from temporalio.client import Client
 from temporalio.common import PinnedVersioningOverride, WorkerDeploymentVersion
@@ -36,14 +34,13 @@ BROKEN_AT = {"renamed": 1, "removed": 1, "paused": 0, "long": 1}
 COMMANDS = ("activity_task_scheduled", "timer_started", "marker_recorded")
 
 
-def check(name, limit, *arguments) -> Result:
-    begun, complaint = time.monotonic(), ""
+def check(limit, *arguments):
     with contextlib.ExitStack() as workers:
         try:
             asyncio.run(asyncio.wait_for(Rollout(workers, *arguments).run(), limit))
         except Exception:
-            complaint = traceback.format_exc()
-    return Result(name, time.monotonic() - begun, complaint)
+            # The SDK's errors cannot be unpickled by the parent process.
+            raise AssertionError(traceback.format_exc()) from None
 
 
 async def until(condition):
@@ -135,7 +132,7 @@ class Rollout:
         await self.check_changed_build(*unversioned, "--all")
 
     async def replay_files(self):
-        """`everlog replay` with an open and a closed history, for an SDK that `runner.py` does not cover."""
+        """`everlog replay` with an open and a closed history, for an SDK that `record.py` does not cover."""
         files = {name: self.directory / f"{name}.history" for name in ("same", "renamed", "long")}
         for name, file in files.items():
             file.write_text((await self.handle(name).fetch_history()).to_json())

@@ -1,4 +1,4 @@
-"""The official Python SDK's side of the cross-replay; `runner.py` has the command line."""
+"""The official Python SDK's side of the cross-replay; `test_replay.py` has the command line."""
 
 import asyncio
 import dataclasses

@@ -1,6 +1,8 @@
-"""The runner's interface to an SDK: processes that run cases and report each with a line of JSON."""
+"""The interface to an SDK: processes that run cases and report each with a line of JSON."""
 
 import dataclasses
+import json
+import os
 
 # The suffix of a case that runs without the SDK's workflow cache.
 WITHOUT_CACHE = " without cache"
@@ -14,4 +16,13 @@ class Batch:
     # Called with the addresses of the nodes and a nonce that makes the ids of this run unique.
     command: object
     seconds: float
-    env: dict | None = None
+    env: dict = dataclasses.field(default_factory=os.environ.copy)
+
+
+def parsed(line):
+    """The result of a case, if the line is one."""
+    try:
+        value = json.loads(line)
+    except ValueError:
+        return None
+    return value if isinstance(value, dict) and "case" in value else None

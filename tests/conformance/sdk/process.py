@@ -14,7 +14,7 @@ import sys
 import time
 import traceback
 
-from harness.servers import die_with_parent
+from harness.cluster import die_with_parent
 from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, TelemetryFilter
 
 from . import case as cases

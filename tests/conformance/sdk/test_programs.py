@@ -4,71 +4,91 @@ As in `harness/comparison.py`, a case that fails while the machine stalls is voi
 """
 
 import concurrent.futures
-import json
-import os
 import secrets
 import subprocess
 import threading
 import time
 
-from harness import node, servers, stalls
-from harness.report import Result, selected
+import pytest
+from harness import servers, stalls
+from harness.cluster import die_with_parent
+from harness.parallel import Results, cancelling, selected
+from harness.plugin import OPTIONS
+from harness.report import Result, show_void
 
-from . import go, java, python, rust, topics, typescript
+from . import go, java, python, rust, typescript
+from .batch import parsed
 
 # Each batch is a process that loads an SDK: more at a time only slows all of them down.
 JOBS_MAX = {python: 6, typescript: 3, rust: 4, go: 4, java: 2}
-# The SDKs that are skipped on a machine without their toolchain.
-MISSING = {typescript: node.missing, go: go.missing, java: java.missing}
 LINES_SHOWN_MAX = 20
 
 
-def run(options, report):
-    def is_chosen(name):
-        return selected(name, options)
+class Programs:
+    """Collecting an SDK's cases builds its programs. Each SDK has a class, so that a node id can collect it alone."""
 
-    if not options.only:
-        for result in topics.check():
-            report.add(result)
-    if not options.starts_everlog:
-        report.skip("sdk/testing", "the SDKs' test environments need an Everlog binary: use --everlog")
-    for language in JOBS_MAX:
-        if language in MISSING and (reason := MISSING[language]()):
-            report.skip(f"{language.DIRECTORY.name}/*", reason)
-        # Collecting the batches installs, bundles and compiles, so it is done before the server starts.
-        elif batches := list(language.batches(is_chosen)):
-            with servers.under_test(options) as server, stalls.Monitor("sdk") as monitor:
-                run_language(language, batches, server, monitor, options, report)
-        elif not options.only:
-            report.add(Result(language.__name__, 0.0, "the SDK's programs list no cases"))
+    def test_program(self, name, results):
+        results.check(name)
 
 
-def run_language(language, batches, server, monitor, options, report):
+class TestPython(Programs):
+    language = python
+
+
+class TestTypeScript(Programs):
+    language = typescript
+
+
+class TestRust(Programs):
+    language = rust
+
+
+class TestGo(Programs):
+    language = go
+
+
+class TestJava(Programs):
+    language = java
+
+
+def pytest_generate_tests(metafunc):
+    language = metafunc.cls.language
+    if hasattr(language, "missing") and (reason := language.missing()):
+        metafunc.parametrize("name", [pytest.param("all", marks=pytest.mark.skip(reason))])
+        return
+
+    names = [name for batch in language.batches(lambda _name: True) for name in batch.names]
+    if language is python and not metafunc.config.stash[OPTIONS].starts_everlog:
+        skip = pytest.mark.skip("the SDKs' test environments need an Everlog binary: use --everlog")
+        names.append(pytest.param("sdk/testing", marks=skip))
+    metafunc.parametrize("name", names)
+
+
+@pytest.fixture(scope="class")
+def results(request, options):
+    with Results(run_language(request.cls.language, set(selected(request, "name")), options)) as results:
+        yield results
+
+
+def run_language(language, waiting, options):
+    """Yields the result of each case in `waiting`."""
     jobs = min(options.jobs, JOBS_MAX[language])
-    for attempts_left in reversed(range(stalls.ATTEMPTS_MAX)):
-        nonce, void = secrets.token_hex(3), set()
-
-        def conclude(result):
-            end = time.monotonic()
-            if result.complaint and attempts_left and (stall := monitor.stall(end - result.seconds, end)):
-                report.void(result, stall)
-                void.add(result.name)
-            else:
-                report.add(result)
-
-        executor = concurrent.futures.ThreadPoolExecutor(jobs)
-        try:
-            futures = [
-                executor.submit(run_batch, batch, rotated(server.addresses, number), nonce, options, conclude)
-                for number, batch in enumerate(batches)
-            ]
-            for future in futures:
-                future.result()
-        finally:
-            executor.shutdown(cancel_futures=True)
-        if not void:
-            return
-        batches, jobs = list(language.batches(void.__contains__)), 1
+    with servers.under_test(options) as server, stalls.Monitor("sdk") as monitor:
+        for attempts_left in reversed(range(stalls.ATTEMPTS_MAX)):
+            nonce = secrets.token_hex(3)
+            batches = list(language.batches(waiting.__contains__))
+            with cancelling(concurrent.futures.ThreadPoolExecutor(jobs)) as threads:
+                futures = [
+                    threads.submit(run_batch, batch, rotated(server.addresses, number), nonce, options)
+                    for number, batch in enumerate(batches)
+                ]
+                for result, start, end in (attempt for future in futures for attempt in future.result()):
+                    if result.complaint and attempts_left and (stall := monitor.stall(start, end)):
+                        show_void(result, stall)
+                    else:
+                        waiting.remove(result.name)
+                        yield result
+            jobs = 1
 
 
 def rotated(addresses, number):
@@ -77,8 +97,8 @@ def rotated(addresses, number):
     return [*addresses[first:], *addresses[:first]]
 
 
-def run_batch(batch, addresses, nonce, options, conclude):
-    """Calls `conclude` for each case as the process reports it, and at the end for those that it did not report."""
+def run_batch(batch, addresses, nonce, options):
+    """The result of each case, with the times of its start and its end."""
     start = time.monotonic()
     limit = batch.seconds * options.timeout_scale
     process = subprocess.Popen(
@@ -87,30 +107,26 @@ def run_batch(batch, addresses, nonce, options, conclude):
         stderr=subprocess.STDOUT,
         text=True,
         errors="replace",
-        env=dict(batch.env or os.environ, CONFORMANCE_TIMEOUT_SCALE=str(options.timeout_scale)),
-        preexec_fn=servers.die_with_parent,
+        env=dict(batch.env, CONFORMANCE_TIMEOUT_SCALE=str(options.timeout_scale)),
+        preexec_fn=die_with_parent,
     )
     timeout = threading.Timer(limit, process.kill)
     timeout.start()
-    waiting, output = set(batch.names), []
+
+    waiting = set(batch.names)
+    attempts = []
+    output = []
     for line in process.stdout:
         record = parsed(line)
         if record and record["case"] in waiting:
             waiting.remove(record["case"])
-            conclude(Result(record["case"], record["seconds"], record["complaint"]))
+            end = time.monotonic()
+            attempts.append((Result(record["case"], record["complaint"]), end - record["seconds"], end))
         else:
             output.append(line.rstrip())
+
     code = process.wait()
     reason = f"not reported, exit code {code}" if timeout.is_alive() else f"timed out after {limit:g} s"
     timeout.cancel()
-    for name in sorted(waiting):
-        conclude(Result(name, time.monotonic() - start, "\n".join([reason, *output[-LINES_SHOWN_MAX:]])))
-
-
-def parsed(line):
-    """The result of a case, if the line is one."""
-    try:
-        value = json.loads(line)
-    except ValueError:
-        return None
-    return value if isinstance(value, dict) and "case" in value else None
+    complaint = "\n".join([reason, *output[-LINES_SHOWN_MAX:]])
+    return attempts + [(Result(name, complaint), start, time.monotonic()) for name in sorted(waiting)]

@@ -3,7 +3,7 @@
 import pathlib
 import re
 
-from harness.report import Result
+import pytest
 
 DIRECTORY = pathlib.Path(__file__).parent
 LIST = DIRECTORY / "topics.txt"
@@ -16,25 +16,19 @@ PROGRAMS = {
 }
 
 
-def check():
-    """A case for each language: it must have a program for each topic, and none for an unlisted topic."""
+@pytest.mark.parametrize("language", PROGRAMS)
+def test_every_topic_has_a_program(language):
     topics, exceptions = read()
-    for language, (directory, suffix) in PROGRAMS.items():
-        there = {snake_case(file.stem) for file in (DIRECTORY / directory).glob(f"*{suffix}")} - {"__init__"}
-        excused = exceptions.get(language, set())
-        complaints = [f"no program: {name}" for name in sorted(topics - there - excused)]
-        complaints += [f"has a program now, remove its exception: {name}" for name in sorted(there & excused)]
-        complaints += [f"not in the list: {name}" for name in sorted((there | excused) - topics)]
-        yield Result(f"sdk/topics.{language}", 0.0, "\n".join(complaints))
+    directory, suffix = PROGRAMS[language]
+    there = {snake_case(file.stem) for file in (DIRECTORY / directory).glob(f"*{suffix}")} - {"__init__"}
+    excused = exceptions.get(language, set())
+
+    assert there | excused == topics
+    assert not there & excused, "these have a program now: remove their exceptions"
 
 
 def snake_case(name: str) -> str:
     return re.sub(r"\B(?=[A-Z])", "_", name).lower()
-
-
-def of(case: str) -> str:
-    """The topic in the name of a case, which is `SDK/TOPIC.CASE`."""
-    return case.partition("/")[2].partition(".")[0]
 
 
 def read():

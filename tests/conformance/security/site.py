@@ -17,6 +17,7 @@ from temporalio.api.errordetails.v1 import PermissionDeniedFailure
 from .issuer import Issuer
 
 DENIED = wire.Failure("PermissionDenied", "Request unauthorized.", [PermissionDeniedFailure()])
+AS_A_PAGE = {"x-everlog-action": "1", "cookie": "_csrf=same", "x-csrf-token": "same"}
 TLS = """
 [{port}.tls]
 {mode}

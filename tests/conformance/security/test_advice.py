@@ -1,8 +1,9 @@
 """The advice that commands give to an operator who has omitted a step."""
 
+import pytest
 from harness.cluster import until
 
-from . import case, cluster_case, equal
+from . import equal
 
 CREATE_KEY = ("key", "create", "ci", "--role", "default:read")
 
@@ -11,8 +12,8 @@ def until_advised(site, advice, *options):
     until(lambda: advice in site.run(site.binary, *CREATE_KEY, *options, code=1), True, f"the advice `{advice}`")
 
 
-@cluster_case
-def cluster_is_not_formed(site):
+@pytest.mark.own_cluster
+def test_cluster_is_not_formed(site):
     node = site.nodes[0]
     node.settings += ["node_id=1", f"peers=[{{id=1,peer='{node.peer}',api='{node.api}'}}]", "bootstrap_expect=0"]
     node.secure()
@@ -20,14 +21,12 @@ def cluster_is_not_formed(site):
     until_advised(site, "everlog cluster init")
 
 
-@case
-def certificate_is_not_an_operators(site):
+def test_certificate_is_not_an_operators(site):
     certificate, key, _ = site.files("write")
     until_advised(site, "everlog cert operator", "--tls-cert", certificate, "--tls-key", key)
 
 
-@case
-def ways_around_authentication(site):
+def test_ways_around_authentication(site):
     def validate(*options):
         return site.run(site.binary, "config", "validate", *options)
 

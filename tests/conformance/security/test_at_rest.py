@@ -3,9 +3,10 @@
 import base64
 import os
 
+import pytest
 from harness.cluster import WAIT_SECONDS_MAX, Node, until
 
-from . import cluster_case, equal
+from . import equal
 
 SECRET = "Zq7-confidential-Xw9"
 
@@ -26,8 +27,8 @@ def start_and_read(node):
     equal(history.events[0].workflow_execution_started_event_attributes.input.payloads[0].data, SECRET.encode())
 
 
-@cluster_case
-def encrypted_at_rest(site):
+@pytest.mark.own_cluster
+def test_encrypted_at_rest(site):
     def use(*keys):
         (site.directory / "keys.new").write_bytes(b"\n".join(keys))
         (site.directory / "keys.new").rename(site.directory / "keys")

@@ -4,10 +4,11 @@ import contextlib
 import json
 import socket
 
+import pytest
 from harness import wire
 from harness.cluster import WAIT_SECONDS_MAX
 
-from . import case, cluster_case, equal
+from . import equal
 from .load import Load
 from .site import DENIED
 
@@ -18,8 +19,8 @@ AUDIT_EVENT = b"".join(len(it).to_bytes(8, "little") + it.encode() for it in TEX
 FORGED = {"everlog-audit-bin": b"a\1" + AUDIT_EVENT + b"\0"}
 
 
-@cluster_case
-def audit_equals_history(site):
+@pytest.mark.own_cluster
+def test_audit_equals_history(site):
     nodes, names, answered = site.open(3), [f"order-{it}" for it in range(8)], []
     credentials = {
         "jwt:ann": {"token": site.token("default:write")},
@@ -65,15 +66,13 @@ def audit_equals_history(site):
             assert len(recorded) >= answered.count(name)
 
 
-@case
-def forged_header(site):
+def test_forged_header(site):
     for caller in (site.caller(), site.holder("default:read")):
         caller.headers |= FORGED
         equal(caller.code(SIGNAL), DENIED.code)
 
 
-@case
-def audit_of_rejections_and_operators(site):
+def test_audit_of_rejections_and_operators(site):
     site.holder("other:read", sub="eve").code(SIGNAL, namespace="other")
     site.until_recorded(principal="jwt:eve", operation=SIGNAL, namespace="other", outcome="denied: no such role")
     site.key("noted", "other:read")
@@ -85,8 +84,7 @@ def audit_of_rejections_and_operators(site):
     equal(site.audit("--since", "2200-01-01T00:00:00Z"), [])
 
 
-@case
-def audit_to_syslog(site):
+def test_audit_to_syslog(site):
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(WAIT_SECONDS_MAX)
         site.spawn("audit", site.binary, "audit", "--follow", "--syslog=%s:%d" % server.getsockname())
@@ -97,8 +95,7 @@ def audit_to_syslog(site):
     assert line.startswith("<110>1 ") and json.loads(line[line.index("{") :]) in site.audit(), line
 
 
-@case
-def record_of_a_batch(site):
+def test_record_of_a_batch(site):
     query = "WorkflowType = 'None'"
     batch = {"job_id": "j" * 1000, "visibility_query": query, "reason": "r", "termination_operation": {}}
     site.holder("default:write").call("StartBatchOperation", **batch)

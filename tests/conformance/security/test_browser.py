@@ -12,8 +12,8 @@ from harness import wire
 from harness.cluster import Node, free_address
 from harness.servers import temporal_cli
 
-from . import case, equal
-from .roles import AS_A_PAGE
+from . import equal
+from .site import AS_A_PAGE
 
 WORKFLOW = "/api/v1/namespaces/default/workflows/missing"
 # Serves a page of its own on the port of `--ui-port`.
@@ -37,8 +37,7 @@ def ui_port(site, *settings, **variables):
         node.kill()
 
 
-@case
-def pages_of_other_sites(site):
+def test_pages_of_other_sites(site):
     node, root = site.nodes[0], site.holder("temporal-system:admin")
     posts = [(port, f"{WORKFLOW}/signal/go") for port in (node.http, node.ui)]
     for address, path in (*posts, (node.http, "/nexus/callback"), (node.ui, "/everlog/resume/99")):
@@ -58,8 +57,7 @@ def pages_of_other_sites(site):
         equal(wire.over_http(node.metrics, "GET", "/metrics", headers={"host": host})[0], status, host)
 
 
-@case
-def response_headers(site):
+def test_response_headers(site):
     node, context = site.nodes[0], site.caller().context
     for address, path in ((node.http, WORKFLOW), *((node.ui, it) for it in ("/", "/everlog", "/render", "/auth/sso"))):
         with contextlib.closing(http.client.HTTPSConnection(address, context=context)) as connection:
@@ -70,8 +68,7 @@ def response_headers(site):
     assert "strict-transport-security" not in wire.over_http(node.metrics, "GET", "/livez")[1]
 
 
-@case
-def login_with_a_key(site):
+def test_login_with_a_key(site):
     def get(caller, path, headers=()):
         return json.loads(caller.https(site.nodes[0].ui, "GET", path, headers)[1])
 
@@ -89,8 +86,7 @@ def login_with_a_key(site):
         equal([session[it] for it in ("mayRead", "mayReadCluster", "mayOperate")], rights, who)
 
 
-@case
-def links_in_markdown(site):
+def test_links_in_markdown(site):
     def targets(text):
         page = site.caller().https(site.nodes[0].ui, "GET", f"/render?content={urllib.parse.quote(text)}")[1]
         return set(re.findall(r'(?:href|src)="([^"]+)"', page.decode()))
@@ -102,8 +98,7 @@ def links_in_markdown(site):
         equal(targets(forms.format(url)), {url})
 
 
-@case
-def ui_files_are_pinned(site):
+def test_ui_files_are_pinned(site):
     install, impostor = ("ui", "install", "--dir", "ui", "--temporal"), site.directory / "impostor"
     impostor.write_text(IMPOSTOR)
     impostor.chmod(0o755)
@@ -121,8 +116,7 @@ def ui_files_are_pinned(site):
         equal((status, b"everlog ui install" in text), (404, True), text)
 
 
-@case
-def ui_switches_take_effect(site):
+def test_ui_switches_take_effect(site):
     paths = (f"{WORKFLOW}/terminate", f"{WORKFLOW}/signal/go", "/everlog/resume/99", f"{WORKFLOW}/query/q")
     for name, key, disabled in (
         ("DISABLE_WRITE_ACTIONS", "DisableWriteActions", paths[:3]),
@@ -133,8 +127,7 @@ def ui_switches_take_effect(site):
             equal(tuple(path for path in paths if send("POST", path)[0] == 405), disabled, name)
 
 
-@case
-def ui_switches_stop_the_start(site):
+def test_ui_switches_stop_the_start(site):
     for name, value in (
         ("TEMPORAL_DISABLE_WRITE_ACTIONS", "ture"),
         ("TEMPORAL_AUTH_ENABLED", "1"),

@@ -8,7 +8,7 @@ import threading
 from harness.cluster import until
 from temporalio.api.enums.v1 import CallbackState
 
-from . import case, equal
+from . import equal
 
 
 class Receiver(http.server.BaseHTTPRequestHandler):
@@ -46,16 +46,14 @@ def end_with_callback(site, name, server):
     return lambda: caller.call("DescribeWorkflowExecution", execution=execution).callbacks[0]
 
 
-@case
-def callback_to_a_private_authority(site):
+def test_callback_to_a_private_authority(site):
     with receiver(site, "certs") as server:
         callback = end_with_callback(site, "callback-trusted", server)
         until(lambda: callback().state, CallbackState.CALLBACK_STATE_SUCCEEDED, "the callback")
     equal(server.posts, {("/done", "failed")})
 
 
-@case
-def no_callback_to_an_unknown_authority(site):
+def test_no_callback_to_an_unknown_authority(site):
     with receiver(site, "untrusted") as server:
         callback = end_with_callback(site, "callback-untrusted", server)
         until(lambda: "invalid peer certificate" in callback().last_attempt_failure.message, True, "the rejection")

@@ -6,13 +6,14 @@ import itertools
 import ssl
 import subprocess
 
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509 import DNSName, RFC822Name
 from cryptography.x509 import UniformResourceIdentifier as Uri
 
-from . import cluster_case, equal
+from . import equal
 
 PEM = serialization.Encoding.PEM
 AUTHORITY = x509.BasicConstraints(True, None)
@@ -55,8 +56,8 @@ def may_read(site, certificate, version=ssl.TLSVersion.TLSv1_3):
         return False
 
 
-@cluster_case
-def certificate_algorithms(site):
+@pytest.mark.own_cluster
+def test_certificate_algorithms(site):
     node, roots = site.nodes[0], {curve: Certificate(curve.name, None, AUTHORITY, curve=curve) for curve in CURVES}
     trust(site, *roots.values())
     site.open(1)
@@ -78,8 +79,8 @@ def certificate_algorithms(site):
         assert may_read(site, Certificate("read", root, curve=ec.SECP521R1), version), version
 
 
-@cluster_case
-def name_constraints(site):
+@pytest.mark.own_cluster
+def test_name_constraints(site):
     only_team = x509.NameConstraints([DNSName("team.example")], [DNSName("boss.team.example")])
     company, partner = Certificate("company", None, AUTHORITY), Certificate("partner", None, AUTHORITY, only_team)
     team = Certificate("team", company, AUTHORITY, only_team)

@@ -5,16 +5,16 @@ import datetime
 import json
 import pathlib
 
+import pytest
 from harness import node
 from harness.cluster import WAIT_SECONDS_MAX
-from harness.report import Skipped
 from harness.servers import temporal_cli
 from sdk import rust
 from temporalio import activity, workflow
 from temporalio.client import Client, TLSConfig
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
-from . import case, equal
+from . import equal
 from .site import DENIED
 
 HERE = pathlib.Path(__file__).resolve().parent
@@ -55,8 +55,7 @@ class Greeting:
         return self.name
 
 
-@case
-def python_sdk(site):
+def test_python_sdk(site):
     async def connect(kind, role):
         token, *files = credential(site, kind, role, "python")
         certificate, key, ca = (it and pathlib.Path(it).read_bytes() for it in files)
@@ -79,17 +78,15 @@ def python_sdk(site):
     equal(denied, [], "calls that the SDK makes implicitly")
 
 
-@case
-def typescript_sdk(site):
+def test_typescript_sdk(site):
     if reason := node.missing():
-        raise Skipped(reason)
+        pytest.skip(reason)
     site.env["NODE_PATH"] = node.ensure(HERE.parent / "sdk" / "typescript")["NODE_PATH"]
     pairs = [[credential(site, kind, role, "typescript") for role in ("write", "worker")] for kind in KINDS]
     site.run("node", HERE / "client.js", site.nodes[0].api, json.dumps(pairs))
 
 
-@case
-def rust_sdk(site):
+def test_rust_sdk(site):
     names = [f"CONFORMANCE_{it}" for it in ("TOKEN", "CERTIFICATE", "KEY", "AUTHORITY")]
     for kind in KINDS:
         given = [f"{name}={it}" for name, it in zip(names, credential(site, kind, "write", "rust")) if it]
@@ -97,8 +94,7 @@ def rust_sdk(site):
         equal(json.loads(said.splitlines()[0])["complaint"], "", kind)
 
 
-@case
-def cli(site):
+def test_cli(site):
     flags = ("--api-key", "--tls-cert-path", "--tls-key-path", "--tls-ca-path")
     for kind in KINDS:
         writer, reader = (

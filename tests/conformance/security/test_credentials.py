@@ -6,19 +6,19 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import jwt
+import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from harness.cluster import until
 from jwt.utils import base64url_encode
 
-from . import case, cluster_case, equal
+from . import equal
 from .issuer import NEW_KEY
 from .site import DENIED
 
 READ = "default:read"
 
 
-@case
-def signatures(site):
+def test_signatures(site):
     for kid, new in NEW_KEY.items():
         equal(site.holder(READ, kid=kid).code(), "Ok", kid)
         equal(site.holder(READ, kid=kid, key=new()).code(), DENIED.code, kid)
@@ -35,8 +35,7 @@ def signatures(site):
         equal(site.caller(jwt.encode(claims, key, algorithm)).code(), "Ok", f"{algorithm} without a key id")
 
 
-@case
-def claims(site):
+def test_claims(site):
     for wrong in ({"exp": None}, {"aud": None}, {"iss": None}, {"iss": "x"}, {"nbf": 2**33}, {"sub": None}):
         equal(site.holder(READ, **wrong).code(), DENIED.code, wrong)
     for wrong in ({"exp": 1}, {"exp": str(2**33)}, {"nbf": "1"}, {"header": {"crit": ["x"], "x": 1}}):
@@ -50,8 +49,7 @@ def claims(site):
     equal(site.holder(realm_access={"roles": [READ]}, groups=["support"]).code(), DENIED.code)
 
 
-@case
-def reflection_needs_a_role(site):
+def test_reflection_needs_a_role(site):
     list_services = b"\x3a\x00"
     for version in ("v1", "v1alpha"):
         path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
@@ -59,8 +57,7 @@ def reflection_needs_a_role(site):
         assert b"WorkflowService" in site.holder(READ).send(path, list_services), version
 
 
-@case
-def issuer_changes_its_keys(site):
+def test_issuer_changes_its_keys(site):
     site.issuer.keys["next"] = ("ES256", NEW_KEY["ES256"]())
     caller = site.holder(READ, kid="next")
     until(caller.code, "Ok", "the new key")
@@ -68,8 +65,8 @@ def issuer_changes_its_keys(site):
     until(caller.code, DENIED.code, "the end of the key")
 
 
-@cluster_case
-def keys_are_withdrawn_or_expire(site):
+@pytest.mark.own_cluster
+def test_keys_are_withdrawn_or_expire(site):
     site.nodes[0].settings.append("auth.jwt.stale_seconds=1")
     site.open(1)
     caller, begun = site.holder(READ), time.monotonic()
@@ -85,8 +82,7 @@ def keys_are_withdrawn_or_expire(site):
     assert site.issuer.requests["/keys"] <= 1 + (time.monotonic() - begun) / 2, "unknown keys share one fetch"
 
 
-@case
-def api_keys(site):
+def test_api_keys(site):
     key = site.key("reports", READ)
     caller = site.caller(key)
     equal((caller.code(), caller.code("SignalWorkflowExecution")), ("Ok", DENIED.code))
@@ -99,8 +95,7 @@ def api_keys(site):
     until(site.caller(site.key("ended", READ, "--days", "0")).code, DENIED.code, "the end of the key")
 
 
-@case
-def certificates(site):
+def test_certificates(site):
     site.everlog("cert", "client", "read", "--dir", "certs/foreign")
     for name, code in (("read", "Ok"), ("olga", DENIED.code), ("foreign/read", "Unavailable")):
         equal(site.caller(certificate=name).code(), code, name)

@@ -10,7 +10,7 @@ import threading
 
 from harness.cluster import WAIT_SECONDS_MAX
 
-from . import case, equal
+from . import equal
 
 KEY = b"sixteen bytes or more"
 
@@ -40,8 +40,7 @@ def names(events):
     return sorted(it["execution"]["execution"]["workflowId"] for it in events)
 
 
-@case
-def event_cursors(site):
+def test_event_cursors(site):
     log, other = Log(site, "cursors"), Log(site, "cursors-other")
     log.start("unlogged")
     assert "is disabled" in log.run(code=1)
@@ -65,8 +64,7 @@ def event_cursors(site):
     site.until_recorded(operation="UpdateEventLog", namespace="cursors")
 
 
-@case
-def event_stream_ends_with_its_key(site):
+def test_event_stream_ends_with_its_key(site):
     log = Log(site, "streamed")
     log.run("enable", role="admin")
     reader = site.caller(site.key("streamer", "streamed:read"))
@@ -108,8 +106,7 @@ def webhook(log, status_of):
         server.shutdown()
 
 
-@case
-def event_webhook_that_takes_small_bodies(site):
+def test_event_webhook_that_takes_small_bodies(site):
     log = Log(site, "halved")
     with webhook(log, lambda posts: 413 if len(json.loads(posts[-1][1])["events"]) > 1 else 204) as (deliver, posts):
         for name in "abc":
@@ -119,8 +116,7 @@ def event_webhook_that_takes_small_bodies(site):
     equal((batches[0], sorted(batch for batch in batches if len(batch) == 1)), (list("abc"), [["a"], ["b"], ["c"]]))
 
 
-@case
-def event_webhook(site):
+def test_event_webhook(site):
     log = Log(site, "hooked")
     with webhook(log, lambda posts: {1: 500, 2: 302}.get(len(posts), 204)) as (deliver, posts):
         for name in "ab":

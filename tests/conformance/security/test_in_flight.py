@@ -9,10 +9,11 @@ import struct
 import threading
 
 from flood.attacks import END_HEADERS, HEADERS, PREFACE, SETTINGS, frame
+import pytest
 from harness import wire
 from harness.cluster import WAIT_SECONDS_MAX, until
 
-from . import case, cluster_case, equal
+from . import equal
 
 DATA, END_STREAM, INITIAL_WINDOW_SIZE = 0, 1, 4
 HEALTH = "/grpc.health.v1.Health/Check"
@@ -57,8 +58,7 @@ def large_call(caller, **fields):
     return caller.code("TerminateWorkflowExecution", **fields)
 
 
-@case
-def unauthenticated_calls_have_a_budget_of_their_own(site):
+def test_unauthenticated_calls_have_a_budget_of_their_own(site):
     for caller in (site.caller(), site.caller("invalid"), site.holder()):
         equal(caller.code(path_of("GetSystemInfo"), message=bytes(5_000)), "ResourceExhausted")
         # With a role, this malformed query would get 400.
@@ -68,8 +68,8 @@ def unauthenticated_calls_have_a_budget_of_their_own(site):
         equal(site.holder("default:read").code(), "Ok")
 
 
-@cluster_case
-def tenants_have_shares_of_connections_and_requests(site):
+@pytest.mark.own_cluster
+def test_tenants_have_shares_of_connections_and_requests(site):
     site.nodes[0].settings += [f"memory_limit={256 << 20}", f"ui.connections_max={CONNECTIONS}"]
     site.open(1)
     greedy, other = site.caller(site.key("greedy", "default:write")), site.holder("other:write")

@@ -8,11 +8,11 @@ import time
 import urllib.request
 from urllib.parse import parse_qsl, urlencode, urljoin, urlsplit
 
+import pytest
 from harness import node as nodejs
 from harness.cluster import free_address, until
-from harness.report import Skipped
 
-from . import cluster_case, equal
+from . import equal
 from .issuer import NEW_KEY
 from .site import DENIED
 
@@ -69,10 +69,10 @@ def start(site, **variables):
     return Browser(site)
 
 
-@cluster_case
-def login_with_a_certified_provider(site):
+@pytest.mark.own_cluster
+def test_login_with_a_certified_provider(site):
     if reason := nodejs.missing():
-        raise Skipped(reason)
+        pytest.skip(reason)
     address, browser = free_address(), Browser(site)
     url, callback = f"http://{address}", f"{browser.base}/auth/sso/callback"
     site.spawn("provider", "node", PROVIDER / "main.js", address, SECRET, callback, env=nodejs.ensure(PROVIDER))
@@ -104,8 +104,8 @@ def login_with_a_certified_provider(site):
         equal(site.holder("default:read", **wrong).code(), DENIED.code, wrong)
 
 
-@cluster_case
-def login_checks_its_provider(site):
+@pytest.mark.own_cluster
+def test_login_checks_its_provider(site):
     issuer = site.issuer
     browser = start(site, PROVIDER_URL=issuer.url, CLIENT_ID="ui", CLIENT_SECRET=SECRET)
 

@@ -3,11 +3,12 @@
 import json
 import uuid
 
+import pytest
 from harness import wire
 from harness.cluster import until
 from temporalio.api.enums.v1 import ResourceExhaustedCause, ResourceExhaustedScope
 
-from . import cluster_case, equal
+from . import equal
 
 FULL = "PERSISTENCE_STORAGE_LIMIT"
 LIMITS = """
@@ -27,8 +28,8 @@ def cause(call, *arguments, **fields):
         return ResourceExhaustedCause.Name(failure.details[0].cause).removeprefix("RESOURCE_EXHAUSTED_CAUSE_")
 
 
-@cluster_case
-def quotas(site):
+@pytest.mark.own_cluster
+def test_quotas(site):
     del site.nodes[1:]
     site.nodes[0].config.write_text(LIMITS)
     site.bootstrap("bootstrap_expect=1")
@@ -60,8 +61,8 @@ def payloads(size):
     return {"payloads": [{"data": bytes(size)}]}
 
 
-@cluster_case
-def quota_counts_deployments(site):
+@pytest.mark.own_cluster
+def test_quota_counts_deployments(site):
     tenant = with_quota(site)
     version = {"deployment_version": {"deployment_name": "shop", "build_id": "1"}}
     tenant.call("CreateWorkerDeployment", deployment_name="shop")
@@ -77,8 +78,8 @@ def quota_counts_deployments(site):
     until(lambda: cause(tenant.start, "one"), None, "the quota to be released")
 
 
-@cluster_case
-def quota_has_a_hard_limit(site):
+@pytest.mark.own_cluster
+def test_quota_has_a_hard_limit(site):
     """A workflow that retries its timeouts grows without any call."""
     tenant = with_quota(site)
     retry = {"initial_interval": {"nanos": 1_000_000}, "backoff_coefficient": 1}
@@ -100,8 +101,8 @@ def quota_has_a_hard_limit(site):
     until(lambda: cause(tenant.start, "one"), None, "the quota to be released")
 
 
-@cluster_case
-def metadata_is_listed_and_deleted(site):
+@pytest.mark.own_cluster
+def test_metadata_is_listed_and_deleted(site):
     tenant = with_quota(site)
     queue = {"task_queue": {"name": "slow"}}
     stop = {"update_queue_rate_limit": {"rate_limit": {"requests_per_second": 0}}}
@@ -125,8 +126,8 @@ def metadata_is_listed_and_deleted(site):
     equal(tenant.call("PollActivityTaskQueue", **queue).activity_id, "a")
 
 
-@cluster_case
-def deployments_have_a_share_without_a_quota(site):
+@pytest.mark.own_cluster
+def test_deployments_have_a_share_without_a_quota(site):
     del site.nodes[1:]
     site.bootstrap("bootstrap_expect=1")
     caller = site.caller(tls=False)
@@ -143,8 +144,8 @@ def deployments_have_a_share_without_a_quota(site):
     equal(store("other", "shop"), "Ok")
 
 
-@cluster_case
-def started_tasks_pin_only_a_share_of_the_memory(site):
+@pytest.mark.own_cluster
+def test_started_tasks_pin_only_a_share_of_the_memory(site):
     del site.nodes[1:]
     site.bootstrap("bootstrap_expect=1", f"memory_limit={512 << 20}")
     caller = site.caller(tls=False)

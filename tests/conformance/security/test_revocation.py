@@ -4,18 +4,19 @@ import hashlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
 from google.protobuf.wrappers_pb2 import Int64Value
 from harness.cluster import Node, until
 
-from . import case, cluster_case, equal
+from . import equal
 from .issuer import NEW_KEY
 from .site import DENIED
 
 RETENTION = {"workflow_execution_retention_period": {"seconds": 86_400}}
 
 
-@cluster_case
-def revocation_ends_polls(site):
+@pytest.mark.own_cluster
+def test_revocation_ends_polls(site):
     """Each node has a poll of one queue, so two of them are forwarded."""
     site.open(3)
     root, queue = site.holder("temporal-system:admin"), {"task_queue": {"name": "revoked"}}
@@ -34,8 +35,7 @@ def revocation_ends_polls(site):
     site.until_recorded(principal="api-key:leaked", outcome="denied: the key was revoked")
 
 
-@case
-def expiry_and_withdrawal_end_polls(site):
+def test_expiry_and_withdrawal_end_polls(site):
     def field(number, content):
         return bytes([number << 3 | 2, len(content)]) + content
 
@@ -53,8 +53,7 @@ def expiry_and_withdrawal_end_polls(site):
         equal([site.caller(secret).code("PollActivityTaskQueue", **queue), poll.result()], [DENIED.code] * 2)
 
 
-@case
-def successor_of_a_namespace(site):
+def test_successor_of_a_namespace(site):
     root = site.holder("temporal-system:admin")
     root.call("RegisterNamespace", namespace="reused", **RETENTION)
     key, token = site.caller(site.key("former", "reused:admin", "--role", "default:read")), site.holder("reused:admin")
@@ -65,8 +64,7 @@ def successor_of_a_namespace(site):
     equal((key.code(namespace="reused"), key.code()), (DENIED.code, "Ok"))
 
 
-@case
-def restore_lists_valid_keys(site):
+def test_restore_lists_valid_keys(site):
     for name in ("revoked-before", "revoked-after"):
         site.key(name, "default:write")
     site.everlog("key", "revoke", "revoked-before")

@@ -7,11 +7,12 @@ import re
 
 from harness import wire
 from harness.cluster import until
+from harness.report import show
 from temporalio.api.testservice.v1 import service_pb2 as testing
 
-from . import case, equal
+from . import equal
 from .issuer import NEW_KEY
-from .site import DENIED
+from .site import AS_A_PAGE, DENIED
 
 ROLES = ("nothing", "read", "worker", "write", "admin")
 # From docs/security.md, and on purpose not from the server's table. The first that matches counts.
@@ -48,7 +49,6 @@ UI_ROUTES = (
     ("GET", "/everlog/cluster", "read"),
     *(("POST", f"/everlog/{it}/99", "admin") for it in ("drain", "resume", "remove", "backup")),
 )
-AS_A_PAGE = {"x-everlog-action": "1", "cookie": "_csrf=same", "x-csrf-token": "same"}
 PEER_PROTO = pathlib.Path(__file__).resolve().parents[3] / "proto" / "cluster.proto"
 SIGNATURE_BYTES = 32
 # These codes do not show that a caller was let in.
@@ -103,8 +103,7 @@ def http_doors(node):
             yield group, f"{verb} {path}", role, "{}" in path, functools.partial(knock, address, verb, path)
 
 
-@case
-def every_method(site):
+def test_every_method(site):
     holder, root, forged = functools.cache(site.holder), "temporal-system:admin", NEW_KEY["ES256"]()
     retention = {"workflow_execution_retention_period": {"seconds": 86_400}}
     holder(root).call("RegisterNamespace", namespace="orders", **retention)
@@ -128,11 +127,10 @@ def every_method(site):
     equal(wrong, [], "wrongly decided")
     head = ("methods", *COLUMNS)
     rows = {"let in": head} | {group: [counts[it] for it in head] for group, counts in table.items()}
-    return "\n".join(f"{group:16}" + "".join(f"{it:>11}" for it in row) for group, row in rows.items())
+    show("\n".join(f"{group:16}" + "".join(f"{it:>11}" for it in row) for group, row in rows.items()))
 
 
-@case
-def open_to_all(site):
+def test_open_to_all(site):
     for caller in (site.caller(), site.holder(exp=1)):
         equal(caller.code("GetSystemInfo"), "Ok")
         equal(caller.code("/grpc.health.v1.Health/Check"), "Ok")
@@ -141,8 +139,7 @@ def open_to_all(site):
     equal(site.caller(tls=False).code("GetSystemInfo"), "Unavailable", "without TLS")
 
 
-@case
-def peer_port(site):
+def test_peer_port(site):
     site.everlog("cert", "operator", "olga", "--dir", "certs/foreign")
     site.everlog("cert", "operator", "ended", "--days", "0")
     caller = functools.partial(site.caller, site.token("temporal-system:admin"), at=site.nodes[0].peer)
@@ -162,8 +159,7 @@ def peer_port(site):
         equal(caller("olga", at=site.nodes[0].api).code(path), "Unimplemented", f"{path} on the API's port")
 
 
-@case
-def only_own_namespaces(site):
+def test_only_own_namespaces(site):
     def listed(*permissions):
         return {it.namespace_info.name for it in site.holder(*permissions).call("ListNamespaces").namespaces}
 
@@ -177,8 +173,7 @@ def only_own_namespaces(site):
             equal(outsider.code("DeleteNamespace", namespace=name, namespace_id=id_), DENIED.code)
 
 
-@case
-def inspects_only_own_namespaces(site):
+def test_inspects_only_own_namespaces(site):
     def answer(question, *permissions):
         status, body = site.holder(*permissions).https(site.nodes[0].http, "GET", f"/api/v1/inspect/{question}")
         equal(status, 200, question)
@@ -197,8 +192,7 @@ def task_token(site, name):
     return site.holder("default:worker").call("PollWorkflowTaskQueue", task_queue={"name": name}).task_token
 
 
-@case
-def task_token_of_another_namespace(site):
+def test_task_token_of_another_namespace(site):
     token, thief = task_token(site, "stolen"), site.holder("other:admin", "default:read")
     for method in wire.METHODS.by_name:
         if wire.METHODS.request_has(method, "task_token"):
@@ -207,8 +201,7 @@ def task_token_of_another_namespace(site):
     site.holder("default:worker").call("RespondWorkflowTaskCompleted", namespace="", task_token=token)
 
 
-@case
-def forged_task_token(site):
+def test_forged_task_token(site):
     """A task token without a valid signature is rejected, even from a caller with the worker role."""
     token, worker = task_token(site, "forged"), site.holder("temporal-system:worker")
     for forged in (token[:-SIGNATURE_BYTES], token[:-SIGNATURE_BYTES] + bytes(SIGNATURE_BYTES)):
@@ -216,8 +209,7 @@ def forged_task_token(site):
     worker.call("RespondWorkflowTaskCompleted", task_token=token)
 
 
-@case
-def forged_callback_token(site):
+def test_forged_callback_token(site):
     """Only the handler that was given an operation completes it, or a writer of the operation's namespace."""
     target = {"worker": {"namespace": "other", "task_queue": "handler"}}
     site.holder("temporal-system:admin").call("CreateNexusEndpoint", spec={"name": "forged", "target": target})
@@ -241,8 +233,7 @@ def forged_callback_token(site):
         equal(handler.https(site.nodes[0].http, "POST", path, headers)[0], status)
 
 
-@case
-def nexus_routes_lead_to_a_namespace(site):
+def test_nexus_routes_lead_to_a_namespace(site):
     """An endpoint requires a role in its target namespace; a completion, in the namespace of its operation."""
     target = {"worker": {"namespace": "other", "task_queue": "desk"}}
     made = site.holder("temporal-system:admin").call("CreateNexusEndpoint", spec={"name": "desk", "target": target})
@@ -268,8 +259,7 @@ def nexus_routes_lead_to_a_namespace(site):
     site.holder("temporal-system:admin").call("DeleteNexusEndpoint", id=made.endpoint.id, version=made.endpoint.version)
 
 
-@case
-def commands_for_another_namespace(site):
+def test_commands_for_another_namespace(site):
     child = {"workflow_id": "child", "workflow_type": {"name": "Order"}, "task_queue": {"name": "child"}}
     kinds = {
         "start_child_workflow_execution": child,

@@ -1,9 +1,10 @@
 """Soft deletion and restore of a namespace, on three nodes. Temporal 1.32 does not serve these methods."""
 
+import pytest
 from harness.cluster import until
 from temporalio.api.operatorservice.v1 import DeleteNamespaceRequest
 
-from . import cluster_case, equal
+from . import equal
 from .site import DENIED
 
 SERVICE = "/temporal.api.operatorservice.v1.OperatorService/"
@@ -25,8 +26,8 @@ def code(caller, method, **fields):
     return caller.code(SERVICE + method, message=request(**fields))
 
 
-@cluster_case
-def soft_delete(site):
+@pytest.mark.own_cluster
+def test_soft_delete(site):
     for node in site.nodes:
         node.secure()
         node.config.write_text(node.config.read_text() + PROTECTED)

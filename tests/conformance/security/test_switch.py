@@ -4,15 +4,17 @@ import pathlib
 import socket
 import ssl
 
+import pytest
 from harness.cluster import WAIT_SECONDS_MAX, until
+from harness.report import show
 
-from . import cluster_case, equal
+from . import equal
 from .load import Load
 from .site import DENIED, SecureNode
 
 
-@cluster_case
-def switched_on_under_load(site):
+@pytest.mark.own_cluster
+def test_switched_on_under_load(site):
     nodes, names = site.bootstrap(), []
 
     def step(caller, number):
@@ -58,7 +60,7 @@ def switched_on_under_load(site):
     site.everlog("backup", "verify", "backups")
     for name in names:
         equal(len(load.callers[fourth].signallers(name)), 1, name)
-    return f"{2 * len(names)} calls, {site.repeated} repetitions, and none failed"
+    show(f"{2 * len(names)} calls, {site.repeated} repetitions, and none failed")
 
 
 def certificate_at(site, address):

@@ -1,15 +1,13 @@
 """A differential suite of one script, with temporary recordings, and gRPC stubs in place of both servers."""
 
+import argparse
 import concurrent.futures
 import contextlib
 import io
-import pathlib
-import tempfile
-from unittest import mock
 
-from differential import runner as differential
+from differential import playback
 from differential.case import Script
-from harness import main, transcripts, wire
+from harness import plugin, wire
 from harness.comparison import Comparison, Side
 from harness.report import Report
 from harness.wire import grpc
@@ -43,40 +41,38 @@ class Stub(grpc.GenericRpcHandler):
         server.start()
         try:
             with contextlib.closing(wire.Connection([f"127.0.0.1:{port}"])) as connection:
-                yield Side("stub", lambda script, nonce: differential.transcript(script, connection, nonce, options))
+                yield Side("stub", lambda script, nonce: playback.transcript(script, connection, nonce, options))
         finally:
             server.stop(None)
 
 
-class Suite(contextlib.ExitStack):
+class Suite:
     """At first the servers agree, and nothing is recorded."""
 
     def __init__(self):
-        super().__init__()
-        root = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(prefix="conformance-selftest-")))
-        (root / PART).mkdir()
-        self.enter_context(mock.patch.object(transcripts, "ROOT", root))
-
         self.script = Script(NAME, "", lambda t: t.call(METHOD), 1, "usual", False)
         self.temporal = Stub(counts(1))
         self.everlog = Stub(counts(1))
         self.known = {}
 
-    def run(self, arguments) -> Report:
-        options = main.parse(arguments)
+    def run(self, arguments) -> list[str]:
+        """The complaints of a run with this command line."""
+        parser = argparse.ArgumentParser()
+        plugin.add_options(parser.add_argument)
+        options = plugin.resolved(parser.parse_args(arguments))
 
         def serve(_cases, is_temporal):
             return (self.temporal if is_temporal else self.everlog).serve(options)
 
-        report = Report(io.StringIO(), self.known)
-        Comparison(PART, serve, lambda cases: [(cases, 1)], options, report).run([self.script])
-        return report
+        report = Report(self.known, out=io.StringIO())
+        comparison = Comparison(PART, serve, lambda cases: [(cases, 1)], options, report)
+        comparison.run([self.script])
+        return [*(result.complaint for result in report.failed), *comparison.orphans([self.script])]
 
     def passes(self, *arguments):
-        report = self.run(arguments)
-        assert report.finish() == 0, report.failed
+        complaints = self.run(arguments)
+        assert not complaints, complaints
 
-    def fails(self, complaint, *arguments):
-        report = self.run(arguments)
-        assert report.finish() == 1, "the suite passes"
-        assert any(complaint in failure for failure in report.failed), report.failed
+    def fails(self, expected, *arguments):
+        complaints = self.run(arguments)
+        assert any(expected in complaint.splitlines()[0] for complaint in complaints), complaints

@@ -1,21 +1,25 @@
 """The cases. Each lets the suite pass, breaks one thing, and expects the complaint about that."""
 
-import io
+import subprocess
+import sys
 import threading
 import time
 from unittest import mock
 
-from harness import stalls
-from harness.report import Report
+import pytest
+from harness import stalls, transcripts
+from harness.parallel import Results
+from harness.report import Result
 from harness.wire import grpc
 
-from .suite import METHOD, NAME, PART, counts
-
-CASES = {}
+from .suite import METHOD, NAME, PART, Suite, counts
 
 
-def case(function):
-    CASES[f"selftest/{function.__name__}"] = function
+@pytest.fixture
+def suite(tmp_path, monkeypatch):
+    (tmp_path / PART).mkdir()
+    monkeypatch.setattr(transcripts, "ROOT", tmp_path)
+    return Suite()
 
 
 def internal_error(context):
@@ -53,8 +57,7 @@ def record_a_difference(suite):
     record(suite)
 
 
-@case
-def wrong_answers(suite):
+def test_wrong_answers(suite):
     record(suite)
     for handler in WRONG_HANDLERS:
         suite.everlog.handler = handler
@@ -63,16 +66,14 @@ def wrong_answers(suite):
         suite.fails("--- Temporal", "--record")
 
 
-@case
-def case_without_a_recording(suite):
+def test_case_without_a_recording(suite):
     record(suite)
     suite.script.name += "_renamed"
     suite.fails("not recorded")
     suite.fails("is recorded but does not exist")
 
 
-@case
-def known_difference_with_wrong_answers(suite):
+def test_known_difference_with_wrong_answers(suite):
     record_a_difference(suite)
     for handler in WRONG_HANDLERS:
         suite.everlog.handler = handler
@@ -81,23 +82,20 @@ def known_difference_with_wrong_answers(suite):
         suite.fails("differs from its pin", "--temporal", "stub")
 
 
-@case
-def known_difference_without_a_pin(suite):
+def test_known_difference_without_a_pin(suite):
     record(suite)
     suite.known[NAME] = "it counts one more"
     suite.everlog.handler = counts(2)
     suite.fails("has no pin")
 
 
-@case
-def known_difference_without_a_case(suite):
+def test_known_difference_without_a_case(suite):
     record(suite)
     suite.known[f"{PART}/workflows.removed"] = "it was different"
     suite.fails("does not exist")
 
 
-@case
-def known_difference_that_is_gone(suite):
+def test_known_difference_that_is_gone(suite):
     record_a_difference(suite)
     suite.temporal.handler = counts(2)
     suite.fails("no longer differs", "--live")
@@ -109,23 +107,20 @@ def known_difference_that_is_gone(suite):
     record(suite)
 
 
-@case
-def known_difference_with_a_stale_recording(suite):
+def test_known_difference_with_a_stale_recording(suite):
     record_a_difference(suite)
     suite.temporal.handler = counts(3)
     suite.fails("Temporal's answer differs from its recording", "--live")
 
 
-@case
-def aborted_script_is_not_pinned(suite):
+def test_aborted_script_is_not_pinned(suite):
     suite.script.function = lambda t: t.note("count", t.quiet(METHOD).count)
     record_a_difference(suite)
     suite.everlog.handler = internal_error
     suite.fails("differs from its pin", "--record")
 
 
-@case
-def slow_server(suite):
+def test_slow_server(suite):
     record(suite)
     suite.script.function = lambda t: t.call(METHOD, timeout=2 * stalls.STALL_SECONDS)
     suite.everlog.handler = too_late
@@ -135,8 +130,7 @@ def slow_server(suite):
     assert suite.everlog.methods == {METHOD}, f"the server is probed: {suite.everlog.methods}"
 
 
-@case
-def failure_is_repeated_only_after_a_stall(suite):
+def test_failure_is_repeated_only_after_a_stall(suite):
     record(suite)
     with mock.patch.object(stalls.Monitor, "stall", return_value=0):
         suite.everlog.handler = wrong_once()
@@ -149,8 +143,7 @@ def failure_is_repeated_only_after_a_stall(suite):
         suite.fails("differs from the recording")
 
 
-@case
-def slow_disk_is_a_stall(_suite):
+def test_slow_disk_is_a_stall():
     start = time.monotonic()
     released = threading.Event()
     with mock.patch.object(stalls.os, "fsync", lambda _: released.wait()), stalls.Monitor(PART) as monitor:
@@ -159,11 +152,22 @@ def slow_disk_is_a_stall(_suite):
         assert monitor.stall(start, time.monotonic())
 
 
-@case
-def skip_is_one_line_and_no_success(_suite):
-    report = Report(io.StringIO())
-    report.skip(NAME, "a tool is missing\nwith details")
-    assert report.finish() == 1
+def test_skip_is_one_line_and_no_success(tmp_path):
+    (tmp_path / "test_stub.py").write_text("import pytest\ndef test_it(): pytest.skip('no tool:\\ndetails')")
+    command = [sys.executable, "-m", "pytest", "-p", "harness.summary", "--rootdir=."]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
 
-    lines = report.out.getvalue().splitlines()
-    assert lines == [f"skipped: conformance: {NAME}: a tool is missing", "0 passed, 0 failed, 1 skipped"], lines
+    assert done.returncode == 1
+    assert done.stdout.splitlines()[-2:] == [
+        f"skipped: {tmp_path.name}: test_stub.py::test_it: no tool: details",
+        "0 passed, 0 failed, 1 skipped",
+    ]
+
+
+def test_failed_or_missing_case_fails_its_test():
+    results = Results(iter([Result("wrong", "it differs"), Result("right")]))
+    results.check("right")
+    with pytest.raises(pytest.fail.Exception, match="it differs"):
+        results.check("wrong")
+    with pytest.raises(pytest.fail.Exception, match="did not run"):
+        results.check("missing")

@@ -5,43 +5,22 @@ rejects a request of the page, unless the case expects that.
 """
 
 import contextlib
-import dataclasses
 import re
 
 from differential.commands import payloads
 from harness import wire
 
-CASES = []
 SEEN_SECONDS_MAX = 45
 
 
-@dataclasses.dataclass
-class Definition:
-    name: str
-    doc: str
-    function: object
-    # Calls that may be rejected: parts of their paths.
-    rejected: tuple
-
-
-def case(function=None, *, rejected=()):
-    """Registers a case. Its docstring states what it checks."""
-
-    def register(function):
-        CASES.append(Definition(f"ui/{function.__name__}", function.__doc__, function, rejected))
-        return function
-
-    return register(function) if function else register
-
-
 class Case:
-    def __init__(self, definition, page, base, connection, queue, nonce):
-        self.definition = definition
+    def __init__(self, name, rejected, page, base, connection, queue):
+        self.rejected = rejected
         self.page = page
         self.base = base
         self.connection = connection
         self.queue = queue
-        self.id = f"{definition.name.partition('/')[2]}-{nonce}"
+        self.id = name
         self.complaints = []
         # Closed after the page.
         self.stack = contextlib.ExitStack()
@@ -56,7 +35,7 @@ class Case:
 
     def answered(self, response):
         path = response.url.removeprefix(self.base)
-        if response.status >= 400 and not any(part in path for part in self.definition.rejected):
+        if response.status >= 400 and not any(part in path for part in self.rejected):
             self.complaints.append(f"{response.status} {response.request.method} {path}")
 
     # The page

@@ -1,15 +1,15 @@
 """The console, as an operator uses it."""
 
-import os
 import re
 import urllib.parse
 
+import pytest
 from differential.commands import payloads
 from harness.cluster import Cluster, free_address
 from security.site import Site
 
-from .case import case
-
+# Temporal has no console.
+pytestmark = pytest.mark.usefixtures("everlog")
 HOSTILE = "<img src=x onerror=alert(1)><b>a</b>/?#&%"
 VIEWS = ("Overview", "Problems", "Top", "Usage", "Limits", "Cluster")
 
@@ -30,10 +30,9 @@ def log_in(t, key):
     t.page.keyboard.press("Enter")
 
 
-@case
-def console_cluster(t):
+def test_console_cluster(t, everlog):
     """Three nodes: a queue without workers, drain, resume, a backup, and nodes that die."""
-    cluster = t.stack.enter_context(Cluster(os.environ["EVERLOG"]))
+    cluster = t.stack.enter_context(Cluster(everlog))
     one, two, three = cluster.nodes
     address = free_address()
     # The console needs no file of the Web UI.
@@ -77,8 +76,8 @@ def console_cluster(t):
     t.see("Healthy")
 
 
-@case(rejected=("/inspect/why",))
-def console_why(t):
+@pytest.mark.rejected("/inspect/why")
+def test_console_why(t):
     """A failing activity leads from the problems to its explanation, and on into the Web UI."""
     healthy, stuck = t.start(workflow_id=f"ok-{t.id[-6:]}"), t.start("Stuck", HOSTILE + t.id)
     t.open("/everlog#/problems")
@@ -104,8 +103,7 @@ def console_why(t):
     t.page.get_by_test_id("workflow-id-heading").get_by_text(stuck).wait_for()
 
 
-@case
-def console_views(t):
+def test_console_views(t):
     """Each view shows its part of the work, from this node alone, and fits a phone."""
     urls, kind = [], HOSTILE + "w" * 500
     t.page.on("request", lambda request: urls.append(request.url))
@@ -133,8 +131,7 @@ def console_views(t):
     assert all(url.startswith(t.base) for url in urls), urls
 
 
-@case
-def console_refresh(t):
+def test_console_refresh(t):
     """A refresh keeps the focus and the selection, and a hidden page makes no calls."""
     names = ["first", "second", "third"]
     t.page.route("**/inspect/top*", lambda route: route.fulfill(json={"workflows": [{"workflowId": n} for n in names]}))
@@ -160,10 +157,10 @@ def console_refresh(t):
     t.until(lambda: t.page.evaluate("calls"), "a visible page to poll")
 
 
-@case(rejected=("/api/v1/", "/auth/refresh", "favicon"))
-def console_keys(t):
+@pytest.mark.rejected("/api/v1/", "/auth/refresh", "favicon")
+def test_console_keys(t, everlog):
     """The Web UI and the console ask for a key, and share it. A key for one namespace shows only that."""
-    site = t.stack.enter_context(Site(os.environ["EVERLOG"]))
+    site = t.stack.enter_context(Site(everlog))
     site.open(1)
     tenant, operator = site.key("tenant", "default:read"), site.key("operator", "temporal-system:admin")
     site.caller(operator).start("order-7")

@@ -1,22 +1,20 @@
 """Login by OpenID Connect, on a node that requires TLS and roles."""
 
 import json
-import os
 import sys
 
+import pytest
 from harness import wire
 from harness.cluster import free_address, until
 from security.site import Site
 
-from .case import case
-
 USERS = {"reader": ["default:read"], "writer": ["default:write", "temporal-system:read"]}
 
 
-@case(rejected=("/api/v1/", "/auth/refresh", "/everlog/", "favicon"))
-def login(t):
+@pytest.mark.rejected("/api/v1/", "/auth/refresh", "/everlog/", "favicon")
+def test_login(t, everlog):
     """A reader has no write actions. A writer terminates a workflow, and sees the cluster in the console."""
-    site, provider = t.stack.enter_context(Site(os.environ["EVERLOG"])), free_address()
+    site, provider = t.stack.enter_context(Site(everlog)), free_address()
     claims = ({"sub": name, "name": name, "permissions": it} for name, it in USERS.items())
     users = (f"--user-claims={json.dumps(it)}" for it in claims)
     site.spawn("provider", sys.executable, "-m", "oidc_provider_mock", "-p", provider.split(":")[1], *users)

@@ -2,11 +2,8 @@
 
 from differential.commands import payload, payloads
 
-from .case import case
 
-
-@case
-def lists_with_filters(t):
+def test_lists_with_filters(t):
     """The workflow list, with counts by status and with a list filter."""
     t.start()
     t.start("Stuck", f"{t.id}-stuck")
@@ -18,8 +15,7 @@ def lists_with_filters(t):
     t.page.get_by_test_id("workflow-count").get_by_text("1", exact=True).wait_for()
 
 
-@case
-def a_history(t):
+def test_a_history(t):
     """The events of a run that is done, as a table, as JSON and in groups."""
     t.start(input=payloads("a <i>name</i>"))
     t.until_events(t.id, 10)
@@ -39,8 +35,7 @@ def a_history(t):
     t.page.locator(".cm-content:visible").first.wait_for()
 
 
-@case
-def tabs_of_a_workflow(t):
+def test_tabs_of_a_workflow(t):
     """The other tabs of the workflow page."""
     t.start(memo={"fields": {"colour": payload("red")}})
     t.until_events(t.id, 10)
@@ -59,8 +54,7 @@ def tabs_of_a_workflow(t):
     t.see("Summary")
 
 
-@case
-def a_pending_activity(t):
+def test_a_pending_activity(t):
     """An activity that fails again and again, with its last failure."""
     t.start("Stuck")
     t.until(lambda: failed_once(t), "a failed attempt")
@@ -73,8 +67,7 @@ def failed_once(t):
     return any(pending.HasField("last_failure") for pending in t.describe(t.id).pending_activities)
 
 
-@case
-def starting(t):
+def test_starting(t):
     """A workflow that is started by the form."""
     t.open("workflows/start-workflow")
     for field, value in (("workflowId", t.id), ("taskQueue", t.queue), ("workflowType", "Order")):
@@ -91,8 +84,7 @@ def known(t):
     return t.call("CountWorkflowExecutions", query=query).count == 1
 
 
-@case
-def signalling(t):
+def test_signalling(t):
     """A signal with an argument, which ends the workflow."""
     t.start()
     t.until_events(t.id, 10)
@@ -107,8 +99,7 @@ def signalling(t):
     t.see("is manual")
 
 
-@case
-def cancelling(t):
+def test_cancelling(t):
     """A request to cancel."""
     t.start()
     t.until_events(t.id, 10)
@@ -118,8 +109,7 @@ def cancelling(t):
     t.until_status(t.id, "CANCELED")
 
 
-@case
-def pausing(t):
+def test_pausing(t):
     """Pauses a workflow, with workflow pause enabled."""
     t.start()
     t.until_events(t.id, 10)
@@ -129,8 +119,7 @@ def pausing(t):
     t.until_status(t.id, "PAUSED")
 
 
-@case
-def terminating(t):
+def test_terminating(t):
     """A termination."""
     t.start()
     t.until_events(t.id, 10)
@@ -140,8 +129,7 @@ def terminating(t):
     t.until_status(t.id, "TERMINATED")
 
 
-@case
-def querying(t):
+def test_querying(t):
     """A query that the worker answers."""
     t.start()
     t.until_events(t.id, 10)
@@ -150,8 +138,7 @@ def querying(t):
     t.see("waiting")
 
 
-@case
-def schedules(t):
+def test_schedules(t):
     """A schedule in the list and on its own page, paused and unpaused."""
     action = {"workflow_id": t.id, "workflow_type": {"name": "Order"}, "task_queue": {"name": t.queue}}
     spec = {"interval": [{"interval": {"seconds": 3600}}]}
@@ -164,8 +151,7 @@ def schedules(t):
     t.call("DeleteSchedule", schedule_id=t.id)
 
 
-@case
-def namespaces(t):
+def test_namespaces(t):
     """All namespaces, and the settings of one."""
     t.open("/namespaces")
     t.see("default")
@@ -173,8 +159,7 @@ def namespaces(t):
     t.see("Retention Period")
 
 
-@case
-def workers(t):
+def test_workers(t):
     """The pollers of a queue, and all workers."""
     t.start()
     t.until_events(t.id, 10)
@@ -187,8 +172,7 @@ def workers(t):
     t.see("@")
 
 
-@case
-def pages_of_unserved_features(t):
+def test_pages_of_unserved_features(t):
     """Pages of unused or unsupported features still load."""
     pages = ("batch-operations", "activities", "nexus-operations", "worker-deployments", "/nexus", "archival")
     for path in pages:

@@ -107,14 +107,14 @@ fn every_field_of_a_response_is_listed() {
 fn every_method_with_a_request_id_has_an_idempotency_case() {
     // One is disabled, and the other rejects every compute provider.
     const WITHOUT_EFFECT: [&str; 2] = ["CreateWorkflowRule", "UpdateWorkerDeploymentVersionComputeConfig"];
-    let cases = read("tests/conformance/idempotency/cases.py").replace('_', "");
+    let cases = read("tests/conformance/idempotency/test_retries.py").replace('_', "");
     let lacking: Vec<String> = methods()
         .iter()
         .filter(|method| {
             fields_under(vec![method.input()]).iter().any(|field| field.ends_with("Request.request_id"))
         })
         .map(|method| method.name().to_owned())
-        .filter(|name| !cases.contains(&format!("@case\ndef {}(", name.to_lowercase())))
+        .filter(|name| !cases.contains(&format!("\ndef test{}(", name.to_lowercase())))
         .collect();
     assert_eq!(BTreeSet::from_iter(lacking.iter().map(String::as_str)), BTreeSet::from(WITHOUT_EFFECT));
 }

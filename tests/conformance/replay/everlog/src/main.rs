@@ -1,4 +1,4 @@
-//! Our side of the cross-replay; `../runner.py` has the command line.
+//! Our side of the cross-replay; `../test_replay.py` has the command line.
 
 mod steps;
 

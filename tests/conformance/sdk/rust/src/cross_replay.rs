@@ -1,4 +1,4 @@
-//! The official Rust SDK's side of the cross-replay; `replay/runner.py` has the command line.
+//! The official Rust SDK's side of the cross-replay; `replay/test_replay.py` has the command line.
 
 mod steps;
 
