@@ -94,7 +94,7 @@ def by_id(t):
 
 
 @script
-def twice(t):
+def repeated_cancel_request(t):
     """A second cancel request, in the same task and in the next."""
     t.start()
     t.step(schedule_activity(t))

@@ -195,7 +195,7 @@ def by_type(t):
 
 
 @script
-def twice(t):
+def repeated_pause_and_unpause(t):
     """A second pause is rejected, unless it is the same request; a second unpause is not."""
     t.start()
     t.step(schedule_activity(t))

@@ -27,7 +27,7 @@ def answered(value):
 
 
 @script
-def direct(t):
+def query_task_of_an_idle_workflow(t):
     """On an idle workflow the query is dispatched as a direct query task, with the full history."""
     t.start()
     t.step(start_timer())
@@ -39,7 +39,7 @@ def direct(t):
 
 
 @script
-def direct_on_a_closed_workflow(t):
+def query_task_of_a_closed_workflow(t):
     """Closed workflows can be queried."""
     t.start()
     t.step(complete_workflow())

@@ -150,7 +150,7 @@ def rejected_queries(t):
 
 
 @script(seconds=2)
-def more_words(t):
+def filter_extensions(t):
     """Extensions of the list filter syntax, such as LIKE, CONTAINS and LIMIT. Temporal rejects all of them."""
     several(t)
     for more in (
