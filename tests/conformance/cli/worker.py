@@ -18,6 +18,8 @@ from temporalio.runtime import LoggingConfig, Runtime, TelemetryConfig, Telemetr
 from temporalio.worker import Worker
 
 IDENTITY = "cli-worker"
+# The recordings contain it, in Base64. The SDK's default is a digest of all loaded modules, so it varies by machine.
+BUILD_ID = "9584489686500dbe5f3cf0107b5e6ab7"
 SOON = timedelta(seconds=30)
 
 
@@ -144,6 +146,7 @@ async def main():
         activities=[shout, later],
         nexus_service_handlers=[Desk()],
         identity=IDENTITY,
+        build_id=BUILD_ID,
         disable_eager_activity_execution=True,
     )
     await worker.run()
