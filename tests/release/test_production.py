@@ -17,7 +17,7 @@ from support import eventually, run, tools
 from support.containers import GATEWAY, SUBNET, Load, Sandbox
 from support.documents import blocks_of
 from support.machines import Machines
-from ui.runner import FLAGS
+from ui import FLAGS
 
 NODES = ("node-1", "node-2", "node-3")
 S3 = f"http://{GATEWAY}:9000"

@@ -11,7 +11,7 @@ from playwright.sync_api import expect, sync_playwright
 from support import ROOT, tools
 from support.documents import blocks, blocks_of
 from support.terminal import READY, terminal  # noqa: F401  (a fixture)
-from ui.runner import FLAGS
+from ui import FLAGS
 
 INSTALLED = "/usr/local/bin/everlog"
 

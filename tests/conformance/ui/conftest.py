@@ -15,21 +15,12 @@ from harness import servers, wire
 from harness.cluster import until
 from playwright.sync_api import sync_playwright
 
+from . import FLAGS
 from .case import Case
 
 NONCE = secrets.token_hex(3)
 QUEUE = f"ui-{NONCE}"
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
-FLAGS = (
-    "--no-sandbox",
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-    "--ignore-certificate-errors",
-)
 WINDOW = {"width": 1500, "height": 1000}
 
 
