@@ -1,0 +1,38 @@
+"""The advice that commands give to an operator who has omitted a step."""
+
+import pytest
+from harness.cluster import until
+
+from . import equal
+
+CREATE_KEY = ("key", "create", "ci", "--role", "default:read")
+
+
+def until_advised(site, advice, *options):
+    until(lambda: advice in site.run(site.binary, *CREATE_KEY, *options, code=1), True, f"the advice `{advice}`")
+
+
+@pytest.mark.own_cluster
+def test_cluster_is_not_formed(site):
+    node = site.nodes[0]
+    node.settings += ["node_id=1", f"peers=[{{id=1,peer='{node.peer}',api='{node.api}'}}]", "bootstrap_expect=0"]
+    node.secure()
+    node.start()
+    until_advised(site, "everlog cluster init")
+
+
+def test_certificate_is_not_an_operators(site):
+    certificate, key, _ = site.files("write")
+    until_advised(site, "everlog cert operator", "--tls-cert", certificate, "--tls-key", key)
+
+
+def test_ways_around_authentication(site):
+    def validate(*options):
+        return site.run(site.binary, "config", "validate", *options)
+
+    node = site.nodes[0]
+    equal(validate("--config", node.config, f"--set=data_dir={node.data}"), "the configuration is valid\n")
+    assert "require `[peer.tls]`" in validate("--set=auth.mode=required")
+    (site.directory / "open").mkdir()
+    (site.directory / "open").chmod(0o750)
+    assert "chmod 700" in validate("--set=data_dir=open")
