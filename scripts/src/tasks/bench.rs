@@ -23,6 +23,7 @@ use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 mod aged;
 mod backlog;
 mod client;
+mod kind;
 mod load;
 mod peers;
 mod replace;
@@ -34,9 +35,10 @@ mod subject;
 mod turnover;
 mod usage;
 
+use kind::Kind;
 use report::Page;
 use scenario::Scenario;
-use subject::{Kind, Subject};
+use subject::Subject;
 
 const MEGABYTE: f64 = 1e6;
 const GIGABYTE: f64 = 1e9;

@@ -138,7 +138,7 @@ async fn run_seed(
                 calls.push(replay::send(&api, number, method.clone(), message, wire));
             }
             for call in join_all(calls).await {
-                known.learn(&call);
+                known.learn(&call.learned);
                 count.note(&call);
                 recorded.push(call);
             }

@@ -13,9 +13,10 @@ use serde_json::Value;
 
 use super::{
     Bench, COMMAND_TIMEOUT, MEGABYTE,
+    kind::Kind,
     load::{Limit, Work},
     report::{Page, Target},
-    subject::{self, Kind, Subject},
+    subject::{self, Subject},
     usage::{cpu_seconds, cpu_seconds_of, dir_bytes, read_bytes},
 };
 use crate::{

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, process::Command};
 
 use anyhow::{Result, ensure};
 
-use super::{Bench, report::Page, subject::Kind, usage::cpu_seconds_of};
+use super::{Bench, kind::Kind, report::Page, usage::cpu_seconds_of};
 use crate::{
     process::output,
     workspace::{Workspace, cache_dir},

@@ -10,9 +10,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::{
-    COMMAND_TIMEOUT, MEGABYTE, run_timeout,
+    COMMAND_TIMEOUT, MEGABYTE,
+    kind::Kind,
+    run_timeout,
     scenario::Scenario,
-    subject::{Kind, Subject},
+    subject::Subject,
     usage::{cpu_seconds, resident_bytes},
 };
 use crate::{

@@ -9,9 +9,9 @@ use anyhow::{Result, ensure};
 
 use super::{
     Bench,
+    kind::Kind,
     report::{Page, Target},
     size,
-    subject::Kind,
     usage::{dir_bytes, sequential_bytes_per_second},
 };
 

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use super::{MEGABYTE, load::Measurement, scenario, subject::Kind};
+use super::{MEGABYTE, kind::Kind, load::Measurement, scenario};
 
 type Measured = (&'static str, Kind, Measurement);
 

@@ -6,8 +6,8 @@ use anyhow::Result;
 
 use super::{
     Bench, MEGABYTE,
+    kind::Kind,
     report::{Page, Target},
-    subject::Kind,
     usage::peak_resident_bytes,
 };
 

@@ -6,7 +6,7 @@
 
 use anyhow::{Context, Result};
 
-use super::subject::Kind;
+use super::kind::Kind;
 
 #[derive(Debug)]
 pub struct Scenario {

@@ -9,10 +9,11 @@ use anyhow::Result;
 
 use super::{
     Bench, GIGABYTE, MEGABYTE,
+    kind::Kind,
     load::{Limit, Work},
     report::{Page, Target},
     run_to_end,
-    subject::{Kind, Subject},
+    subject::Subject,
     usage::{device_bytes, dir_bytes, dirtied_bytes, resident_bytes, sequential_bytes_per_second},
 };
 use crate::chart::{self, Series};

@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::peers::Peers;
+use super::{kind::Kind, peers::Peers};
 use crate::{
     process::{kill_tree, output},
     server::{self, SETTLE, START_TIMEOUT, free_ports},
@@ -49,13 +49,6 @@ const LIFTED: &[(&str, &str)] = &[
 const LIFTED_OURS: &[&str] =
     &["frontend.namespaceRPS", "frontend.namespaceCount", "history.maximumSignalsPerExecution"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    Everlog { nodes: u16 },
-    Temporal,
-    Restate { nodes: u16 },
-}
-
 #[derive(Debug)]
 pub struct Subject {
     pub kind: Kind,
@@ -65,40 +58,6 @@ pub struct Subject {
     /// Extra arguments for the load generator.
     pub load_arguments: Vec<String>,
     processes: Vec<Child>,
-}
-
-impl Kind {
-    pub fn parse(name: &str) -> Result<Self> {
-        let all = [
-            Self::Everlog { nodes: 1 },
-            Self::Everlog { nodes: 3 },
-            Self::Temporal,
-            Self::Restate { nodes: 1 },
-            Self::Restate { nodes: 3 },
-        ];
-        let known = all.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(", ");
-        all.into_iter().find(|kind| kind.name() == name).with_context(|| format!("{name} is none of {known}"))
-    }
-
-    pub fn name(self) -> String {
-        match self {
-            Self::Everlog { nodes } => format!("everlog-{nodes}"),
-            Self::Temporal => "temporal".into(),
-            Self::Restate { nodes } => format!("restate-{nodes}"),
-        }
-    }
-
-    pub fn is_ours(self) -> bool {
-        matches!(self, Self::Everlog { .. })
-    }
-
-    /// The load generator that speaks its API.
-    pub fn load(self) -> &'static str {
-        match self {
-            Self::Everlog { .. } | Self::Temporal => "temporal-load",
-            Self::Restate { .. } => "restate-load",
-        }
-    }
 }
 
 /// Starts a subject on an empty directory and waits until it serves.

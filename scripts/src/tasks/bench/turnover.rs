@@ -9,9 +9,10 @@ use anyhow::{Context, Result};
 
 use super::{
     Bench, MEGABYTE,
+    kind::Kind,
     load::{Limit, Measurement, Work},
     report::{Page, Target},
-    subject::{Kind, Subject},
+    subject::Subject,
     usage::{device_bytes, dir_bytes, resident_bytes},
 };
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 use prost_reflect::{DynamicMessage, FieldDescriptor, Value};
 
-use super::replay::RecordedCall;
 use crate::unique::Rng;
 
 /// Values kept per key. Older ones are evicted.
@@ -17,8 +16,8 @@ const USED_AGAIN_ONE_IN: u64 = 4;
 pub struct Known(BTreeMap<String, VecDeque<Value>>);
 
 impl Known {
-    pub(super) fn learn(&mut self, call: &RecordedCall) {
-        for (key, value) in &call.learned {
+    pub(super) fn learn(&mut self, learned: &[(String, Value)]) {
+        for (key, value) in learned {
             let values = self.0.entry(key.clone()).or_default();
             values.push_back(value.clone());
             if values.len() > VALUES_MAX {

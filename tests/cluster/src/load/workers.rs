@@ -25,7 +25,7 @@ use everlog_proto::api::{
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use super::{NexusHandler, QUEUE, clients::outcome};
+use super::{QUEUE, clients::outcome};
 use crate::{
     api::{Api, CALL_TIMEOUT, NAMESPACE, limited, marked, payloads, with_deadline},
     program::{activity_index, activity_value, program_of},
@@ -33,11 +33,15 @@ use crate::{
     unique::{Rng, unique},
 };
 
+mod nexus;
+
+pub use nexus::NexusHandler;
+
 /// Long enough for a long poll, and short enough that a worker fails over from a dead node.
-pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(10);
-pub(super) const POLL_RETRY_PAUSE: Duration = Duration::from_millis(100);
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long a response is retried. After that the task times out.
-pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// One activity task in this many is dropped without a response, as if the worker had crashed.
 const DROP_ONE_IN: u64 = 60;
 /// Activities of this type fail a few times before they succeed.

@@ -10,7 +10,7 @@ use everlog_proto::api::{
     },
 };
 
-use super::workers::{POLL_RETRY_PAUSE, POLL_TIMEOUT, RETRY_TIMEOUT, queue};
+use super::{POLL_RETRY_PAUSE, POLL_TIMEOUT, RETRY_TIMEOUT, queue};
 use crate::api::{Answer, Api, CALL_TIMEOUT, NAMESPACE, limited, with_deadline};
 
 #[derive(Clone, Debug)]
