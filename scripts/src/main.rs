@@ -18,7 +18,6 @@ use crate::{
 
 mod chart;
 mod process;
-mod server;
 mod tally;
 mod tasks;
 mod tools;

@@ -51,7 +51,8 @@ pub fn watch(command: &mut Command, timeout: Duration, mut observe: impl FnMut(&
             }
         }
         if Instant::now() > deadline {
-            kill_tree(&mut child);
+            kill_tree(child.id());
+            child.wait()?;
             bail!("{shown}: killed after a timeout of {} s", timeout.as_secs());
         }
     };
@@ -104,21 +105,21 @@ fn wait(child: &mut Child, deadline: Instant, shown: &str) -> Result<ExitStatus>
             return Ok(status);
         }
         if Instant::now() > deadline {
-            kill_tree(child);
+            kill_tree(child.id());
+            child.wait()?;
             bail!("{shown}: closed its output but did not exit");
         }
         thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Kills a process and all its descendants.
-pub fn kill_tree(child: &mut Child) {
-    let mut pids = descendants(child.id());
-    pids.push(child.id());
+/// Kills a child process and all its descendants. The caller must reap the child.
+pub fn kill_tree(child: u32) {
+    let mut pids = descendants(child);
+    pids.push(child);
     let ids = pids.iter().map(u32::to_string);
     // Some may have exited already.
     let _ = Command::new("kill").arg("-KILL").args(ids).stderr(Stdio::null()).status();
-    let _ = child.wait();
 }
 
 /// All descendants of a process, parents before their children.

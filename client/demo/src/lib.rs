@@ -117,7 +117,7 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
 
     let mut processes = Processes::prepare(dir, NODES, SHARDS, WORKERS, QUEUE)?;
     let peers: BTreeMap<u64, String> =
-        processes.ports.iter().map(|ports| (ports.node, ports.peer.to_string())).collect();
+        (1..).zip(processes.ports.iter().map(|ports| ports.peer.clone())).collect();
     let watch = Watch::start(peers.clone())?;
     start_cluster(&mut processes, &watch).await?;
     show(&screen, &processes, &watch);
@@ -227,13 +227,13 @@ fn is_balanced(watch: &Watch) -> bool {
 
 fn show(screen: &Screen, processes: &Processes, watch: &Watch) {
     let counts = watch.leader_counts();
-    for (node, ports) in processes.nodes.iter().zip(&processes.ports) {
+    for ((node, ports), id) in processes.nodes.iter().zip(&processes.ports).zip(1..) {
         screen.line(&format!(
             "{}    process {:<7} API at {}, leads {} shards",
             node.name,
             node.pid().unwrap_or_default(),
             ports.api,
-            counts.get(&ports.node).copied().unwrap_or_default()
+            counts.get(&id).copied().unwrap_or_default()
         ));
     }
     for worker in &processes.workers {

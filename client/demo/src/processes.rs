@@ -3,58 +3,36 @@
 //! Nodes and workers are separate processes of this binary. Each has a pipe as its stdin and exits when the pipe
 //! closes, so none outlives the demo, however it exits. Their logs go to files.
 
-use std::fs::{self, OpenOptions};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-use everlog_client::Random;
-use tokio::process::{Child, ChildStdin, Command};
+use everlog_launcher::{Addresses, Process as Running, log_tail, peer_list, server, this_program};
 
 use super::timeout::TimedOut;
 
-/// Prefix of the environment variables that configure a node.
-const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
-/// Below the ephemeral port range, so that an outgoing connection cannot take the port of a killed node.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
-const PORTS_PER_NODE: usize = 3;
 /// Timeout for a graceful stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// A node aborts a shutdown that takes this long, and exits with the code 1.
 const NODE_STOP_TIMEOUT: Duration = Duration::from_secs(9);
-/// Number of log lines shown when a process exits unexpectedly.
-const LOG_TAIL_LINES: usize = 15;
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A child process, running or not.
 pub(super) struct Process {
     pub(super) name: String,
-    arguments: Vec<String>,
+    command: Command,
     log: PathBuf,
     running: Option<Running>,
-}
-
-struct Running {
-    child: Child,
-    /// Kept separately, because waiting for a child closes its stdin.
-    pipe: Option<ChildStdin>,
-    pid: u32,
 }
 
 /// All processes of the demo.
 pub(super) struct Processes {
     pub(super) nodes: Vec<Process>,
     pub(super) workers: Vec<Process>,
-    pub(super) ports: Vec<Ports>,
-}
-
-/// The listen addresses of a node.
-pub(super) struct Ports {
-    pub(super) node: u64,
-    pub(super) api: SocketAddr,
-    pub(super) peer: SocketAddr,
-    metrics: SocketAddr,
+    /// In the order of the node ids, which begin at 1.
+    pub(super) ports: Vec<Addresses>,
 }
 
 impl Processes {
@@ -66,29 +44,31 @@ impl Processes {
         workers: usize,
         queue: &str,
     ) -> anyhow::Result<Self> {
-        let mut all = Self { nodes: Vec::new(), workers: Vec::new(), ports: ports(nodes)? };
+        let mut all = Self { nodes: Vec::new(), workers: Vec::new(), ports: Addresses::reserve(nodes)? };
         let file = dir.join("everlog.toml");
         fs::write(&file, configuration(&all.ports, shards))
             .with_context(|| format!("cannot write {}", file.display()))?;
-        for Ports { node, metrics, .. } in &all.ports {
-            let data = dir.join(format!("node-{node}")).display().to_string();
-            let (node_id, metrics) = (node.to_string(), format!("metrics.listen={metrics}"));
-            let arguments = ["server", "--stop-on-stdin-end", "--config", &file.display().to_string()];
-            let own = ["--node-id", &node_id, "--data-dir", &data, "--set", &metrics];
+
+        for (ports, node) in all.ports.iter().zip(1..) {
+            let mut command = server(this_program()?);
+            command.arg("--config").arg(&file).arg(format!("--node-id={node}"));
+            command.arg("--data-dir").arg(dir.join(format!("node-{node}"))).args(ports.listen_flags());
             all.nodes.push(Process {
                 name: format!("node {node}"),
-                arguments: arguments.into_iter().chain(own).map(str::to_owned).collect(),
+                command,
                 log: dir.join(format!("node-{node}.log")),
                 running: None,
             });
         }
+
         let api = all.api_addresses();
         for number in 1..=workers {
-            let ledger = ledger(dir).display().to_string();
-            let arguments = ["demo-worker", "--api", &api.join(","), "--queue", queue, "--ledger", &ledger];
+            let mut command = this_program()?;
+            command.args(["demo-worker", "--api", &api.join(","), "--queue", queue]);
+            command.arg("--ledger").arg(ledger(dir));
             all.workers.push(Process {
                 name: format!("worker {number}"),
-                arguments: arguments.map(str::to_owned).to_vec(),
+                command,
                 log: dir.join(format!("worker-{number}.log")),
                 running: None,
             });
@@ -97,14 +77,14 @@ impl Processes {
     }
 
     pub(super) fn api_addresses(&self) -> Vec<String> {
-        self.ports.iter().map(|ports| ports.api.to_string()).collect()
+        self.ports.iter().map(|ports| ports.api.clone()).collect()
     }
 
     /// Fails if a process has exited unexpectedly.
     pub(super) fn ensure_alive(&mut self) -> anyhow::Result<()> {
         for process in self.nodes.iter_mut().chain(&mut self.workers) {
             if let Some(status) = process.exit_status()? {
-                anyhow::bail!("{} exited unexpectedly: {status}\n{}", process.name, process.log_tail());
+                anyhow::bail!("{} exited unexpectedly: {status}\n{}", process.name, log_tail(&process.log));
             }
         }
         Ok(())
@@ -128,61 +108,38 @@ pub(super) fn ledger(dir: &Path) -> PathBuf {
 
 impl Process {
     pub(super) fn start(&mut self) -> anyhow::Result<()> {
-        let log = OpenOptions::new()
-            .append(true)
-            .create(true)
-            .open(&self.log)
-            .with_context(|| format!("cannot write {}", self.log.display()))?;
-        let program = std::env::current_exe().context("cannot locate the current executable")?;
-        let mut command = Command::new(program);
-        for (name, _) in std::env::vars_os() {
-            // Do not inherit configuration meant for other nodes on this machine.
-            if name.to_string_lossy().starts_with(ENVIRONMENT_PREFIX) {
-                command.env_remove(name);
-            }
-        }
-        let mut child = command
-            .args(&self.arguments)
-            .stdin(Stdio::piped())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            // Terminal signals then reach only the demo, which stops its children.
-            .process_group(0)
-            .kill_on_drop(true)
-            .spawn()
-            .with_context(|| format!("{} cannot be started", self.name))?;
-        let pipe = child.stdin.take();
-        let pid = child.id().unwrap_or_default();
-        self.running = Some(Running { child, pipe, pid });
+        let spawned = Running::spawn_logged(&mut self.command, &self.log);
+        self.running = Some(spawned.with_context(|| format!("{} cannot be started", self.name))?);
         Ok(())
     }
 
     pub(super) fn pid(&self) -> Option<u32> {
-        self.running.as_ref().map(|running| running.pid)
+        self.running.as_ref().map(Running::pid)
     }
 
     /// Kills the process with SIGKILL and returns its pid.
     pub(super) async fn kill(&mut self) -> anyhow::Result<u32> {
         let mut running = self.running.take().with_context(|| format!("{} is not running", self.name))?;
-        running.child.kill().await.with_context(|| format!("{} cannot be killed", self.name))?;
-        Ok(running.pid)
+        running.kill().with_context(|| format!("{} cannot be killed", self.name))?;
+        wait(&mut running).await?;
+        Ok(running.pid())
     }
 
     /// The exit status, if the process has exited without being killed.
     fn exit_status(&mut self) -> anyhow::Result<Option<ExitStatus>> {
         match &mut self.running {
-            Some(running) => Ok(running.child.try_wait()?),
+            Some(running) => running.exited(),
             None => Ok(None),
         }
     }
 
     async fn stop(&mut self) -> anyhow::Result<()> {
-        let Some(Running { mut child, pipe, .. }) = self.running.take() else { return Ok(()) };
+        let Some(mut running) = self.running.take() else { return Ok(()) };
         let began = Instant::now();
         let timed_out = || TimedOut::new(format!("{} to stop", self.name), began.elapsed());
-        drop(pipe);
+        running.request_stop();
 
-        let exited = tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.map_err(|_| timed_out())?;
+        let exited = tokio::time::timeout(STOP_TIMEOUT, wait(&mut running)).await.map_err(|_| timed_out())?;
         let status = exited.with_context(|| format!("{} cannot be waited for", self.name))?;
         if status.code() == Some(1) && began.elapsed() >= NODE_STOP_TIMEOUT {
             return Err(timed_out().into());
@@ -190,49 +147,19 @@ impl Process {
         anyhow::ensure!(status.success(), "{} did not stop cleanly: {status}", self.name);
         Ok(())
     }
-
-    fn log_tail(&self) -> String {
-        let text = fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
-    }
 }
 
-/// The configuration file shared by all nodes: the shards and the peer list, which also sets listen addresses.
-fn configuration(nodes: &[Ports], shards: usize) -> String {
-    let mut text = format!("bootstrap_expect = {}\nraft.shards = {shards}\n", nodes.len());
-    for Ports { node, api, peer, .. } in nodes {
-        text.push_str(&format!("\n[[peers]]\nid = {node}\npeer = \"{peer}\"\napi = \"{api}\"\n"));
-    }
-    text
-}
-
-fn ports(nodes: usize) -> anyhow::Result<Vec<Ports>> {
-    let address = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let free = free_ports(nodes * PORTS_PER_NODE)?;
-    let ports = (1..).zip(free.chunks_exact(PORTS_PER_NODE)).map(|(node, free)| Ports {
-        node,
-        api: address(free[0]),
-        peer: address(free[1]),
-        metrics: address(free[2]),
-    });
-    Ok(ports.collect())
-}
-
-/// Finds unused ports.
-fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
-    let mut random = Random::from_seed(rand::random());
-    let span = PORTS.len() as u64;
-    // The listeners are held until all are found, so that the ports are distinct.
-    let mut found = Vec::new();
-    for _ in 0..span {
-        let port = PORTS.start + random.below(span) as u16;
-        if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
-            found.push((port, listener));
+/// Waits until a process has exited, without blocking the thread.
+async fn wait(running: &mut Running) -> anyhow::Result<ExitStatus> {
+    loop {
+        if let Some(status) = running.exited()? {
+            return Ok(status);
         }
-        if found.len() == count {
-            return Ok(found.into_iter().map(|(port, _)| port).collect());
-        }
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
     }
-    anyhow::bail!("cannot find {count} free ports from {} to {}", PORTS.start, PORTS.end - 1)
+}
+
+/// The configuration file shared by all nodes: the shards and the peer list.
+fn configuration(nodes: &[Addresses], shards: usize) -> String {
+    format!("bootstrap_expect = {}\nraft.shards = {shards}\n{}", nodes.len(), peer_list(nodes))
 }

@@ -20,7 +20,7 @@ mod load;
 mod security;
 
 #[cfg(feature = "server")]
-pub use load::{ENVIRONMENT_PREFIX, load};
+pub use load::load;
 pub use security::{Auth, Jwt, Mode, PEER_NAME, Tls};
 
 /// Maximum number of shards: every node pays for every idle group.

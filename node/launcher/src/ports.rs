@@ -1,4 +1,4 @@
-//! Port reservation for the servers of a test.
+//! Port reservation for local nodes.
 //!
 //! The ports are below the ephemeral range, so a killed node finds its port free when it restarts.
 
@@ -11,9 +11,9 @@ const PORTS: Range<u16> = 10_000..20_000;
 const BLOCK: u16 = 16;
 
 /// Reserves `count` consecutive ports until this process exits.
-pub fn reserve(count: usize) -> Result<Vec<u16>> {
-    ensure!(count < usize::from(BLOCK), "a cluster has at most {} ports", BLOCK - 1);
-    // Test processes start at different blocks, so that they rarely collide.
+pub(crate) fn reserve(count: usize) -> Result<Vec<u16>> {
+    ensure!(count < usize::from(BLOCK), "cannot reserve more than {} ports at once", BLOCK - 1);
+    // Processes start at different blocks, so that they rarely collide.
     let blocks = u32::from((PORTS.end - PORTS.start) / BLOCK);
     (0..blocks)
         .find_map(|next| take(PORTS.start + BLOCK * ((std::process::id() + next) % blocks) as u16, count))

@@ -1,26 +1,33 @@
 //! `cargo x client`: the tests of the Rust client against three nodes. Plain `cargo test` runs them against one.
 
-use std::{env, fs, process};
+use std::{env, fs, process, thread, time::Duration};
 
 use anyhow::{Context, Result};
+use everlog_launcher::DevServer;
 
-use crate::{process::kill_tree, server, tally::Tally, tools, workspace::Workspace};
+use crate::{process::kill_tree, tally::Tally, tools, workspace::Workspace};
 
 const NODES: u16 = 3;
+/// Time for leaders to be balanced over the nodes after the start.
+const SETTLE: Duration = Duration::from_secs(4);
 
 /// The arguments are test name filters.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let program = tools::ci_binary(workspace, "everlog")?;
     let data = env::temp_dir().join(format!("everlog-client-tests-{}", process::id()));
     fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
-    let mut server = server::start(&program, NODES, server::free_ports()?, &data, &[])?;
+    let server = DevServer::start(&program, NODES, Some(&data), &[])?;
+    thread::sleep(SETTLE);
+
     let mut command = workspace.cargo(["test", "--test=node", "--"]);
     command.args(["--include-ignored", "--skip=worker_process"]).args(arguments);
     if arguments.iter().all(|argument| argument.starts_with('-')) {
         command.arg("client::");
     }
-    let tally = Tally::of("client", command.env("EVERLOG_TEST_ADDRESS", server.addresses.join(",")));
-    kill_tree(&mut server.process);
+    let tally = Tally::of("client", command.env("EVERLOG_TEST_ADDRESS", server.api_addresses().join(",")));
+
+    kill_tree(server.process.pid());
+    drop(server);
     if tally.as_ref().is_ok_and(|tally| tally.failed() == 0) {
         fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
     } else {

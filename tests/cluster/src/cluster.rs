@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail, ensure};
+use everlog_launcher::Addresses;
 use tempfile::TempDir;
 
 use crate::{api::Api, unique::unique};
@@ -15,7 +16,6 @@ pub mod admin;
 pub mod metrics;
 pub mod network;
 pub mod node;
-pub mod ports;
 pub mod small_disk;
 
 pub use network::Network;
@@ -54,7 +54,7 @@ impl Cluster {
 
     /// Starts a cluster whose nodes communicate through a [`Network`] that can be partitioned.
     pub async fn start_over_network(settings: &[&str]) -> Result<(Self, Network)> {
-        let members = addresses()?;
+        let members = Addresses::reserve(NODES)?;
         let network = Network::start(&members).await?;
         let mut cluster = Self::prepare(&members, |node| network.seen_from(node, &members), settings)?;
         cluster.launch().await?;
@@ -70,7 +70,7 @@ impl Cluster {
 
     /// Prepares a cluster without starting its nodes.
     pub fn stopped(settings: &[&str]) -> Result<Self> {
-        let members = addresses()?;
+        let members = Addresses::reserve(NODES)?;
         Self::prepare(&members, |_| members.clone(), settings)
     }
 
@@ -89,7 +89,7 @@ impl Cluster {
 
     /// Starts a cluster with the data directories of some nodes on another disk.
     pub async fn start_on_disk(ids: &[usize], disk: &Path, settings: &[&str]) -> Result<Self> {
-        let members = addresses()?;
+        let members = Addresses::reserve(NODES)?;
         let mut cluster = Self::prepare(&members, |_| members.clone(), settings)?;
         for id in ids {
             cluster.node(*id).put_data_in(disk, &members, settings)?;
@@ -101,7 +101,7 @@ impl Cluster {
     /// Starts a cluster with `machine.c` preloaded, which can hang disks and skew clocks. Needs a C compiler, as the
     /// build does.
     pub async fn start_on_faulty_machines(settings: &[&str]) -> Result<Self> {
-        let members = addresses()?;
+        let members = Addresses::reserve(NODES)?;
         let mut cluster = Self::prepare(&members, |_| members.clone(), settings)?;
         let dir = cluster.dir.as_ref().context("no directory")?.path();
         let (source, library) = (dir.join("machine.c"), dir.join("machine.so"));
@@ -118,8 +118,8 @@ impl Cluster {
 
     /// Writes the nodes' configurations. `seen_from` gives the peer addresses that each node uses.
     fn prepare(
-        members: &[node::Addresses],
-        seen_from: impl Fn(usize) -> Vec<node::Addresses>,
+        members: &[Addresses],
+        seen_from: impl Fn(usize) -> Vec<Addresses>,
         settings: &[&str],
     ) -> Result<Self> {
         let binary = binary()?;
@@ -144,7 +144,7 @@ impl Cluster {
     pub fn add_machine(&mut self, settings: &[&str]) -> Result<usize> {
         let id = self.nodes.len() + 1;
         let dir = self.dir.as_ref().context("no directory")?.path().join(format!("node-{id}"));
-        self.nodes.push(Node::new(id, &addresses()?[0], &binary()?, dir, &[], settings)?);
+        self.nodes.push(Node::new(id, &Addresses::reserve(1)?[0], &binary()?, dir, &[], settings)?);
         self.let_join(id);
         Ok(id)
     }
@@ -308,18 +308,4 @@ pub fn binary() -> Result<PathBuf> {
     let path = ["EVERLOG_BIN", "CARGO_BIN_EXE_everlog"].into_iter().find_map(std::env::var_os);
     path.map(PathBuf::from)
         .context("there is no server to test: run this test with Cargo, or set EVERLOG_BIN")
-}
-
-/// Three ports for each node.
-fn addresses() -> Result<Vec<node::Addresses>> {
-    let addresses = |ports: &[u16]| node::Addresses {
-        api: local(ports[0]),
-        peer: local(ports[1]),
-        metrics: local(ports[2]),
-    };
-    Ok(ports::reserve(NODES * 3)?.chunks(3).map(addresses).collect())
-}
-
-fn local(port: u16) -> String {
-    format!("127.0.0.1:{port}")
 }

@@ -7,7 +7,7 @@ use toml::{Table, Value};
 use super::{Config, Error};
 
 /// The prefix of the environment variables that set configuration keys.
-pub const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
+const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
 
 /// Reads the file if there is one, overrides it with the environment and then with the assignments `a.b=value`, and
 /// validates the result.

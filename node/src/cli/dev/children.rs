@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
@@ -10,7 +9,7 @@ use everlog_proto::cluster::StatusRequest;
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinSet;
 
-use everlog_common::config::{Config, ENVIRONMENT_PREFIX};
+use everlog_common::config::Config;
 use everlog_common::wait_until_set;
 use everlog_raft::transport;
 use everlog_raft_store::disk;
@@ -139,26 +138,10 @@ async fn supervise(
 }
 
 fn start(config: &Config) -> anyhow::Result<Child> {
-    let program = std::env::current_exe().context("cannot find the current executable")?;
-    let mut command = Command::new(program);
-    for (name, _) in std::env::vars_os() {
-        // They are already in the configuration file, and must not override its per-node values.
-        if name.to_string_lossy().starts_with(ENVIRONMENT_PREFIX) {
-            command.env_remove(name);
-        }
-    }
-    let child = command
-        .arg("server")
-        .arg("--config")
-        .arg(config.data_dir.join(CONFIG_FILE))
-        .arg("--stop-on-stdin-end")
-        // The node exits when this pipe closes, even if this process is killed.
-        .stdin(Stdio::piped())
-        // Ctrl-C reaches only this process, which then stops the nodes.
-        .process_group(0)
-        .kill_on_drop(true)
-        .spawn()
-        .context("cannot start a node")?;
+    let mut command = everlog_launcher::server(everlog_launcher::this_program()?);
+    command.arg("--config").arg(config.data_dir.join(CONFIG_FILE));
+
+    let child = Command::from(command).kill_on_drop(true).spawn().context("cannot start a node")?;
     outln!("node {} pid {} {}", config.node_id, child.id().unwrap_or_default(), super::ports(config));
     Ok(child)
 }

@@ -1,15 +1,11 @@
 //! The server as a library, and the way of its directory to a cluster.
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    path::Path,
-    process::{Child, Command, Stdio},
-};
+use std::{collections::BTreeSet, fs, path::Path, process::Command};
 
 use everlog_client::prelude::*;
-use everlog_cluster_tests::cluster::{binary, metrics, ports};
+use everlog_cluster_tests::cluster::{binary, metrics};
 use everlog_embedded::{Error, Everlog};
+use everlog_launcher::{Addresses, Process};
 use tempfile::tempdir;
 
 use super::harness::{eventually, with_worker};
@@ -41,30 +37,23 @@ async fn finish(client: &Client, id: &str) {
 
 /// A process of `everlog server`, which is killed on drop.
 struct Server {
-    process: Child,
+    _process: Process,
     api: String,
     peer: String,
 }
 
 impl Server {
     async fn start(dir: &Path, flags: &[&str]) -> Server {
-        let ports = ports::reserve(3).unwrap();
-        let [api, peer, health] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", ports[at]));
-        let listen = [("api", &api), ("peer", &peer), ("metrics", &health)];
-        let mut command = Command::new(binary().unwrap());
-        command.args(["server", "--stop-on-stdin-end", "--log-level=error", "--data-dir"]).arg(dir);
-        command.args(listen.map(|(port, address)| format!("--set={port}.listen={address}"))).args(flags);
-        let server = Server { process: command.stdin(Stdio::piped()).spawn().unwrap(), api, peer };
+        let addresses = Addresses::reserve(1).unwrap().remove(0);
+        let mut command = everlog_launcher::server(Command::new(binary().unwrap()));
+        command.args(["--log-level=error", "--data-dir"]).arg(dir).args(addresses.listen_flags()).args(flags);
+
+        let Addresses { api, peer, metrics: health } = addresses;
+        let server = Server { _process: Process::spawn(&mut command).unwrap(), api, peer };
         let is_ready =
             || async { metrics::get(&health, "/readyz").await.ok().filter(|(code, _)| *code == 200) };
         eventually("a ready server", is_ready).await;
         server
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 

@@ -127,7 +127,7 @@ fn copy(bench: &Bench, subject: &mut Subject, results: &mut Results) -> Result<(
     let backups = bench.data.join("backups");
     let restored = bench.data.join("restored");
     let mut back_up = Command::new(program);
-    back_up.args(["backup", "create", "--incremental", "--peer", &subject.peer_address(0)?]).arg(&backups);
+    back_up.args(["backup", "create", "--incremental", "--peer", subject.peer_address(0)]).arg(&backups);
 
     measure(results, "backup", subject, |_| output(&mut back_up))?;
     let full_bytes = dir_bytes(&backups)?;

@@ -153,7 +153,7 @@ fn recover(bench: &Bench, page: &mut Page, subject: Subject, stored: f64) -> Res
     let (backups, program) = (bench.data.join("backups"), bench.server()?);
     let began = Instant::now();
     output(
-        Command::new(program).args(["backup", "create", "--peer", &subject.peer_address(0)?]).arg(&backups),
+        Command::new(program).args(["backup", "create", "--peer", subject.peer_address(0)]).arg(&backups),
     )?;
     let (seconds, size) = (began.elapsed().as_secs_f64(), dir_bytes(&backups)? as f64);
     page.line(&format!(

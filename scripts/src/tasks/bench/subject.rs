@@ -1,28 +1,26 @@
 //! Servers under measurement: started on fresh data, stopped when dropped.
 
 use std::{
-    fs::{self, File},
+    fs,
     io::{self, Write},
     iter::Sum,
-    net::TcpStream,
+    net::{TcpListener, TcpStream},
     path::Path,
-    process::{Child, Command, Stdio},
+    process::Command,
     thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
+use everlog_launcher::{Addresses, DevServer, Process, log_tail, server};
 
 use super::{kind::Kind, peers::Peers};
-use crate::{
-    process::{kill_tree, output},
-    server::{self, SETTLE, START_TIMEOUT, free_ports},
-};
+use crate::process::{kill_tree, output};
 
+const START_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for leaders to be balanced over the nodes after the start.
+const SETTLE: Duration = Duration::from_secs(4);
 const RESTATE_SETTLE: Duration = Duration::from_secs(8);
-/// Offsets from the API port of a node of `everlog dev`.
-const PEER_PORT_OFFSET: u16 = 100;
-const METRICS_PORT_OFFSET: u16 = 200;
 
 /// Limits that a default installation sets on one client, which would be measured instead of the server.
 /// Everlog gets those in [`LIFTED_OURS`].
@@ -57,7 +55,9 @@ pub struct Subject {
     pub pids: Vec<u32>,
     /// Extra arguments for the load generator.
     pub load_arguments: Vec<String>,
-    processes: Vec<Child>,
+    /// Empty unless the server is Everlog.
+    nodes: Vec<Addresses>,
+    processes: Vec<Process>,
 }
 
 /// Starts a subject on an empty directory and waits until it serves.
@@ -91,10 +91,16 @@ pub fn start_everlog(program: &Path, nodes: u16, settings: &[String], data: &Pat
         .chain(["--dynamic-config-value=retention.applyToClosedWorkflows=true".to_owned()])
         .chain(settings.iter().map(|setting| format!("--set={setting}")))
         .collect();
-    let server = server::start(program, nodes, free_ports()?, data, &lifted)?;
+
+    let server = DevServer::start(program, nodes, Some(data), &lifted)?;
+    if nodes > 1 {
+        thread::sleep(SETTLE);
+    }
+
     Ok(Subject {
         kind: Kind::Everlog { nodes },
-        addresses: server.addresses,
+        addresses: server.api_addresses(),
+        nodes: server.nodes,
         pids: server.pids,
         load_arguments: Vec::new(),
         processes: vec![server.process],
@@ -111,9 +117,11 @@ pub fn start_temporal(peers: &Peers, data: &Path) -> Result<Subject> {
     for (key, value) in LIFTED {
         command.args(["--dynamic-config-value", &format!("{key}={value}")]);
     }
-    let mut subject = spawn(Kind::Temporal, command, data, "log")?;
+
+    let mut subject = Subject::new(Kind::Temporal);
+    subject.add_process(&mut command, &data.join("log"))?;
     subject.addresses.push(format!("127.0.0.1:{port}"));
-    wait_open(port)?;
+    wait_open(&subject.addresses[0])?;
     thread::sleep(SETTLE);
     Ok(subject)
 }
@@ -124,13 +132,7 @@ fn start_restate(program: &Path, nodes: u16, port: u16, data: &Path) -> Result<S
         (|node| port + 10 * node, |node| port + 10 * node + 1, |node| port + 10 * node + 2);
     let members: Vec<String> =
         (1..=nodes).map(|node| format!("\"http://127.0.0.1:{}/\"", fabric(node))).collect();
-    let mut all = Subject {
-        kind: Kind::Restate { nodes },
-        addresses: Vec::new(),
-        pids: Vec::new(),
-        load_arguments: Vec::new(),
-        processes: Vec::new(),
-    };
+    let mut all = Subject::new(Kind::Restate { nodes });
     for node in 1..=nodes {
         let config = data.join(format!("node-{node}.toml"));
         let memory = if nodes == 1 { "2 GiB" } else { "1 GiB" };
@@ -152,18 +154,16 @@ fn start_restate(program: &Path, nodes: u16, port: u16, data: &Path) -> Result<S
         fs::write(&config, text)?;
         let mut command = Command::new(program);
         command.arg("--config-file").arg(&config).arg("--no-logo").env("DO_NOT_TRACK", "1");
-        let mut one = spawn(Kind::Restate { nodes }, command, data, &format!("log-{node}"))?;
-        all.processes.append(&mut one.processes);
-        all.pids.append(&mut one.pids);
+        all.add_process(&mut command, &data.join(format!("log-{node}")))?;
         all.addresses.push(format!("127.0.0.1:{}", ingress(node)));
         if node == 1 {
             // The first node bootstraps the cluster that the others join.
-            wait_open(admin(node))?;
+            wait_open(&format!("127.0.0.1:{}", admin(node)))?;
             thread::sleep(SETTLE);
         }
     }
-    for node in 1..=nodes {
-        wait_open(ingress(node))?;
+    for address in &all.addresses {
+        wait_open(address)?;
     }
     thread::sleep(RESTATE_SETTLE);
     let serve = port + 9;
@@ -173,39 +173,47 @@ fn start_restate(program: &Path, nodes: u16, port: u16, data: &Path) -> Result<S
     Ok(all)
 }
 
-fn spawn(kind: Kind, mut command: Command, data: &Path, log: &str) -> Result<Subject> {
-    let log = File::create(data.join(log))?;
-    let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-    Ok(Subject {
-        kind,
-        addresses: Vec::new(),
-        pids: vec![child.id()],
-        load_arguments: Vec::new(),
-        processes: vec![child],
-    })
+/// The base of a port range for Temporal or Restate. Unlike a reservation, it is the same after a restart.
+fn free_ports() -> Result<u16> {
+    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    (20_000..30_000).step_by(500).find(|&first| (first..first + 40).all(is_free)).context("no free ports")
 }
 
-fn wait_open(port: u16) -> Result<()> {
+fn wait_open(address: &str) -> Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
-    while TcpStream::connect(("127.0.0.1", port)).is_err() {
-        ensure!(Instant::now() < deadline, "port {port} does not open");
+    while TcpStream::connect(address).is_err() {
+        ensure!(Instant::now() < deadline, "{address} does not open");
         thread::sleep(Duration::from_millis(100));
     }
     Ok(())
 }
 
 impl Subject {
+    fn new(kind: Kind) -> Self {
+        Self {
+            kind,
+            addresses: Vec::new(),
+            pids: Vec::new(),
+            load_arguments: Vec::new(),
+            nodes: Vec::new(),
+            processes: Vec::new(),
+        }
+    }
+
+    fn add_process(&mut self, command: &mut Command, log: &Path) -> Result<()> {
+        let process = Process::spawn_logged(command, log)?;
+        self.pids.push(process.pid());
+        self.processes.push(process);
+        Ok(())
+    }
+
     /// Sums a measure of [`usage`](super::usage) over the server's processes.
     pub fn sum<T: Sum>(&self, measure: fn(u32) -> Result<T>) -> Result<T> {
         self.pids.iter().map(|pid| measure(*pid)).sum()
     }
 
-    pub fn peer_address(&self, node: usize) -> Result<String> {
-        Ok(format!("127.0.0.1:{}", self.port(node, PEER_PORT_OFFSET)?))
-    }
-
-    fn port(&self, node: usize, offset: u16) -> Result<u16> {
-        Ok(self.addresses[node].rsplit(':').next().unwrap_or_default().parse::<u16>()? + offset)
+    pub fn peer_address(&self, node: usize) -> &str {
+        &self.nodes[node].peer
     }
 
     pub fn kill_node(&self, node: usize) -> Result<()> {
@@ -214,29 +222,27 @@ impl Subject {
 
     /// Starts a node of Everlog that was killed, with its log in `data`.
     pub fn start_node(&mut self, node: usize, program: &Path, config: &Path, data: &Path) -> Result<()> {
-        let (mut command, log) = (Command::new(program), format!("log-{node}"));
-        command.arg("server").arg("--config").arg(config);
-        let mut started = spawn(self.kind, command, data, &log)?;
-        self.pids[node] = started.pids[0];
-        self.processes.append(&mut started.processes);
-        wait_open(self.port(node, METRICS_PORT_OFFSET)?)
-            .with_context(|| fs::read_to_string(data.join(log)).unwrap_or_default())
+        let log = data.join(format!("log-{node}"));
+        let process = Process::spawn_logged(server(Command::new(program)).arg("--config").arg(config), &log)?;
+        self.pids[node] = process.pid();
+        self.processes.push(process);
+
+        wait_open(&self.nodes[node].metrics).with_context(|| log_tail(&log))
     }
 
     /// Adds a second node to one of Everlog, with its data and its log in `data`.
     pub fn join(&mut self, program: &Path, data: &Path) -> Result<()> {
-        self.addresses.push(format!("127.0.0.1:{}", self.port(0, 1)?));
-        let mut command = Command::new(program);
-        command.args(["server", "--name=joined", "--join", &self.peer_address(0)?]);
-        command.arg("--data-dir").arg(data.join("joined"));
-        for (name, offset) in [("api", 0), ("peer", PEER_PORT_OFFSET), ("metrics", METRICS_PORT_OFFSET)] {
-            command.arg(format!("--set={name}.listen='127.0.0.1:{}'", self.port(1, offset)?));
-        }
+        let node = Addresses::reserve(1)?.remove(0);
+        let mut command = server(Command::new(program));
+        command.args(["--name=joined", "--join", self.peer_address(0)]);
+        command.arg("--data-dir").arg(data.join("joined")).args(node.listen_flags());
 
-        let mut started = spawn(self.kind, command, data, "log-joined")?;
-        self.pids.append(&mut started.pids);
-        self.processes.append(&mut started.processes);
-        wait_open(self.port(1, METRICS_PORT_OFFSET)?)
+        self.add_process(&mut command, &data.join("log-joined"))?;
+        wait_open(&node.metrics)?;
+
+        self.addresses.push(node.api.clone());
+        self.nodes.push(node);
+        Ok(())
     }
 
     /// The value of one of the first node's metrics that has no labels.
@@ -252,7 +258,7 @@ impl Subject {
     }
 
     fn get(&self, node: usize, path: &str) -> Result<String> {
-        let mut connection = TcpStream::connect(("127.0.0.1", self.port(node, METRICS_PORT_OFFSET)?))?;
+        let mut connection = TcpStream::connect(&self.nodes[node].metrics)?;
         connection.set_read_timeout(Some(START_TIMEOUT))?;
         write!(connection, "GET /{path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
         let response = io::read_to_string(connection)?;
@@ -264,8 +270,8 @@ impl Subject {
 
 impl Drop for Subject {
     fn drop(&mut self) {
-        for process in &mut self.processes {
-            kill_tree(process);
+        for process in &self.processes {
+            kill_tree(process.pid());
         }
     }
 }

@@ -17,20 +17,20 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-embedded", &["everlog-client", "everlog-common", "everlog-node", "everlog-raft"]),
     ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-embedded"]),
     // It runs nodes as processes, and links none of their code.
-    ("everlog-demo", &["everlog-client", "everlog-proto"]),
+    ("everlog-demo", &["everlog-client", "everlog-launcher", "everlog-proto"]),
     (
         "everlog-node",
         &[
             "everlog-api",
             "everlog-common",
-            "everlog-demo",
-            "everlog-engine",
+            "everlog-demo", "everlog-engine", "everlog-launcher",
             "everlog-proto",
             "everlog-raft",
             "everlog-raft-store",
         ],
     ),
-    ("everlog-scripts", &[]),
+    ("everlog-launcher", &[]),
+("everlog-scripts", &["everlog-launcher"]),
     (
         "everlog-workspace-hack",
         &["everlog-client", "everlog-common", "everlog-engine", "everlog-proto", "everlog-raft-store"],
@@ -38,7 +38,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-benches", &["everlog-common", "everlog-engine", "everlog-raft", "everlog-raft-store"]),
     // A test either links the engine, or treats the server as a black box.
     ("everlog-sim", &["everlog-engine", "everlog-proto"]),
-    ("everlog-cluster-tests", &["everlog-proto"]),
+    ("everlog-cluster-tests", &["everlog-launcher", "everlog-proto"]),
     ("everlog-cross-replay", &["everlog-client"]),
     ("everlog-load", &["everlog-client"]),
     (

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Result;
+use everlog_launcher::Addresses;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{
@@ -19,7 +20,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::{NODES, node::Addresses};
+use super::NODES;
 
 /// Size of the read buffer, and so the most that the proxy holds per connection and direction.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -2,24 +2,17 @@
 
 use std::{
     fmt::Write as _,
-    fs::{self, File},
+    fs,
     path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    process::{Command, ExitStatus},
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail};
+use everlog_launcher::{Addresses, Process, peer_list};
 use rustix::process::{Pid, Signal, kill_process};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-const LOG_TAIL_LINES: usize = 15;
-
-#[derive(Clone, Debug)]
-pub struct Addresses {
-    pub api: String,
-    pub peer: String,
-    pub metrics: String,
-}
 
 #[derive(Debug)]
 pub struct Node {
@@ -32,7 +25,7 @@ pub struct Node {
     pub has_left: bool,
     data_dir: PathBuf,
     pub binary: PathBuf,
-    process: Option<Child>,
+    process: Option<Process>,
     /// The preloaded fault-injection library; see `machine.c`.
     machine: Option<PathBuf>,
 }
@@ -118,29 +111,15 @@ impl Node {
         if self.process.is_some() {
             bail!("node {} is running", self.id);
         }
-        self.process =
-            Some(self.command()?.spawn().with_context(|| format!("run {}", self.binary.display()))?);
-        Ok(())
-    }
 
-    /// The command that starts the node. Its output is appended to the node's log.
-    pub fn command(&self) -> Result<Command> {
-        let log = File::options().create(true).append(true).open(self.log_file())?;
-        let mut command = Command::new(&self.binary);
+        let mut command = everlog_launcher::server(Command::new(&self.binary));
+        command.arg("--config").arg(self.config_file()).args(&self.arguments);
         if let Some(library) = &self.machine {
             command.env("LD_PRELOAD", library).env("EVERLOG_TEST_MACHINE", &self.dir);
         }
-        command
-            .arg("server")
-            .arg("--config")
-            .arg(self.config_file())
-            .args(&self.arguments)
-            // The server exits when this pipe closes, so it never outlives the test.
-            .arg("--stop-on-stdin-end")
-            .stdin(Stdio::piped())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        Ok(command)
+
+        self.process = Some(Process::spawn_logged(&mut command, &self.log_file())?);
+        Ok(())
     }
 
     pub fn is_running(&self) -> bool {
@@ -149,11 +128,7 @@ impl Node {
 
     /// Kills the process (SIGKILL), even if it is suspended.
     pub fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            // It may have exited already; `wait` reaps it either way.
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.process = None;
     }
 
     /// Suspends the process (SIGSTOP). It keeps its memory and connections.
@@ -198,7 +173,7 @@ impl Node {
     /// The exit status, if the process has exited.
     pub fn exited(&mut self) -> Result<Option<ExitStatus>> {
         match &mut self.process {
-            Some(process) => Ok(process.try_wait()?),
+            Some(process) => process.exited(),
             None => Ok(None),
         }
     }
@@ -208,14 +183,12 @@ impl Node {
     }
 
     pub fn log_tail(&self) -> String {
-        let log = fs::read_to_string(self.log_file()).unwrap_or_default();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
+        everlog_launcher::log_tail(&self.log_file())
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
         let process = self.process.as_ref().with_context(|| format!("node {} is not running", self.id))?;
-        let pid = Pid::from_raw(i32::try_from(process.id())?).context("a process without an id")?;
+        let pid = Pid::from_raw(i32::try_from(process.pid())?).context("a process without an id")?;
         kill_process(pid, signal).with_context(|| format!("signal node {}", self.id))
     }
 }
@@ -252,8 +225,5 @@ fn config(node: &Node, members: &[Addresses], settings: &[&str]) -> Result<Strin
     for (section, lines) in sections {
         write!(text, "\n[{section}]\n{lines}")?;
     }
-    for (member, id) in members.iter().zip(1..) {
-        write!(text, "\n[[peers]]\nid = {id}\npeer = \"{}\"\napi = \"{}\"\n", member.peer, member.api)?;
-    }
-    Ok(text)
+    Ok(text + &peer_list(members))
 }

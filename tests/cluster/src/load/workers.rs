@@ -315,6 +315,6 @@ fn run_program(task: &Task<'_>) -> Option<Answer> {
     Some(Answer { commands: program.decide(task.events, QUEUE), ..Answer::default() })
 }
 
-pub(super) fn queue(name: &str) -> TaskQueue {
+fn queue(name: &str) -> TaskQueue {
     TaskQueue { name: name.into(), ..Default::default() }
 }
