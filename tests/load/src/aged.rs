@@ -3,13 +3,10 @@
 use std::{sync::OnceLock, time::Instant};
 
 use everlog_client::prelude::*;
+use everlog_load_driver::{Outcome, Plan, fresh_payload};
 use tokio::sync::Notify;
 
-use crate::{
-    bulk::{accept, fresh_payload},
-    closed_loop::{Outcome, Plan, repeat},
-    echo,
-};
+use crate::{bulk::accept, echo, repeat};
 
 const SIGNAL_BYTES: usize = 100;
 /// The short workflows of one day. Together they exceed a memtable of 4.5 MiB, and so cause a checkpoint.

@@ -2,7 +2,6 @@
 //! the machine to the server.
 
 use std::{
-    hash::{BuildHasher, RandomState},
     sync::atomic::{AtomicU64, Ordering},
     time::Instant,
 };
@@ -19,9 +18,10 @@ use everlog_client::{
     new_id,
     prelude::*,
 };
+use everlog_load_driver::{Outcome, Plan, STALL_TIMEOUT, fresh_payload};
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::closed_loop::{Outcome, Plan, STALL_TIMEOUT, repeat};
+use crate::repeat;
 
 const POLL_EVERY: Duration = Duration::from_millis(200);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
@@ -34,27 +34,6 @@ static ACCEPTED: AtomicU64 = AtomicU64::new(0);
 pub(crate) async fn accept(_cx: &Cx, _text: String) -> Result<()> {
     ACCEPTED.fetch_add(1, Ordering::Relaxed);
     Ok(())
-}
-
-/// Text that no other workflow has, in the form that the other generators send. Half of it is random hex digits.
-pub(crate) fn fresh_payload(bytes: usize) -> String {
-    let (mut text, mut state) = (Vec::with_capacity(bytes + 32), RandomState::new().hash_one(()) | 1);
-    for item in 0..bytes.div_ceil(32) {
-        // xorshift64
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        let mut line = *b"item 0000 is 0000000000000000 ; ";
-        for (digit, unit) in line[5..9].iter_mut().zip([1000, 100, 10, 1]) {
-            *digit += (item / unit % 10) as u8;
-        }
-        for (at, digit) in line[13..29].iter_mut().enumerate() {
-            *digit = b"0123456789abcdef"[(state >> (4 * at)) as usize % 16];
-        }
-        text.extend_from_slice(&line);
-    }
-    text.truncate(bytes);
-    String::from_utf8(text).expect("it is ASCII")
 }
 
 /// A [`fresh_payload`] as the only argument of a call.

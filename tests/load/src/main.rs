@@ -3,7 +3,6 @@
 
 mod aged;
 mod bulk;
-mod closed_loop;
 mod scale;
 
 use std::{
@@ -20,9 +19,8 @@ use everlog_client::{
     },
     prelude::*,
 };
+use everlog_load_driver::{OnFailure, Outcome, Plan, drive, fresh_payload, timed};
 use tokio::time::sleep;
-
-use closed_loop::{Outcome, Plan, repeat};
 
 const PAYLOAD: &str = "sixteen bytes...";
 /// The start rate that is assumed when choosing the time at which the timers fire.
@@ -175,12 +173,27 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Runs `operation` with the numbers from zero, and retries each until it succeeds.
+async fn repeat<F>(
+    plan: Plan,
+    operation: impl Fn(u64) -> F + Send + Sync + 'static,
+) -> anyhow::Result<Outcome>
+where
+    F: Future<Output = anyhow::Result<()>> + Send,
+{
+    drive(plan, OnFailure::Retry { is_rejection }, move |_, number| timed(operation(number))).await
+}
+
+fn is_rejection(error: &anyhow::Error) -> bool {
+    error.downcast_ref().map(tonic::Status::code) == Some(tonic::Code::ResourceExhausted)
+}
+
 async fn one_activity(client: &Client, options: &Options) -> anyhow::Result<Outcome> {
     let (client, payload, open_every) = (client.clone(), options.payload, options.open_every);
     repeat(options.plan, move |number| {
         let (client, stays_open) = (client.clone(), (number + 1).is_multiple_of(open_every));
         async move {
-            let handle = client.start(hello, (bulk::fresh_payload(payload), stays_open)).await?;
+            let handle = client.start(hello, (fresh_payload(payload), stays_open)).await?;
             ensure!(
                 stays_open || handle.result().await?.len() == payload,
                 "the result differs from the input"

@@ -23,9 +23,10 @@ use everlog_client::{
     new_id,
     prelude::{Client, Duration},
 };
+use everlog_load_driver::{Outcome, Plan, STALL_TIMEOUT};
 use tokio::time::sleep;
 
-use crate::closed_loop::{Outcome, Plan, STALL_TIMEOUT, repeat};
+use crate::repeat;
 
 const TENANTS: u64 = 1_000;
 const TASKS_PER_WORKFLOW: u64 = 10;

@@ -23,14 +23,16 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "everlog-api",
             "everlog-common",
-            "everlog-demo", "everlog-engine", "everlog-launcher",
+            "everlog-demo",
+            "everlog-engine",
+            "everlog-launcher",
             "everlog-proto",
             "everlog-raft",
             "everlog-raft-store",
         ],
     ),
     ("everlog-launcher", &[]),
-("everlog-scripts", &["everlog-launcher"]),
+    ("everlog-scripts", &["everlog-launcher"]),
     (
         "everlog-workspace-hack",
         &["everlog-client", "everlog-common", "everlog-engine", "everlog-proto", "everlog-raft-store"],
@@ -40,7 +42,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-sim", &["everlog-engine", "everlog-proto"]),
     ("everlog-cluster-tests", &["everlog-launcher", "everlog-proto"]),
     ("everlog-cross-replay", &["everlog-client"]),
-    ("everlog-load", &["everlog-client"]),
+    ("everlog-load-driver", &[]),
+    ("everlog-load", &["everlog-client", "everlog-load-driver"]),
     (
         "everlog-node-sim",
         &[

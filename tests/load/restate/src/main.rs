@@ -1,17 +1,11 @@
 //! Load generator for Restate: serves a small Restate service (Rust SDK) and drives it through the
 //! HTTP ingress. Prints one JSON line on stdout. The counterpart of `../temporal`.
 
-use std::{
-    collections::BTreeMap,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
-};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use clap::{Parser, ValueEnum};
+use everlog_load_driver::{Comparison, fresh_payload, timed};
 use restate_sdk::prelude::*;
 use serde_json::json;
 
@@ -118,7 +112,7 @@ enum Scenario {
     Serve,
 }
 
-#[derive(Parser, Clone, Debug)]
+#[derive(Parser)]
 #[command(version, about)]
 struct Args {
     /// Ingress HOST:PORT; repeat or separate by commas for several
@@ -135,145 +129,14 @@ struct Args {
     no_serve: bool,
     #[arg(long, value_enum)]
     scenario: Scenario,
-    #[arg(long, default_value_t = 16)]
-    concurrency: usize,
-    #[arg(long, default_value_t = 0)]
-    workflows: u64,
-    #[arg(long, default_value_t = 0.0)]
-    seconds: f64,
-    #[arg(long, default_value_t = 0.0)]
-    warmup: f64,
-    #[arg(long, default_value_t = 16)]
-    payload: usize,
+    #[command(flatten)]
+    comparison: Comparison,
     #[arg(long, default_value_t = 0)]
     n: u32,
     #[arg(long, default_value_t = 100)]
     timer_ms: u64,
     #[arg(long, default_value_t = 0)]
     targets: usize,
-    #[arg(long, default_value_t = 10.0)]
-    settle: f64,
-    #[arg(long, value_delimiter = ',')]
-    server_pid: Vec<u32>,
-    #[arg(long, default_value = "")]
-    label: String,
-}
-
-fn proc_cpu_s(pid: &str) -> f64 {
-    let Ok(s) = std::fs::read_to_string(format!("/proc/{pid}/stat")) else {
-        return 0.0;
-    };
-    let f: Vec<&str> = s.rsplit(')').next().unwrap_or("").split_whitespace().collect();
-    let t = |i: usize| f.get(i).and_then(|x| x.parse::<f64>().ok()).unwrap_or(0.0);
-    (t(11) + t(12)) / 100.0
-}
-fn proc_status_kb(pid: &str, key: &str) -> f64 {
-    let Ok(s) = std::fs::read_to_string(format!("/proc/{pid}/status")) else {
-        return 0.0;
-    };
-    s.lines()
-        .find_map(|l| l.strip_prefix(key))
-        .and_then(|l| l.trim_start_matches(':').split_whitespace().next()?.parse().ok())
-        .unwrap_or(0.0)
-}
-fn servers_cpu(pids: &[u32]) -> f64 {
-    pids.iter().map(|p| proc_cpu_s(&p.to_string())).sum()
-}
-fn servers_mb(pids: &[u32], key: &str) -> f64 {
-    pids.iter().map(|p| proc_status_kb(&p.to_string(), key)).sum::<f64>() / 1024.0
-}
-
-#[derive(Default)]
-struct Tally {
-    lat_us: Vec<u32>,
-    errors: BTreeMap<String, u64>,
-}
-struct Phase {
-    wall: f64,
-    done_in_window: u64,
-    tally: Tally,
-    server_cpu: f64,
-    client_cpu: f64,
-}
-
-async fn closed_loop<F, Fut>(args: &Args, count: u64, seconds: f64, op: F) -> Phase
-where
-    F: Fn(usize, u64) -> Fut + Send + Sync + 'static,
-    Fut: Future<Output = Result<()>> + Send,
-{
-    let op = Arc::new(op);
-    let next = Arc::new(AtomicU64::new(0));
-    let in_window = Arc::new(AtomicU64::new(0));
-    let total = Arc::new(Mutex::new(Tally::default()));
-    let me = std::process::id().to_string();
-    let (cpu0, ccpu0) = (servers_cpu(&args.server_pid), proc_cpu_s(&me));
-    let t0 = Instant::now();
-    let end = (seconds > 0.0).then(|| t0 + Duration::from_secs_f64(seconds));
-    let mut tasks = tokio::task::JoinSet::new();
-    for c in 0..args.concurrency {
-        let (op, next, in_window, total) = (op.clone(), next.clone(), in_window.clone(), total.clone());
-        tasks.spawn(async move {
-            let mut t = Tally::default();
-            loop {
-                if end.is_some_and(|e| Instant::now() >= e) {
-                    break;
-                }
-                let i = next.fetch_add(1, Ordering::Relaxed);
-                if count > 0 && i >= count {
-                    break;
-                }
-                let t1 = Instant::now();
-                match op(c, i).await {
-                    Ok(()) => {
-                        t.lat_us.push(t1.elapsed().as_micros().min(u32::MAX as u128) as u32);
-                        if end.is_none_or(|e| Instant::now() <= e) {
-                            in_window.fetch_add(1, Ordering::Relaxed);
-                        }
-                    }
-                    Err(e) => {
-                        let s: String = format!("{e:#}").chars().take(200).collect();
-                        *t.errors.entry(s).or_default() += 1;
-                        tokio::time::sleep(Duration::from_millis(5)).await;
-                    }
-                }
-            }
-            let mut all = total.lock().unwrap();
-            all.lat_us.append(&mut t.lat_us);
-            for (k, v) in t.errors {
-                *all.errors.entry(k).or_default() += v;
-            }
-        });
-    }
-    let drain = async { while tasks.join_next().await.is_some() {} };
-    tokio::pin!(drain);
-    let sample =
-        || (t0.elapsed().as_secs_f64(), servers_cpu(&args.server_pid) - cpu0, proc_cpu_s(&me) - ccpu0);
-    let deadline = async {
-        match end {
-            Some(e) => tokio::time::sleep_until(e.into()).await,
-            None => std::future::pending().await,
-        }
-    };
-    let (wall, server_cpu, client_cpu) = tokio::select! {
-        _ = &mut drain => sample(),
-        _ = deadline => {
-            let s = sample();
-            drain.await;
-            s
-        }
-    };
-    let tally = std::mem::take(&mut *total.lock().unwrap());
-    Phase { wall, done_in_window: in_window.load(Ordering::Relaxed), tally, server_cpu, client_cpu }
-}
-
-fn pct(sorted: &[u32], p: f64) -> f64 {
-    if sorted.is_empty() {
-        return 0.0;
-    }
-    sorted[((sorted.len() as f64 - 1.0) * p).round() as usize] as f64 / 1000.0
-}
-fn r(x: f64) -> f64 {
-    (x * 1000.0).round() / 1000.0
 }
 
 #[tokio::main]
@@ -302,12 +165,14 @@ async fn main() -> Result<()> {
         tokio::signal::ctrl_c().await?;
         return Ok(());
     }
-    if args.workflows == 0 && args.seconds <= 0.0 {
-        bail!("give --workflows or --seconds");
-    }
 
-    let http =
-        reqwest::Client::builder().pool_max_idle_per_host(args.concurrency + 8).tcp_nodelay(true).build()?;
+    let comparison = &args.comparison;
+    comparison.ensure_limited()?;
+
+    let http = reqwest::Client::builder()
+        .pool_max_idle_per_host(comparison.plan.concurrency + 8)
+        .tcp_nodelay(true)
+        .build()?;
     let run = format!("{:x}", SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis());
     let n = match (args.n, args.scenario) {
         (0, Scenario::Fanout100) => 100,
@@ -317,10 +182,10 @@ async fn main() -> Result<()> {
     };
     let targets = match (args.targets, args.scenario) {
         (0, Scenario::Query) => 1,
-        (0, _) => args.concurrency,
+        (0, _) => comparison.plan.concurrency,
         (t, _) => t,
     };
-    let pay = "x".repeat(args.payload);
+    let pay = "x".repeat(comparison.payload);
     let step_arg = format!("{n}|{pay}");
     let (path, body): (String, String) = match args.scenario {
         Scenario::Start => ("Load/echo/send?delay=24h".into(), String::new()),
@@ -334,7 +199,7 @@ async fn main() -> Result<()> {
         Scenario::Serve => unreachable!(),
     };
     let op = {
-        let (addrs, sc, run, bytes) = (args.address.clone(), args.scenario, run.clone(), args.payload);
+        let (addrs, sc, run, bytes) = (args.address.clone(), args.scenario, run.clone(), comparison.payload);
         move |c: usize, i: u64| {
             let base = &addrs[c % addrs.len()];
             let req = match sc {
@@ -354,7 +219,7 @@ async fn main() -> Result<()> {
                 }
                 _ => http.post(format!("http://{base}/{path}")).json(&body),
             };
-            async move {
+            timed(async move {
                 let res = req.send().await?;
                 let ok = res.status().is_success();
                 let status = res.status();
@@ -362,70 +227,19 @@ async fn main() -> Result<()> {
                 if !ok {
                     bail!("{status} {text}");
                 }
-                Ok(())
-            }
+                anyhow::Ok(())
+            })
         }
     };
-    let rss0 = servers_mb(&args.server_pid, "VmRSS");
-    if args.warmup > 0.0 {
-        closed_loop(&args, 0, args.warmup, op.clone()).await;
-    }
-    let p = closed_loop(&args, args.workflows, args.seconds, op).await;
-    let mut lat = p.tally.lat_us;
-    lat.sort_unstable();
-    let done = p.done_in_window as f64;
-    let steps = done * n as f64;
-    let mean = lat.iter().map(|x| *x as f64).sum::<f64>() / lat.len().max(1) as f64 / 1000.0;
-    let mut out = json!({
-        "label": args.label,
-        "scenario": format!("{:?}", args.scenario).to_lowercase(),
-        "addresses": args.address,
-        "concurrency": args.concurrency,
-        "payload": args.payload,
-        "n": n,
-        "wall_s": r(p.wall),
-        "workflows": done,
-        "workflows_per_s": r(done / p.wall),
-        "steps_per_s": r(steps / p.wall),
-        "latency_ms": {
-            "mean": r(mean), "p50": pct(&lat, 0.5), "p95": pct(&lat, 0.95),
-            "p99": pct(&lat, 0.99), "max": pct(&lat, 1.0),
-        },
-        "errors": p.tally.errors.values().sum::<u64>(),
-        "error_samples": p.tally.errors.into_iter().take(5).collect::<BTreeMap<_, _>>(),
-        "client_cpu_s": r(p.client_cpu),
-    });
-    let o = out.as_object_mut().unwrap();
-    if !args.server_pid.is_empty() {
-        o.insert("server_cpu_s".into(), json!(r(p.server_cpu)));
-        o.insert("server_cpu_cores".into(), json!(r(p.server_cpu / p.wall)));
-        o.insert("server_cpu_s_per_1000_workflows".into(), json!(r(p.server_cpu / done.max(1.0) * 1000.0)));
-        o.insert("server_cpu_s_per_1000_steps".into(), json!(r(p.server_cpu / steps.max(1.0) * 1000.0)));
-        o.insert("server_rss_before_mb".into(), json!(r(rss0)));
-        o.insert("server_rss_mb".into(), json!(r(servers_mb(&args.server_pid, "VmRSS"))));
-        o.insert("server_rss_peak_mb".into(), json!(r(servers_mb(&args.server_pid, "VmHWM"))));
-    }
-    if args.scenario == Scenario::Idle {
-        tokio::time::sleep(Duration::from_secs_f64(args.settle)).await;
-        let rss1 = servers_mb(&args.server_pid, "VmRSS");
-        o.insert("idle_rss_before_mb".into(), json!(r(rss0)));
-        o.insert("idle_rss_after_mb".into(), json!(r(rss1)));
-        o.insert(
-            "idle_bytes_per_workflow".into(),
-            json!(((rss1 - rss0) * 1048576.0 / done.max(1.0)).round()),
-        );
-    }
-    println!("{out}");
-    Ok(())
-}
 
-/// Text of this length that no other workflow has. A repeated letter would shrink to nothing in every store.
-fn fresh_payload(bytes: usize) -> String {
-    use std::hash::{BuildHasher, RandomState};
-    let random = RandomState::new();
-    let mut text: String = (0..bytes.div_ceil(32))
-        .map(|at| format!("item {at:04} is {:016x} ; ", random.hash_one(at)))
-        .collect();
-    text.truncate(bytes);
-    text
+    let mut measured = comparison.measure(op).await?;
+    measured.steps *= u64::from(n);
+    if args.scenario == Scenario::Idle {
+        comparison.measure_idle(&mut measured).await;
+    }
+
+    let scenario = format!("{:?}", args.scenario).to_lowercase();
+    let options = json!({ "scenario": scenario, "addresses": args.address, "n": n });
+    println!("{}", comparison.report(measured, &options));
+    Ok(())
 }
