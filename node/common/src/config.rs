@@ -9,7 +9,7 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use everlog_engine::cluster::REPLICAS_DEFAULT;
+use everlog_types::limits::REPLICAS_DEFAULT;
 use everlog_raft_store::Options;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@ use everlog_common::config::{Config, Error};
 use toml::{Table, Value};
 
 /// The prefix of the environment variables that set configuration keys.
-pub const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
+const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
 
 /// Reads the file if there is one, overrides it with the environment and then with the assignments `a.b=value`, and
 /// validates the result.
