@@ -479,5 +479,10 @@ impl Inner {
                 self.slots.remove(&seq);
             }
         }
+
+        // A call without a slot is never resolved.
+        if !self.slots.contains_key(&seq) {
+            self.detached.remove(&seq);
+        }
     }
 }

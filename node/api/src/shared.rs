@@ -27,6 +27,7 @@ use crate::{
     },
     status,
 };
+use everlog_engine::cluster::custom_attributes;
 
 /// Long enough to outlast an election in shard 0.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -206,7 +207,7 @@ impl Shared {
             Err(error) => return Err(error.into()),
         }
         let attributes =
-            default.custom_attributes().into_iter().map(|(name, kind)| (name, kind.api())).collect();
+            custom_attributes(default).into_iter().map(|(name, kind)| (name, kind.api())).collect();
         self.backend
             .metadata
             .change(Request::AddSearchAttributes { namespace: name.to_owned(), attributes })

@@ -1,6 +1,6 @@
 //! The audit context of the current task, which carries a call's identity from the port to the shard that records it.
 
-use everlog_engine::base::audit::AuditedCall;
+use everlog_types::audit::AuditedCall;
 use futures::FutureExt as _;
 
 tokio::task_local! {

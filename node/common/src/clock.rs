@@ -13,7 +13,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use everlog_engine::base::time::Time;
+use everlog_types::time::Time;
 use tokio::time::Instant;
 
 /// A time or a signed difference of times, in nanoseconds.

@@ -9,8 +9,8 @@ use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use everlog_types::limits::REPLICAS_DEFAULT;
 use everlog_raft_store::Options;
+use everlog_types::limits::REPLICAS_DEFAULT;
 use serde::{Deserialize, Serialize};
 
 use crate::{encryption::Encryption, limits::APPEND_BYTES_MAX, memory::MemoryBudget};

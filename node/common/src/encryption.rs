@@ -111,7 +111,7 @@ mod tests {
     fn a_wrapped_key_matches_its_golden_file() {
         let (master, key) = (Key([1; 32]), Key([2; 32]));
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/data-key-1.bin");
-        let wrapped = everlog_engine::testing::golden_file(path, || wrap(&master, &key).unwrap());
+        let wrapped = everlog_state::testing::golden_file(path, || wrap(&master, &key).unwrap());
         assert_eq!(unwrap(&[master], &wrapped).unwrap().0, key.0);
     }
 

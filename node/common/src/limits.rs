@@ -3,9 +3,9 @@
 //! Each layer must accept whatever the previous one accepts, since an entry that cannot be replicated blocks its shard.
 //! Compile-time assertions check this.
 
-pub use everlog_engine::shard::ENTRY_BYTES_MAX;
-use everlog_engine::shard::{ENTRY_BYTES_FULL, REQUEST_RECORDS_BYTES_MAX};
 use everlog_raft_store::RECORD_BYTES_MAX;
+pub use everlog_types::limits::ENTRY_BYTES_MAX;
+use everlog_types::limits::{ENTRY_BYTES_FULL, REQUEST_RECORDS_BYTES_MAX};
 
 /// Maximum size of an unauthenticated request, and of any to the health service or to reflection.
 pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;

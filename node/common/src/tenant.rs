@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use everlog_engine::base::budget::Budget;
 use everlog_proto::api::enums::v1::{ResourceExhaustedCause, ResourceExhaustedScope};
+use everlog_types::budget::Budget;
 use tokio::sync::Notify;
 use tonic::Status;
 

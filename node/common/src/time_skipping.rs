@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::base::{key::WorkflowKey, time::Time};
+use everlog_types::{key::WorkflowKey, time::Time};
 use tokio::sync::watch;
 
 use crate::clock::Clock;

@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc};
 
-use everlog_engine::base::time::Time;
+use everlog_types::time::Time;
 
 use crate::net::{Socket, Stream};
 

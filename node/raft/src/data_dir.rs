@@ -12,9 +12,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use everlog_engine::cluster::FEATURE_LEVEL;
 use everlog_raft_store::disk::{self, DataDisk, Disk, Lock};
 use everlog_raft_store::threads;
+use everlog_types::feature_level::FEATURE_LEVEL;
 use serde::{Deserialize, Serialize};
 
 use everlog_common::config::Config;

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everlog_common::status::not_applied;
-use everlog_engine::base::time::Time;
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
+use everlog_types::time::Time;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::metadata::MetadataMap;

@@ -14,6 +14,7 @@ mod gather;
 pub mod history_limit;
 pub mod limit_metrics;
 pub mod orphans;
+pub mod rebuild;
 pub mod retention;
 pub mod settings;
 pub mod time_series;

@@ -142,3 +142,20 @@ fn nested_sagas_are_undone_from_the_inside_even_if_the_last_step_succeeds() {
         }
     }
 }
+
+#[workflow]
+async fn gives_up(cx: &Cx) -> Result<()> {
+    cx.saga(async |saga| {
+        saga.step(cx.call(book, ()), cx.call(undo, ())).detach();
+        Err(Error::permanent("no"))
+    })
+    .await
+}
+
+#[test]
+fn a_detached_step_that_never_started_does_not_keep_the_run_open() {
+    let mut sim = Sim::new(gives_up, ());
+    assert_eq!(sim.task(), "ScheduleActivity(undo, id 2)");
+    sim.done(2, ());
+    assert_eq!(sim.task(), "FailWorkflow(no)");
+}

@@ -7,11 +7,11 @@ use everlog_engine::{
         key::WorkflowKey,
         time::{Time, proto_duration},
     },
+    derived::problem,
     workflow::{
         decide::activity::pending_info,
         execution::{Child, Execution, Pause, WorkflowTask},
         nexus::callback::is_triggered,
-        problem,
         reply::{Reply, StateReply},
         request::Request,
         versioning,

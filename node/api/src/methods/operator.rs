@@ -20,6 +20,7 @@ use crate::{
     backend::DEFAULT_NAMESPACE,
     call::{Call, CallResult, encode},
 };
+use everlog_engine::cluster::custom_attributes;
 
 /// Returns the system and predefined search attributes, without any namespace's custom ones.
 pub(crate) async fn get_search_attributes(_: Call, _: GetSearchAttributesRequest) -> CallResult {
@@ -28,7 +29,7 @@ pub(crate) async fn get_search_attributes(_: Call, _: GetSearchAttributesRequest
 
 pub(crate) async fn list_search_attributes(call: Call, request: ListSearchAttributesRequest) -> CallResult {
     let namespace = namespace(&call, &request.namespace).await?;
-    let custom = namespace.custom_attributes();
+    let custom = custom_attributes(&namespace);
     Ok(encode(&ListSearchAttributesResponse {
         custom_attributes: custom.into_iter().map(|(name, kind)| (name, kind.api())).collect(),
         system_attributes: built_in(),

@@ -10,6 +10,7 @@ use crate::{
     call::Scope,
     checks::search_attributes::{check_names, check_value, invalid, kind_of},
 };
+use everlog_engine::cluster::custom_attributes;
 
 /// The payload metadata key for the value's type.
 const TYPE_METADATA: &str = "type";
@@ -55,7 +56,7 @@ pub(crate) fn check_new_of_command(
 /// Removes null values. Their names must still be valid.
 fn remove_nulls(scope: &Scope, attributes: &mut Option<SearchAttributes>) -> Result<(), Status> {
     if let Some(attributes) = attributes {
-        let custom = scope.namespace.custom_attributes();
+        let custom = custom_attributes(&scope.namespace);
         check_names(&scope.namespace.name, &attributes.indexed_fields.iter().collect(), &custom)?;
         attributes.indexed_fields.retain(|_, payload| !is_null(payload));
     }
@@ -68,7 +69,7 @@ pub(crate) fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttrib
     let Some(attributes) = attributes.filter(|attributes| !attributes.indexed_fields.is_empty()) else {
         return;
     };
-    let custom = scope.namespace.custom_attributes();
+    let custom = custom_attributes(&scope.namespace);
     for (name, payload) in &mut attributes.indexed_fields {
         if let Some(kind) = kind_of(name, &custom) {
             let kind = || kind.to_string().into_bytes();
@@ -79,7 +80,7 @@ pub(crate) fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttrib
 
 /// Replaces the type that a client has put into each value with the registered one, as lists show it.
 pub(crate) fn set_registered_types<'a>(scope: &Scope, all: impl Iterator<Item = &'a mut SearchAttributes>) {
-    let custom = scope.namespace.custom_attributes();
+    let custom = custom_attributes(&scope.namespace);
     for (name, payload) in all.flat_map(|attributes| &mut attributes.indexed_fields) {
         if let Some(kind) = kind_of(name, &custom) {
             payload.metadata.insert(TYPE_METADATA.to_owned(), kind.to_string().into_bytes());
@@ -91,7 +92,7 @@ fn check_fields(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<
     let Some(attributes) = attributes.filter(|attributes| !attributes.indexed_fields.is_empty()) else {
         return Ok(());
     };
-    let custom = scope.namespace.custom_attributes();
+    let custom = custom_attributes(&scope.namespace);
     // Sorted, so that the reported error is deterministic.
     let fields: BTreeMap<&String, &Payload> = attributes.indexed_fields.iter().collect();
     check_names(&scope.namespace.name, &fields, &custom)?;

@@ -19,6 +19,7 @@ use uuid::Uuid;
 
 use crate::call::{CallResult, Scope};
 use crate::route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader};
+use everlog_engine::standalone::progress;
 
 /// A long poll returns this long before the caller's deadline, so that the response arrives in time.
 const POLL_BUFFER: Duration = Duration::from_secs(1);
@@ -95,7 +96,7 @@ pub(crate) struct SeenToken {
 
 impl SeenToken {
     pub(crate) fn of(state: &Standalone, now: Time) -> SeenToken {
-        SeenToken { run: state.run.clone(), changes: state.changes(now) }
+        SeenToken { run: state.run.clone(), changes: progress::changes(state, now) }
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -1,6 +1,10 @@
 //! A supervisor that runs several nodes as child processes.
 
-use std::{fs, net::{Ipv4Addr, SocketAddr}, time::{Duration, Instant}};
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    time::{Duration, Instant},
+};
 
 use anyhow::Context as _;
 use everlog_common::{config::Config, wait_until_set};

@@ -7,7 +7,7 @@ use std::{
     path::PathBuf,
 };
 
-use everlog_engine::base::access::Permission;
+use everlog_types::access::Permission;
 use serde::{Deserialize, Serialize};
 
 use super::{Config, Error, require};

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::base::budget::Budget;
+use everlog_types::budget::Budget;
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder},
     metrics::{MetricType, TypedMetric},

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use super::source;
 use super::{
     Source, Version,
     footprint::{self, Footprint},
     rebuild::RebuildStep,
     verify,
 };
+use crate::visibility::Row;
 use crate::{
     base::{
         key::{SLOTS, SLOTS_PER_BLOCK, block},
@@ -17,8 +19,6 @@ use crate::{
     testing::{MemoryTables, Scenario},
     workflow::execution::Execution,
 };
-use super::source;
-use crate::visibility::Row;
 
 const NEXT: Version = Version(Version::LATEST.0 + 1);
 

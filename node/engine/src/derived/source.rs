@@ -75,10 +75,10 @@ fn derived(rows: impl IntoIterator<Item = rows::Row>, charge: Option<Charge<'_>>
 
 /// A run's visibility row, its index rows and its tally.
 pub(super) fn visibility(slot: u16, row: &Row) -> Derived {
-        let index_rows = index::keys(slot, row).into_iter().map(|key| (key, Vec::new()));
-        let mut listing = derived(index_rows.chain([index::listed(slot, row)]), None);
-        listing.counts.push((index::tally_key(slot, row).into(), Count::Tally(Tally::class(row))));
-listing
+    let index_rows = index::keys(slot, row).into_iter().map(|key| (key, Vec::new()));
+    let mut listing = derived(index_rows.chain([index::listed(slot, row)]), None);
+    listing.counts.push((index::tally_key(slot, row).into(), Count::Tally(Tally::class(row))));
+    listing
 }
 
 impl Source for Execution {
@@ -97,7 +97,7 @@ impl Source for Execution {
     fn listing(&self, version: Version) -> Derived {
         let slot = self.slot();
         let row = Row::of(self, version);
-let mut listing = visibility(slot, &row);
+        let mut listing = visibility(slot, &row);
 
         for (group, oldest) in problem::of(self, version) {
             let count_key = problem::rows::group_key(Kind::ProblemCount, slot, &row.namespace_id, &group);

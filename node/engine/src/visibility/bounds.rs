@@ -6,12 +6,12 @@ use everlog_proto::{api::common::v1::Payload, encode_ordered};
 use expect_test::{Expect, expect};
 
 use super::{row::Bytes, *};
+use crate::derived::scenarios::replace_row;
 use crate::{
     base::key::{SLOTS, SLOTS_PER_BLOCK, slot},
     testing::MemoryTables,
     visibility::ValueType,
 };
-use crate::derived::scenarios::replace_row;
 
 const NAMESPACE: &str = "n";
 const PAGE: usize = 100;

@@ -16,6 +16,8 @@ use super::{
     row::Bytes,
     *,
 };
+use crate::derived::Version;
+use crate::derived::scenarios::replace_row;
 use crate::{
     base::{
         context::DecisionContext,
@@ -27,8 +29,6 @@ use crate::{
     visibility::ValueType,
     workflow::execution::Execution,
 };
-use crate::derived::Version;
-use crate::derived::scenarios::replace_row;
 
 const SEEDS: u64 = 400;
 const ROWS: usize = 40;

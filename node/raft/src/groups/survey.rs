@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everlog_engine::base::mutant::{self, Mutant};
 use everlog_proto::cluster::{Configuration, GroupStatus, StatusReply, loss::Kind};
+use everlog_types::mutant::{self, Mutant};
 
 use crate::data_dir::position;
 

@@ -36,6 +36,7 @@ use super::{
     retry::Retry,
     rpc::{Handlers, rpcs},
 };
+use everlog_engine::cluster::custom_attributes;
 
 /// The shard that stores the cluster metadata.
 pub const CLUSTER_SHARD: u16 = 0;
@@ -209,7 +210,7 @@ impl Bootstrap {
             let Ok(namespace) = cluster.namespace(name) else {
                 return Some(Request::RegisterNamespace(Proto(namespace_request(name))));
             };
-            let known = namespace.custom_attributes();
+            let known = custom_attributes(&namespace);
             let is_complete = self.search_attributes.keys().all(|name| known.contains_key(name));
             let attributes = self.search_attributes.clone();
             (!is_complete).then(|| Request::AddSearchAttributes { namespace: name.clone(), attributes })

@@ -18,6 +18,7 @@ use super::{
     rpc::{Handlers, rpcs},
     scan::CountingReader,
 };
+use everlog_engine::workflow::read::execution_core;
 
 /// A read for another node is dropped after this time.
 const REMOTE_READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,7 +99,7 @@ fn read_recent(tables: &Tables, run: &RunKey, read: HistoryRead) -> Option<Vec<B
 
 /// `None` if this replica lacks some of the events.
 fn read_stored(tables: &Tables, run: &RunKey, read: HistoryRead, caller: &Caller) -> Option<Vec<Bytes>> {
-    if Execution::read_core(&CountingReader::new(tables), run)?.history_length() < read.to {
+    if execution_core(&CountingReader::new(tables), run)?.history_length() < read.to {
         return None;
     }
 

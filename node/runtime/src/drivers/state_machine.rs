@@ -46,6 +46,7 @@ use super::{
     time_skipping::TestClock,
 };
 use everlog_common::metrics::Metrics;
+use everlog_engine::derived::rebuild::{self, RebuildStep};
 use written::Written;
 
 /// The cluster metadata, as applied on this node.
@@ -205,6 +206,9 @@ impl Machine for StateMachine {
             }
             Some(&draft::COMMAND_KIND) => {
                 self.apply_command(position, bytes, batch, |rows| DraftCommand::decode(bytes)?.apply(rows))
+            }
+            Some(&rebuild::COMMAND_KIND) => {
+                self.apply_command(position, bytes, batch, |rows| RebuildStep::decode(bytes)?.apply(rows))
             }
             Some(&backup_mark::COMMAND_KIND) => self.apply_command(position, bytes, batch, |rows| {
                 BackupMark::decode(bytes).map(|mark| mark.apply(rows, slot))

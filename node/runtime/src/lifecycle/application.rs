@@ -35,6 +35,7 @@ use super::{
     ports::{PortRoutes, Protocols},
     supervisor::Supervisor,
 };
+use crate::services::rebuild;
 use crate::{
     admin::{
         health,
@@ -152,6 +153,7 @@ impl Everlog {
         tasks.spawn("usage metrics", usage::report(context(), metrics.clone()));
         tasks.spawn("key rotation", data_key::keep_wrapped(Config::clone(config)));
         tasks.spawn("audit writer", audit::write_buffered(context()));
+        tasks.spawn("rebuild of derived rows", rebuild::run(context()));
         tasks.spawn("event log retention", event_log::expire(context()));
         tasks.spawn("batches", batches::supervise(context()));
         tasks.spawn("namespace purge", deletion::purge_namespaces(context(), metrics.clone()));

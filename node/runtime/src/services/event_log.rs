@@ -26,6 +26,7 @@ use crate::drivers::{
     rpc::{Handlers, Rpc, rpcs},
     scan::CountingReader,
 };
+use everlog_engine::cluster::custom_attributes;
 
 const EXPIRE_EVERY: Duration = Duration::from_secs(30);
 
@@ -83,7 +84,7 @@ async fn read_shard(
     ReadEventLog { shard, query }: ReadEventLog,
 ) -> Result<Page, Reject> {
     let cluster = context.cluster.borrow().clone();
-    let attributes = cluster.namespace_by_id(&query.namespace_id).map(|it| it.custom_attributes());
+    let attributes = cluster.namespace_by_id(&query.namespace_id).map(|it| custom_attributes(it));
     let filter = Filter::parse(&query.filter, &attributes.unwrap_or_default())?;
     let (blocks, shards): (Vec<_>, _) =
         (context.slots().blocks(shard).collect(), context.router.shards().len());

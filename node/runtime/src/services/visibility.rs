@@ -46,6 +46,7 @@ use crate::drivers::{
     rpc::{Handlers, Rpc, rpcs},
     scan::CountingReader,
 };
+use everlog_engine::cluster::custom_attributes;
 
 /// Maximum number of rows that a shard reads in one round.
 const READS_MAX: usize = 16 * 1024;
@@ -97,7 +98,7 @@ impl ListQuery {
     }
 
     fn parse(&self, cluster: &Cluster) -> Result<Filter, Reject> {
-        let attributes = cluster.namespace_by_id(&self.namespace_id).map(|it| it.custom_attributes());
+        let attributes = cluster.namespace_by_id(&self.namespace_id).map(|it| custom_attributes(it));
         let (attributes, purpose, now) = (attributes.unwrap_or_default(), self.purpose, self.now);
         let kind = match self.kind {
             ListKind::Workflows => ExecutionKind::Workflows,
@@ -110,10 +111,10 @@ impl ListQuery {
 
     /// Key prefixes to scan for a list without an index. `None` for workflows, which have indexes.
     fn prefixes(&self, blocks: &[u16]) -> Option<Vec<Vec<u8>>> {
-        let standalone = |block, kind| standalone::rows::list_start(block, kind, &self.namespace_id);
+        let standalone = |block, kind| standalone::list::list_start(block, kind, &self.namespace_id);
         let prefix = |&block| match self.kind {
             ListKind::Workflows => None,
-            ListKind::Schedules => Some(schedule::rows::list_start(block, &self.namespace_id)),
+            ListKind::Schedules => Some(schedule::list::list_start(block, &self.namespace_id)),
             ListKind::Activities => Some(standalone(block, StandaloneKind::Activity)),
             ListKind::Operations => Some(standalone(block, StandaloneKind::Operation)),
         };

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use everlog_api::checks::{nesting, search_attributes::check_value};
 use everlog_common::audit::{current_call, on_behalf};
+use everlog_engine::cluster::custom_attributes;
 use everlog_engine::{
     base::{
         audit::{AuditEvent, AuditedCall},
@@ -125,7 +126,7 @@ fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Re
         }
     };
     let predefined = predefined_attributes().iter().map(|(name, kind)| ((*name).to_owned(), *kind));
-    let types: BTreeMap<String, ValueType> = own.custom_attributes().into_iter().chain(predefined).collect();
+    let types: BTreeMap<String, ValueType> = custom_attributes(&own).into_iter().chain(predefined).collect();
     let event = |(at, bytes): (usize, &Bytes)| {
         let mut event = read_event(bytes, &run.source_namespace, &types)
             .map_err(|why| invalid(format!("event {}: {why}", at + 1)))?;

@@ -148,7 +148,11 @@ impl operator_server::Operator for Operator {
             let all = cluster.namespaces.values();
             all.map(|it| object(Kind::Namespace, it.name.clone(), cluster.namespace_bytes(&it.id))).collect()
         } else {
-            let own = cluster.objects(&cluster.namespace(namespace).map_err(of_reject)?.id).into_iter();
+            let own = everlog_engine::cluster::objects(
+                &cluster,
+                &cluster.namespace(namespace).map_err(of_reject)?.id,
+            )
+            .into_iter();
             own.map(|(name, bytes)| match name {
                 ObjectName::Batch(job_id) => object(Kind::Batch, job_id, bytes),
                 ObjectName::TaskQueue(name) => object(Kind::TaskQueue, name, bytes),

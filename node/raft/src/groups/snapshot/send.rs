@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use everlog_engine::base::mutant::{self, Mutant};
 use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
 use everlog_raft_store::{
     SnapshotData,
     threads::{block_on, spawn_blocking},
 };
+use everlog_types::mutant::{self, Mutant};
 use futures::Stream;
 use openraft::RaftLogReader as _;
 use openraft::raft::{AppendEntriesRequest, AppendError};

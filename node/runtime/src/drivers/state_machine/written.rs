@@ -28,6 +28,8 @@ const KINDS: [(&str, &[Kind]); 7] = [
             Kind::LargeHistory,
             Kind::Problem,
             Kind::ProblemCount,
+            Kind::Footprint,
+            Kind::DerivedVersion,
             Kind::Tally,
             Kind::ScheduleList,
             Kind::StandaloneList,

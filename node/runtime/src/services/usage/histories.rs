@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
-use everlog_engine::{base::codec::Proto, cluster::Namespace, usage, workflow::size::Measure};
+use everlog_engine::{base::codec::Proto, cluster::Namespace, derived::size::Measure, usage};
 use everlog_proto::inspect::v1::{HistorySize, ListLargestHistoriesResponse};
 use serde::{Deserialize, Serialize};
 
