@@ -63,7 +63,7 @@ pub fn compose(state: &Standalone, key: MessageKey) -> Option<Message> {
         run_id: state.run_id().to_owned(),
         ..Default::default()
     });
-    let completion = callback::completion_with(callback, state.start_time, state.close_time?, link, end);
+    let completion = callback::Completion::new(callback, state.start_time, state.close_time?, link, end);
     Some(message::completion(state.run.run.clone(), key, callback, completion))
 }
 

@@ -90,6 +90,7 @@ impl BadCommand {
 /// Decides a request to an existing run. Starts are decided in [`start`], which may create one.
 pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided {
     update::restore(tx);
+
     match request {
         Request::Signal(request) => signal::signal(tx, request),
         Request::Cancel(request) => cancel::request_cancel(tx, request),
@@ -132,6 +133,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
             if tx.execution.requests.commands.contains(*id) {
                 return Ok(Some(repeated_command(&tx.execution, request)));
             }
+
             let reply = decide(tx, call, request)?;
             tx.record(InternalRecord::Command(*id));
             Ok(reply)
@@ -206,6 +208,7 @@ fn enforce_limits(tx: &mut Transaction<'_>) {
     if !execution.is_running() {
         return;
     }
+
     let overflows = execution.tasks.buffered.len() > limits.buffered_events_max
         || execution.buffered_bytes() > limits.buffered_bytes_max;
     if overflows && tx.leader_state.started.is_some() {
@@ -232,11 +235,13 @@ impl Before {
 /// terminated and the request rejected. The history size is that before the transaction; the event count excludes
 /// trailing events of the types that can be buffered.
 pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static str> {
-    let (execution, limits) = (&tx.execution, tx.ctx.limits);
+    let execution = &tx.execution;
+    let limits = tx.ctx.limits;
     let is_started = tx.leader_state.started.is_some();
     if !execution.is_running() || (tx.records.is_empty() && is_started == before.is_started) {
         return None;
     }
+
     // The Started event is written only with the task's completion, but counts already.
     let started = tx.leader_state.started.as_ref().is_some_and(|task| task.attempt == 1);
     let unseen = tx.records.iter().rev().map_while(|record| match record {
@@ -245,6 +250,7 @@ pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static 
         Record::Flushed(_) | Record::Copied(_) | Record::Drafted { .. } => None,
     });
     let events = execution.history_length() + i64::from(started) - unseen.sum::<i64>();
+
     let grows_state = |record: &Record| {
         matches!(
             record,
@@ -256,6 +262,7 @@ pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static 
             )
         )
     };
+
     if tx.records.iter().any(grows_state) && execution.state_bytes() > limits.state_bytes_max {
         Some("Workflow mutable state size exceeds limit.")
     } else if history_limit::applies(tx) {

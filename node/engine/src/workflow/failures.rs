@@ -26,6 +26,7 @@ pub fn error_text(failure: Option<&Failure>) -> String {
                 text += &truncated(part, ERROR_BYTES_MAX);
             }
         }
+
         // The cause of a timeout is the failure of an earlier attempt.
         if matches!(failure.failure_info, Some(FailureInfo::TimeoutFailureInfo(_))) {
             break;

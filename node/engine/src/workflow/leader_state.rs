@@ -149,10 +149,9 @@ impl StartedTask {
 
 impl WaitingUpdate {
     pub fn from_persisted(id: &str, update: &AdmittedUpdate) -> WaitingUpdate {
-        let (id, request) = (id.to_owned(), update.request.clone());
         WaitingUpdate {
-            id,
-            request,
+            id: id.to_owned(),
+            request: update.request.clone(),
             admitted: update.time,
             persisted: true,
             sent: false,

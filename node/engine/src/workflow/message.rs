@@ -282,13 +282,15 @@ fn written_by(execution: &Execution, event_id: i64) -> RunKey {
 /// A message to a ticket's semaphore or holder. It names no run, because only the current run has claims.
 pub fn of_ticket(kind: TicketMessage, ticket: Ticket) -> Message {
     let to = if kind.is_for_holder() { &ticket.run.workflow } else { &ticket.semaphore.0 }.clone();
-    let (from, key) = (ticket.run.clone(), MessageKey::Ticket(ticket.holder));
+    let from = ticket.run.clone();
+    let key = MessageKey::Ticket(ticket.holder);
     message(from, key, to, String::new(), Body::Ticket(kind, Box::new(ticket)))
 }
 
 /// A call to the handler of a Nexus endpoint.
 pub fn nexus_call(from: RunKey, key: MessageKey, call: nexus::Call) -> Message {
-    let (to, to_run) = (from.workflow.clone(), from.run_id.to_string());
+    let to = from.workflow.clone();
+    let to_run = from.run_id.to_string();
     message(from, key, to, to_run, Body::NexusCall(Box::new(call)))
 }
 
@@ -300,11 +302,15 @@ pub fn worker_commands(from: RunKey, key: MessageKey, commands: CancelCommands) 
 
 /// A completion for an operation in this cluster or on another server.
 pub fn completion(from: RunKey, key: MessageKey, callback: &Callback, completion: Completion) -> Message {
-    let operation = completion.operation.as_ref().filter(|_| callback.is_of_this_cluster());
-    let to = operation.map_or(&from, |operation| &operation.run).clone();
-    let body = match callback.is_of_this_cluster() {
-        true => Body::NexusCompletion(Box::new(completion)),
-        false => Body::Post(Box::new(HttpCompletion::new(callback, completion))),
+    let is_local = callback.is_of_this_cluster();
+    let to = match &completion.operation {
+        Some(operation) if is_local => operation.run.clone(),
+        _ => from.clone(),
+    };
+    let body = if is_local {
+        Body::NexusCompletion(Box::new(completion))
+    } else {
+        Body::Post(Box::new(HttpCompletion::new(callback, completion)))
     };
     message(from, key, to.workflow, to.run_id.to_string(), body)
 }
@@ -313,7 +319,8 @@ pub fn completion(from: RunKey, key: MessageKey, callback: &Callback, completion
 pub fn external_completion(completion: Completion) -> Option<Message> {
     let to = completion.operation.as_ref()?.run.clone();
     let key = MessageKey::Callback(Delivery { index: 0, made: 0, is_external: true });
-    let (from, body) = (to.workflow.run("elsewhere"), Body::NexusCompletion(Box::new(completion)));
+    let from = to.workflow.run("elsewhere");
+    let body = Body::NexusCompletion(Box::new(completion));
     Some(message(from, key, to.workflow, to.run_id.to_string(), body))
 }
 
@@ -366,6 +373,7 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
         versioning_override: a.versioning_override.clone(),
         ..Default::default()
     };
+
     let skipped = a.time_skipping_state_propagation.as_ref();
     let mut inherited = if child.is_outside_version {
         Inherited::default()
@@ -374,6 +382,7 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
     };
     inherited.manual_override =
         Override::from_api(a.versioning_override.as_ref()).or(inherited.manual_override);
+
     StartChild {
         skipped: duration(skipped.and_then(|state| state.initial_skipped_duration.as_ref())),
         run_id: child_run_id(execution, id, child),
@@ -389,6 +398,7 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
 fn signal(execution: &Execution, id: i64) -> Option<Message> {
     let pending = execution.externals.signals.get(&id)?;
     let a = &pending.initiated;
+    // Only an imported event can lack its target.
     let target = a.workflow_execution.clone().unwrap_or_default();
     let request = SignalWorkflowExecutionRequest {
         namespace: a.namespace.clone(),
@@ -400,9 +410,11 @@ fn signal(execution: &Execution, id: i64) -> Option<Message> {
         header: a.header.clone(),
         ..Default::default()
     };
-    let (child_only, since) = (a.child_workflow_only, pending.since);
+
+    let child_only = a.child_workflow_only;
+    let since = pending.since;
     let to = WorkflowKey::new(&a.namespace_id, &target.workflow_id);
-    let first_run_id = child_only.then(|| target_child(execution, &to, &target.run_id)).flatten();
+    let first_run_id = if child_only { target_child(execution, &to, &target.run_id) } else { None };
     let body = Body::Signal { request: Box::new(Proto(request)), child_only, first_run_id, since };
     Some(message(execution.key().clone(), MessageKey::Signal(id), to, target.run_id, body))
 }
@@ -410,6 +422,7 @@ fn signal(execution: &Execution, id: i64) -> Option<Message> {
 fn cancel(execution: &Execution, id: i64) -> Option<Message> {
     let pending = execution.externals.cancels.get(&id)?;
     let a = &pending.initiated;
+    // Only an imported event can lack its target.
     let target = a.workflow_execution.clone().unwrap_or_default();
     let request = RequestCancelWorkflowExecutionRequest {
         namespace: a.namespace.clone(),
@@ -419,9 +432,11 @@ fn cancel(execution: &Execution, id: i64) -> Option<Message> {
         reason: a.reason.clone(),
         ..Default::default()
     };
-    let (child_only, since) = (a.child_workflow_only, pending.since);
+
+    let child_only = a.child_workflow_only;
+    let since = pending.since;
     let to = WorkflowKey::new(&a.namespace_id, &target.workflow_id);
-    let first_run_id = child_only.then(|| target_child(execution, &to, &target.run_id)).flatten();
+    let first_run_id = if child_only { target_child(execution, &to, &target.run_id) } else { None };
     let request = Box::new(Proto(request));
     let body = Body::Cancel { request, initiated_event_id: id, child_only, first_run_id, since };
     Some(message(execution.key().clone(), MessageKey::Cancel(id), to, target.run_id, body))

@@ -1,4 +1,4 @@
-//! The caller's state of Nexus operations, and their pending calls.
+//! The calls of Nexus operations to their handlers, and the outcomes of these calls.
 //!
 //! A command schedules an operation, and the handler of an endpoint, in another namespace or system, executes it.
 //! Pending calls are computed from the state ([`crate::workflow::pending`]); the runtime makes each call and reports an
@@ -99,57 +99,61 @@ pub fn null() -> Payload {
 /// The start call of a workflow's operation.
 pub fn start_call(execution: &Execution, id: i64) -> Option<Call> {
     let operation = execution.nexus.operations.get(&id).filter(|operation| !operation.is_started())?;
-    Some(start_call_of(
-        operation,
-        OperationRef {
-            run: execution.key().clone(),
-            scheduled_event_id: id,
-            request_id: operation.scheduled.request_id.clone(),
-        },
-    ))
+    let callback = OperationRef {
+        run: execution.key().clone(),
+        scheduled_event_id: id,
+        request_id: operation.scheduled.request_id.clone(),
+    };
+    Some(Call::start(operation, callback))
 }
 
 /// The cancel call of a workflow's started operation.
 pub fn cancel_call(execution: &Execution, id: i64) -> Option<Call> {
     let operation = execution.nexus.operations.get(&id)?;
-    matches!(operation.pending_call()?, (PendingCall::Cancel(_), _)).then(|| cancel_call_of(operation))
+    match operation.pending_call()? {
+        (PendingCall::Cancel(_), _) => Some(Call::cancel(operation)),
+        (PendingCall::Start(_), _) => None,
+    }
 }
 
-/// The start call. `callback` identifies the operation in its completion.
-pub fn start_call_of(operation: &NexusOperation, callback: OperationRef) -> Call {
-    let a = &operation.scheduled;
-    let scheduled = operation.scheduled_time;
-    let by = |timeout: Option<&prost_types::Duration>, kind| {
-        set_duration(timeout).map(|timeout| (scheduled + timeout, kind))
-    };
-    let deadline = by(a.schedule_to_start_timeout.as_ref(), TimeoutKind::ScheduleToStart)
-        .or_else(|| by(a.schedule_to_close_timeout.as_ref(), TimeoutKind::ScheduleToClose));
-    let what = CallOf::Start {
-        request_id: a.request_id.clone(),
-        input: a.input.clone().map(Proto),
-        callback,
-        operation_timeout: set_duration(a.start_to_close_timeout.as_ref()),
-    };
-    call(operation, what, deadline)
-}
+impl Call {
+    /// The start call. `callback` identifies the operation in its completion.
+    pub fn start(operation: &NexusOperation, callback: OperationRef) -> Call {
+        let a = &operation.scheduled;
+        let scheduled = operation.scheduled_time;
+        let by = |timeout: Option<&prost_types::Duration>, kind| {
+            set_duration(timeout).map(|timeout| (scheduled + timeout, kind))
+        };
+        let deadline = by(a.schedule_to_start_timeout.as_ref(), TimeoutKind::ScheduleToStart)
+            .or_else(|| by(a.schedule_to_close_timeout.as_ref(), TimeoutKind::ScheduleToClose));
 
-pub fn cancel_call_of(operation: &NexusOperation) -> Call {
-    let what = CallOf::Cancel { operation_token: operation.operation_token.clone() };
-    let deadline = closes_at(operation).map(|at| (at, TimeoutKind::ScheduleToClose));
-    call(operation, what, deadline)
-}
+        let what = CallOf::Start {
+            request_id: a.request_id.clone(),
+            input: a.input.clone().map(Proto),
+            callback,
+            operation_timeout: set_duration(a.start_to_close_timeout.as_ref()),
+        };
+        Call::new(operation, what, deadline)
+    }
 
-fn call(operation: &NexusOperation, what: CallOf, deadline: Option<(Time, TimeoutKind)>) -> Call {
-    let a = &operation.scheduled;
-    Call {
-        endpoint_id: a.endpoint_id.clone(),
-        endpoint: a.endpoint.clone(),
-        service: a.service.clone(),
-        operation: a.operation.clone(),
-        header: a.nexus_header.iter().map(|(name, value)| (name.clone(), value.clone())).collect(),
-        what,
-        deadline,
-        closes_at: closes_at(operation),
+    pub fn cancel(operation: &NexusOperation) -> Call {
+        let what = CallOf::Cancel { operation_token: operation.operation_token.clone() };
+        let deadline = closes_at(operation).map(|at| (at, TimeoutKind::ScheduleToClose));
+        Call::new(operation, what, deadline)
+    }
+
+    fn new(operation: &NexusOperation, what: CallOf, deadline: Option<(Time, TimeoutKind)>) -> Call {
+        let a = &operation.scheduled;
+        Call {
+            endpoint_id: a.endpoint_id.clone(),
+            endpoint: a.endpoint.clone(),
+            service: a.service.clone(),
+            operation: a.operation.clone(),
+            header: a.nexus_header.iter().map(|(name, value)| (name.clone(), value.clone())).collect(),
+            what,
+            deadline,
+            closes_at: closes_at(operation),
+        }
     }
 }
 

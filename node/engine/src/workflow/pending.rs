@@ -1,4 +1,4 @@
-//! Pending tasks, messages and timers of a run.
+//! Pending tasks, messages and timers of a run, as its leader sees them.
 //!
 //! They are computed from the mutable state instead of being kept in an outbox, so a new leader needs no recovery step.
 //! The rows of tasks, pending work and wake-ups are only indexes. Executing a task twice is harmless, because every
@@ -29,10 +29,14 @@ pub use everlog_state::workflow::pending::{
 /// The waiting workflow task if it has no row, because it is sticky or speculative. Both time out within seconds.
 pub fn unstored_workflow_task(execution: &Execution, leader_state: &LeaderState) -> Option<Offer> {
     let task = match &execution.tasks.pending {
-        Some(task) => task.sticky_timeout.map(|_| task),
-        None => leader_state.speculative.as_ref(),
+        Some(task) if task.sticky_timeout.is_some() => task,
+        Some(_) => return None,
+        None => leader_state.speculative.as_ref()?,
     };
-    let task = task.filter(|_| execution.can_dispatch() && leader_state.started.is_none())?;
+    if !execution.can_dispatch() || leader_state.started.is_some() {
+        return None;
+    }
+
     Some(workflow_offer(execution, task, task.sticky_timeout.is_some() && !leader_state.moved_to_normal))
 }
 
@@ -41,6 +45,7 @@ pub fn due_messages(execution: &Execution, now: Time) -> Vec<MessageKey> {
     let mut keys = messages(execution);
     let now = execution.run_time(now);
     let callbacks = callback::due(callback::pending(execution), now);
+
     keys.retain(|key| {
         let attempts = match key {
             MessageKey::NexusStart(id, _) => execution.nexus.operations.get(id).map(|o| &o.start),
@@ -53,6 +58,7 @@ pub fn due_messages(execution: &Execution, now: Time) -> Vec<MessageKey> {
         };
         attempts.is_none_or(|attempts| attempts.next_time <= now)
     });
+
     if !execution.children.is_empty() && !execution.externals.is_empty() {
         keep_order(execution, &mut keys);
     }
@@ -74,6 +80,7 @@ fn keep_order(execution: &Execution, keys: &mut Vec<MessageKey>) {
         MessageKey::ChildOfClosed(id) => Some((&execution.children.get(id)?.initiated.workflow_id, 2)),
         _ => None,
     };
+
     let mut first = BTreeMap::new();
     for (to, rank) in keys.iter().filter_map(rank) {
         let first = first.entry(to).or_insert(rank);
@@ -94,6 +101,7 @@ pub fn has_active_work(
         Some(_) => !completes_async(activity),
         None => execution.can_dispatch() && activity.wants_worker() && activity.scheduled_time <= own,
     };
+
     !due_messages(execution, now).is_empty()
         || execution.is_running() && execution.activities.values().any(|activity| needs_worker(activity))
         || execution.can_dispatch()
@@ -104,12 +112,15 @@ pub fn has_active_work(
 /// whose backoff has expired is a pending message, not a timer.
 pub fn wake_at_of_leader(execution: &Execution, leader_state: &LeaderState, now: Time) -> Option<Time> {
     let now = execution.run_time(now);
-    let started = leader_state.started.as_ref().map(|task| task.deadline);
-    let started = started.filter(|_| !mutant::is(Mutant::StartedTaskNeverTimesOut));
+    let started = match &leader_state.started {
+        Some(task) if !mutant::is(Mutant::StartedTaskNeverTimesOut) => Some(task.deadline),
+        _ => None,
+    };
     let queries = leader_state.queries.values().map(|query| query.deadline);
     let queries = queries.chain(sticky_query_deadline(execution, leader_state)).min();
     let leader = LeaderView { now, has_started_task: leader_state.started.is_some() };
     let updates = updates_wake_at(execution, leader_state, now);
+
     let own = [started, queries, updates, earliest(execution, Some(leader))].into_iter().flatten().min();
     own.map(|own| execution.wall_time(own))
 }
@@ -124,7 +135,7 @@ pub fn sticky_query_deadline(execution: &Execution, leader_state: &LeaderState) 
 /// The earliest deadline of the admitted updates: a waiter's timeout, persisting an update, or the speculative task's
 /// schedule-to-start timeout. It is `now` if they have no task, for example after a leader change.
 fn updates_wake_at(execution: &Execution, leader_state: &LeaderState, now: Time) -> Option<Time> {
-    let unstarted = leader_state.speculative.as_ref().filter(|_| leader_state.started.is_none());
+    let unstarted = if leader_state.started.is_none() { leader_state.speculative.as_ref() } else { None };
     let unpersisted = leader_state.updates.iter().filter(|update| !update.persisted);
     let due = [
         lacks_task_for_updates(execution, leader_state).then_some(now),

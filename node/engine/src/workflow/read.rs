@@ -18,7 +18,7 @@ pub fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
     overflow::read(&key, || row(stored, &key), |from, to| stored.scan(from, to).collect()).ok()?
 }
 
-/// Like [`read`](Execution::read), but the result may have only the [core](Execution::decode_core).
+/// Like [`execution`], but the result may have only the [core](Execution::decode_core).
 pub fn execution_core(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
     match row(stored, &execution_key(run))? {
         StateRow::Decoded(state) => Some(state),
@@ -26,6 +26,7 @@ pub fn execution_core(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution
     }
 }
 
+/// The state row with this key, without its overflow rows.
 pub fn row(stored: &dyn Stored, key: &[u8]) -> Option<StateRow<Execution>> {
     match stored.run_state(key)? {
         RunState::Decoded(state) => state.downcast().ok().map(StateRow::Decoded),

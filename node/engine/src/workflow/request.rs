@@ -375,6 +375,7 @@ impl Request {
                 .collect(),
             _ => Vec::new(),
         };
+
         options.into_iter().flatten().filter_map(|options| options.versioning_override.as_ref()).collect()
     }
 

@@ -125,6 +125,7 @@ impl<'a> Transaction<'a> {
             workflow_task::before_event(self, kind);
         }
         debug_assert_ne!(kind, EventType::Unspecified, "every event that is written has a type");
+
         // History readers rely on events being durable.
         self.best_effort = false;
         let mut event = Box::new(HistoryEvent {
@@ -138,10 +139,12 @@ impl<'a> Transaction<'a> {
             principal: self.principal_of(kind),
             ..HistoryEvent::default()
         });
+
         if waits_for_task(kind) && (self.buffering || self.leader_state.started.is_some()) {
             self.record(InternalRecord::Buffered(Proto(*event).into()));
             return 0;
         }
+
         self.number(&mut event);
         let id = event.event_id;
         self.push(Record::Event(Event::new(event)));
@@ -197,9 +200,11 @@ impl<'a> Transaction<'a> {
         if self.execution.tasks.buffered.is_empty() || self.leader_state.started.is_some() {
             return;
         }
+
         let buffered = self.execution.tasks.buffered.clone();
         let (completions, others): (Vec<_>, Vec<_>) =
             buffered.iter().partition(|event| is_completion(event) != mutant::is(Mutant::FlushMisordered));
+
         let mut started = Vec::new();
         let lost =
             usize::from(mutant::is(Mutant::FlushLosesEvent) && self.execution.tasks.buffered.len() > 1);
@@ -233,6 +238,7 @@ impl<'a> Transaction<'a> {
                 | TimerFired
                 | WorkflowExecutionTimedOut
         );
+
         let principal = self.ctx.principal.filter(|principal| !is_indirect && !principal.kind.is_empty())?;
         Some(Principal { r#type: principal.kind.clone(), name: principal.name.clone() })
     }

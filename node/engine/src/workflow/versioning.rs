@@ -1,4 +1,4 @@
-//! The Worker Versioning state of a run: its deployment version and versioning behavior.
+//! Worker Versioning of a run: overrides in the forms of the API, and descriptions.
 //!
 //! With each completed workflow task, the worker reports its version and the workflow's behavior: pinned to that
 //! version, or auto-upgrading to the deployment's current one. An operator can override this. Only history events
@@ -39,6 +39,7 @@ pub fn described(
     if is_plain && moves_to.is_none() {
         return None;
     }
+
     let transition = moves_to.map(|task| DeploymentVersionTransition {
         version: dotted_or_unversioned(task.version.as_ref()),
         deployment_version: task.version.as_ref().map(WorkerVersion::api),

@@ -6,8 +6,8 @@ use everlog_proto::api::{
 };
 
 use super::record;
+use crate::workflow::nexus::Call;
 use crate::workflow::nexus::null;
-use crate::workflow::nexus::{cancel_call_of, start_call_of};
 use crate::{
     base::{
         codec::Proto,
@@ -40,8 +40,8 @@ pub fn due_call(state: &Standalone, now: Time) -> Option<Message> {
     let run = &state.run.run;
     let callback = OperationRef::for_standalone(run.clone(), &operation.scheduled.request_id);
     let call = match pending {
-        PendingCall::Start(_) => start_call_of(operation, callback),
-        PendingCall::Cancel(_) => cancel_call_of(operation),
+        PendingCall::Start(_) => Call::start(operation, callback),
+        PendingCall::Cancel(_) => Call::cancel(operation),
     };
     Some(message::nexus_call(run.clone(), MessageKey::Operation(pending), call))
 }

@@ -75,13 +75,12 @@ fn retry(
     failure: Option<&Failure>,
 ) -> Result<(), RetryState> {
     let now = tx.now();
-    let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else {
-        return Err(RetryState::InternalServerError);
-    };
+    let activity = records::pending(tx, scheduled_event_id);
     let after = match next(activity, failure, now) {
         Next::Retry { after } => after,
         Next::Stop(state) => return Err(state),
     };
+
     // For a paused activity, the unpause sets the time of the next attempt.
     let scheduled_time = if activity.is_paused() { activity.scheduled_time } else { now + after };
     let kept_bytes_max = tx.ctx.limits.activity_failure_bytes_max;
@@ -104,6 +103,7 @@ fn next(activity: &Activity, failure: Option<&Failure>, now: Time) -> Next {
     if policy.is_some() && failure.is_some_and(is_schedule_timeout) {
         return Next::Stop(RetryState::Timeout);
     }
+
     if activity.is_paused()
         && let Some(policy) = policy
     {
@@ -113,6 +113,7 @@ fn next(activity: &Activity, failure: Option<&Failure>, now: Time) -> Next {
         let stop = Next::Stop(RetryState::NonRetryableFailure);
         return if is_final { stop } else { Next::Retry { after: Duration::ZERO } };
     }
+
     retry::next_of_activity(policy, activity.attempt, activity.expiration(), failure, now)
 }
 
@@ -138,13 +139,13 @@ fn close(
 }
 
 fn write_started(tx: &mut Transaction<'_>, scheduled_event_id: i64, start: &ActivityStart) -> i64 {
-    let activity = tx.execution.activities.get(&scheduled_event_id);
+    let activity = records::pending(tx, scheduled_event_id);
     let attributes = ActivityTaskStartedEventAttributes {
         scheduled_event_id,
         identity: start.identity.clone(),
         request_id: start.request_id.clone(),
-        attempt: activity.map_or(1, |activity| activity.attempt),
-        last_failure: activity.and_then(|activity| activity.last_failure.clone()).map(|failure| failure.0),
+        attempt: activity.attempt,
+        last_failure: activity.last_failure.clone().map(|failure| failure.0),
         #[allow(deprecated, reason = "workers without deployments send only this")]
         worker_version: super::workflow_task::stamp_of(&start.build_id),
         ..Default::default()

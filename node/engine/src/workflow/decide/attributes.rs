@@ -24,7 +24,9 @@ pub fn too_large(attributes: &SearchAttributes, limits: &Limits) -> Option<Strin
     if let Some((name, size)) = sizes.into_iter().find(|(_, size)| *size > max) {
         return Some(format!("search attribute {name} value size {size} exceeds size limit {max}"));
     }
-    let (size, max) = (attributes.encoded_len(), limits.search_attributes_bytes_max);
+
+    let size = attributes.encoded_len();
+    let max = limits.search_attributes_bytes_max;
     (size > max).then(|| format!("total size of search attributes {size} exceeds size limit {max}"))
 }
 
@@ -48,6 +50,7 @@ pub(super) fn check_upserted(
         let is_ours = execution.visible.search_attributes.get(&name) != Some(&payload);
         all.indexed_fields.insert(name, if is_ours { payload.0 } else { without_type(&payload.0) });
     }
+
     for (name, payload) in as_given(Some(given)).indexed_fields {
         if is_null(&payload) {
             all.indexed_fields.remove(&name);
@@ -55,6 +58,7 @@ pub(super) fn check_upserted(
             all.indexed_fields.insert(name, payload);
         }
     }
+
     reject(too_large(&all, limits), Cause::BadSearchAttributes)
 }
 

@@ -31,6 +31,7 @@ pub fn request_cancel_from(
     if !tx.execution.is_running() || tx.execution.requests.cancel_requested {
         return Ok(Some(Reply::Done));
     }
+
     tx.record(InternalRecord::CancelRequest(request.request_id.clone()));
     let attributes = Attributes::WorkflowExecutionCancelRequestedEventAttributes(
         WorkflowExecutionCancelRequestedEventAttributes {
@@ -41,6 +42,7 @@ pub fn request_cancel_from(
         },
     );
     tx.full_event(tx.now(), attributes, None, request.links.clone());
+
     // A cancel request does not wait for the backoff of the first workflow task.
     workflow_task::schedule_even_backing_off(tx);
     Ok(Some(Reply::Done))

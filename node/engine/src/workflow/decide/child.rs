@@ -55,6 +55,7 @@ pub fn start(
         return Err(BadCommand::new(Cause::BadSearchAttributes, why));
     }
     let retry_policy = checked(tx, a, &namespace)?;
+
     let limits = tx.ctx.limits;
     let pending = tx.execution.children.len();
     if pending >= limits.pending_children_max {
@@ -64,6 +65,7 @@ pub fn start(
         );
         return Err(BadCommand::new(Cause::PendingChildWorkflowsLimitExceeded, message));
     }
+
     let execution_timeout = set_duration(a.workflow_execution_timeout.as_ref());
     let run_timeout = duration(a.workflow_run_timeout.as_ref());
     let run_timeout = match execution_timeout {
@@ -103,6 +105,7 @@ pub fn start(
         priority: a.priority.clone(),
         versioning_override: normalized_override(a.versioning_override.as_ref()),
     };
+
     let queue = initiated.task_queue.as_ref().map_or_else(String::new, |queue| queue.name.clone());
     let initiated_event_id = tx.full_event(
         tx.now(),
@@ -110,6 +113,7 @@ pub fn start(
         command.user_metadata.clone(),
         Vec::new(),
     );
+
     let is_outside_version = queue != tx.execution.task_queue() && !task.namespaces.queues.contains(&queue);
     if is_outside_version && tx.execution.versioning.is_versioned() {
         tx.record(InternalRecord::ChildOutsideVersion { initiated_event_id });
@@ -129,6 +133,7 @@ fn checked(
     let kind = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
     let bad = |message: String| Err(BadCommand::new(CAUSE, message));
     let on = "StartChildWorkflowExecutionCommand";
+
     if id.is_empty() {
         return bad(format!(
             "Required field WorkflowId is not set on {on}. WorkflowType={kind} Namespace={ns}"
@@ -153,6 +158,7 @@ fn checked(
             kind.len()
         ));
     }
+
     for (name, timeout) in [
         ("WorkflowExecutionTimeout", &a.workflow_execution_timeout),
         ("WorkflowRunTimeout", &a.workflow_run_timeout),
@@ -164,6 +170,7 @@ fn checked(
             ));
         }
     }
+
     let policy = match &a.retry_policy {
         Some(policy) => Some(checked_policy(tx, a, policy, ns)?),
         None => None,
@@ -176,12 +183,14 @@ fn checked(
             cron::rejection(&error)
         ));
     }
+
     if let Some(error) = activity::priority_error(a.priority.as_ref()) {
         return bad(error.to_owned());
     }
     if let Some(Err(error)) = a.versioning_override.as_ref().map(check_fields) {
         return bad(error);
     }
+
     let queue = a.task_queue.as_ref().map_or("", |queue| &queue.name);
     if let Some(error) = command::queue_error(queue, limits) {
         return bad(format!(
@@ -189,6 +198,7 @@ fn checked(
             command::printed_queue(queue)
         ));
     }
+
     let what = "StartChildWorkflowExecutionCommandAttributes. Input";
     command::check_size(a.input.as_ref().map_or(0, |input| input.encoded_len()), limits, CAUSE, what)?;
     if a.memo.as_ref().map_or(0, |memo| memo.encoded_len()) > limits.memo_bytes_max {
@@ -234,6 +244,7 @@ pub fn started(tx: &mut Transaction<'_>, initiated_event_id: i64, run_id: &str) 
     } else if is_own && starts_after_close(tx, &child) {
         tx.record(InternalRecord::ChildStarted { initiated_event_id, run_id: run_id.to_owned() });
     }
+
     let child = tx.execution.children.get(&initiated_event_id)?;
     child.is_started().then(|| Box::new(message::release(&tx.execution, initiated_event_id, child)))
 }
@@ -273,6 +284,7 @@ pub fn not_started(tx: &mut Transaction<'_>, initiated_event_id: i64, cause: i32
     if child.is_started() || !tx.execution.is_running() {
         return;
     }
+
     let a = &child.initiated;
     let attributes = StartChildWorkflowExecutionFailedEventAttributes {
         namespace: a.namespace.clone(),
@@ -312,11 +324,13 @@ pub fn closed(
     if !tx.execution.is_running() || known != first_run_id {
         return;
     }
+
     if !child.is_started() {
         write_started(tx, initiated_event_id, &child, first_run_id);
     }
-    let started_event_id =
-        tx.execution.children.get(&initiated_event_id).map_or(0, |child| child.started_event_id);
+
+    let started = tx.execution.children.get(&initiated_event_id).expect("a started child stays pending");
+    let started_event_id = started.started_event_id;
     let Some(attributes) = close_attributes(&child, initiated_event_id, started_event_id, last_run, event)
     else {
         return;
@@ -330,6 +344,7 @@ pub fn checked_after_reset(tx: &mut Transaction<'_>, initiated_event_id: i64, ou
     let child = tx.execution.children.get(&initiated_event_id);
     let Some(child) = child.filter(|child| child.may_have_closed).cloned() else { return };
     tx.record(InternalRecord::ChildChecked { initiated_event_id });
+
     match outcome {
         Outcome::Closed { child: last_run, event } => {
             closed(tx, initiated_event_id, &child.run_id, last_run, event);
@@ -354,9 +369,11 @@ fn close_attributes(
     last_run: &WorkflowExecution,
     event: &HistoryEvent,
 ) -> Option<Attributes> {
-    let (namespace, namespace_id) = (child.initiated.namespace.clone(), child.initiated.namespace_id.clone());
+    let namespace = child.initiated.namespace.clone();
+    let namespace_id = child.initiated.namespace_id.clone();
     let workflow_execution = Some(last_run.clone());
     let workflow_type: Option<WorkflowType> = child.initiated.workflow_type.clone();
+
     Some(match event.attributes.as_ref()? {
         Attributes::WorkflowExecutionCompletedEventAttributes(a) => {
             Attributes::ChildWorkflowExecutionCompletedEventAttributes(

@@ -1,4 +1,4 @@
-//! Messages from a semaphore to a run: its ticket is queued, or is granted a slot.
+//! A run's claims on concurrency slots: making and transferring them, and handling the messages of their semaphores.
 
 use std::time::Duration;
 
@@ -23,10 +23,12 @@ const DOUBLINGS_MAX: u32 = 6;
 /// Handles a message from the semaphore. Replying `Unknown` releases the slot, so it is used only for a claim that has
 /// ended permanently.
 pub fn on_semaphore_message(tx: &mut Transaction<'_>, kind: TicketMessage, ticket: &Ticket) -> Outcome {
-    let (execution, holder) = (&tx.execution, ticket.holder);
+    let execution = &tx.execution;
+    let holder = ticket.holder;
     let Some(claim) = execution.claim_of(holder).filter(|claim| claim.ticket == *ticket) else {
         return Outcome::Unknown;
     };
+
     if let Holder::Activity(id) = holder
         && execution.activities.get(&id).is_some_and(|activity| releases_slot(execution, activity, kind))
     {
@@ -34,6 +36,7 @@ pub fn on_semaphore_message(tx: &mut Transaction<'_>, kind: TicketMessage, ticke
         tx.record(InternalRecord::Claim { holder, claim: None });
         return Outcome::Unknown;
     }
+
     if holder == Holder::Workflow && execution.is_paused() && claim.waits() && kind != TicketMessage::Queued {
         // The run requests the new ticket when it is unpaused, and keeps its position among the waiters.
         let ticket = Ticket { number: ticket.number + 1, ..ticket.clone() };
@@ -41,6 +44,7 @@ pub fn on_semaphore_message(tx: &mut Transaction<'_>, kind: TicketMessage, ticke
         tx.record(InternalRecord::Claim { holder, claim });
         return Outcome::Unknown;
     }
+
     if let Some(claim) = claim.after(kind) {
         tx.record(InternalRecord::Claim { holder, claim: Some(Box::new(claim)) });
         // If this record is lost, the run repeats its request.
@@ -61,6 +65,7 @@ fn releases_slot(execution: &Execution, activity: &Activity, kind: TicketMessage
 /// The timeout of an unused slot. It doubles with each ticket that led to no attempt; otherwise attempts with slow
 /// workers could preempt each other forever.
 fn timeout(activity: &Activity) -> Duration {
+    // Attempts from before the queue had a limit took no ticket.
     let unused = activity.tickets.saturating_sub(activity.attempt.unsigned_abs());
     UNUSED_SLOT_KEPT.saturating_mul(1 << unused.min(DOUBLINGS_MAX))
 }
@@ -86,7 +91,11 @@ pub fn lacking_claim(
     priority_key: i32,
     limits: &Limits,
 ) -> Option<Claim> {
-    let limit = *limits.queue_concurrency.get(activity.queue()).filter(|_| activity.claim().is_none())?;
+    let limit = *limits.queue_concurrency.get(activity.queue())?;
+    if activity.claim().is_some() {
+        return None;
+    }
+
     Some(Claim::of_attempt(
         run,
         holder,

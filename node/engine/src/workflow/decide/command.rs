@@ -146,10 +146,12 @@ pub fn run(
     let mut outcome = Outcome::default();
     let mut eager = Vec::new();
     let mut memo_bytes = None;
+
     for (place, command) in commands.iter().enumerate() {
         if !tx.execution.is_running() {
             break;
         }
+
         let kind = command.command_type();
         let Some(attributes) = command.attributes.as_ref().filter(|attributes| fits(kind, attributes)) else {
             return Err(missing_attributes(kind));
@@ -157,6 +159,7 @@ pub fn run(
         if tx.unseen > 0 && is_close(kind) && !mutant::is(Mutant::UnseenEventsDroppedAtClose) {
             return Err(BadCommand::new(Cause::UnhandledCommand, ""));
         }
+
         let rejected = task.namespaces.rejected_attributes.get(&place).map(String::as_str);
         tx.group_markers.clone_from(&command.event_group_markers);
         match attributes {
@@ -214,6 +217,7 @@ pub fn run(
         }
     }
     messages.rest(tx)?;
+
     if tx.execution.is_running() && !tx.execution.is_paused() {
         for scheduled_event_id in eager {
             let request_id = tx.ctx.uuid();
@@ -255,10 +259,9 @@ fn missing_attributes(kind: CommandType) -> BadCommand {
         T::ProtocolMessage => Cause::BadUpdateWorkflowExecutionMessage,
         _ => Cause::Unspecified,
     };
-    {
-        let name = go_name(kind);
-        BadCommand::new(cause, format!("{name}CommandAttributes is not set on {name}Command."))
-    }
+
+    let name = go_name(kind);
+    BadCommand::new(cause, format!("{name}CommandAttributes is not set on {name}Command."))
 }
 
 /// Temporal's error text for a name that is too long.
@@ -313,6 +316,7 @@ fn marker(
     }
     let bytes = a.details.values().map(Message::encoded_len).sum();
     check_size(bytes, tx.ctx.limits, cause, "RecordMarkerCommandAttributes.Details")?;
+
     let attributes = Attributes::MarkerRecordedEventAttributes(MarkerRecordedEventAttributes {
         marker_name: a.marker_name.clone(),
         details: a.details.clone(),
@@ -348,6 +352,7 @@ fn upsert_search_attributes(
         return Err(BadCommand::new(cause, why));
     }
     attributes::check_upserted(&tx.execution, search_attributes, tx.ctx.limits)?;
+
     let attributes = Attributes::UpsertWorkflowSearchAttributesEventAttributes(
         UpsertWorkflowSearchAttributesEventAttributes {
             workflow_task_completed_event_id: completed_event_id,
@@ -373,6 +378,7 @@ fn modify_properties(
         let message = "UpsertedMemo.Fields is not set on ModifyWorkflowPropertiesCommand.";
         return Err(BadCommand::new(cause, message));
     }
+
     let limits = tx.ctx.limits;
     if memo.encoded_len() > limits.blob_bytes_max {
         return Err(BadCommand::too_large(
@@ -380,6 +386,8 @@ fn modify_properties(
             "ModifyWorkflowPropertiesCommandAttributes exceeds size limit.",
         ));
     }
+
+    // Only the first such command of a task measures the whole memo.
     let known = &tx.execution.visible.memo;
     let before =
         memo_bytes.unwrap_or_else(|| known.iter().map(|(name, value)| field_bytes(name, &value.0)).sum());
@@ -394,6 +402,7 @@ fn modify_properties(
             "ModifyWorkflowPropertiesCommandAttributes. Memo exceeds size limit.",
         ));
     }
+
     let attributes =
         Attributes::WorkflowPropertiesModifiedEventAttributes(WorkflowPropertiesModifiedEventAttributes {
             workflow_task_completed_event_id: completed_event_id,
@@ -425,6 +434,7 @@ fn complete(
     let what = "CompleteWorkflowExecutionCommandAttributes.Result";
     // Temporal uses this cause here, and clients may depend on it.
     check_size(bytes, tx.ctx.limits, Cause::BadScheduleActivityAttributes, what)?;
+
     let attributes = WorkflowExecutionCompletedEventAttributes {
         result: a.result.clone(),
         workflow_task_completed_event_id: completed_event_id,
@@ -446,6 +456,7 @@ fn fail(
     };
     let what = "FailWorkflowExecutionCommandAttributes.Failure";
     check_size(failure.encoded_len(), tx.ctx.limits, cause, what)?;
+
     let execution = &tx.execution;
     let policy = execution.start.retry_policy.as_ref();
     let next = retry::next(policy, execution.start.attempt, execution.expiration(), failure, tx.now());
@@ -453,6 +464,7 @@ fn fail(
         Next::Retry { after } => (RetryState::InProgress, continue_as_new::retry(tx, after, failure.clone())),
         Next::Stop(state) => (state, continue_as_new::cron(tx, None, Some(failure.clone()))),
     };
+
     let attributes = WorkflowExecutionFailedEventAttributes {
         failure: Some(failure.clone()),
         retry_state: retry_state as i32,

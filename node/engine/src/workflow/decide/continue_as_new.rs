@@ -39,6 +39,7 @@ pub fn by_command(
     let next = validated(tx, a, rejected_attributes)?;
     let new_run_id = tx.ctx.run_id();
     let backoff = next.backoff;
+
     let attributes = WorkflowExecutionContinuedAsNewEventAttributes {
         new_execution_run_id: new_run_id.clone(),
         workflow_type: Some(next.workflow_type.clone()),
@@ -59,6 +60,7 @@ pub fn by_command(
         search_attributes: a.search_attributes.clone(),
         ..Default::default()
     };
+
     let retry_policy = a
         .retry_policy
         .as_ref()
@@ -84,6 +86,7 @@ pub fn by_command(
     };
     let mut started = inherited(tx, started);
     put_versions(tx, a, has_queue, &mut started);
+
     tx.full_event(
         tx.now(),
         Attributes::WorkflowExecutionContinuedAsNewEventAttributes(attributes),
@@ -107,15 +110,17 @@ fn put_versions(
     if queue != tx.execution.task_queue() && !has_queue(queue) {
         return;
     }
+
     let versioning = &tx.execution.versioning;
     let upgrades = a.initial_versioning_behavior != 0;
     let inherited = versioning.inherited();
     let inherited = if upgrades { inherited.upgrading(versioning.revision) } else { inherited };
     inherited.put(started);
+
     if inherited.pinned.is_some() {
         started.declined_target_version_upgrade = versioning.declined_by_successor();
     }
-    if let Some(info) = started.inherited_auto_upgrade_info.as_mut().filter(|_| upgrades) {
+    if upgrades && let Some(info) = &mut started.inherited_auto_upgrade_info {
         info.continue_as_new_initial_versioning_behavior = a.initial_versioning_behavior;
     }
 }
@@ -131,6 +136,7 @@ pub fn retry(tx: &mut Transaction<'_>, after: Duration, failure: Failure) -> Str
         attempt: old.start.attempt + 1,
         ..inherited(tx, repeated_start(old))
     };
+
     old.versioning.put_for_retry(&old.start, &mut started);
     begin(tx, new_run_id.clone(), started, after);
     new_run_id
@@ -143,6 +149,7 @@ pub fn cron(tx: &mut Transaction<'_>, result: Option<Payloads>, failure: Option<
     let Some(backoff) = cron::backoff(&old.start.cron_schedule, old.execution_time, tx.now()) else {
         return String::new();
     };
+
     let new_run_id = tx.ctx.run_id();
     let failed = failure.is_some();
     let started = WorkflowExecutionStartedEventAttributes {
@@ -154,6 +161,7 @@ pub fn cron(tx: &mut Transaction<'_>, result: Option<Payloads>, failure: Option<
         versioning_override: old.versioning.inherited().manual_override.map(|pinned| pinned.api()),
         ..inherited(tx, repeated_start(old))
     };
+
     begin(tx, new_run_id.clone(), started, backoff);
     new_run_id
 }
@@ -236,13 +244,16 @@ fn begin(
     // Runs that time out need no worker to follow each other, and each stores its input again.
     let is_throttled = tx.ctx.limits.is_storage_full && started.continued_failure.is_some();
     let backoff = if is_throttled { backoff.max(STORAGE_FULL_BACKOFF) } else { backoff };
+
     // Enforce a minimum interval between runs, so that a tight loop cannot flood the log.
     let lifetime = tx.now().since(tx.execution.execution_time);
     let missing = tx.ctx.limits.continue_as_new_interval_min.saturating_sub(lifetime);
     let backoff = backoff.max(missing);
+
     started.original_execution_run_id = new_run_id.clone();
     time_skipping::propagate(&tx.execution, &mut started);
     started.first_workflow_task_backoff = (!backoff.is_zero()).then(|| proto_duration(backoff));
+
     let create_request_id = tx.ctx.uuid();
     let links = tx.execution.origin.links.iter().map(|link| link.0.clone()).collect();
     let fresh = start::after(Some(tx), tx.execution.key().workflow.run(&new_run_id));
@@ -267,20 +278,24 @@ fn validated(
     let limits = tx.ctx.limits;
     let old = &tx.execution;
     let bad = |message: String| BadCommand::new(Cause::BadContinueAsNewAttributes, message);
+
     if let Some(why) = rejected_attributes {
         return Err(BadCommand::new(Cause::BadSearchAttributes, why));
     }
+
     let requested = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
     let name = if requested.is_empty() { old.workflow_type() } else { requested };
     if name.len() > limits.id_bytes_max {
         return Err(bad(command::too_long("WorkflowType", "ContinueAsNewWorkflowExecution", name, limits)));
     }
+
     let requested = a.task_queue.as_ref().map_or("", |queue| &queue.name);
     let queue = if requested.is_empty() { old.task_queue() } else { requested };
     let of = format!("WorkflowType={name} TaskQueue={}", command::printed_queue(queue));
     if let Some(error) = command::queue_error(queue, limits) {
         return Err(bad(format!("error validating {ON} TaskQueue: {error}. {of}")));
     }
+
     for (field, timeout) in [
         ("WorkflowRunTimeout", &a.workflow_run_timeout),
         ("WorkflowTaskTimeout", &a.workflow_task_timeout),
@@ -290,10 +305,12 @@ fn validated(
             return Err(bad(format!("Invalid {field} on {ON}: {error}. {of}")));
         }
     }
+
     // Temporal does not validate the schedule: an invalid one has no next run.
     if a.cron_schedule.len() > cron::CRON_BYTES_MAX {
         return Err(bad(format!("invalid CronSchedule on {ON}: {}. {of}", cron::CronError::TooLong)));
     }
+
     if a.input.as_ref().map_or(0, Message::encoded_len) > limits.blob_bytes_max {
         return Err(BadCommand::too_large(
             Cause::BadContinueAsNewAttributes,
@@ -307,11 +324,13 @@ fn validated(
         ));
     }
     attributes::check_new(a.search_attributes.as_ref(), limits, Cause::BadContinueAsNewAttributes)?;
+
     if let Some(policy) = &a.retry_policy {
         let policy = retry::with_defaults(Some(policy), &limits.workflow_retry);
         retry::validate(&policy)
             .map_err(|why| bad(format!("invalid WorkflowRetryPolicy on {ON}: {why}. {of}")))?;
     }
+
     let execution_timeout = set_duration(old.start.workflow_execution_timeout.as_ref());
     let run_timeout = set_duration(a.workflow_run_timeout.as_ref())
         .unwrap_or_else(|| duration(old.start.workflow_run_timeout.as_ref()));
@@ -319,6 +338,7 @@ fn validated(
         .map_or(run_timeout, |all| if run_timeout.is_zero() { all } else { run_timeout.min(all) });
     let task_timeout = set_duration(a.workflow_task_timeout.as_ref())
         .unwrap_or_else(|| duration(old.start.workflow_task_timeout.as_ref()));
+
     Ok(NextRun {
         workflow_type: WorkflowType { name: name.to_owned() },
         task_queue: TaskQueue {

@@ -25,6 +25,7 @@ pub fn delete(tx: &mut Transaction<'_>) -> Decided {
     if tx.execution.is_running() {
         terminate::end(tx, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
     }
+
     if tx.is_watched || !tx.leader_state.queries.is_empty() {
         let until = tx.execution.retain_until.unwrap_or(Time::NEVER).min(tx.now() + AWAITED_RUN_KEPT);
         tx.record(InternalRecord::RetainUntil(until));

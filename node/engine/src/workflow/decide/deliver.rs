@@ -74,6 +74,7 @@ pub fn deliver(tx: &mut Transaction<'_>, message: &Message) -> Decided {
             return Err(Reject::Internal("a message for a workflow id was delivered to a run".into()));
         }
     };
+
     match outcome {
         Ok(outcome) => Ok(Some(Reply::Message(outcome))),
         Err(reject) => {
@@ -129,9 +130,10 @@ fn is_child_of(execution: &Execution, sent: &Message) -> bool {
 fn release(tx: &mut Transaction<'_>) {
     if tx.execution.parent.awaits_release {
         tx.record(InternalRecord::AwaitsRelease(false));
-        match tx.execution.requests.cancel_requested {
-            true => workflow_task::schedule_even_backing_off(tx),
-            false => workflow_task::schedule_if_needed(tx),
+        if tx.execution.requests.cancel_requested {
+            workflow_task::schedule_even_backing_off(tx);
+        } else {
+            workflow_task::schedule_if_needed(tx);
         }
     }
 }
@@ -149,6 +151,7 @@ fn parent_closed(
     if !is_target || !execution.is_running() {
         return Ok(());
     }
+
     match policy {
         ParentClosePolicy::Abandon => release(tx),
         ParentClosePolicy::RequestCancel if !execution.parent.awaits_release => {
@@ -207,7 +210,9 @@ pub fn delivered(tx: &mut Transaction<'_>, key: MessageKey, outcome: &Outcome, n
             terminate::end(tx, BY_PARENT_CLOSE_POLICY, None, SERVER_IDENTITY, Vec::new());
         }
         (MessageKey::Release, _) if running => release(tx),
+        // A duplicate, or an outcome that no longer matters.
         _ => {}
     }
+
     Ok(Some(Reply::OutcomeRecorded(next)))
 }

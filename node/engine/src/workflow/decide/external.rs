@@ -66,8 +66,12 @@ pub fn signal(
         return bad(format!("Execution is not set on {on}."));
     };
     let (_, namespace_id) = target(tx, &a.namespace, task.namespaces, cause)?;
-    let (ns, id, run, name) = (&a.namespace, &execution.workflow_id, &execution.run_id, &a.signal_name);
+    let ns = &a.namespace;
+    let id = &execution.workflow_id;
+    let run = &execution.run_id;
+    let name = &a.signal_name;
     let limits = tx.ctx.limits;
+
     if id.is_empty() {
         return bad(format!("WorkflowId is not set on {on}. Namespace={ns} RunId={run} SignalName={name}"));
     }
@@ -87,6 +91,7 @@ pub fn signal(
     if name.is_empty() {
         return bad(format!("SignalName is not set on {on}. WorkflowId={id} Namespace={ns} RunId={run}"));
     }
+
     let pending = tx.execution.externals.signals.len();
     if pending >= limits.pending_signals_max {
         let message = limit_reached("signals to external workflows", pending, limits.pending_signals_max);
@@ -94,6 +99,7 @@ pub fn signal(
     }
     let what = "SignalExternalWorkflowExecutionCommandAttributes.Input";
     command::check_size(a.input.as_ref().map_or(0, |input| input.encoded_len()), limits, cause, what)?;
+
     let attributes = SignalExternalWorkflowExecutionInitiatedEventAttributes {
         workflow_task_completed_event_id: task.completed_event_id,
         namespace: ns.clone(),
@@ -105,6 +111,7 @@ pub fn signal(
         child_workflow_only: a.child_workflow_only,
         header: a.header.clone(),
     };
+
     tx.full_event(
         tx.now(),
         Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(attributes),
@@ -125,8 +132,11 @@ pub fn cancel(
     let on = "RequestCancelExternalWorkflowExecutionCommand";
     let bad = |message: String| Err(BadCommand::new(cause, message));
     let (_, namespace_id) = target(tx, &a.namespace, task.namespaces, cause)?;
-    let (ns, id, run) = (&a.namespace, &a.workflow_id, &a.run_id);
+    let ns = &a.namespace;
+    let id = &a.workflow_id;
+    let run = &a.run_id;
     let limits = tx.ctx.limits;
+
     if id.is_empty() {
         return bad(format!("WorkflowId is not set on {on}. Namespace={ns} RunId={run}"));
     }
@@ -147,12 +157,14 @@ pub fn cancel(
              WorkflowId={id} RunId={run} Namespace={ns}"
         ));
     }
+
     let pending = tx.execution.externals.cancels.len();
     if pending >= limits.pending_cancels_max {
         let what = "requests to cancel external workflows";
         let message = limit_reached(what, pending, limits.pending_cancels_max);
         return Err(BadCommand::new(Cause::PendingRequestCancelLimitExceeded, message));
     }
+
     let attributes = RequestCancelExternalWorkflowExecutionInitiatedEventAttributes {
         workflow_task_completed_event_id: task.completed_event_id,
         namespace: ns.clone(),
@@ -162,6 +174,7 @@ pub fn cancel(
         child_workflow_only: a.child_workflow_only,
         reason: a.reason.clone(),
     };
+
     tx.full_event(
         tx.now(),
         Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(attributes),
@@ -210,6 +223,7 @@ pub fn signaled(tx: &mut Transaction<'_>, initiated_event_id: i64, outcome: &Out
             },
         ),
     };
+
     tx.event(attributes);
     workflow_task::schedule_if_needed(tx);
 }
@@ -245,6 +259,7 @@ pub fn cancel_requested(
             },
         ),
     };
+
     tx.event(attributes);
     workflow_task::schedule_if_needed(tx);
 }

@@ -26,7 +26,8 @@ pub(super) fn applies(tx: &Transaction<'_>) -> bool {
 
 /// Describes the exceeded limits and their remedy, if there are any.
 fn excess(tx: &Transaction<'_>) -> Option<String> {
-    let (execution, limits) = (&tx.execution, tx.ctx.limits);
+    let execution = &tx.execution;
+    let limits = tx.ctx.limits;
     [
         (execution.history_length(), limits.history_events_max, "events", "limit.historyCount.error"),
         (execution.history_bytes, limits.history_bytes_max, "bytes", "limit.historySize.error"),
@@ -61,6 +62,7 @@ pub(super) fn pause_if_exceeded(tx: &mut Transaction<'_>) {
     {
         return;
     }
+
     let Some(reason) = excess(tx) else { return };
     let mut added = tx.records.iter().filter_map(|record| match record {
         Record::Event(record) | Record::Flushed(record) => Some(event_type(&record.event)),
@@ -68,21 +70,26 @@ pub(super) fn pause_if_exceeded(tx: &mut Transaction<'_>) {
     });
     if added.clone().next().is_some() && added.all(|kind| kind != EventType::WorkflowExecutionUnpaused) {
         tx.flush_buffer();
-        let (identity, request_id) = (SERVER_IDENTITY.into(), Pause::HISTORY_LIMIT.into());
+        let request = PauseWorkflowExecutionRequest {
+            identity: SERVER_IDENTITY.into(),
+            reason,
+            request_id: Pause::HISTORY_LIMIT.into(),
+            ..Default::default()
+        };
         // Rejected if the run is paused already, or has not begun.
-        let _ = pause::pause(
-            tx,
-            &PauseWorkflowExecutionRequest { identity, reason, request_id, ..Default::default() },
-        );
+        let _ = pause::pause(tx, &request);
     }
 }
 
 /// Unpauses a run whose limit has been raised.
 pub(super) fn wake(tx: &mut Transaction<'_>) {
     if tx.execution.is_paused_at_limit() {
-        let (identity, reason) = (SERVER_IDENTITY.into(), "the history limit was raised".into());
+        let request = UnpauseWorkflowExecutionRequest {
+            identity: SERVER_IDENTITY.into(),
+            reason: "the history limit was raised".into(),
+            ..Default::default()
+        };
         // Rejected while the run exceeds a limit.
-        let _ =
-            pause::unpause(tx, &UnpauseWorkflowExecutionRequest { identity, reason, ..Default::default() });
+        let _ = pause::unpause(tx, &request);
     }
 }

@@ -61,10 +61,12 @@ pub struct Import {
 
 /// Validates the history and builds the run as it was on the source server.
 pub fn begin(ctx: &DecisionContext<'_>, key: RunKey, import: &Import) -> Result<NewRun, Reject> {
-    let (limits, events) = (ctx.limits, &import.events);
+    let limits = ctx.limits;
+    let events = &import.events;
     check_id("workflow id", &key.workflow.workflow_id, limits).map_err(invalid)?;
     check_id("run id", &key.run_id, limits).map_err(invalid)?;
     let Some(first) = events.first() else { return Err(invalid("it has no events".into())) };
+
     let mut tx = Transaction::new(ctx, Execution::fresh(key), LeaderState::default());
     let mut task = Task::None;
     for event in events {
@@ -74,10 +76,12 @@ pub fn begin(ctx: &DecisionContext<'_>, key: RunKey, import: &Import) -> Result<
         record_reset(&mut tx, &event.event)?;
         tx.copy(event.clone());
     }
+
     let user_metadata = first.event.user_metadata.clone().map(Proto);
     tx.record(InternalRecord::Created { request_id: import.run_id.clone(), user_metadata });
     check_attributes(&tx.execution, import, limits)?;
     resolve_callbacks(&mut tx);
+
     if tx.execution.is_running() {
         resume(&mut tx, task, import)?;
     } else {
@@ -108,6 +112,7 @@ pub fn check_repeated(here: &[EncodedEvent], import: &Import) -> Result<(), Reje
         );
         !is_timer_driven && !here.get(*at).is_some_and(is_same)
     };
+
     match import.events.iter().enumerate().find(is_missing) {
         None => Ok(()),
         Some((at, event)) => Err(Reject::AlreadyExists(format!(
@@ -129,10 +134,12 @@ enum Task {
 }
 
 fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> Result<Task, String> {
-    let (bytes, event) = (event.bytes.len(), &*event.event);
+    let bytes = event.bytes.len();
+    let event = &*event.event;
     let kind = event.attributes.as_ref().map_or(EventType::Unspecified, type_of);
     let is_first = execution.next_event_id == 1;
     let is_open = |id: Option<i64>, has: &dyn Fn(&i64) -> bool| id.as_ref().is_none_or(has);
+
     require(event.event_id == execution.next_event_id, "its event id is out of sequence")?;
     require(kind != EventType::Unspecified && kind as i32 == event.event_type, "its type is unknown")?;
     require(
@@ -151,6 +158,7 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
             && is_open(finished_operation(event), &|id| execution.nexus.operations.contains_key(id)),
         "it closes an activity, child or operation that is not pending",
     )?;
+
     // The source terminates a run that exceeds its limits, which adds a few more events.
     require(
         event.event_id / 2 <= limits.history_events_max
@@ -161,6 +169,7 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
             && execution.nexus.callbacks.len() <= limits.callbacks_max,
         "the run exceeds a limit of this namespace",
     )?;
+
     let queue =
         |queue: &Option<TaskQueue>| check_id("task queue", queue.as_ref().map_or("", |it| &it.name), limits);
     let policy = |policy: &Option<RetryPolicy>| policy.as_ref().map_or(Ok(()), retry::validate);
@@ -170,6 +179,7 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
     let step = |fits, next| {
         require(fits, "it does not match the state of the preceding workflow task").map(|()| next)
     };
+
     use Attributes as A;
     let namespace_id = match &event.attributes {
         Some(A::WorkflowExecutionStartedEventAttributes(a)) if a.parent_workflow_execution.is_some() => {
@@ -186,6 +196,7 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
             || ["", &*execution.key().workflow.namespace_id].contains(&namespace_id),
         "it names another namespace, and system.enableCrossNamespaceCommands is off",
     )?;
+
     check_priority(match &event.attributes {
         Some(A::WorkflowExecutionStartedEventAttributes(a)) => a.priority.as_ref(),
         Some(A::WorkflowExecutionOptionsUpdatedEventAttributes(a)) => a.priority.as_ref(),
@@ -193,6 +204,7 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
         Some(A::StartChildWorkflowExecutionInitiatedEventAttributes(a)) => a.priority.as_ref(),
         _ => None,
     })?;
+
     match &event.attributes {
         Some(A::WorkflowExecutionStartedEventAttributes(a)) => {
             check_id("workflow type", a.workflow_type.as_ref().map_or("", |it| &it.name), limits)?;
@@ -249,6 +261,7 @@ fn check_attributes(execution: &Execution, import: &Import, limits: &Limits) -> 
             "add the search attribute {name:?} to the namespace first"
         )));
     }
+
     let indexed_fields = attributes.iter().map(|(name, value)| (name.clone(), value.0.clone())).collect();
     too_large(&SearchAttributes { indexed_fields }, limits).map_or(Ok(()), |why| Err(invalid(why)))
 }
@@ -263,7 +276,7 @@ fn record_reset(tx: &mut Transaction<'_>, event: &HistoryEvent) -> Result<(), Re
             require(copied.len() < RESETS_MAX, "it has too many resets").map_err(invalid)?;
             check_id("run id", &a.base_run_id, tx.ctx.limits).map_err(invalid)?;
             copied.push(Copied { run_id: a.base_run_id.clone(), last_event_id: event.event_id - 1 });
-            let time = event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
+            let time = Time::from_proto(event.event_time.as_ref().expect("a checked event has a time"));
             tx.record(InternalRecord::MadeByReset { copied, request_id: String::new(), time });
         }
         Some(Attributes::WorkflowExecutionTerminatedEventAttributes(a))
@@ -278,14 +291,14 @@ fn record_reset(tx: &mut Transaction<'_>, event: &HistoryEvent) -> Result<(), Re
 
 /// Marks triggered callbacks as delivered: the source delivers them.
 fn resolve_callbacks(tx: &mut Transaction<'_>) {
-    let (at, resolution) = (tx.execution.latest, Some(Resolution::Succeeded));
+    let at = tx.execution.latest;
     for index in callback::pending(&tx.execution).map(|(delivery, _)| delivery.index).collect::<Vec<_>>() {
         tx.record(InternalRecord::CallbackAttempted(DeliveryResult {
             index,
             at,
             failure: None,
             next_time: at,
-            resolution,
+            resolution: Some(Resolution::Succeeded),
         }));
     }
 }
@@ -296,6 +309,7 @@ fn finish_closed(tx: &mut Transaction<'_>) {
     for initiated_event_id in tx.execution.children.keys().copied().collect::<Vec<_>>() {
         tx.record(InternalRecord::ChildNotified { initiated_event_id });
     }
+
     let externals = tx.execution.externals.clone();
     for &initiated_event_id in externals.signals.keys().chain(externals.cancels.keys()) {
         tx.record(InternalRecord::ExternalDelivered { initiated_event_id });
@@ -312,16 +326,19 @@ fn resume(tx: &mut Transaction<'_>, task: Task, import: &Import) -> Result<(), R
     if !nexus.operations.is_empty() || nexus.callbacks.iter().any(|it| it.resolution.is_none()) {
         return not_now("it has a Nexus operation or a callback, which only its source can complete");
     }
+
     // A missing child may just not be imported yet, so it must not be treated as deleted.
     let children = tx.execution.children.clone();
     for (&initiated_event_id, _) in children.iter().filter(|(_, child)| child.may_have_closed) {
         tx.record(InternalRecord::ChildChecked { initiated_event_id });
     }
+
     for info in &import.activities {
         restore_activity(tx, info).map_err(|why| invalid(format!("an activity: {why}")))?;
     }
     let fits = tx.execution.state_bytes() <= tx.ctx.limits.state_bytes_max;
     require(fits, "the state of the run is too large").map_err(invalid)?;
+
     match task {
         // A sticky queue belongs to a worker of the source server.
         Task::Scheduled => {
@@ -342,11 +359,13 @@ fn restore_activity(tx: &mut Transaction<'_>, info: &PendingActivityInfo) -> Res
     let (scheduled_event_id, activity) =
         found.map(|(id, it)| (*id, it.clone())).ok_or("it is not pending")?;
     require(ATTEMPTS.contains(&info.attempt) && info.encoded_len() <= EVENT_BYTES_MAX, "it is out of range")?;
+
     let now = tx.now();
     let time =
         |time: Option<prost_types::Timestamp>| time.as_ref().map(Time::from_proto).filter(|it| it.0 > 0);
     let past = |at| time(at).map(|at| at.min(now));
     let attempt = info.attempt.max(1);
+
     if let Some(options) = &info.activity_options {
         let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
         check_id("task queue", queue, tx.ctx.limits)?;
@@ -356,23 +375,21 @@ fn restore_activity(tx: &mut Transaction<'_>, info: &PendingActivityInfo) -> Res
             records::set_options(tx, scheduled_event_id, options.clone());
         }
     }
+
     if attempt > 1 {
-        records::retry(
-            tx,
-            scheduled_event_id,
-            records::Retry {
-                attempt,
-                scheduled_time: time(info.next_attempt_schedule_time)
-                    .or(past(info.scheduled_time))
-                    .unwrap_or(now),
-                interval: duration(info.current_retry_interval.as_ref()),
-                failure: info.last_failure.clone().map(Proto),
-                at: past(info.last_attempt_complete_time).unwrap_or(activity.first_scheduled_time),
-            },
-        );
+        let scheduled_time = time(info.next_attempt_schedule_time).or(past(info.scheduled_time));
+        let retry = records::Retry {
+            attempt,
+            scheduled_time: scheduled_time.unwrap_or(now),
+            interval: duration(info.current_retry_interval.as_ref()),
+            failure: info.last_failure.clone().map(Proto),
+            at: past(info.last_attempt_complete_time).unwrap_or(activity.first_scheduled_time),
+        };
+        records::retry(tx, scheduled_event_id, retry);
     }
+
     let is_started = !matches!(info.state(), PendingActivityState::Scheduled | PendingActivityState::Paused);
-    if let Some(time) = past(info.last_started_time).filter(|_| is_started) {
+    if is_started && let Some(time) = past(info.last_started_time) {
         let start = ActivityStart { time, identity: info.last_worker_identity.clone(), ..Default::default() };
         tx.record_activity(scheduled_event_id, ActivityRecord::Started { attempt, start });
     }
@@ -380,11 +397,13 @@ fn restore_activity(tx: &mut Transaction<'_>, info: &PendingActivityInfo) -> Res
         let details = info.heartbeat_details.clone().map(Proto);
         tx.record_activity(scheduled_event_id, ActivityRecord::Heartbeat { time, details });
     }
+
     if info.paused {
         let paused = info.pause_info.clone().unwrap_or_default();
         let mut pause = Pause { time: past(paused.pause_time).unwrap_or(now), ..Pause::default() };
         if let Some(PausedBy::Manual(manual)) = paused.paused_by {
-            (pause.identity, pause.reason) = (manual.identity, manual.reason);
+            pause.identity = manual.identity;
+            pause.reason = manual.reason;
         }
         tx.record_activity(scheduled_event_id, ActivityRecord::Paused(Some(pause)));
     }
@@ -424,7 +443,7 @@ pub fn namespace_of(event: &mut HistoryEvent) -> Option<(&mut String, &mut Strin
 
 fn check_id(name: &str, id: &str, limits: &Limits) -> Result<(), String> {
     let fits = (1..=limits.id_bytes_max).contains(&id.len());
-    fits.then_some(()).ok_or_else(|| format!("its {name} is empty or too long"))
+    if fits { Ok(()) } else { Err(format!("its {name} is empty or too long")) }
 }
 
 /// Validates a priority. Task queues store its fairness key with each task.
@@ -433,7 +452,7 @@ fn check_priority(priority: Option<&Priority>) -> Result<(), String> {
 }
 
 fn require(holds: bool, otherwise: &str) -> Result<(), String> {
-    holds.then_some(()).ok_or_else(|| otherwise.to_owned())
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
 
 fn invalid(why: String) -> Reject {

@@ -32,7 +32,7 @@ use crate::{
     workflow::{
         decide::{BadCommand, command::Task, workflow_task},
         nexus::{
-            Outcome, PendingCall, TimeoutKind,
+            NexusOperation, Outcome, PendingCall, TimeoutKind,
             callback::{Completion, End, rejection},
         },
         record::InternalRecord,
@@ -62,12 +62,14 @@ pub fn schedule(
     let limits = tx.ctx.limits;
     let bad = |message: String| Err(BadCommand::new(Cause::BadScheduleNexusOperationAttributes, message));
     let on = "ScheduleNexusOperationCommandAttributes";
+
     if let Some(why) = rejected {
         return bad(why.to_owned());
     }
     let Some(endpoint_id) = task.namespaces.endpoints.get(&a.endpoint) else {
         return bad(format!("endpoint {:?} not found", a.endpoint));
     };
+
     for (field, name) in [("Service", &a.service), ("Operation", &a.operation)] {
         if name.len() > limits.id_bytes_max {
             return bad(format!("{on}.{field} exceeds length limit of {}", limits.id_bytes_max));
@@ -86,6 +88,7 @@ pub fn schedule(
         let message = format!("{on}.Input exceeds size limit");
         return Err(BadCommand::too_large(Cause::BadScheduleNexusOperationAttributes, message));
     }
+
     let mut header_bytes = 0;
     for (name, value) in &a.nexus_header {
         let lower = name.to_lowercase();
@@ -97,6 +100,7 @@ pub fn schedule(
     if header_bytes > limits.nexus_header_bytes_max {
         return bad(format!("{on}.NexusHeader exceeds size limit"));
     }
+
     let max = limits.pending_nexus_operations_max;
     if tx.execution.nexus.operations.len() >= max {
         return Err(BadCommand::new(
@@ -104,6 +108,7 @@ pub fn schedule(
             format!("workflow has reached the pending nexus operation limit of {max} for this namespace"),
         ));
     }
+
     let [close, start, run] = trimmed(tx, a);
     let attributes = NexusOperationScheduledEventAttributes {
         endpoint: a.endpoint.clone(),
@@ -122,6 +127,7 @@ pub fn schedule(
         request_id: tx.ctx.uuid(),
         workflow_task_completed_event_id: task.completed_event_id,
     };
+
     tx.full_event(
         tx.now(),
         Attributes::NexusOperationScheduledEventAttributes(attributes),
@@ -142,6 +148,7 @@ fn trimmed(tx: &Transaction<'_>, a: &ScheduleNexusOperationCommandAttributes) ->
     if !run.is_zero() && (requested.is_zero() || requested > run) {
         close = Some(proto_duration(run));
     }
+
     let max = duration(close.as_ref());
     let within = |timeout: &Timeout| {
         let longer = !max.is_zero() && duration(timeout.as_ref()) > max;
@@ -159,6 +166,7 @@ pub fn request_cancel(
     let id = a.scheduled_event_id;
     let bad =
         |message: String| Err(BadCommand::new(Cause::BadRequestCancelNexusOperationAttributes, message));
+
     let execution = &tx.execution;
     // The worker cannot know of a close event that is still buffered.
     let has_ended_unseen =
@@ -177,6 +185,7 @@ pub fn request_cancel(
         }
         _ => {}
     }
+
     let attributes = NexusOperationCancelRequestedEventAttributes {
         scheduled_event_id: id,
         workflow_task_completed_event_id: task.completed_event_id,
@@ -197,6 +206,7 @@ pub fn called(tx: &mut Transaction<'_>, id: i64, call: PendingCall, outcome: &Ou
     if !tx.execution.is_running() || !is_pending {
         return;
     }
+
     match call {
         PendingCall::Start(made) => start_called(tx, id, made, outcome),
         PendingCall::Cancel(made) => cancel_called(tx, id, made, outcome),
@@ -228,12 +238,14 @@ fn start_called(tx: &mut Transaction<'_>, id: i64, made: i32, outcome: &Outcome)
         Outcome::TooLate(TimeoutKind::ScheduleToClose) => time_out(tx, id, TimeoutType::ScheduleToClose),
         Outcome::Accepted => return,
     }
+
     workflow_task::schedule_if_needed(tx);
 }
 
 fn cancel_called(tx: &mut Transaction<'_>, id: i64, made: i32, outcome: &Outcome) {
-    let cancel = tx.execution.nexus.operations.get(&id).and_then(|operation| operation.cancel.as_ref());
-    let Some(requested_event_id) = cancel.map(|cancel| cancel.requested_event_id) else { return };
+    let cancel = pending(tx, id).cancel.as_ref().expect("a cancel call follows a cancel request");
+    let requested_event_id = cancel.requested_event_id;
+
     match outcome {
         Outcome::Error { failure, retryable: true } => {
             let record = InternalRecord::NexusCancelFailed {
@@ -271,6 +283,7 @@ fn cancel_called(tx: &mut Transaction<'_>, id: i64, made: i32, outcome: &Outcome
             );
         }
     }
+
     workflow_task::schedule_if_needed(tx);
 }
 
@@ -280,6 +293,7 @@ pub fn completed(tx: &mut Transaction<'_>, completion: &Completion, from_namespa
         failure: Box::new(Proto(rejection(kind, why, false))),
         retryable: false,
     };
+
     let Some(of) = &completion.operation else { return no("BAD_REQUEST", "invalid callback token") };
     let id = of.scheduled_event_id;
     if tx.execution.nexus.ended.contains(&id) {
@@ -291,11 +305,13 @@ pub fn completed(tx: &mut Transaction<'_>, completion: &Completion, from_namespa
     let Some(operation) = tx.execution.nexus.operation(id, &of.request_id) else {
         return no("NOT_FOUND", "operation not found");
     };
+
     if !operation.is_started() {
         let links: Vec<Link> =
             completion.links.iter().map(|link| with_namespace(&link.0, from_namespace)).collect();
         started(tx, id, &completion.operation_token, completion.started, &links);
     }
+
     match &completion.end {
         End::Succeeded(payload) => {
             // SDKs cannot decode an absent result.
@@ -304,6 +320,7 @@ pub fn completed(tx: &mut Transaction<'_>, completion: &Completion, from_namespa
         }
         End::Failed { failure, canceled } => unsuccessful(tx, id, &failure.0, *canceled),
     }
+
     workflow_task::schedule_if_needed(tx);
     Outcome::Accepted
 }
@@ -320,14 +337,20 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         .filter(|(_, at, _)| *at <= now)
         .map(|(id, _, kind)| (id, kind))
         .collect();
+
     for (id, kind) in &due {
         time_out(tx, *id, *kind);
     }
     !due.is_empty()
 }
 
+/// An operation that the decision has already found to be pending.
+fn pending<'a>(tx: &'a Transaction<'_>, id: i64) -> &'a NexusOperation {
+    tx.execution.nexus.operations.get(&id).expect("a decision changes only a pending operation")
+}
+
 fn started(tx: &mut Transaction<'_>, id: i64, token: &str, at: Time, links: &[Link]) {
-    let Some(operation) = tx.execution.nexus.operations.get(&id) else { return };
+    let operation = pending(tx, id);
     let attributes = NexusOperationStartedEventAttributes {
         scheduled_event_id: id,
         operation_id: token.to_owned(),
@@ -338,7 +361,7 @@ fn started(tx: &mut Transaction<'_>, id: i64, token: &str, at: Time, links: &[Li
 }
 
 fn succeeded(tx: &mut Transaction<'_>, id: i64, result: Option<Payload>, links: Vec<Link>) {
-    let Some(operation) = tx.execution.nexus.operations.get(&id) else { return };
+    let operation = pending(tx, id);
     let attributes = NexusOperationCompletedEventAttributes {
         scheduled_event_id: id,
         result,
@@ -348,9 +371,9 @@ fn succeeded(tx: &mut Transaction<'_>, id: i64, result: Option<Payload>, links: 
     tx.full_event(tx.now(), attributes, None, links);
 }
 
-fn unsuccessful(tx: &mut Transaction<'_>, id: i64, cause: &Failure, canceled: bool) {
-    let Some((failure, request_id)) = failure(tx, id, cause.clone()) else { return };
-    let (scheduled_event_id, failure) = (id, Some(failure));
+fn unsuccessful(tx: &mut Transaction<'_>, scheduled_event_id: i64, cause: &Failure, canceled: bool) {
+    let (failure, request_id) = failure(tx, scheduled_event_id, cause.clone());
+    let failure = Some(failure);
     tx.event(if canceled {
         Attributes::NexusOperationCanceledEventAttributes(NexusOperationCanceledEventAttributes {
             scheduled_event_id,
@@ -379,7 +402,7 @@ pub fn timed_out(kind: TimeoutType) -> Failure {
 }
 
 fn time_out(tx: &mut Transaction<'_>, id: i64, kind: TimeoutType) {
-    let Some((failure, request_id)) = failure(tx, id, timed_out(kind)) else { return };
+    let (failure, request_id) = failure(tx, id, timed_out(kind));
     tx.event(Attributes::NexusOperationTimedOutEventAttributes(NexusOperationTimedOutEventAttributes {
         scheduled_event_id: id,
         failure: Some(failure),
@@ -388,8 +411,8 @@ fn time_out(tx: &mut Transaction<'_>, id: i64, kind: TimeoutType) {
 }
 
 /// The failure that the workflow sees for an unsuccessful operation, and the operation's request id.
-fn failure(tx: &Transaction<'_>, id: i64, cause: Failure) -> Option<(Failure, String)> {
-    let operation = tx.execution.nexus.operations.get(&id)?;
+fn failure(tx: &Transaction<'_>, id: i64, cause: Failure) -> (Failure, String) {
+    let operation = pending(tx, id);
     let a = &operation.scheduled;
     let info = NexusOperationFailureInfo {
         scheduled_event_id: id,
@@ -400,18 +423,20 @@ fn failure(tx: &Transaction<'_>, id: i64, cause: Failure) -> Option<(Failure, St
         operation_token: operation.operation_token.clone(),
         ..Default::default()
     };
+
     let failure = Failure {
         message: "nexus operation completed unsuccessfully".into(),
         cause: Some(Box::new(cause)),
         failure_info: Some(FailureInfo::NexusOperationExecutionFailureInfo(info)),
         ..Failure::default()
     };
-    Some((failure, a.request_id.clone()))
+    (failure, a.request_id.clone())
 }
 
 /// The retry time of a call that failed after `made` earlier attempts: exponential backoff with jitter.
 pub fn next_time(ctx: &DecisionContext<'_>, made: i32) -> Time {
-    let doublings = u32::try_from(made).unwrap_or_default().min(DOUBLINGS_MAX);
+    debug_assert!(made >= 0, "attempts are counted from zero");
+    let doublings = made.unsigned_abs().min(DOUBLINGS_MAX);
     let backoff = BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX);
     let jitter = ctx.rng() % (JITTER_PERCENT + 1);
     ctx.now + backoff.mul_f64((100 - jitter) as f64 / 100.0)

@@ -33,6 +33,7 @@ pub fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptions
         return Err(Reject::already_completed());
     }
     history_limit::check_capacity(tx)?;
+
     let mut requested = request.workflow_execution_options.clone().unwrap_or_default();
     if let Some(VersioningOverride { r#override: Some(ApiOverride::Pinned(pinned)), .. }) =
         &mut requested.versioning_override
@@ -40,8 +41,10 @@ pub fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptions
     {
         pinned.version = Some(pinned_to(&tx.execution)?);
     }
+
     let paths = request.update_mask.as_ref().map(|mask| mask.paths.as_slice()).unwrap_or_default();
     let mut merged = apply(tx, &requested, paths, &request.identity)?;
+
     // The response has the effective configuration, and a single skip may already complete the fast-forward.
     time_skipping::finish_transaction(tx);
     merged.time_skipping_config = current(&tx.execution).time_skipping_config;
@@ -51,9 +54,12 @@ pub fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptions
 /// The version to use for a pinned override that names none.
 fn pinned_to(execution: &Execution) -> Result<WorkerDeploymentVersion, Reject> {
     let versioning = &execution.versioning;
-    if let (true, Some(version)) = (versioning.is_pinned(), versioning.version()) {
+    if versioning.is_pinned()
+        && let Some(version) = versioning.version()
+    {
         return Ok(version.api());
     }
+
     let behavior = match versioning.behavior() {
         VersioningBehavior::Unspecified => "Unspecified",
         VersioningBehavior::Pinned => "Pinned",
@@ -84,11 +90,13 @@ pub fn apply(
 ) -> Result<WorkflowExecutionOptions, Reject> {
     let before = current(&tx.execution);
     let merged = merge(before.clone(), requested, paths)?;
+
     // Repeating a fast-forward request restarts it.
     let is_forwarded = |config: &TimeSkippingConfig| config.fast_forward_config.is_some();
     let restarts_skipping = paths.iter().any(|path| path == "time_skipping_config")
         && (merged.time_skipping_config != before.time_skipping_config
             || merged.time_skipping_config.as_ref().is_some_and(is_forwarded));
+
     if merged != before || restarts_skipping {
         let attributes = Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
             WorkflowExecutionOptionsUpdatedEventAttributes {
@@ -116,6 +124,7 @@ fn merge(
         let message = "error applying update_options: versioning_override fields must be updated together";
         return Err(Reject::InvalidArgument(message.into()));
     }
+
     if paths.contains("versioning_override") {
         into.versioning_override = requested.versioning_override.clone();
     }

@@ -31,14 +31,15 @@ pub fn pause(tx: &mut Transaction<'_>, request: &PauseWorkflowExecutionRequest) 
     }
     if tx.execution.is_paused() {
         let by = tx.execution.pauses.workflow.as_ref().map_or("", |pause| &pause.request_id);
-        return match !by.is_empty() && by == request.request_id {
-            true => Ok(Some(Reply::Done)),
-            false => Err(Reject::FailedPrecondition("workflow is already paused.".into())),
-        };
+        if !by.is_empty() && by == request.request_id {
+            return Ok(Some(Reply::Done));
+        }
+        return Err(Reject::FailedPrecondition("workflow is already paused.".into()));
     }
     if !tx.execution.tasks.has_first {
         return Err(Reject::Internal(NOT_BEGUN.into()));
     }
+
     workflow_task::fail_waiting(tx);
     let paused = WorkflowExecutionPausedEventAttributes {
         identity: request.identity.clone(),
@@ -58,12 +59,14 @@ pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecutionReque
         return Err(Reject::FailedPrecondition("workflow is not paused.".into()));
     }
     history_limit::check_capacity(tx)?;
+
     let unpaused = WorkflowExecutionUnpausedEventAttributes {
         identity: request.identity.clone(),
         reason: request.reason.clone(),
         request_id: request.request_id.clone(),
     };
     tx.ignorable_event(Attributes::WorkflowExecutionUnpausedEventAttributes(unpaused), Vec::new());
+
     if tx.execution.tasks.next_attempt > 1 && tx.execution.tasks.pending.is_none() {
         tx.record(InternalRecord::NextAttempt(1));
     }

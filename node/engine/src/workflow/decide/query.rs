@@ -59,8 +59,10 @@ pub fn query(
     if unwanted || tx.execution.is_paused() {
         return Ok(Some(Reply::QueryRejected(QueryRejected { status: status as i32 })));
     }
+
     let deadline = tx.now() + Duration::from_millis(timeout_ms);
     check_ready(tx, deadline)?;
+
     let direct = tx.execution.has_completed_task()
         && (!tx.execution.is_running() || workflow_task::pending(tx).is_none());
     let buffered = tx.leader_state.queries.values().filter(|q| !matches!(q.state, QueryState::Direct { .. }));
@@ -69,8 +71,10 @@ pub fn query(
             "consistent query buffer is full, cannot accept new consistent queries".into(),
         ));
     }
+
     let state = if direct { direct_state(tx) } else { QueryState::Buffered };
-    let (name, query) = (tx.ctx.uuid().into(), Arc::new(query.clone()));
+    let name = tx.ctx.uuid().into();
+    let query = Arc::new(query.clone());
     let offered = tx.now();
     wait(tx, WaitingQuery { name, call, query, replay: None, state, deadline, offered })
 }
@@ -105,6 +109,7 @@ fn check_ready(tx: &Transaction<'_>, deadline: Time) -> Result<(), Reject> {
             "Workflow waits for a slot of the concurrency limit {name:?}."
         )));
     }
+
     if tx.execution.has_completed_task() {
         return check_attempt(tx);
     }
@@ -113,6 +118,7 @@ fn check_ready(tx: &Transaction<'_>, deadline: Time) -> Result<(), Reject> {
             "Workflow execution closed before WorkflowTaskStarted event".into(),
         ));
     }
+
     // Wait for the first task if it is due before the query's deadline. An update makes it due at once.
     let is_woken = workflow_task::pending(tx).is_some()
         || pending::lacks_task_for_updates(&tx.execution, &tx.leader_state);
@@ -179,19 +185,17 @@ pub fn task_completed(tx: &mut Transaction<'_>, results: &ApiMap<String, Workflo
         .filter(|(_, query)| query.state == QueryState::Attached)
         .map(|(id, _)| *id)
         .collect();
+
     for id in attached {
-        match tx.leader_state.queries.get(&id).and_then(|query| results.get(&*query.name)) {
-            Some(result) => {
-                if let Some(query) = tx.leader_state.queries.remove(&id) {
-                    tx.answers.push((query.call, outcome(tx, result)));
-                }
-            }
-            None => {
-                if let Some(query) = tx.leader_state.queries.get_mut(&id) {
-                    query.state = QueryState::Buffered;
-                }
-            }
-        }
+        let query = tx.leader_state.queries.get_mut(&id).expect("an attached query is waiting");
+        let Some(result) = results.get(&*query.name) else {
+            query.state = QueryState::Buffered;
+            continue;
+        };
+
+        let call = query.call;
+        tx.leader_state.queries.remove(&id);
+        tx.answers.push((call, outcome(tx, result)));
     }
 }
 
@@ -200,11 +204,13 @@ pub fn unblock(tx: &mut Transaction<'_>) {
     if tx.execution.is_running() && workflow_task::pending(tx).is_some() {
         return;
     }
-    let (state, now) = (direct_state(tx), tx.now());
+
+    let state = direct_state(tx);
+    let now = tx.now();
     let ready = tx.execution.has_completed_task();
     let ids: Vec<u64> = tx.leader_state.queries.keys().copied().collect();
     for id in ids {
-        let Some(query) = tx.leader_state.queries.get_mut(&id) else { continue };
+        let query = tx.leader_state.queries.get_mut(&id).expect("each query is visited once");
         if matches!(query.state, QueryState::Direct { .. }) {
             continue;
         }
@@ -257,9 +263,11 @@ fn answer_of(
 pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided {
     let Some(query) = tx.leader_state.queries.get(&request.query) else { return Ok(Some(Reply::TaskGone)) };
     let QueryState::Direct { sticky } = query.state else { return Ok(Some(Reply::TaskGone)) };
+
     let execution = &tx.execution;
     let key = execution.key().clone();
-    let (id, nonce) = (request.query, query.call);
+    let id = request.query;
+    let nonce = query.call;
     let started = tx.leader_state.started.as_ref().map(|task| &task.version);
     let (task, previous_started_event_id, to) = match &query.replay {
         Some(replay) if replay.candidate.executes(execution, started) => {
@@ -274,6 +282,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
             (TokenTask::Query { id, nonce }, execution.tasks.last_completed_started_event_id, to)
         }
     };
+
     let token = TaskToken { run: key.clone(), task };
     let response = PollWorkflowTaskQueueResponse {
         task_token: token.encode(),
@@ -292,6 +301,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
         }),
         ..Default::default()
     };
+
     let history = HistorySpan { run: key, from: 1, to, suffix: Vec::new() };
     Ok(Some(Reply::WorkflowTask(Box::new(WorkflowTaskReply { response, history }))))
 }
@@ -304,6 +314,7 @@ pub fn answer(
     let (TokenTask::Query { id, nonce } | TokenTask::Replay { id, nonce }) = token.task else {
         return Err(Reject::InvalidArgument("Invalid TaskToken.".into()));
     };
+
     let waits = tx.leader_state.queries.get(&id).is_some_and(|query| query.call == nonce);
     if !waits {
         return Err(Reject::NotFound("query task not found, or already expired".into()));
@@ -312,16 +323,16 @@ pub fn answer(
         // Neither an answer nor a failure: the caller keeps waiting.
         return Ok(Some(Reply::Done));
     }
-    if let Some(query) = tx.leader_state.queries.remove(&id) {
-        let outcome = answer_of(
-            tx,
-            request.completed_type(),
-            &request.query_result,
-            &request.error_message,
-            &request.failure,
-        );
-        tx.answers.push((query.call, outcome));
-    }
+
+    let query = tx.leader_state.queries.remove(&id).expect("the query is waiting");
+    let outcome = answer_of(
+        tx,
+        request.completed_type(),
+        &request.query_result,
+        &request.error_message,
+        &request.failure,
+    );
+    tx.answers.push((query.call, outcome));
     Ok(Some(Reply::Done))
 }
 
@@ -361,10 +372,10 @@ pub fn wake(tx: &mut Transaction<'_>) {
     let expired: Vec<u64> =
         tx.leader_state.queries.iter().filter(|(_, q)| q.deadline <= now).map(|(id, _)| *id).collect();
     for id in expired {
-        if let Some(query) = tx.leader_state.queries.remove(&id) {
-            tx.answers.push((query.call, Err(Reject::DeadlineExceeded(TIMED_OUT.into()))));
-        }
+        let query = tx.leader_state.queries.remove(&id).expect("an expired query is waiting");
+        tx.answers.push((query.call, Err(Reject::DeadlineExceeded(TIMED_OUT.into()))));
     }
+
     if pending::sticky_query_deadline(&tx.execution, &tx.leader_state).is_some_and(|at| at <= now) {
         for id in Vec::from_iter(tx.leader_state.queries.keys().copied()) {
             to_normal_queue(tx, id);

@@ -57,11 +57,13 @@ pub fn repeated(base: &Execution, request: &ResetWorkflowExecutionRequest) -> Op
     if mutant::is(Mutant::ResetDedupeLost) {
         return None;
     }
+
     let resets = &base.resets;
     let made = resets.made.iter().rev().find(|made| made.request_id == request.request_id);
     if let Some(made) = made {
         return Some(made.run_id.clone());
     }
+
     // If the request names no run, a retry finds the run that the first attempt created, not the base.
     let names_none = request.workflow_execution.as_ref().is_none_or(|execution| execution.run_id.is_empty());
     let made_it = !resets.copied.is_empty() && resets.request_id == request.request_id;
@@ -75,6 +77,7 @@ pub fn check(base: &Base<'_>, request: &ResetWorkflowExecutionRequest) -> Result
         let message = "Workflow task finish ID must be > 1 && <= workflow last event ID.";
         return Err(Reject::InvalidArgument(message.into()));
     }
+
     for operation in &request.post_reset_operations {
         reapply::check_operation(operation)?;
     }
@@ -175,6 +178,7 @@ pub fn extend(
                 .map(|event| event.into_owned())
                 .collect();
         }
+
         // Keep deduplicating the signals that the base run acknowledged.
         for id in base.execution.requests.signal_ids.keys() {
             if bytes < bytes_max && !tx.execution.requests.signal_ids.contains_key(id) {
@@ -182,6 +186,7 @@ pub fn extend(
                 tx.record(InternalRecord::SignalRequest(id.clone()));
             }
         }
+
         while bytes < bytes_max
             && let Some(&event) = later.events.get(draft.considered)
         {
@@ -200,6 +205,7 @@ pub fn extend(
 /// Turns the copied events into a run of its own.
 fn diverge(tx: &mut Transaction<'_>, base: &Base<'_>, point: i64, request: &ResetWorkflowExecutionRequest) {
     assert_eq!(tx.execution.next_event_id, point, "all events before the point are copied");
+
     tx.record(InternalRecord::Created {
         request_id: base.execution.origin.request_id.clone(),
         user_metadata: base.events.first().and_then(|event| event.decode().event.user_metadata).map(Proto),
@@ -210,6 +216,7 @@ fn diverge(tx: &mut Transaction<'_>, base: &Base<'_>, point: i64, request: &Rese
         time: tx.ctx.now,
     });
     tx.execution.task_id_offset = base.execution.next_task_id_offset();
+
     fail_task(tx, base, point, &request.reason);
     fail_started_activities(tx, base, point, &request.reason);
 }
@@ -230,6 +237,7 @@ fn fail_task(tx: &mut Transaction<'_>, base: &Base<'_>, point: i64, reason: &str
         let history_bytes = tx.execution.history_bytes;
         workflow_task::write_synthetic_started(tx, scheduled_event_id, history_bytes)
     });
+
     tx.event(Attributes::WorkflowTaskFailedEventAttributes(WorkflowTaskFailedEventAttributes {
         scheduled_event_id,
         started_event_id,

@@ -23,7 +23,7 @@ pub fn with_defaults(policy: Option<&RetryPolicy>, defaults: &RetryDefaults) -> 
         policy.initial_interval = Some(proto_duration(defaults.initial_interval));
     }
     if is_zero(policy.maximum_interval.as_ref()) {
-        let initial = policy.initial_interval.unwrap_or_default();
+        let initial = policy.initial_interval.expect("the initial interval has a default");
         policy.maximum_interval = Some(multiple(initial, defaults.maximum_interval_coefficient));
     }
     if policy.backoff_coefficient == 0.0 {
@@ -57,6 +57,7 @@ pub fn validate(policy: &RetryPolicy) -> Result<(), String> {
     if policy.maximum_attempts == 1 {
         return Ok(());
     }
+
     if let Some(error) = time::fault(policy.initial_interval.as_ref()) {
         return Err(format!("invalid InitialInterval set on retry policy: {error}"));
     }
@@ -73,6 +74,7 @@ pub fn validate(policy: &RetryPolicy) -> Result<(), String> {
     if policy.maximum_attempts < 0 {
         return Err("MaximumAttempts cannot be negative on retry policy.".into());
     }
+
     for kind in &policy.non_retryable_error_types {
         if let Some(timeout) = kind.strip_prefix(TIMEOUT_TYPE_PREFIX)
             && !names_timeout_type(timeout)
@@ -141,6 +143,7 @@ pub fn next(
     if !is_retryable(failure, &policy.non_retryable_error_types) {
         return Next::Stop(RetryState::NonRetryableFailure);
     }
+
     let maximum = set_duration(policy.maximum_interval.as_ref());
     after(policy, attempt, maximum, expiration, requested_delay(failure), now)
 }
@@ -157,6 +160,7 @@ pub fn next_of_activity(
     if failure.is_some_and(|failure| !is_retryable(failure, &policy.non_retryable_error_types)) {
         return Next::Stop(RetryState::NonRetryableFailure);
     }
+
     match failure.and_then(requested_delay) {
         // A negative delay means an immediate retry.
         Some(delay) if time::is_negative(Some(delay)) => {
@@ -178,6 +182,7 @@ fn after(
     if policy.maximum_attempts > 0 && attempt >= policy.maximum_attempts {
         return Next::Stop(RetryState::MaximumAttemptsReached);
     }
+
     let wanted = match requested {
         Some(delay) => set_duration(Some(delay)),
         None => Some(interval(policy, attempt)).filter(|interval| !interval.is_zero()),
@@ -189,6 +194,7 @@ fn after(
         (None, Some(maximum)) => maximum,
         (None, None) => return Next::Stop(RetryState::Timeout),
     };
+
     if expiration.is_some_and(|expiration| now + after > expiration) {
         return Next::Stop(RetryState::Timeout);
     }

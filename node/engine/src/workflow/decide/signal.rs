@@ -36,6 +36,7 @@ pub fn signal_from(
         return Err(Reject::already_completed());
     }
     check_capacity(tx)?;
+
     add(tx, request, sender);
     workflow_task::schedule_if_needed(tx);
     Ok(Some(signaled(tx)))

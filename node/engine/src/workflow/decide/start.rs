@@ -69,6 +69,7 @@ pub fn start<'a>(
 ) -> Result<StartDecided<'a>, Reject> {
     let (reuse, conflict) =
         policies(request.workflow_id_reuse_policy(), request.workflow_id_conflict_policy(), Conflict::Fail);
+
     let Some(mut current) = current else {
         return Ok(create(ctx, key, None, request, None));
     };
@@ -79,6 +80,7 @@ pub fn start<'a>(
         check_reuse(&current.execution, reuse)?;
         return Ok(create(ctx, key, Some(current), request, None));
     }
+
     match conflict {
         Conflict::UseExisting => {
             let attached = attach(&mut current, request)?;
@@ -114,6 +116,7 @@ pub fn signal_with_start<'a>(
     let Some(mut current) = current else {
         return Ok(create(ctx, key, None, &start, Some(&signal)));
     };
+
     if current.execution.is_running() {
         match conflict {
             // A duplicate request must not terminate the run that it started.
@@ -129,21 +132,25 @@ pub fn signal_with_start<'a>(
             }
             _ => {}
         }
+
         let reply = signaled_already(&current.execution);
         if signal::is_repeated(&current, &signal.request_id) {
             return Ok(StartDecided { current: None, new: None, reply });
         }
+
         signal::check_capacity(&current)?;
         signal::add(&mut current, &signal, None);
         // Unlike a plain signal, it ends any backoff before the first task.
         workflow_task::schedule_even_backing_off(&mut current);
         return Ok(StartDecided { current: Some(current), new: None, reply });
     }
+
     // A duplicate request must not start a second run after the first has closed.
     if signal::is_repeated(&current, &signal.request_id) {
         let reply = signaled_already(&current.execution);
         return Ok(StartDecided { current: None, new: None, reply });
     }
+
     check_reuse(&current.execution, reuse)?;
     Ok(create(ctx, key, Some(current), &start, Some(&signal)))
 }
@@ -160,7 +167,8 @@ pub fn start_child<'a>(
     let (reuse, conflict) =
         policies(request.workflow_id_reuse_policy(), request.workflow_id_conflict_policy(), Conflict::Fail);
     let fresh = after(current.as_ref(), key.run(&start.run_id));
-    let replaced = match current {
+
+    let mut replaced = match current {
         Some(current) if !current.execution.is_running() => {
             check_reuse(&current.execution, reuse)?;
             None
@@ -172,10 +180,10 @@ pub fn start_child<'a>(
         Some(current) => return Err(already_running(&current.execution)),
         None => None,
     };
-    let mut replaced = replaced;
     if let Some(old) = &mut replaced {
         end_replaced(old, &start.run_id);
     }
+
     let parent = WorkflowExecution {
         workflow_id: message.from.workflow.workflow_id.to_string(),
         run_id: message.from.run_id.to_string(),
@@ -190,9 +198,11 @@ pub fn start_child<'a>(
     };
     start.inherited.put(&mut attributes);
     attributes.time_skipping_state_propagation = time_skipping::clock_ahead_by(start.skipped);
+
     let metadata = request.user_metadata.clone();
     let mut tx = open(ctx, fresh, attributes, request.request_id.clone(), metadata, Vec::new());
     tx.record(InternalRecord::AwaitsRelease(true));
+
     let reply = Reply::Message(Outcome::Started { run_id: start.run_id.clone() });
     Ok(StartDecided { current: replaced, new: Some(close(tx)), reply })
 }
@@ -241,13 +251,12 @@ pub fn signaled_already(execution: &Execution) -> Reply {
 
 fn attached_to(execution: &Execution, request_id: &str) -> Option<Reply> {
     let attached = execution.requests.attached.get(request_id)?;
-    (attached.event_type == EventType::WorkflowExecutionOptionsUpdated as i32).then(|| {
-        Reply::Started(Started {
-            started: false,
-            attached_request_id: Some(request_id.to_owned()),
-            ..started(execution)
-        })
-    })
+    if attached.event_type != EventType::WorkflowExecutionOptionsUpdated as i32 {
+        return None;
+    }
+
+    let attached_request_id = Some(request_id.to_owned());
+    Some(Reply::Started(Started { started: false, attached_request_id, ..started(execution) }))
 }
 
 fn started(execution: &Execution) -> Started {
@@ -294,6 +303,7 @@ fn check_reuse(execution: &Execution, reuse: Reuse) -> Result<(), Reject> {
         Reuse::RejectDuplicate => ("finished", "reject duplicate workflow Id"),
         _ => return Ok(()),
     };
+
     let message = format!(
         "Workflow execution already {how}. WorkflowId: {}, RunId: {}. Workflow Id reuse policy: {policy}.",
         execution.workflow_id(),
@@ -324,11 +334,13 @@ fn attach(
     if !options.attach_request_id && !options.attach_completion_callbacks && !options.attach_links {
         return Ok(None);
     }
+
     let request_id = if options.attach_request_id { request.request_id.clone() } else { String::new() };
     let callbacks =
         if options.attach_completion_callbacks { request.completion_callbacks.clone() } else { Vec::new() };
     super::callback::check_capacity(current, &callbacks)?;
     super::history_limit::check_capacity(current)?;
+
     let links = if options.attach_links { request.links.clone() } else { Vec::new() };
     let attributes = Attributes::WorkflowExecutionOptionsUpdatedEventAttributes(
         WorkflowExecutionOptionsUpdatedEventAttributes {
@@ -351,11 +363,13 @@ fn create<'a>(
 ) -> StartDecided<'a> {
     let run_id = ctx.run_id();
     let fresh = after(previous.as_ref(), key.run(&run_id));
+
     let mut replaced =
         previous.filter(|old| old.execution.is_running() && !mutant::is(Mutant::SecondOpenRun));
     if let Some(old) = &mut replaced {
         end_replaced(old, &run_id);
     }
+
     let backoff = first_backoff(ctx, request);
     let eager = request.request_eager_execution
         && ctx.limits.eager_workflow_start
@@ -364,6 +378,7 @@ fn create<'a>(
             [KEY_ATTRIBUTE, LIMIT_ATTRIBUTE].iter().any(|name| all.indexed_fields.contains_key(*name))
         })
         && signal.is_none();
+
     let attributes = attributes(ctx, key, &run_id, request, eager);
     let mut tx = open(
         ctx,
@@ -379,6 +394,7 @@ fn create<'a>(
     if signal.is_none() || backoff.is_zero() {
         workflow_task::schedule_if_needed(&mut tx);
     }
+
     let mut reply = Started { status: WorkflowExecutionStatus::Running, ..started(&tx.execution) };
     if eager {
         reply.eager_task =
@@ -452,6 +468,7 @@ fn attributes(
     let backoff = first_backoff(ctx, request);
     let timeout = duration(request.workflow_task_timeout.as_ref());
     let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
+
     WorkflowExecutionStartedEventAttributes {
         workflow_type: request.workflow_type.clone(),
         task_queue: Some(TaskQueue {
@@ -535,6 +552,7 @@ fn split(
         links: r.links.clone(),
         ..Default::default()
     };
+
     let start = StartWorkflowExecutionRequest {
         namespace: r.namespace,
         workflow_id: r.workflow_id,

@@ -42,6 +42,7 @@ pub fn end(
 ) {
     workflow_task::fail_started(tx, WorkflowTaskFailedCause::ForceCloseCommand, None, SERVER_IDENTITY);
     tx.flush_buffer();
+
     let attributes =
         Attributes::WorkflowExecutionTerminatedEventAttributes(WorkflowExecutionTerminatedEventAttributes {
             reason: reason.to_owned(),

@@ -23,19 +23,25 @@ pub fn finish_transaction(tx: &mut Transaction<'_>) {
     if tx.records.is_empty() || !tx.execution.skipping.is_on() || !is_idle(tx) {
         return;
     }
+
     let now = tx.now();
     let execution = &tx.execution;
     let backoffs = execution.activities.values().map(|activity| activity.scheduled_time);
     let start = execution.is_backing_off().then_some(execution.execution_time);
     let timers = execution.timers.values().map(|timer| timer.fire_at);
     // A run that has not completed a task yet does not skip to its timeout.
-    let ends = [execution.run_expiration, execution.expiration()].into_iter().flatten();
-    let ends = ends.filter(|_| execution.has_completed_task());
+    let ends = if execution.has_completed_task() {
+        [execution.run_expiration, execution.expiration()]
+    } else {
+        [None, None]
+    };
+    let ends = ends.into_iter().flatten();
     let next = timers.chain(backoffs).chain(start).chain(ends).min();
     if next.is_some_and(|next| next <= now) {
         // The deadline is already due.
         return;
     }
+
     let moment = execution.skipping.pending_target();
     let is_reached = moment.is_some_and(|moment| next.is_none_or(|next| moment <= next));
     let to = if is_reached { moment.filter(|moment| *moment > now) } else { next };
@@ -65,7 +71,10 @@ fn jump(tx: &mut Transaction<'_>, to: Option<Time>, is_reached: bool) {
 
 /// Whether the run waits only for time: it has no task, update, child, message or operation in flight.
 fn is_idle(tx: &Transaction<'_>) -> bool {
-    let (execution, leader_state, now) = (&tx.execution, &tx.leader_state, tx.now());
+    let execution = &tx.execution;
+    let leader_state = &tx.leader_state;
+    let now = tx.now();
+
     execution.is_running()
         && !execution.is_paused()
         && !execution.parent.awaits_release

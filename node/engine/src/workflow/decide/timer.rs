@@ -45,6 +45,7 @@ pub fn start(
         let message = illegal("add-timer-started-event", &attributes.timer_id);
         return Err(BadCommand::new(WorkflowTaskFailedCause::StartTimerDuplicateId, message));
     }
+
     let started = Attributes::TimerStartedEventAttributes(TimerStartedEventAttributes {
         timer_id: attributes.timer_id.clone(),
         start_to_fire_timeout: Some(proto_duration(timeout.min(DURATION_MAX))),
@@ -67,12 +68,14 @@ pub fn cancel(
     if attributes.timer_id.len() > tx.ctx.limits.id_bytes_max {
         return Err(bad(too_long("TimerId", "CancelTimer", &attributes.timer_id, tx.ctx.limits)));
     }
+
     let started_event_id = match tx.execution.timers.get(&attributes.timer_id) {
         Some(timer) => timer.started_event_id,
         // The timer fired during this task. The worker never saw that, so the buffered event is removed.
         None => unbuffer_firing(tx, &attributes.timer_id)
             .ok_or_else(|| bad(illegal("add-timer-canceled-event", &attributes.timer_id)))?,
     };
+
     tx.event(Attributes::TimerCanceledEventAttributes(TimerCanceledEventAttributes {
         timer_id: attributes.timer_id.clone(),
         started_event_id,
@@ -88,19 +91,20 @@ fn illegal(action: &str, timer_id: &str) -> String {
 }
 
 fn unbuffer_firing(tx: &mut Transaction<'_>, timer_id: &str) -> Option<i64> {
-    let fired = tx.execution.tasks.buffered.iter().enumerate().find_map(|(index, event)| {
-        match &event.attributes {
-            Some(Attributes::TimerFiredEventAttributes(a))
-                if event_type(event) == EventType::TimerFired && a.timer_id == timer_id =>
-            {
-                Some((index as u32, a.started_event_id))
-            }
-            _ => None,
+    let mut buffered = tx.execution.tasks.buffered.iter().enumerate();
+    let (index, started_event_id) = buffered.find_map(|(index, event)| match &event.attributes {
+        Some(Attributes::TimerFiredEventAttributes(a))
+            if event_type(event) == EventType::TimerFired && a.timer_id == timer_id =>
+        {
+            Some((index as u32, a.started_event_id))
         }
+        _ => None,
     })?;
-    tx.record(InternalRecord::Unbuffered { index: fired.0 });
+
+    tx.record(InternalRecord::Unbuffered { index });
+    debug_assert!(tx.unseen > 0, "no timer fires while commands are executed");
     tx.unseen = tx.unseen.saturating_sub(1);
-    Some(fired.1)
+    Some(started_event_id)
 }
 
 /// Fires expired timers in order of expiry. Returns whether any fired.
@@ -113,6 +117,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         .map(|(id, timer)| (timer.fire_at, timer.started_event_id, id.clone()))
         .collect();
     due.sort();
+
     for (_, started_event_id, timer_id) in &due {
         tx.event(Attributes::TimerFiredEventAttributes(TimerFiredEventAttributes {
             timer_id: timer_id.clone(),

@@ -77,6 +77,7 @@ fn admit(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject
     if !tx.execution.is_running() {
         return if is_known(tx, id) { Ok(()) } else { Err(Reject::already_completed()) };
     }
+
     if let Err(reject) = check_receptive(tx) {
         // A rejection would tell the sender of a retry that its update had no effect.
         let has_outcome = tx.execution.updates.completed.get(id).is_some();
@@ -85,6 +86,7 @@ fn admit(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject
     if is_known(tx, id) && !(mutant::is(Mutant::UpdateDedupeLost) && waiting(tx, id).is_none()) {
         return callbacks::attach(tx, request);
     }
+
     check_capacity(tx, request)?;
     super::callback::check_capacity(tx, &request.completion_callbacks)?;
     tx.leader_state.updates.push(WaitingUpdate {
@@ -124,6 +126,7 @@ fn check_capacity(tx: &Transaction<'_>, request: &UpdateRequest) -> Result<(), R
         )));
     }
     check_total(tx)?;
+
     let max = limits.updates_in_flight_bytes_max;
     let waiting: usize = tx.leader_state.updates.iter().map(weight_bytes).sum();
     if max > 0 && waiting + 2 * id_of(request).len() + request.encoded_len() >= max {
@@ -186,6 +189,7 @@ pub fn restore(tx: &mut Transaction<'_>) {
     if !tx.execution.is_running() {
         return;
     }
+
     if tx.leader_state.lacks_persisted(&tx.execution.updates) {
         let known = std::mem::take(&mut tx.leader_state.updates);
         let mut persisted: Vec<WaitingUpdate> = tx
@@ -200,6 +204,7 @@ pub fn restore(tx: &mut Transaction<'_>) {
         persisted.extend(known);
         tx.leader_state.updates = persisted;
     }
+
     workflow_task::schedule_for_updates(tx);
 }
 
@@ -208,13 +213,17 @@ fn persist(tx: &mut Transaction<'_>) {
     let now = tx.now();
     let is_writing = !tx.records.is_empty();
     let is_due = |update: &WaitingUpdate| !update.persisted && (is_writing || persist_at(update) <= now);
+
     let mut records = Vec::new();
     for update in tx.leader_state.updates.iter_mut().filter(|update| is_due(update)) {
         update.persisted = true;
         let Some(request) = update.request.clone() else { continue };
         records.push(InternalRecord::UpdateAdmitted { request, time: update.admitted });
     }
-    records.into_iter().for_each(|record| tx.record(record));
+
+    for record in records {
+        tx.record(record);
+    }
 }
 
 /// The time at which an update is persisted, unless it is accepted before.
@@ -235,7 +244,9 @@ pub fn attach(tx: &mut Transaction<'_>, after_heartbeat: bool) -> Vec<String> {
 
 /// Requeues the updates of a failed workflow task.
 pub fn release(tx: &mut Transaction<'_>) {
-    tx.leader_state.updates.iter_mut().for_each(|update| update.sent = false);
+    for update in &mut tx.leader_state.updates {
+        update.sent = false;
+    }
 }
 
 /// Fails the updates sent to a worker whose response was invalid, because their outcome is unknown.
@@ -244,6 +255,7 @@ pub fn fail_sent(tx: &mut Transaction<'_>) {
     let updates = std::mem::take(&mut tx.leader_state.updates);
     let (failed, kept): (Vec<_>, Vec<_>) = updates.into_iter().partition(|update| update.sent);
     tx.leader_state.updates = kept;
+
     for update in failed {
         wait::answer_with(tx, &update.id, &Err(Reject::WorkflowNotReady(reason.into())));
         if update.request.is_some() {

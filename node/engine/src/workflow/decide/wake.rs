@@ -32,6 +32,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> Decided {
         // The run's rows are deleted. It stays in memory only until the workflow's next transaction.
         return Ok(Some(Reply::Done));
     }
+
     if !tx.execution.is_running() {
         let is_expired = tx.execution.retain_until.is_some_and(|until| until <= tx.now());
         if is_expired && pending::messages(&tx.execution).is_empty() {
@@ -43,14 +44,17 @@ pub fn wake(tx: &mut Transaction<'_>) -> Decided {
         }
         return Ok(Some(Reply::Done));
     }
+
     if time_out_run(tx) {
         return Ok(Some(Reply::Done));
     }
+
     if tx.execution.is_backing_off() && tx.execution.execution_time <= tx.now() {
         workflow_task::schedule_even_backing_off(tx);
     }
     history_limit::wake(tx);
     time_skipping::wake(tx);
+
     let task_ended = workflow_task::wake(tx);
     let fired = timer::wake(tx);
     let closed = activity::wake(tx);
@@ -69,6 +73,7 @@ fn time_out_run(tx: &mut Transaction<'_>) -> bool {
     if !chain_ends && !due(tx.execution.run_expiration) {
         return false;
     }
+
     let failure = retry::run_timeout_failure();
     let next = if chain_ends {
         Next::Stop(RetryState::Timeout)
@@ -77,6 +82,7 @@ fn time_out_run(tx: &mut Transaction<'_>) -> bool {
         let policy = execution.start.retry_policy.as_ref();
         retry::next(policy, execution.start.attempt, execution.expiration(), &failure, now)
     };
+
     workflow_task::fail_started(tx, WorkflowTaskFailedCause::ForceCloseCommand, None, SERVER_IDENTITY);
     tx.flush_buffer();
     let (retry_state, new_run_id) = match next {
@@ -88,6 +94,7 @@ fn time_out_run(tx: &mut Transaction<'_>) -> bool {
         Next::Stop(state) if chain_ends => (state, String::new()),
         Next::Stop(state) => (state, continue_as_new::cron(tx, None, Some(failure))),
     };
+
     tx.event(Attributes::WorkflowExecutionTimedOutEventAttributes(
         WorkflowExecutionTimedOutEventAttributes {
             retry_state: retry_state as i32,

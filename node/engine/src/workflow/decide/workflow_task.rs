@@ -64,10 +64,12 @@ pub(super) fn schedule(tx: &mut Transaction<'_>) {
     if tx.leader_state.speculative.is_some() {
         return speculative::write(tx, "");
     }
+
     if !tx.execution.tasks.buffered.is_empty() {
         tx.flush_buffer();
         tx.record(InternalRecord::NextAttempt(1));
     }
+
     if tx.execution.tasks.next_attempt > 1 {
         let attempt = tx.execution.tasks.next_attempt;
         tx.record(InternalRecord::TransientTask { attempt, scheduled_time: tx.now() });
@@ -134,6 +136,7 @@ pub(in crate::workflow::decide) fn stamp_of(build_id: &str) -> Option<WorkerVers
 /// the task from the leader's state and returns it.
 pub(super) fn write_started(tx: &mut Transaction<'_>) -> Option<StartedTask> {
     let started = tx.leader_state.started.take()?;
+    debug_assert!(tx.execution.tasks.pending.is_some(), "a started task is pending");
     let &WorkflowTask { written, scheduled_time, .. } = tx.execution.tasks.pending.as_ref()?;
     if !written {
         let timeout = started.deadline.since(started.time);
@@ -175,11 +178,12 @@ pub(super) fn start_to_close_timeout(tx: &Transaction<'_>, attempt: i32) -> Dura
     const BACKOFF_INITIAL_SECONDS: u64 = 5;
     const RANDOM_PART: u32 = 5;
     let limits = tx.ctx.limits;
-    let base = pending(tx).map(|task| task.start_to_close_timeout).unwrap_or_default();
+    let base = pending(tx).expect("only a pending task starts").start_to_close_timeout;
     let beyond = attempt - limits.workflow_task_attempts_before_backoff;
     if beyond <= 0 {
         return base;
     }
+
     let factor = 1u64.checked_shl(beyond.unsigned_abs() - 1).unwrap_or(u64::MAX);
     let backoff = Duration::from_secs(BACKOFF_INITIAL_SECONDS.saturating_mul(factor));
     let backoff = backoff.min(limits.workflow_task_retry_interval_max);

@@ -30,6 +30,7 @@ use crate::{
 };
 pub use everlog_state::callback::{Callback, Delivery, DeliveryResult, End, OfUpdate, SYSTEM_URL};
 pub use everlog_state::workflow::callbacks::{is_triggered, pending};
+
 /// The header with the [`OperationRef`].
 pub const TOKEN_HEADER: &str = "temporal-callback-token";
 /// Separates the token from its signature, which the node adds and verifies.
@@ -74,9 +75,10 @@ impl OperationRef {
         let digits: Vec<u32> = text.chars().map(|c| c.to_digit(16)).collect::<Option<_>>()?;
         let bytes: Vec<u8> =
             digits.chunks(2).map(|pair| pair.iter().fold(0, |n, d| n * 16 + d) as u8).collect();
+
         let (body, checksum) = bytes.split_at(bytes.len().checked_sub(CHECKSUM_BYTES)?);
         let is_valid = digits.len().is_multiple_of(2) && xxh3_64(body).to_le_bytes() == checksum;
-        is_valid.then(|| codec::decode(TOKEN_KIND, TOKEN_VERSION, body).ok())?
+        if is_valid { codec::decode(TOKEN_KIND, TOKEN_VERSION, body).ok() } else { None }
     }
 }
 
@@ -111,20 +113,23 @@ impl HttpCompletion {
     }
 }
 
-pub fn completion_with(
-    callback: &Callback,
-    started: Time,
-    closed: Time,
-    link: link::Variant,
-    end: End,
-) -> Completion {
-    Completion {
-        operation: OperationRef::decode(callback.header(TOKEN_HEADER)),
-        operation_token: callback.header(OPERATION_TOKEN_HEADER).to_owned(),
-        started,
-        closed,
-        links: vec![Proto(Link { variant: Some(link), ..Default::default() })],
-        end,
+impl Completion {
+    /// The completion of the operation that the headers of `callback` name.
+    pub fn new(
+        callback: &Callback,
+        started: Time,
+        closed: Time,
+        link: link::Variant,
+        end: End,
+    ) -> Completion {
+        Completion {
+            operation: OperationRef::decode(callback.header(TOKEN_HEADER)),
+            operation_token: callback.header(OPERATION_TOKEN_HEADER).to_owned(),
+            started,
+            closed,
+            links: vec![Proto(Link { variant: Some(link), ..Default::default() })],
+            end,
+        }
     }
 }
 
@@ -142,6 +147,7 @@ pub fn attempted(
     if callbacks.get(index as usize)?.delivery(index as usize) != Some(delivery) {
         return None;
     }
+
     let Outcome::Error { failure, retryable } = outcome else {
         return Some(DeliveryResult {
             index,
@@ -151,8 +157,10 @@ pub fn attempted(
             resolution: Some(Resolution::Succeeded),
         });
     };
+
     let is_last = !retryable || retain_until.is_some_and(|until| until <= ctx.now);
-    let (failure, next_time) = (Some((**failure).clone()), next_time(ctx, delivery.made));
+    let failure = Some((**failure).clone());
+    let next_time = next_time(ctx, delivery.made);
     Some(DeliveryResult { index, at, failure, next_time, resolution: is_last.then_some(Resolution::Failed) })
 }
 
@@ -183,6 +191,7 @@ pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completi
             ..Default::default()
         }),
     };
+
     let link = link::Variant::WorkflowEvent(link::WorkflowEvent {
         namespace: String::new(),
         workflow_id: execution.workflow_id().to_owned(),
@@ -190,15 +199,18 @@ pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completi
         reference: Some(reference),
         ..Default::default()
     });
+
     let Some(update) = &callback.update else {
-        let (closed, end) = (execution.close_time?, end(execution.nexus.end.as_ref()?)?);
-        return Some(completion_with(callback, execution.start_time, closed, link, end));
+        let closed = execution.close_time?;
+        let end = end(execution.nexus.end.as_ref()?)?;
+        return Some(Completion::new(callback, execution.start_time, closed, link, end));
     };
+
     let (closed, end) = match update.end {
         Some(key) => (**execution.nexus.update_ends.get(&key)?).clone(),
         None => (execution.close_time?, End::with_failure(abandoned())),
     };
-    Some(completion_with(callback, callback.registered, closed, link, end))
+    Some(Completion::new(callback, callback.registered, closed, link, end))
 }
 
 /// Converts a workflow's close event to the outcome of an operation.
@@ -207,6 +219,7 @@ fn end(event: &HistoryEvent) -> Option<End> {
         let failure = Failure { message: message.into(), failure_info: Some(info), ..Failure::default() };
         End::Failed { failure: Box::new(Proto(failure)), canceled }
     };
+
     Some(match event.attributes.as_ref()? {
         Attributes::WorkflowExecutionCompletedEventAttributes(a) => End::with_result(a.result.as_ref()),
         Attributes::WorkflowExecutionFailedEventAttributes(a) => {

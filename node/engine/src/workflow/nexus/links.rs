@@ -23,12 +23,16 @@ const ACTIVITY: &str = "temporal.api.common.v1.Link.Activity";
 /// The link that identifies the caller to a handler: the event that scheduled the operation, or the standalone
 /// operation. `namespace` is a name, not an id.
 pub fn to_caller(namespace: &str, operation: &OperationRef) -> NexusLink {
-    let (id, run_id) = (&operation.run.workflow.workflow_id, &operation.run.run_id);
+    let id = &operation.run.workflow.workflow_id;
+    let run_id = &operation.run.run_id;
     if operation.is_standalone() {
-        let (namespace, id, run_id) = (escaped(namespace), escaped(id), escaped(run_id));
+        let namespace = escaped(namespace);
+        let id = escaped(id);
+        let run_id = escaped(run_id);
         let url = format!("temporal:///namespaces/{namespace}/nexus-operations/{id}/{run_id}/details");
         return NexusLink { url, r#type: NEXUS_OPERATION.into() };
     }
+
     let kind = EventType::NexusOperationScheduled;
     let url = event_url(namespace, id, run_id, operation.scheduled_event_id, kind);
     NexusLink { url, r#type: WORKFLOW_EVENT.into() }
@@ -36,12 +40,13 @@ pub fn to_caller(namespace: &str, operation: &OperationRef) -> NexusLink {
 
 /// The URL of an event.
 pub fn event_url(namespace: &str, workflow_id: &str, run_id: &str, event_id: i64, kind: EventType) -> String {
-    let (history, kind) = (history_url(namespace, workflow_id, run_id), camel(kind));
+    let history = history_url(namespace, workflow_id, run_id);
+    let kind = camel(kind);
     format!("{history}?eventID={event_id}&eventType={kind}&referenceType=EventReference")
 }
 
 fn history_url(namespace: &str, workflow_id: &str, run_id: &str) -> String {
-    let (namespace, workflow_id, run_id) = (escaped(namespace), escaped(workflow_id), escaped(run_id));
+    let [namespace, workflow_id, run_id] = [namespace, workflow_id, run_id].map(escaped);
     format!("temporal:///namespaces/{namespace}/workflows/{workflow_id}/{run_id}/history")
 }
 
@@ -57,12 +62,14 @@ pub fn to_nexus(link: &Link) -> Option<NexusLink> {
         }
         _ => return None,
     };
-    let (namespace, id, run_id) = (&event.namespace, &event.workflow_id, &event.run_id);
+
+    let link::WorkflowEvent { namespace, workflow_id: id, run_id, .. } = event;
     let url = match event.reference.as_ref()? {
         Reference::EventRef(to) => event_url(namespace, id, run_id, to.event_id, to.event_type()),
         Reference::RequestIdRef(to) => {
             let request_id = escaped(&to.request_id).replace('&', "%26").replace('+', "%2B");
-            let (history, kind) = (history_url(namespace, id, run_id), camel(to.event_type()));
+            let history = history_url(namespace, id, run_id);
+            let kind = camel(to.event_type());
             format!("{history}?eventType={kind}&referenceType=RequestIdReference&requestID={request_id}")
         }
     };
@@ -74,25 +81,27 @@ pub fn from_nexus(link: &NexusLink) -> Option<Link> {
     let rest = link.url.strip_prefix("temporal://")?;
     let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
     let parts: Vec<&str> = path.split('/').collect();
+
     if let (ACTIVITY, ["", "namespaces", namespace, "activities", id, run_id, "details"]) =
         (&*link.r#type, &parts[..])
     {
-        let (namespace, activity_id, run_id) = (unescaped(namespace)?, unescaped(id)?, unescaped(run_id)?);
         return Some(Link {
             variant: Some(link::Variant::Activity(link::Activity {
-                namespace,
-                activity_id,
-                run_id,
+                namespace: unescaped(namespace)?,
+                activity_id: unescaped(id)?,
+                run_id: unescaped(run_id)?,
                 ..Default::default()
             })),
             ..Default::default()
         });
     }
+
     let (WORKFLOW_EVENT, ["", "namespaces", namespace, "workflows", workflow_id, run_id, "history"]) =
         (&*link.r#type, &parts[..])
     else {
         return None;
     };
+
     let value = |name: &str| {
         let of = |pair: &str| pair.split_once('=').filter(|(key, _)| *key == name).map(|(_, v)| v.to_owned());
         query
@@ -119,6 +128,7 @@ pub fn from_nexus(link: &NexusLink) -> Option<Link> {
         }),
         _ => return None,
     };
+
     Some(Link {
         variant: Some(link::Variant::WorkflowEvent(link::WorkflowEvent {
             namespace: unescaped(namespace)?,
@@ -143,6 +153,7 @@ fn event_type(text: &str) -> Option<EventType> {
     if text.is_empty() {
         return Some(EventType::Unspecified);
     }
+
     let mut name = String::from("EVENT_TYPE");
     for c in text.chars() {
         if c.is_ascii_uppercase() {
@@ -175,6 +186,7 @@ fn unescaped(text: &str) -> Option<String> {
             bytes.push(*first);
             continue;
         }
+
         let hex = std::str::from_utf8(rest.get(..2)?).ok()?;
         bytes.push(u8::from_str_radix(hex, 16).ok()?);
         rest = &rest[2..];

@@ -22,9 +22,10 @@ pub fn check_queue(
     polls: impl FnOnce(&WorkerVersion, &PolledQueue) -> bool,
 ) -> Result<(), Reject> {
     let is_checked = given.r#override.is_some() || given.deployment.is_none();
-    let Some(Override::Pinned(version) | Override::Once(version)) =
-        Override::from_api(is_checked.then_some(given))
-    else {
+    if !is_checked {
+        return Ok(());
+    }
+    let Some(Override::Pinned(version) | Override::Once(version)) = Override::from_api(Some(given)) else {
         return Ok(());
     };
     if polls(&version, &PolledQueue { name: queue.to_owned(), kind: TaskQueueType::Workflow as i32 }) {
@@ -63,6 +64,7 @@ pub fn check_fields(given: &VersioningOverride) -> Result<(), String> {
         Some(ApiOverride::AutoUpgrade(false)) => return invalid("auto-upgrade override must be true"),
         None => {}
     }
+
     match given.behavior() {
         VersioningBehavior::Unspecified => invalid("override behavior is required"),
         VersioningBehavior::AutoUpgrade if given.deployment.is_some() => {

@@ -57,6 +57,7 @@ pub fn schedule(
             "ScheduleActivityTaskCommandAttributes.Input exceeds size limit.",
         ));
     }
+
     let pending = tx.execution.activities.len();
     if pending >= limits.pending_activities_max {
         let message = format!(
@@ -72,6 +73,7 @@ pub fn schedule(
         );
         return Err(BadCommand::new(Cause::ScheduleActivityDuplicateId, message));
     }
+
     let scheduled = ActivityTaskScheduledEventAttributes {
         workflow_task_completed_event_id: completed_event_id,
         ..scheduled
@@ -95,12 +97,14 @@ pub(crate) fn normalised(
     if kind.is_empty() {
         return Err("activityType is not set".into());
     }
+
     let retry_policy = retry::with_defaults(attributes.retry_policy.as_ref(), &limits.activity_retry);
     retry::validate(&retry_policy)?;
     check_length("activityId", &attributes.activity_id, limits)?;
     check_length("activityType", kind, limits)?;
     check_priority(attributes.priority.as_ref())?;
     let timeouts = Timeouts::normalized(attributes, run_timeout)?;
+
     Ok(ActivityTaskScheduledEventAttributes {
         activity_id: attributes.activity_id.clone(),
         activity_type: attributes.activity_type.clone(),
@@ -138,7 +142,8 @@ fn normalised_queue(queue: Option<&TaskQueue>, limits: &Limits) -> Result<TaskQu
 }
 
 fn check_length(what: &str, value: &str, limits: &Limits) -> Result<(), String> {
-    let (length, limit) = (value.len(), limits.id_bytes_max);
+    let length = value.len();
+    let limit = limits.id_bytes_max;
     if length > limit {
         return Err(format!("{what} exceeds length limit. Length={length} Limit={limit}"));
     }
@@ -191,6 +196,7 @@ impl Timeouts {
             start_to_close: given("StartToCloseTimeout", attributes.start_to_close_timeout.as_ref())?,
             heartbeat: given("HeartbeatTimeout", attributes.heartbeat_timeout.as_ref())?,
         };
+
         if !timeouts.schedule_to_close.is_zero() {
             timeouts.schedule_to_start = capped(timeouts.schedule_to_start, timeouts.schedule_to_close);
             timeouts.start_to_close = capped(timeouts.start_to_close, timeouts.schedule_to_close);
@@ -207,6 +213,7 @@ impl Timeouts {
                 attributes.activity_id
             ));
         }
+
         if !run_timeout.is_zero() {
             timeouts.schedule_to_close = timeouts.schedule_to_close.min(run_timeout);
             timeouts.schedule_to_start = timeouts.schedule_to_start.min(run_timeout);
@@ -224,6 +231,7 @@ pub fn normalise_start(request: &mut StartActivityExecutionRequest, limits: &Lim
     if let Some(error) = time::fault(request.start_delay.as_ref()) {
         return Err(format!("invalid StartDelay: {error}"));
     }
+
     let attributes = ScheduleActivityTaskCommandAttributes {
         activity_id: request.activity_id.clone(),
         activity_type: request.activity_type.clone(),
@@ -237,6 +245,7 @@ pub fn normalise_start(request: &mut StartActivityExecutionRequest, limits: &Lim
         ..Default::default()
     };
     let normalised = normalised(&attributes, Duration::ZERO, limits)?;
+
     request.task_queue = normalised.task_queue;
     request.schedule_to_close_timeout = normalised.schedule_to_close_timeout;
     request.schedule_to_start_timeout = normalised.schedule_to_start_timeout;
@@ -259,9 +268,11 @@ pub fn check_options(
         Some(error) if named(name) => Err(format!("{what}: {error}")),
         _ => Ok(()),
     };
+
     if named("taskQueue.name") {
         normalised_queue(options.task_queue.as_ref(), limits)?;
     }
+
     let to_close = options.schedule_to_close_timeout.as_ref();
     check("scheduleToCloseTimeout", to_close, "invalid ScheduleToCloseTimeout")?;
     let to_start = options.schedule_to_start_timeout.as_ref();
@@ -269,14 +280,17 @@ pub fn check_options(
     let attempt = options.start_to_close_timeout.as_ref();
     check("startToCloseTimeout", attempt, "invalid StartToCloseTimeout")?;
     check("heartbeatTimeout", options.heartbeat_timeout.as_ref(), "invalid HeartbeatTimeout")?;
+
     if fields.iter().any(|field| field.starts_with("priority")) {
         priority_error(options.priority.as_ref()).map_or(Ok(()), |error| Err(error.to_owned()))?;
     }
+
     if named("retryPolicy") {
         let policy = retry::with_defaults(options.retry_policy.as_ref(), &limits.activity_retry);
         retry::validate(&policy)?;
         options.retry_policy = Some(policy);
     }
+
     if let Some(policy) = &options.retry_policy {
         let what = "invalid InitialInterval set on retry policy";
         check("retryPolicy.initialInterval", policy.initial_interval.as_ref(), what)?;
@@ -290,6 +304,7 @@ pub fn check_options(
             return Err("MaximumAttempts cannot be negative on retry policy.".into());
         }
     }
+
     check("startDelay", options.start_delay.as_ref(), "invalid StartDelay")
 }
 
@@ -305,6 +320,7 @@ pub(crate) fn normalise_timeouts(id: &str, kind: &str, options: &mut ActivityOpt
         ..Default::default()
     };
     let timeouts = Timeouts::normalized(&attributes, Duration::ZERO)?;
+
     options.schedule_to_close_timeout = Some(proto_duration(timeouts.schedule_to_close));
     options.schedule_to_start_timeout = Some(proto_duration(timeouts.schedule_to_start));
     options.start_to_close_timeout = Some(proto_duration(timeouts.start_to_close));
@@ -337,6 +353,7 @@ pub fn request_cancel(
     if scheduled_event_id <= 0 {
         return Err(bad("ScheduledEventId is not set on RequestCancelActivityTaskCommand.".into()));
     }
+
     let no_such = || {
         bad(format!(
             "invalid history builder state for action: add-activitytask-cancel-requested-event, \
@@ -350,12 +367,14 @@ pub fn request_cancel(
         None if tx.execution.has_buffered_finish_of(scheduled_event_id) => false,
         None => return Err(no_such()),
     };
+
     let cancel_requested_event_id = tx.event(Attributes::ActivityTaskCancelRequestedEventAttributes(
         ActivityTaskCancelRequestedEventAttributes {
             scheduled_event_id,
             workflow_task_completed_event_id: completed_event_id,
         },
     ));
+
     if cancels_at_once {
         let canceled = ActivityTaskCanceledEventAttributes {
             details: Some(not_started_details()),

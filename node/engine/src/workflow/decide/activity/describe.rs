@@ -17,14 +17,17 @@ use crate::{
     workflow::execution::{Activity, Pause},
 };
 
-#[allow(deprecated, reason = "older clients read the version's text")]
 /// Describes a pending activity at `now`.
+#[allow(deprecated, reason = "older clients read the version's text")]
 pub fn pending_info(activity: &Activity, now: Time) -> PendingActivityInfo {
     let state = state(activity);
     // After its backoff, a retry waits for a worker and no longer counts as backing off.
     let backs_off = state == PendingActivityState::Scheduled && now < activity.scheduled_time;
+    let retry_interval = if backs_off { activity.retry_interval } else { None };
+    let complete_time = if ended_by_timeout(activity) { None } else { activity.last_attempt_complete_time };
     let scheduled = &activity.scheduled;
     let version = activity.last_version.as_ref();
+
     PendingActivityInfo {
         activity_id: scheduled.activity_id.clone(),
         activity_type: scheduled.activity_type.clone(),
@@ -39,11 +42,8 @@ pub fn pending_info(activity: &Activity, now: Time) -> PendingActivityInfo {
         expiration_time: expiration(activity).map(Time::proto),
         last_failure: activity.last_failure.clone().map(|failure| failure.0),
         last_worker_identity: activity.last_identity.clone(),
-        current_retry_interval: activity.retry_interval.filter(|_| backs_off).map(proto_duration),
-        last_attempt_complete_time: activity
-            .last_attempt_complete_time
-            .filter(|_| !ended_by_timeout(activity))
-            .map(Time::proto),
+        current_retry_interval: retry_interval.map(proto_duration),
+        last_attempt_complete_time: complete_time.map(Time::proto),
         next_attempt_schedule_time: backs_off.then(|| activity.scheduled_time.proto()),
         priority: scheduled.priority.clone(),
         paused: activity.is_paused(),

@@ -30,6 +30,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
     if !tx.execution.is_running() || activity.attempt != request.attempt {
         return gone;
     }
+
     let priority = priority(&tx.execution, activity);
     let input_event_id = activity.is_input_in_history.then_some(request.scheduled_event_id);
     match &activity.started {
@@ -57,6 +58,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
                 tx.record(InternalRecord::Claim { holder, claim: Some(Box::new(claim)) });
                 return gone;
             }
+
             let start = ActivityStart {
                 time: now,
                 identity: request.identity.clone(),
@@ -68,7 +70,8 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartActivityTask) -> Deci
             begin(tx, request.scheduled_event_id, start);
         }
     }
-    let Some(task) = task(&tx.execution, request.scheduled_event_id) else { return gone };
+
+    let task = task(&tx.execution, request.scheduled_event_id).expect("the attempt is started");
     let task = PollActivityTaskQueueResponse { priority, ..task };
     Ok(Some(Reply::ActivityTask(Box::new(task), input_event_id)))
 }
@@ -107,6 +110,7 @@ pub fn start_eagerly(
     if activity.started.is_some() || tx.ctx.limits.queue_concurrency.contains_key(activity.queue()) {
         return None;
     }
+
     let start = ActivityStart {
         time: tx.now(),
         identity: identity.to_owned(),
@@ -117,7 +121,8 @@ pub fn start_eagerly(
     };
     let lacks_input = activity.is_input_in_history;
     begin(tx, scheduled_event_id, start);
-    let mut task = task(&tx.execution, scheduled_event_id)?;
+
+    let mut task = task(&tx.execution, scheduled_event_id).expect("the attempt is started");
     if lacks_input {
         let event =
             tx.records.iter().flat_map(Record::events).find(|event| event.id == scheduled_event_id)?;
@@ -129,13 +134,13 @@ pub fn start_eagerly(
 /// Completes a task with the input and header of its Scheduled event, because the state has no copy of large ones.
 pub fn attach_input(task: &mut PollActivityTaskQueueResponse, scheduled: Event) {
     if let Some(Attributes::ActivityTaskScheduledEventAttributes(attributes)) = scheduled.event.attributes {
-        (task.input, task.header) = (attributes.input, attributes.header);
+        task.input = attributes.input;
+        task.header = attributes.header;
     }
 }
 
 fn begin(tx: &mut Transaction<'_>, scheduled_event_id: i64, start: ActivityStart) {
-    let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else { return };
-    let attempt = activity.attempt;
+    let attempt = super::records::pending(tx, scheduled_event_id).attempt;
     tx.record_activity(scheduled_event_id, ActivityRecord::Started { attempt, start });
 }
 
@@ -147,6 +152,7 @@ fn task(execution: &Execution, scheduled_event_id: i64) -> Option<PollActivityTa
     let scheduled = &activity.scheduled;
     // Temporal sends workers the original timeouts, even if updated ones apply.
     let original = activity.original_options();
+
     Some(PollActivityTaskQueueResponse {
         task_token: token.encode(),
         workflow_type: execution.start.workflow_type.clone(),

@@ -114,14 +114,16 @@ fn truncate(failure: &Failure, bytes: usize, causes: usize) -> Failure {
         }
         _ => None,
     };
+
     let source = budget.text(&failure.source);
     let message = budget.text(&failure.message);
     let stack_trace = budget.text(&failure.stack_trace);
-    let cause = failure
-        .cause
-        .as_ref()
-        .filter(|_| budget.0 > FRAME_BYTES && causes > 0)
-        .map(|cause| Box::new(truncate(cause, budget.0 - FRAME_BYTES, causes - 1)));
+    let cause = match &failure.cause {
+        Some(cause) if budget.0 > FRAME_BYTES && causes > 0 => {
+            Some(Box::new(truncate(cause, budget.0 - FRAME_BYTES, causes - 1)))
+        }
+        _ => None,
+    };
     Failure { message, source, stack_trace, cause, failure_info, ..Failure::default() }
 }
 
@@ -130,6 +132,7 @@ struct Budget(usize);
 
 impl Budget {
     fn spend(&mut self, bytes: usize) {
+        // A frame is counted after its contents, and may exceed what is left.
         self.0 = self.0.saturating_sub(bytes);
     }
 

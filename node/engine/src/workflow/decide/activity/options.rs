@@ -36,33 +36,35 @@ pub fn update(tx: &mut Transaction<'_>, request: &UpdateActivityOptionsRequest) 
         Some(Of::MatchAll(_)) => Selector::All,
         None => Selector::Id(""),
     };
+
     if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
     let change = Change::from_request(request)?;
+
     let limits = tx.ctx.limits;
     // Validate all activities before changing any.
     let mut changed = Vec::new();
     for id in find(tx, selector)? {
-        if let Some(activity) = tx.execution.activities.get(&id) {
-            let merged = change.apply(activity)?;
-            // The response has the retry policy without defaults.
-            let policy = merged.retry_policy.clone();
-            let options = if request.restore_original { merged } else { checked(activity, merged, limits)? };
-            changed.push((id, options, policy));
-        }
+        let activity = records::pending(tx, id);
+        let merged = change.apply(activity)?;
+        // The response has the retry policy without defaults.
+        let policy = merged.retry_policy.clone();
+        let options = if request.restore_original { merged } else { checked(activity, merged, limits)? };
+        changed.push((id, options, policy));
     }
+
     let mut shown = ActivityOptions::default();
     for (scheduled_event_id, options, policy) in changed {
         records::set_options(tx, scheduled_event_id, options.clone());
-        if let Some(activity) = tx.execution.activities.get(&scheduled_event_id)
-            && activity.started.is_none()
-        {
+        let activity = records::pending(tx, scheduled_event_id);
+        if activity.started.is_none() {
             let scheduled_time = next_attempt(activity);
             records::reschedule(tx, scheduled_event_id, scheduled_time);
         }
         shown = ActivityOptions { retry_policy: policy, ..options };
     }
+
     if request.restore_original
         && let Some(queue) = &mut shown.task_queue
     {
@@ -77,17 +79,17 @@ pub fn current(execution: &Execution, request: &UpdateActivityOptionsRequest) ->
         Some(update_activity_options_request::Activity::Id(id)) => execution.activity_by_id(id),
         _ => None,
     };
-    Reply::ActivityOptions(Box::new(
-        activity.map(|(_, activity)| records::updatable(activity.options())).unwrap_or_default(),
-    ))
+    let options = activity.map(|(_, activity)| records::updatable(activity.options()));
+    Reply::ActivityOptions(Box::new(options.unwrap_or_default()))
 }
 
 /// The dispatch time of a waiting activity under its current options. Like Temporal, this computes the backoff from the
 /// next attempt's number rather than the failed one's.
 fn next_attempt(activity: &Activity) -> Time {
-    let policy = activity.scheduled.retry_policy.as_ref().filter(|_| activity.attempt > 1);
-    match (policy, activity.last_attempt_complete_time) {
-        (Some(policy), Some(ended)) => ended + retry::interval(policy, activity.attempt),
+    match (&activity.scheduled.retry_policy, activity.last_attempt_complete_time) {
+        (Some(policy), Some(ended)) if activity.attempt > 1 => {
+            ended + retry::interval(policy, activity.attempt)
+        }
         _ => activity.scheduled_time,
     }
 }
@@ -146,10 +148,12 @@ pub(crate) fn merge(
 ) -> Result<ActivityOptions, Reject> {
     let named = |field: &str| fields.contains(field);
     let missing = |what: &str| Reject::InvalidArgument(format!("{what} is not provided"));
+
     if named("taskQueue.name") {
         let queue = from.task_queue.as_ref().ok_or_else(|| missing("TaskQueue"))?;
         into.task_queue.get_or_insert_default().name = queue.name.clone();
     }
+
     if named("scheduleToCloseTimeout") {
         into.schedule_to_close_timeout = from.schedule_to_close_timeout;
     }
@@ -162,6 +166,7 @@ pub(crate) fn merge(
     if named("heartbeatTimeout") {
         into.heartbeat_timeout = from.heartbeat_timeout;
     }
+
     if named("retryPolicy") {
         into.retry_policy = Some(from.retry_policy.clone().ok_or_else(|| missing("RetryPolicy"))?);
     }
@@ -181,6 +186,7 @@ pub(crate) fn merge(
             own.maximum_attempts = policy.maximum_attempts;
         }
     }
+
     if named("priority") {
         into.priority = from.priority.clone();
     }
@@ -189,6 +195,7 @@ pub(crate) fn merge(
         let own = into.priority.get_or_insert_default();
         merge_priority(own, priority, &named);
     }
+
     Ok(into)
 }
 
@@ -213,6 +220,7 @@ fn checked(
     if let Some(error) = priority_error(options.priority.as_ref()) {
         return Err(Reject::InvalidArgument(error.into()));
     }
+
     let attributes = ScheduleActivityTaskCommandAttributes {
         activity_id: activity.id().to_owned(),
         activity_type: activity.scheduled.activity_type.clone(),
@@ -226,6 +234,7 @@ fn checked(
     };
     let scheduled =
         normalised(&attributes, std::time::Duration::ZERO, limits).map_err(Reject::InvalidArgument)?;
+
     Ok(ActivityOptions {
         task_queue: scheduled.task_queue,
         schedule_to_close_timeout: scheduled.schedule_to_close_timeout,

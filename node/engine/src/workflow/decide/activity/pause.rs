@@ -23,11 +23,13 @@ pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityRequest) -> Decide
         None => Selector::Id(""),
     };
     let chosen = find(tx, selector)?;
+
     let paused = |id: &i64| tx.execution.activities.get(id).and_then(|activity| activity.pause.as_ref());
     let is_other = |pause: &Pause| pause.request_id != request.request_id;
     if chosen.iter().filter_map(paused).any(is_other) {
         return Err(Reject::FailedPrecondition("activity is already paused".into()));
     }
+
     let chosen: Vec<i64> = chosen.into_iter().filter(|id| paused(id).is_none()).collect();
     for scheduled_event_id in chosen {
         let pause = Pause {
@@ -49,11 +51,13 @@ pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseActivityRequest) -> De
         Some(unpause_activity_request::Activity::UnpauseAll(_)) => Selector::All,
         None => Selector::Id(""),
     };
+
     for scheduled_event_id in find(tx, selector)? {
-        let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else { continue };
+        let activity = records::pending(tx, scheduled_event_id);
         if !activity.is_paused() {
             continue;
         }
+
         let waits = activity.started.is_none();
         tx.record_activity(scheduled_event_id, ActivityRecord::Paused(None));
         if request.reset_attempts {

@@ -61,6 +61,7 @@ pub(super) fn updatable(mut options: ActivityOptions) -> ActivityOptions {
     options
 }
 
-fn pending<'a>(tx: &'a Transaction<'_>, scheduled_event_id: i64) -> &'a Activity {
+/// An activity that the decision has already found to be pending.
+pub(super) fn pending<'a>(tx: &'a Transaction<'_>, scheduled_event_id: i64) -> &'a Activity {
     tx.execution.activities.get(&scheduled_event_id).expect("a decision changes only a pending activity")
 }

@@ -21,6 +21,7 @@ pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityRequest) -> Decide
         Some(reset_activity_request::Activity::MatchAll(_)) => Selector::All,
         None => Selector::Id(""),
     };
+
     for scheduled_event_id in find(tx, selector)? {
         reset_one(tx, scheduled_event_id, request);
     }
@@ -28,9 +29,10 @@ pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityRequest) -> Decide
 }
 
 fn reset_one(tx: &mut Transaction<'_>, scheduled_event_id: i64, request: &ResetActivityRequest) {
-    let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else { return };
-    let (waits, is_paused) = (activity.started.is_none(), activity.is_paused());
-    let original = activity.original_options.clone().filter(|_| request.restore_original_options);
+    let activity = records::pending(tx, scheduled_event_id);
+    let waits = activity.started.is_none();
+    let is_paused = activity.is_paused();
+    let original = if request.restore_original_options { activity.original_options.clone() } else { None };
 
     records::reset_attempts(tx, scheduled_event_id);
     tx.record_activity(
@@ -40,6 +42,7 @@ fn reset_one(tx: &mut Transaction<'_>, scheduled_event_id: i64, request: &ResetA
     if let Some(Proto(original)) = original {
         records::set_options(tx, scheduled_event_id, original);
     }
+
     if is_paused && request.keep_paused {
         return;
     }

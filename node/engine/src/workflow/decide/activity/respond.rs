@@ -14,7 +14,7 @@ use everlog_proto::api::{
 };
 use prost::Message;
 
-use super::failure;
+use super::{failure, records};
 use crate::{
     base::{
         codec::Proto,
@@ -43,6 +43,7 @@ pub fn complete(
         end_attempt(tx, &found.started()?, Some(failure), &request.identity);
         return Ok(Some(Reply::Done));
     }
+
     // Completion by id is allowed without a started attempt; the caller is then recorded as the worker.
     let mut start = found.start.unwrap_or_else(|| ActivityStart {
         time: tx.now(),
@@ -54,6 +55,7 @@ pub fn complete(
     if let Some(stamp) = &request.worker_version {
         start.build_id.clone_from(&stamp.build_id);
     }
+
     let scheduled_event_id = found.scheduled_event_id;
     super::close(tx, scheduled_event_id, Some(&start), |started_event_id| {
         Attributes::ActivityTaskCompletedEventAttributes(ActivityTaskCompletedEventAttributes {
@@ -64,6 +66,7 @@ pub fn complete(
             ..Default::default()
         })
     });
+
     schedule_if_needed(tx);
     Ok(Some(Reply::Done))
 }
@@ -78,11 +81,13 @@ pub fn fail(
     if let Some(stamp) = &request.worker_version {
         attempt.start.build_id.clone_from(&stamp.build_id);
     }
+
     if let Some(details) = &request.last_heartbeat_details
         && !is_too_large(tx, Some(details))
     {
         record_progress(tx, attempt.scheduled_event_id, Some(Proto(details.clone())));
     }
+
     let failure = request.failure.as_ref().map(|failure| failure::reported(failure, tx.ctx.limits));
     end_attempt(tx, &attempt, failure, &request.identity);
     Ok(Some(Reply::Done))
@@ -99,17 +104,15 @@ pub fn cancel(
         end_attempt(tx, &attempt, Some(failure), &request.identity);
         return Ok(Some(Reply::Done));
     }
+
     let scheduled_event_id = attempt.scheduled_event_id;
-    let cancel_requested_event_id = tx
-        .execution
-        .activities
-        .get(&scheduled_event_id)
-        .map_or(0, |activity| activity.cancel_requested_event_id);
+    let cancel_requested_event_id = records::pending(tx, scheduled_event_id).cancel_requested_event_id;
     if cancel_requested_event_id == 0 {
         return Err(Reject::InvalidArgument(
             "unable to mark activity as canceled without activity being request canceled first".into(),
         ));
     }
+
     super::close(tx, scheduled_event_id, Some(&attempt.start), |started_event_id| {
         Attributes::ActivityTaskCanceledEventAttributes(ActivityTaskCanceledEventAttributes {
             details: request.details.clone(),
@@ -120,6 +123,7 @@ pub fn cancel(
             ..Default::default()
         })
     });
+
     schedule_if_needed(tx);
     Ok(Some(Reply::Done))
 }
@@ -139,15 +143,14 @@ pub fn heartbeat(
         let over = Reply::Heartbeat { cancel_requested: true, paused: false, reset: false };
         return Ok(Some(over));
     }
+
     restore_start(tx, &attempt);
     record_progress(tx, attempt.scheduled_event_id, details.cloned());
     if attempt.start.identity.is_empty() && !identity.is_empty() {
-        let (scheduled_event_id, identity) = (attempt.scheduled_event_id, identity.to_owned());
-        tx.record_activity(scheduled_event_id, ActivityRecord::Worker(identity));
+        tx.record_activity(attempt.scheduled_event_id, ActivityRecord::Worker(identity.to_owned()));
     }
-    let Some(activity) = tx.execution.activities.get(&attempt.scheduled_event_id) else {
-        return Err(Reject::activity_not_found());
-    };
+
+    let activity = records::pending(tx, attempt.scheduled_event_id);
     Ok(Some(Reply::Heartbeat {
         cancel_requested: activity.cancel_requested(),
         paused: activity.is_paused(),
@@ -191,6 +194,7 @@ fn find_by_token(tx: &Transaction<'_>, token: &TaskToken, identity: &str) -> Res
     else {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
     };
+
     let activity = tx
         .execution
         .activities
@@ -198,6 +202,7 @@ fn find_by_token(tx: &Transaction<'_>, token: &TaskToken, identity: &str) -> Res
         .filter(|activity| activity.attempt == *attempt || mutant::is(Mutant::OldAttemptCompletes))
         .filter(|activity| activity.generation == *generation)
         .ok_or_else(Reject::activity_not_found)?;
+
     let start = match &activity.started {
         Some(start) if start.time == *started && start.request_id == *request_id => start.clone(),
         _ => ActivityStart {
@@ -214,6 +219,7 @@ fn find_by_id(tx: &Transaction<'_>, activity_id: &str) -> Result<Found, Reject> 
     if activity_id.is_empty() {
         return Err(Reject::InvalidArgument("ActivityId is not set on request.".into()));
     }
+
     let (scheduled_event_id, activity) = tx.execution.activity_by_id(activity_id).ok_or_else(|| {
         Reject::NotFound(format!(
             "cannot find pending activity with ActivityID {activity_id}, \
@@ -228,6 +234,7 @@ fn end_attempt(tx: &mut Transaction<'_>, attempt: &Attempt, failure: Option<Fail
     restore_start(tx, attempt);
     let scheduled_event_id = attempt.scheduled_event_id;
     let Err(retry_state) = super::retry(tx, scheduled_event_id, failure.as_ref()) else { return };
+
     super::close(tx, scheduled_event_id, Some(&attempt.start), |started_event_id| {
         Attributes::ActivityTaskFailedEventAttributes(ActivityTaskFailedEventAttributes {
             failure,
@@ -243,7 +250,7 @@ fn end_attempt(tx: &mut Transaction<'_>, attempt: &Attempt, failure: Option<Fail
 
 /// Records the start again if it was lost in a leader change, so that the attempt's timeouts run.
 fn restore_start(tx: &mut Transaction<'_>, attempt: &Attempt) {
-    let Some(activity) = tx.execution.activities.get(&attempt.scheduled_event_id) else { return };
+    let activity = records::pending(tx, attempt.scheduled_event_id);
     if activity.started.is_none() {
         let record = ActivityRecord::Started { attempt: activity.attempt, start: attempt.start.clone() };
         tx.record_activity(attempt.scheduled_event_id, record);

@@ -18,12 +18,14 @@ pub(super) fn find(tx: &Transaction<'_>, selector: Selector<'_>) -> Result<Vec<i
     if !tx.execution.is_running() {
         return Err(Reject::already_completed());
     }
+
     let all = &tx.execution.activities;
     let chosen: Vec<i64> = match selector {
         Selector::Id(id) => Vec::from_iter(tx.execution.activity_by_id(id).map(|(id, _)| *id)),
         Selector::Type(kind) => all.iter().filter(|(_, it)| it.kind() == kind).map(|(id, _)| *id).collect(),
         Selector::All => all.keys().copied().collect(),
     };
+
     if chosen.is_empty() {
         let message =
             "Can't find pending activity with such ID. Invalid activityID or activity already completed";

@@ -9,13 +9,12 @@ use everlog_proto::api::{
     history::v1::{ActivityTaskTimedOutEventAttributes, history_event::Attributes},
 };
 
-use super::failure;
+use super::{failure, records};
 use crate::{
     base::time::Time,
     workflow::{execution::Activity, transaction::Transaction},
 };
-use everlog_state::activity::ActivityRecord;
-pub use everlog_state::activity::all_deadlines;
+use everlog_state::activity::{ActivityRecord, all_deadlines};
 
 /// An expired timeout of one attempt. Timeouts fire ordered by time, then activity, then type
 /// (service/history/workflow/timer_sequence.go).
@@ -47,6 +46,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         .collect();
     // On a tie: schedule-to-start, then schedule-to-close, then start-to-close.
     due.sort_unstable_by_key(|due| (due.at, due.scheduled_event_id, rank(due.kind)));
+
     let mut closed = false;
     for due in due {
         // An earlier timeout may have closed the activity or replaced this attempt.
@@ -55,6 +55,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
             closed |= time_out(tx, due.scheduled_event_id, due.kind);
         }
     }
+
     let ready =
         tx.execution.activities.due(now).filter(|(_, it)| it.is_backing_off() && it.scheduled_time <= now);
     for scheduled_event_id in ready.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -75,14 +76,15 @@ pub(crate) fn rank(kind: TimeoutType) -> u8 {
 /// The timeouts that apply in the current state. None apply while the activity is paused; those that expire in the
 /// meantime fire when it is unpaused.
 pub(super) fn deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
-    let paused = activity.is_paused();
-    all_deadlines(activity).filter(move |_| !paused)
+    let running = if activity.is_paused() { None } else { Some(all_deadlines(activity)) };
+    running.into_iter().flatten()
 }
 
 fn time_out(tx: &mut Transaction<'_>, scheduled_event_id: i64, kind: TimeoutType) -> bool {
     let failure = failure::timeout(kind);
     let Err(retry_state) = super::retry(tx, scheduled_event_id, Some(&failure)) else { return false };
-    let Some(activity) = tx.execution.activities.get(&scheduled_event_id) else { return false };
+
+    let activity = records::pending(tx, scheduled_event_id);
     let mut failure = if retry_state == RetryState::Timeout && kind != TimeoutType::ScheduleToStart {
         failure::no_time_to_retry()
     } else {
@@ -92,6 +94,7 @@ fn time_out(tx: &mut Transaction<'_>, scheduled_event_id: i64, kind: TimeoutType
         info.last_heartbeat_details = activity.heartbeat_details.clone().map(|details| details.0);
     }
     failure.cause = activity.last_failure.clone().map(|failure| Box::new(failure.0));
+
     let start = activity.started.clone();
     super::close(tx, scheduled_event_id, start.as_ref(), |started_event_id| {
         Attributes::ActivityTaskTimedOutEventAttributes(ActivityTaskTimedOutEventAttributes {

@@ -22,8 +22,8 @@ pub fn of_task(events: &[EncodedEvent], last: bool) -> Result<i64, Reject> {
     let points = |kind: EventType, offset: i64| {
         events.iter().filter(move |event| event.event_type() == kind).map(move |event| event.id + offset)
     };
-    let (mut completed, mut scheduled) =
-        (points(EventType::WorkflowTaskCompleted, 0), points(EventType::WorkflowTaskScheduled, 1));
+    let mut completed = points(EventType::WorkflowTaskCompleted, 0);
+    let mut scheduled = points(EventType::WorkflowTaskScheduled, 1);
     let found =
         if last { completed.last().or(scheduled.last()) } else { completed.next().or(scheduled.next()) };
     found.ok_or_else(|| Reject::NotFound("no workflow task was found to reset to".into()))
@@ -53,6 +53,7 @@ pub(super) fn check(events: &[EncodedEvent], point: i64) -> Result<(), Reject> {
     let (Some(last), Some(next)) = (at(point - 1), at(point)) else {
         return Err(Reject::Internal("the history of the run to be reset is not complete".into()));
     };
+
     let pending = pending_task(events, point);
     if is_one_transaction(events, &last, &next, pending.is_some()) {
         return Err(Reject::InvalidArgument(format!(
@@ -98,7 +99,8 @@ fn is_one_transaction(
     next: &HistoryEvent,
     in_task: bool,
 ) -> bool {
-    let (last_type, next_type) = (event_type(last), event_type(next));
+    let last_type = event_type(last);
+    let next_type = event_type(next);
     if last_type == EventType::WorkflowTaskStarted {
         return false;
     }
@@ -110,12 +112,14 @@ fn is_one_transaction(
         // The first task of a run that is started eagerly is scheduled and started at once.
         return last.event_id == 2 && is_started_eagerly(events);
     }
+
     if next_type == EventType::WorkflowTaskScheduled {
         return last_type != EventType::WorkflowExecutionStarted || !is_delayed(last);
     }
     if last_type == EventType::WorkflowExecutionStarted {
         return next_type == EventType::WorkflowExecutionSignaled && last.event_time == next.event_time;
     }
+
     let completed = completed_before(events, next.event_id);
     is_command_of(next, completed.map_or(0, |event| event.id))
         || is_close(next_type) && last_type == EventType::WorkflowTaskFailed

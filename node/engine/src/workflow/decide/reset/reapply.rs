@@ -18,7 +18,6 @@ use crate::{
     },
     workflow::{
         decide::{options, signal},
-        execution::Execution,
         record::{EncodedEvent, Event},
         transaction::Transaction,
     },
@@ -84,6 +83,7 @@ fn reapply_event(tx: &mut Transaction<'_>, event: &HistoryEvent) {
         }
         return;
     }
+
     match attributes {
         A::WorkflowExecutionSignaledEventAttributes(a) => {
             let attributes = WorkflowExecutionSignaledEventAttributes {
@@ -131,17 +131,13 @@ fn reapply_event(tx: &mut Transaction<'_>, event: &HistoryEvent) {
             // The close event of a child that was initiated before the reset point.
             let finished = finished_child(event);
             if let Some(initiated_event_id) = finished
-                && tx.execution.children.contains_key(&initiated_event_id)
+                && let Some(child) = tx.execution.children.get(&initiated_event_id)
             {
-                let started_event_id = started_event_id(&tx.execution, initiated_event_id);
+                let started_event_id = child.started_event_id;
                 tx.event(with_start(attributes.clone(), started_event_id));
             }
         }
     }
-}
-
-fn started_event_id(execution: &Execution, initiated_event_id: i64) -> i64 {
-    execution.children.get(&initiated_event_id).map_or(0, |child| child.started_event_id)
 }
 
 /// Sets the started event id in a child's close event to its id in the new history.

@@ -35,6 +35,7 @@ pub(super) fn attach(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Resul
     {
         return Ok(());
     }
+
     check_capacity(tx, &request.completion_callbacks)?;
     let options = WorkflowUpdateOptionsUpdate {
         update_id: id.to_owned(),
@@ -69,7 +70,8 @@ pub(super) fn write(tx: &mut Transaction<'_>, options: WorkflowUpdateOptionsUpda
 /// accepted.
 pub(super) fn rejected(tx: &mut Transaction<'_>, id: &str, failure: &Failure) {
     if tx.execution.is_running() && tx.execution.nexus.callbacks.iter().any(|it| it.waits_for(id)) {
-        let (update_id, failure) = (id.to_owned(), Proto(failure.clone()));
+        let update_id = id.to_owned();
+        let failure = Proto(failure.clone());
         tx.record(InternalRecord::UpdateRejected { update_id, at: tx.now(), failure });
     }
 }
@@ -80,7 +82,8 @@ pub fn fail_not_reapplied(ended: &mut Transaction<'_>, new: &Execution) {
     let (inherited, dropped): (Vec<_>, Vec<_>) =
         waiting_callbacks(&ended.execution).into_iter().partition(|(_, key)| reapplied.contains(key));
     let updates: BTreeSet<String> = dropped.into_iter().map(|(_, (update_id, _))| update_id).collect();
-    let (at, resolution) = (ended.now(), Some(Resolution::Succeeded));
+
+    let at = ended.now();
     // An update's outcome triggers all its callbacks, so first resolve here those that the new run will deliver.
     for (index, (update_id, _)) in inherited {
         if updates.contains(&update_id) {
@@ -89,10 +92,11 @@ pub fn fail_not_reapplied(ended: &mut Transaction<'_>, new: &Execution) {
                 at,
                 failure: None,
                 next_time: at,
-                resolution,
+                resolution: Some(Resolution::Succeeded),
             }));
         }
     }
+
     for update_id in updates {
         let message = "Workflow Update failed because a reset of the Workflow did not reapply it.";
         let failure = Proto(server_failure(message, "UpdateNotReapplied"));

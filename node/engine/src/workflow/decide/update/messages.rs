@@ -13,7 +13,7 @@ use everlog_proto::api::{
         WorkflowExecutionUpdateAcceptedEventAttributes, WorkflowExecutionUpdateCompletedEventAttributes,
         history_event::Attributes,
     },
-    protocol::v1::Message,
+    protocol::v1::{Message, message::SequencingId},
     update::v1::{Acceptance, Outcome, Rejection, Request as UpdateRequest, Response, outcome},
 };
 use prost::Message as _;
@@ -85,6 +85,7 @@ impl<'a> Messages<'a> {
         if a.message_id.is_empty() {
             return Err(BadCommand::new(CAUSE, "MessageID is not set on ProtocolMessageCommand."));
         }
+
         let place = self.places.get_mut(a.message_id.as_str()).and_then(Vec::pop);
         let Some(message) = place.and_then(|place| self.left[place].take()) else {
             let text = format!("ProtocolMessageCommand referenced absent message ID {}", a.message_id);
@@ -103,7 +104,7 @@ impl<'a> Messages<'a> {
 
     fn execute(&mut self, tx: &mut Transaction<'_>, message: &Message) -> Result<(), BadCommand> {
         let Some(body) = &message.body else { return Err(BadCommand::of_call("nil message body")) };
-        let name = name_of(message).unwrap_or_default();
+        let name = name_of(message).expect("a message with a body has a type name");
         if body.encoded_len() > tx.ctx.limits.blob_bytes_max {
             return Err(BadCommand::too_large(CAUSE, format!("Message type {name} exceeds size limit.")));
         }
@@ -111,9 +112,11 @@ impl<'a> Messages<'a> {
         if protocol != PROTOCOL {
             return Err(BadCommand::new(CAUSE, format!("unsupported protocol type {protocol}")));
         }
+
         let bytes = body.value.as_slice();
         let parsed = Body::parse(message, bytes)
             .map_err(|error| BadCommand::new(CAUSE, format!("unable to unmarshal request: {error}")))?;
+
         let id = &message.protocol_instance_id;
         if self.state_of(tx, id).is_none() && !resurrect(tx, id, &parsed)? {
             return Err(BadCommand::new(
@@ -124,6 +127,7 @@ impl<'a> Messages<'a> {
                 ),
             ));
         }
+
         // A closed run accepts no more events; its updates are aborted.
         if !tx.execution.is_running() && !matches!(parsed, Body::Rejection(_)) {
             return Ok(());
@@ -149,11 +153,14 @@ impl<'a> Messages<'a> {
             let text = "invalid *update.Acceptance: accepted_request_sequencing_event_id is not set";
             return Err(BadCommand::new(CAUSE, text));
         }
-        let update = waiting(tx, id).map(|update| (update.request.clone(), update.attached.clone()));
-        let (request, attached) = update.unwrap_or_default();
+
+        let update = waiting(tx, id).expect("only a waiting update is accepted");
+        let request = update.request.clone();
+        let attached = update.attached.clone();
         let given = request.iter().flat_map(|request| &request.completion_callbacks);
         let links = given.flat_map(|callback| callback.links.clone()).collect();
         tx.leader_state.updates.retain(|update| update.id != id);
+
         let attributes = WorkflowExecutionUpdateAcceptedEventAttributes {
             protocol_instance_id: id.to_owned(),
             accepted_request_message_id: message_id(id),
@@ -162,7 +169,9 @@ impl<'a> Messages<'a> {
         };
         let attributes = Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(attributes);
         tx.full_event(tx.now(), attributes, None, links);
-        attached.into_iter().for_each(|options| callbacks::write(tx, options));
+        for options in attached {
+            callbacks::write(tx, options);
+        }
         Ok(())
     }
 
@@ -186,8 +195,9 @@ impl<'a> Messages<'a> {
         if response.outcome.is_none() {
             return invalid("outcome is not set");
         }
+
         let attributes = WorkflowExecutionUpdateCompletedEventAttributes {
-            accepted_event_id: tx.execution.updates.accepted.get(id).copied().unwrap_or_default(),
+            accepted_event_id: *tx.execution.updates.accepted.get(id).expect("the update is accepted"),
             meta: response.meta,
             outcome: response.outcome,
         };
@@ -300,8 +310,9 @@ fn resurrect(tx: &mut Transaction<'_>, id: &str, parsed: &Body) -> Result<bool, 
         Body::Rejection(rejection) => rejection.rejected_request.as_ref(),
         _ => None,
     };
-    // Callbacks from a worker are not validated, so drop them. A caller that retries attaches its own.
+
     let Some(request) = request else { return Ok(false) };
+    // Callbacks from a worker are not validated, so drop them. A caller that retries attaches its own.
     let request = UpdateRequest { completion_callbacks: Vec::new(), ..request.clone() };
     tx.leader_state.updates.push(WaitingUpdate {
         id: id.to_owned(),
@@ -316,11 +327,9 @@ fn resurrect(tx: &mut Transaction<'_>, id: &str, parsed: &Body) -> Result<bool, 
 
 fn reject(tx: &mut Transaction<'_>, id: &str, failure: Failure) {
     callbacks::rejected(tx, id, &failure);
-    wait::answer_with(
-        tx,
-        id,
-        &Ok(Outcome { value: Some(outcome::Value::Failure(failure)), ..Default::default() }),
-    );
+    let outcome = Outcome { value: Some(outcome::Value::Failure(failure)), ..Default::default() };
+    wait::answer_with(tx, id, &Ok(outcome));
+
     let update = waiting(tx, id).cloned();
     tx.leader_state.updates.retain(|update| update.id != id);
     if let Some(update) = update {
@@ -359,16 +368,19 @@ pub(super) fn message_id(update_id: &str) -> String {
 
 /// The protocol messages that deliver a task's updates to its worker.
 pub fn outgoing(tx: &Transaction<'_>, ids: &[String], started_event_id: i64) -> Vec<Message> {
-    use everlog_proto::api::protocol::v1::message::SequencingId;
-    let requests = ids.iter().filter_map(|id| Some((id, waiting(tx, id)?.request.as_ref()?)));
-    let message = |(id, request): (&String, &crate::base::shared::Shared<Proto<UpdateRequest>>)| Message {
-        id: message_id(id),
-        protocol_instance_id: id.clone(),
-        body: Some(prost_types::Any {
-            type_url: format!("type.googleapis.com/{PROTOCOL}.Request"),
-            value: request.encode_to_vec(),
-        }),
-        sequencing_id: Some(SequencingId::EventId(started_event_id - 1)),
-    };
-    requests.map(message).collect()
+    let mut messages = Vec::new();
+    for id in ids {
+        // A worker reads a reapplied update from its Admitted event.
+        let Some(request) = waiting(tx, id).and_then(|update| update.request.as_ref()) else { continue };
+        messages.push(Message {
+            id: message_id(id),
+            protocol_instance_id: id.clone(),
+            body: Some(prost_types::Any {
+                type_url: format!("type.googleapis.com/{PROTOCOL}.Request"),
+                value: request.encode_to_vec(),
+            }),
+            sequencing_id: Some(SequencingId::EventId(started_event_id - 1)),
+        });
+    }
+    messages
 }

@@ -69,6 +69,7 @@ fn answer(tx: &mut Transaction<'_>) {
     if tx.leader_state.update_waiters.is_empty() {
         return;
     }
+
     let mut left = Vec::new();
     for waiter in std::mem::take(&mut tx.leader_state.update_waiters) {
         match reached(tx, &waiter.update_id) {
@@ -89,6 +90,7 @@ fn abort(tx: &mut Transaction<'_>) {
         std::mem::take(&mut tx.leader_state.updates).into_iter().map(|update| (update.id, why.clone()));
     tx.leader_state.aborted.extend(aborted);
     tx.leader_state.aborted.truncate(ABORTED_REMEMBERED_MAX);
+
     for waiter in std::mem::take(&mut tx.leader_state.update_waiters) {
         reply_to(tx, waiter, Err(why.clone()));
     }

@@ -48,6 +48,7 @@ pub fn with_start<'a>(
     if let Some(reply) = current.as_ref().and_then(|current| completed(&current.execution, update)) {
         return Ok(WithStart::Done(reply));
     }
+
     let current = match current {
         Some(mut current) => {
             if uses_existing(&mut current, start, id) {
@@ -61,17 +62,20 @@ pub fn with_start<'a>(
         }
         None => None,
     };
+
     let mut decided =
         start::start(ctx, key, current, start).map_err(|reject| Reject::StartRejected(Box::new(reject)))?;
     let (Some(new), Reply::Started(started)) = (decided.new.take(), &decided.reply) else {
         let why = Reject::Unavailable("Workflow was not started: StartDeduped".into());
         return Err(Reject::StartRejected(Box::new(why)));
     };
+
     let mut tx = Transaction::new(ctx, new.execution, new.leader_state);
     tx.records = new.records;
     admit(&mut tx, body).map_err(of_update)?;
     wait::wait(&mut tx, call, id, stage_of(update), timeout_ms, Some(Box::new(started.clone())));
     finish_transaction(&mut tx);
+
     decided.new =
         Some(NewRun { execution: tx.execution, leader_state: tx.leader_state, records: tx.records });
     Ok(WithStart::New(Box::new(decided), tx.answers))

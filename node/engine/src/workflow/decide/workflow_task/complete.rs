@@ -55,6 +55,7 @@ pub fn complete(
     }
     command::check_sequence(&request.commands)?;
 
+    debug_assert!(pending(tx).is_some(), "a started task is pending");
     let first_scheduled = pending(tx).map(|task| task.original_scheduled_time).unwrap_or_default();
     let heartbeat =
         request.force_create_new_workflow_task && request.commands.is_empty() && request.messages.is_empty();
@@ -69,12 +70,10 @@ pub fn complete(
     }
 
     let before = tx.checkpoint();
-    let is_discardable = is_discardable(tx, request);
-    let executed = match is_discardable {
-        true => discard(tx, request),
-        false => execute(tx, request, namespaces),
-    };
+    let executed =
+        if is_discardable(tx, request) { discard(tx, request) } else { execute(tx, request, namespaces) };
     tx.group_markers.clear();
+
     match executed {
         Ok(ended) => Ok(Some(finish(tx, request, ended, heartbeat, first_scheduled))),
         Err(bad) => {
@@ -120,6 +119,7 @@ fn execute(
     speculative::write(tx, &request.identity);
     let Some(started) = super::write_started(tx) else { return Ok(Outcome::default()) };
     tx.buffering = true;
+
     let deployment = request.deployment_options.as_ref();
     let version = WorkerVersion::of_worker(deployment);
     #[allow(deprecated, reason = "older workers still send these fields and expect to read them back")]
@@ -137,11 +137,13 @@ fn execute(
         ..Default::default()
     };
     let completed_event_id = tx.event(Attributes::WorkflowTaskCompletedEventAttributes(completed));
+
     if tx.execution.versioning.revision != started.revision {
         tx.record(InternalRecord::RoutedBy(started.revision));
     }
     record_target(tx, &started);
     set_sticky(tx, request);
+
     let task = command::Task {
         completed_event_id,
         identity: &request.identity,
@@ -152,6 +154,7 @@ fn execute(
     };
     let mut messages = Messages::new(&request.messages, completed_event_id);
     let outcome = command::run(tx, &request.commands, &mut messages, task)?;
+
     if !request.force_create_new_workflow_task && tx.execution.is_running() {
         update::reject_unanswered(tx);
     }
@@ -180,6 +183,7 @@ fn discard(
     tx.leader_state.speculative = None;
     Messages::new(&request.messages, 0).rest(tx)?;
     update::reject_unanswered(tx);
+
     let is_empty = tx.is_empty();
     set_sticky(tx, request);
     tx.best_effort = is_empty;
@@ -189,7 +193,7 @@ fn discard(
 /// The build id of the worker that completes the task, or empty.
 fn build_of(request: &RespondWorkflowTaskCompletedRequest) -> &str {
     #[allow(deprecated, reason = "workers without deployments send only this")]
-    request.worker_version_stamp.as_ref().map_or("", |ctx| &ctx.build_id)
+    request.worker_version_stamp.as_ref().map_or("", |stamp| &stamp.build_id)
 }
 
 fn set_sticky(tx: &mut Transaction<'_>, request: &RespondWorkflowTaskCompletedRequest) {
@@ -214,18 +218,19 @@ fn finish(
 ) -> Reply {
     tx.buffering = false;
     query::task_completed(tx, &request.query_results);
+
+    let reset_history_event_id =
+        if outcome.is_discarded { tx.execution.tasks.last_completed_started_event_id } else { 0 };
     let mut reply = CompletedReply {
         response: RespondWorkflowTaskCompletedResponse {
             activity_tasks: outcome.eager_activities,
-            reset_history_event_id: match outcome.is_discarded {
-                true => tx.execution.tasks.last_completed_started_event_id,
-                false => 0,
-            },
+            reset_history_event_id,
             ..Default::default()
         },
         is_discarded: outcome.is_discarded,
         workflow_task: None,
     };
+
     if tx.execution.is_running() {
         // Events that only attach callbacks to an accepted update need no new task.
         let is_options = |attributes: &Option<Attributes>| {
@@ -234,8 +239,10 @@ fn finish(
         if tx.unseen == 0 && tx.execution.tasks.buffered.iter().all(|event| is_options(&event.attributes)) {
             tx.flush_buffer();
         }
+
         // Before the next task, which may start at once.
         history_limit::pause_if_exceeded(tx);
+
         let needs_task = request.force_create_new_workflow_task
             || !tx.execution.tasks.buffered.is_empty()
             || outcome.canceled_unstarted_activity;
@@ -246,19 +253,23 @@ fn finish(
             }
         } else if tx.leader_state.updates.iter().any(|update| !update.sent) {
             // Only updates are waiting. The task can be speculative only if the worker starts it inline.
-            match request.return_new_workflow_task {
-                true => super::schedule_for_updates(tx),
-                false => super::schedule(tx),
+            if request.return_new_workflow_task {
+                super::schedule_for_updates(tx);
+            } else {
+                super::schedule(tx);
             }
         }
+
         if request.return_new_workflow_task && pending(tx).is_some() {
             let after_heartbeat = request.force_create_new_workflow_task;
             let version = WorkerVersion::of_worker(request.deployment_options.as_ref());
-            let (identity, build_id) = (&request.identity, build_of(request));
-            let task = super::start_inline(tx, identity, build_id, version.as_ref(), after_heartbeat);
+            let build_id = build_of(request);
+            let task =
+                super::start_inline(tx, &request.identity, build_id, version.as_ref(), after_heartbeat);
             reply.workflow_task = Some(task);
         }
     }
+
     query::unblock(tx);
     Reply::Completed(Box::new(reply))
 }
@@ -276,6 +287,7 @@ fn reject(
         // Write nothing: the task will time out, which slows down a broken worker.
         return Err(Reject::InvalidArgument(text));
     }
+
     let failure = Failure {
         message: text.clone(),
         failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default())),
@@ -289,6 +301,7 @@ fn reject(
         binary_checksum: request.binary_checksum.clone(),
         ..Default::default()
     };
+
     update::fail_sent(tx);
     super::end_attempt(tx, TaskEnd::Failed { cause: bad.cause }, Some(failed));
     if bad.terminates {

@@ -42,10 +42,12 @@ pub fn fail(
         return Err(Reject::already_completed());
     }
     check_token(tx, token)?;
+
     if request.cause() == WorkflowTaskFailedCause::GrpcMessageTooLarge {
         terminate::end(tx, "GrpcMessageTooLarge", None, SERVER_IDENTITY, Vec::new());
         return Ok(Some(Reply::Done));
     }
+
     let failed = WorkflowTaskFailedEventAttributes {
         cause: request.cause,
         failure: request.failure.clone(),
@@ -91,6 +93,7 @@ pub fn fail_started(
     if tx.leader_state.started.is_none() {
         return;
     }
+
     let failed = WorkflowTaskFailedEventAttributes {
         cause: cause as i32,
         failure,
@@ -109,6 +112,7 @@ pub fn end_attempt(
     speculative::write(tx, failed.as_ref().map_or("", |failed| &failed.identity));
     let Some(task) = tx.execution.tasks.pending.clone() else { return };
     query::release(tx);
+
     let started = tx.leader_state.started.clone();
     let error = error_text(failed.as_ref().and_then(|failed| failed.failure.as_ref()));
     if task.written {
@@ -121,7 +125,7 @@ pub fn end_attempt(
                 Attributes::WorkflowTaskFailedEventAttributes(WorkflowTaskFailedEventAttributes {
                     scheduled_event_id: task.scheduled_event_id,
                     started_event_id,
-                    ..failed.unwrap_or_default()
+                    ..failed.expect("a failure comes with its attributes")
                 })
             }
             TaskEnd::TimedOut(kind) => {
@@ -137,6 +141,7 @@ pub fn end_attempt(
         tx.leader_state.started = None;
         tx.record(InternalRecord::TaskEnded);
     }
+
     let on_normal_queue = started.is_some_and(|started| !started.sticky);
     if on_normal_queue || tx.execution.tasks.sticky.is_none() {
         count_problem(tx, &end, error, task.written);
@@ -164,6 +169,7 @@ fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, error: String, is_writ
         TaskEnd::Failed { cause } => of("WorkflowTaskFailed", &cause_name(*cause)),
         TaskEnd::TimedOut(_) => of("WorkflowTaskTimedOut", "StartToClose"),
     };
+
     let count = before.count + 1;
     let are_reported = (1..=count).contains(&tx.ctx.limits.task_problems_before_report);
     let is_error =
@@ -175,7 +181,9 @@ fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, error: String, is_writ
         TaskEnd::TimedOut(_) if before.is_persistent => before.error.clone(),
         TaskEnd::TimedOut(_) => "the worker did not respond within the workflow task timeout".to_owned(),
     };
-    let (since, is_persistent) = if count == 1 { (tx.now(), is_error) } else { (before.since, true) };
+
+    let since = if count == 1 { tx.now() } else { before.since };
+    let is_persistent = count > 1 || is_error;
     tx.record(InternalRecord::TaskProblems(Problems {
         count,
         keywords,
@@ -192,15 +200,14 @@ pub fn fail_waiting(tx: &mut Transaction<'_>) {
     if tx.leader_state.started.is_some() {
         return;
     }
+
     let was_speculative = tx.leader_state.speculative.is_some();
     speculative::write(tx, "");
     let Some(task) = tx.execution.tasks.pending.clone() else { return };
     if task.written {
         let scheduled_event_id = task.scheduled_event_id;
-        let started_event_id = match was_speculative {
-            true => super::write_synthetic_started(tx, scheduled_event_id, 0),
-            false => 0,
-        };
+        let started_event_id =
+            if was_speculative { super::write_synthetic_started(tx, scheduled_event_id, 0) } else { 0 };
         let failed = WorkflowTaskFailedEventAttributes {
             scheduled_event_id,
             started_event_id,
@@ -212,6 +219,7 @@ pub fn fail_waiting(tx: &mut Transaction<'_>) {
     } else {
         tx.record(InternalRecord::TaskEnded);
     }
+
     if tx.execution.tasks.sticky.is_some() {
         tx.record(InternalRecord::Sticky(None));
     }
@@ -250,6 +258,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         end_attempt(tx, TaskEnd::TimedOut(TimeoutType::StartToClose), None);
         return true;
     }
+
     let waited_too_long = match (&tx.execution.tasks.pending, &tx.leader_state.speculative) {
         (Some(task), _) => task.sticky_timeout.is_some_and(|timeout| task.scheduled_time + timeout <= now),
         (None, Some(task)) => start_deadline(task) <= now,
@@ -258,6 +267,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
     if !waited_too_long {
         return false;
     }
+
     end_attempt(tx, TaskEnd::TimedOut(TimeoutType::ScheduleToStart), None);
     true
 }

@@ -47,6 +47,7 @@ pub fn schedule_for_updates(tx: &mut Transaction<'_>) {
     if tx.execution.tasks.next_attempt > 1 {
         return super::schedule(tx);
     }
+
     let execution = &tx.execution;
     let sticky = execution.tasks.sticky.as_ref();
     tx.leader_state.speculative = Some(WorkflowTask {
@@ -114,6 +115,7 @@ pub(super) fn is_discardable(tx: &Transaction<'_>, request: &RespondWorkflowTask
     {
         return false;
     }
+
     let can_roll_back = request
         .capabilities
         .as_ref()

@@ -27,22 +27,27 @@ use crate::{
 const INLINE_REQUEST_ID: &str = "request-from-RespondWorkflowTaskCompleted";
 
 pub fn start_task(tx: &mut Transaction<'_>, request: &StartWorkflowTask) -> Decided {
-    let task = pending(tx).filter(|_| tx.execution.is_running());
-    let Some(task) = task else { return Ok(Some(Reply::TaskGone)) };
+    if !tx.execution.is_running() {
+        return Ok(Some(Reply::TaskGone));
+    }
+    let Some(task) = pending(tx) else { return Ok(Some(Reply::TaskGone)) };
     if task.scheduled_event_id != request.scheduled_event_id || task.attempt != request.attempt {
         return Ok(Some(Reply::TaskGone));
     }
+
     let sticky = task.sticky_timeout.is_some() && task.queue == request.queue;
     let has_no_updates = tx.leader_state.speculative.is_some() && tx.leader_state.updates.is_empty();
     if has_no_updates && tx.leader_state.started.is_none() {
         tx.leader_state.speculative = None;
         return Ok(Some(Reply::TaskGone));
     }
+
     if let Some(started) = &tx.leader_state.started {
         // The task queue retries because the reply was lost.
         let same = started.request_id == request.request_id && !request.request_id.is_empty();
-        return Ok(Some(if same { Reply::WorkflowTask(reply(tx)) } else { Reply::TaskGone }));
+        return Ok(Some(if same { Reply::WorkflowTask(started_reply(tx)) } else { Reply::TaskGone }));
     }
+
     if !tx.execution.can_dispatch() {
         return Ok(Some(Reply::TaskGone));
     }
@@ -54,16 +59,17 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartWorkflowTask) -> Deci
         // The task was offered before the run was pinned to its current version.
         return Ok(Some(Reply::TaskGone));
     }
+
     tx.flush_buffer();
     // New events since the failed attempt turn the transient task into a normal first attempt.
-    let stale = |tx: &Transaction<'_>| {
-        let task = tx.execution.tasks.pending.as_ref();
-        task.is_some_and(|task| !task.written && task.scheduled_event_id != tx.execution.next_event_id)
-    };
-    if stale(tx) {
+    if let Some(task) = &tx.execution.tasks.pending
+        && !task.written
+        && task.scheduled_event_id != tx.execution.next_event_id
+    {
         tx.record(InternalRecord::NextAttempt(1));
         super::write_scheduled(tx, 1);
     }
+
     let worker = Worker {
         identity: &request.identity,
         request_id: &request.request_id,
@@ -72,7 +78,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartWorkflowTask) -> Deci
         routing: Some(&request.routing),
     };
     record_started(tx, worker, sticky, false);
-    Ok(Some(Reply::WorkflowTask(reply(tx))))
+    Ok(Some(Reply::WorkflowTask(started_reply(tx))))
 }
 
 /// Starts the just-scheduled task for the worker that completed or heartbeated the previous one.
@@ -85,27 +91,18 @@ pub fn start_inline(
 ) -> Box<WorkflowTaskReply> {
     let worker = Worker { identity, request_id: INLINE_REQUEST_ID, build_id, version, routing: None };
     record_started(tx, worker, true, after_heartbeat);
-    reply(tx)
+    started_reply(tx)
 }
 
 /// Starts the first task for the client that requested an eager workflow start.
 pub fn start_eagerly(tx: &mut Transaction<'_>, identity: &str, request_id: &str) -> Box<WorkflowTaskReply> {
-    record_started(
-        tx,
-        Worker { identity, request_id, build_id: "", version: None, routing: None },
-        false,
-        false,
-    );
+    let worker = Worker { identity, request_id, build_id: "", version: None, routing: None };
+    record_started(tx, worker, false, false);
     if let Some(started) = &mut tx.leader_state.started {
         // Nothing of this run is persisted yet.
         started.history_bytes = 0;
     }
-    reply(tx)
-}
-
-/// The poll response for the started task.
-pub fn started_reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
-    reply(tx)
+    started_reply(tx)
 }
 
 struct Worker<'a> {
@@ -119,9 +116,11 @@ struct Worker<'a> {
 
 /// Records the task as started, with the values sent to the worker.
 fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, after_heartbeat: bool) {
+    debug_assert!(pending(tx).is_some(), "only a pending task starts");
     let Some(&WorkflowTask { scheduled_event_id, attempt, written, .. }) = pending(tx) else { return };
     let limits = tx.ctx.limits;
     let versioning = tx.execution.versioning.clone();
+
     let mut reasons = Vec::new();
     let started_event_id = tx.execution.next_event_id + i64::from(!written);
     if tx.execution.history_bytes >= limits.suggest_continue_as_new_bytes {
@@ -133,8 +132,15 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
     if update::are_too_many(tx) {
         reasons.push(SuggestContinueAsNewReason::TooManyUpdates as i32);
     }
-    let target = (worker.routing.filter(|_| versioning.manual_override.is_none() && versioning.is_pinned()))
-        .map(|routing| Target { version: routing.target.clone(), revision: routing.revision });
+
+    let is_pinned_by_behavior = versioning.manual_override.is_none() && versioning.is_pinned();
+    let target = match worker.routing {
+        Some(routing) if is_pinned_by_behavior => {
+            Some(Target { version: routing.target.clone(), revision: routing.revision })
+        }
+        _ => None,
+    };
+
     tx.leader_state.started = Some(StartedTask {
         scheduled_event_id: if written { scheduled_event_id } else { tx.execution.next_event_id },
         started_event_id,
@@ -163,11 +169,12 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
 }
 
 /// Builds the poll response for the started task. A sticky worker gets only the new events.
-fn reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
+pub fn started_reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
     let execution = &tx.execution;
     let unstarted = StartedTask::default();
     let started = tx.leader_state.started.as_ref().unwrap_or(&unstarted);
     let scheduled_time = pending(tx).map(|task| task.scheduled_time).unwrap_or_default();
+
     let key = execution.key().clone();
     let token = TaskToken {
         run: key.clone(),
@@ -178,6 +185,7 @@ fn reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
             nonce: started.nonce,
         },
     };
+
     let from = if started.sticky { execution.tasks.last_completed_started_event_id + 1 } else { 1 };
     let response = PollWorkflowTaskQueueResponse {
         task_token: token.encode(),
@@ -200,6 +208,7 @@ fn reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
         messages: update::outgoing(tx, &started.updates, started.started_event_id),
         ..Default::default()
     };
+
     let history = HistorySpan { run: key, from, to: execution.history_length(), suffix: unwritten(tx) };
     Box::new(WorkflowTaskReply { response, history })
 }
@@ -216,10 +225,14 @@ pub fn unwritten_events(
     speculative: Option<&WorkflowTask>,
     started: Option<&StartedTask>,
 ) -> Vec<HistoryEvent> {
-    let pending = execution.tasks.pending.as_ref().or(speculative);
-    let Some(task) = pending.filter(|_| execution.is_running()) else { return Vec::new() };
+    if !execution.is_running() {
+        return Vec::new();
+    }
+    let Some(task) = execution.tasks.pending.as_ref().or(speculative) else { return Vec::new() };
+
     let scheduled_event_id = if task.written { task.scheduled_event_id } else { execution.next_event_id };
     let timeout = started.map_or(task.start_to_close_timeout, |started| started.deadline.since(started.time));
+
     // An event takes two kilobytes, and a growing vector would begin with four.
     let mut events = Vec::with_capacity(usize::from(!task.written) + usize::from(started.is_some()));
     if !task.written {
@@ -234,6 +247,7 @@ pub fn unwritten_events(
             ..Default::default()
         });
     }
+
     let Some(started) = started else { return events };
     events.push(HistoryEvent {
         event_id: started.started_event_id,
