@@ -125,6 +125,17 @@ fn imported_run_continues_as_it_would_at_its_source() {
 }
 
 #[test]
+fn activity_that_is_listed_again_with_an_earlier_attempt_is_rejected() {
+    let (id, mut run) = export(&scenario("start w; take w; finish w activity=a; take-activity w")).remove(0);
+    let started = run.activities[0].clone();
+    run.activities[0].attempt = 2;
+    run.activities.push(started);
+
+    let result = import(&mut scenario(""), (id, run));
+    assert!(matches!(result, Err(Reject::InvalidArgument(why)) if why.contains("listed again")));
+}
+
+#[test]
 fn failed_workflow_task_is_scheduled_again() {
     let mut target = scenario("");
     import(&mut target, export(&scenario("start w; take w; fail-task w")).remove(0)).unwrap();
