@@ -11,17 +11,21 @@ pub mod decide;
 pub use everlog_state::workflow::draft;
 pub use everlog_state::workflow::execution;
 pub use everlog_state::workflow::history_rows;
+pub mod failures;
 pub mod leader_state;
 pub mod message;
 pub mod nexus;
 pub mod pending;
+pub mod read;
 pub use everlog_state::workflow::record;
 pub mod replay;
 pub mod reply;
 pub mod request;
 pub use everlog_state::workflow::run_rows;
+mod started_task;
 pub mod transaction;
 pub mod versioning;
 pub use everlog_state::workflow::worker_command;
-pub mod failures;
-pub mod read;
+
+/// The identity in events that the server itself causes.
+const SERVER_IDENTITY: &str = "history-service";

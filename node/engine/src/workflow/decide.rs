@@ -2,6 +2,9 @@
 //!
 //! A handler gets a [`Transaction`] on the run, and either rejects the request before adding anything or adds events
 //! and records. Nothing here blocks, reads a clock or does I/O.
+//!
+//! The modules form layers. [`workflow_task`] schedules the tasks that most features need, so it is below them.
+//! [`command`] and [`task_response`] call the features, so they are above.
 
 pub mod activity;
 pub mod attributes;
@@ -24,10 +27,13 @@ pub mod reset;
 pub mod retry;
 pub mod signal;
 pub mod start;
+pub mod task_response;
 pub mod terminate;
 pub mod time_skipping;
 pub mod timer;
 pub mod update;
+mod update_delivery;
+mod validate;
 pub mod wake;
 pub mod workflow_task;
 
@@ -42,12 +48,14 @@ use crate::{
         reject::Reject,
         token::TokenTask,
     },
+    deployment::WorkerVersion,
     workflow::{
+        SERVER_IDENTITY,
         execution::Execution,
         leader_state::LeaderState,
         record::{InternalRecord, Record},
         reply::Reply,
-        request::Request,
+        request::{Namespaces, Request},
         transaction::Transaction,
     },
 };
@@ -55,6 +63,20 @@ use everlog_state::activity::ActivityRecord;
 
 /// The result of a handler: the reply, or `None` if the caller waits for a later one (a query, an update).
 pub type Decided = Result<Option<Reply>, Reject>;
+
+/// The completed workflow task that the commands came with.
+#[derive(Clone, Copy, Debug)]
+pub struct CompletedTask<'a> {
+    pub completed_event_id: i64,
+    pub identity: &'a str,
+    /// The worker's build id, or empty.
+    pub build_id: &'a str,
+    /// The worker's queue for worker commands, or empty.
+    pub control_queue: &'a str,
+    /// The worker's deployment version.
+    pub version: Option<&'a WorkerVersion>,
+    pub namespaces: &'a Namespaces,
+}
 
 /// An invalid command. The workflow task fails with `cause`, and the worker receives `message`.
 #[derive(Clone, Debug, PartialEq)]
@@ -100,10 +122,10 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
 
         Request::StartWorkflowTask(request) => workflow_task::start_task(tx, request),
         Request::CompleteWorkflowTask { token, request, namespaces } => {
-            workflow_task::complete(tx, token, request, namespaces)
+            task_response::complete(tx, token, request, namespaces)
         }
-        Request::CompletionTooLarge { token, request } => workflow_task::too_large(tx, token, request),
-        Request::FailWorkflowTask { token, request } => workflow_task::fail(tx, token, request),
+        Request::CompletionTooLarge { token, request } => task_response::too_large(tx, token, request),
+        Request::FailWorkflowTask { token, request } => task_response::fail(tx, token, request),
         Request::ReturnTask(token) => {
             match token.task {
                 TokenTask::Activity { .. } => activity::undo_start(tx, token),
@@ -194,7 +216,7 @@ fn cause_name(cause: WorkflowTaskFailedCause) -> String {
 /// of a closed run (no workflow task will carry them), and skips time.
 pub fn finish_transaction(tx: &mut Transaction<'_>) {
     enforce_limits(tx);
-    history_limit::pause_if_exceeded(tx);
+    pause::at_history_limit(tx);
     update::finish_transaction(tx);
     if !tx.execution.is_running() {
         query::unblock(tx);
@@ -213,7 +235,7 @@ fn enforce_limits(tx: &mut Transaction<'_>) {
         || execution.buffered_bytes() > limits.buffered_bytes_max;
     if overflows && tx.leader_state.started.is_some() {
         let cause = WorkflowTaskFailedCause::ForceCloseCommand;
-        workflow_task::fail_started(tx, cause, None, terminate::SERVER_IDENTITY);
+        workflow_task::fail_started(tx, cause, None, SERVER_IDENTITY);
         tx.flush_buffer();
         workflow_task::schedule_if_needed(tx);
     }
@@ -278,7 +300,7 @@ pub fn exceeded_limit(tx: &Transaction<'_>, before: &Before) -> Option<&'static 
 
 /// Terminates a run that exceeds a limit.
 pub fn terminate_over_limit(tx: &mut Transaction<'_>, reason: &str) -> Reply {
-    terminate::end(tx, reason, None, terminate::SERVER_IDENTITY, Vec::new());
+    terminate::end(tx, reason, None, SERVER_IDENTITY, Vec::new());
     finish_transaction(tx);
     Reply::Rejected(Reject::InvalidArgument(reason.to_owned()))
 }

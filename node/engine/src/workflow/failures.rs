@@ -1,6 +1,6 @@
-//! The failures that are worth reporting, and their texts.
+//! Failures: which are worth reporting, their texts, and those with which the server ends an update.
 
-use everlog_proto::api::failure::v1::{Failure, failure::FailureInfo};
+use everlog_proto::api::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
 
 use crate::base::text::truncated;
 use everlog_proto::api::enums::v1::ApplicationErrorCategory;
@@ -49,4 +49,24 @@ pub fn is_benign(failure: &Failure) -> bool {
 pub fn is_persistent(failure: Option<&Failure>, attempt: i32, backoff: Duration) -> bool {
     failure.is_some_and(|failure| !is_benign(failure))
         && (attempt > FAILURES_BEFORE_REPORT || backoff >= BACKOFF_BEFORE_REPORT)
+}
+
+/// The failure of an accepted update whose run closed before completing it.
+pub(super) fn abandoned_update() -> Failure {
+    let message = "Workflow Update failed because the Workflow completed before the Update completed.";
+    update_failure(message, "AcceptedUpdateCompletedWorkflow")
+}
+
+/// A non-retryable failure with which the server ends an update.
+pub(super) fn update_failure(message: &str, kind: &str) -> Failure {
+    Failure {
+        message: message.to_owned(),
+        source: "Server".into(),
+        failure_info: Some(FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
+            r#type: kind.to_owned(),
+            non_retryable: true,
+            ..Default::default()
+        })),
+        ..Failure::default()
+    }
 }

@@ -3,7 +3,7 @@
 //! It includes the started workflow task, waiting queries and admitted updates. After a leader change, the task is
 //! offered again and the old task token is rejected; the callers of queries retry.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_proto::api::{
     enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage,
@@ -11,23 +11,18 @@ use everlog_proto::api::{
     query::v1::WorkflowQuery, update::v1::Request as UpdateRequest,
 };
 
+pub use super::started_task::StartedTask;
 use crate::{
-    base::{
-        codec::Proto,
-        heap,
-        mutant::{self, Mutant},
-        reject::Reject,
-        shared::Shared,
-        time::Time,
-        token::{TaskToken, TokenTask},
-    },
-    deployment::{WorkerVersion, directory::Target},
+    base::{codec::Proto, heap, reject::Reject, shared::Shared, time::Time},
     workflow::{
         execution::{AdmittedUpdate, Updates, WorkflowTask},
         replay::Replay,
         reply::Started,
     },
 };
+
+/// The delay after which an admitted update is persisted.
+const PERSIST_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, Default)]
 pub struct LeaderState {
@@ -46,39 +41,6 @@ pub struct LeaderState {
     pub update_waiters: Vec<UpdateWaiter>,
     /// Updates that were not accepted when the run closed, each with its error.
     pub aborted: Vec<(String, Reject)>,
-}
-
-/// A started workflow task. Its Started event is written together with the event that ends the task.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct StartedTask {
-    pub scheduled_event_id: i64,
-    pub started_event_id: i64,
-    pub attempt: i32,
-    pub time: Time,
-    pub identity: String,
-    pub request_id: String,
-    pub build_id: String,
-    /// The worker's deployment version. `revision` is that of the routing that selected it.
-    pub version: Option<WorkerVersion>,
-    pub revision: i64,
-    /// For a run that its own behavior pins, the version to which the task queue routes unpinned tasks.
-    pub target: Option<Target>,
-    /// The worker was told that `target` is another version than the pinned one.
-    pub target_changed: bool,
-    /// Values sent to the worker, which the Started event must repeat exactly.
-    pub history_bytes: i64,
-    pub suggest_continue_as_new: bool,
-    pub suggest_reasons: Vec<i32>,
-    /// Distinguishes this start from all others, including those by other leaders.
-    pub nonce: u64,
-    /// The start-to-close deadline.
-    pub deadline: Time,
-    /// The task came through the sticky queue, so the worker was sent only the newer events.
-    pub sticky: bool,
-    /// The ids of the attached queries.
-    pub queries: Vec<u64>,
-    /// The ids of the attached updates.
-    pub updates: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -134,19 +96,6 @@ pub struct UpdateWaiter {
     pub started: Option<Box<Started>>,
 }
 
-impl StartedTask {
-    /// Whether the token was issued for this start of the task.
-    pub fn has_token(&self, token: &TaskToken) -> bool {
-        let TokenTask::Workflow { scheduled_event_id, started_event_id, attempt, nonce } = token.task else {
-            return false;
-        };
-        self.scheduled_event_id == scheduled_event_id
-            && self.started_event_id == started_event_id
-            && self.attempt == attempt
-            && (self.nonce == nonce || mutant::is(Mutant::StaleTaskTokenAccepted))
-    }
-}
-
 impl WaitingUpdate {
     pub fn from_persisted(id: &str, update: &AdmittedUpdate) -> WaitingUpdate {
         WaitingUpdate {
@@ -157,6 +106,11 @@ impl WaitingUpdate {
             sent: false,
             attached: Vec::new(),
         }
+    }
+
+    /// The time at which an update is persisted, unless it is accepted before.
+    pub fn persist_at(&self) -> Time {
+        self.admitted + PERSIST_AFTER
     }
 }
 

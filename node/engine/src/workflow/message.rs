@@ -29,7 +29,7 @@ use crate::{
     },
     semaphore::{Ticket, TicketMessage},
     workflow::{
-        decide::terminate::SERVER_IDENTITY,
+        SERVER_IDENTITY,
         execution::{Child, Execution},
         nexus::{
             self,

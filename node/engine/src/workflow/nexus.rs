@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{
         codec::Proto,
+        context::DecisionContext,
         time::{Time, set_duration},
     },
     workflow::{execution::Execution, nexus::callback::OperationRef},
@@ -31,6 +32,14 @@ pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// No call is made with less time left: `component.nexusoperations.limit.request.timeout.min`.
 pub const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
+/// The backoff after the first failed call. It doubles with each further failure.
+const BACKOFF_FIRST: Duration = Duration::from_secs(1);
+/// `component.nexusoperations.retryPolicy.maxInterval`
+const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
+/// Enough doublings to reach [`BACKOFF_MAX`].
+const DOUBLINGS_MAX: u32 = 16;
+/// Maximum jitter of a backoff, so that calls that failed together are not retried together.
+const JITTER_PERCENT: u64 = 20;
 
 /// A call to a handler.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -161,4 +170,13 @@ impl Call {
 fn closes_at(operation: &NexusOperation) -> Option<Time> {
     let close = set_duration(operation.scheduled.schedule_to_close_timeout.as_ref())?;
     Some(operation.scheduled_time + close)
+}
+
+/// The retry time of a call that failed after `made` earlier attempts: exponential backoff with jitter.
+pub fn next_time(ctx: &DecisionContext<'_>, made: i32) -> Time {
+    debug_assert!(made >= 0, "attempts are counted from zero");
+    let doublings = made.unsigned_abs().min(DOUBLINGS_MAX);
+    let backoff = BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX);
+    let jitter = ctx.rng() % (JITTER_PERCENT + 1);
+    ctx.now + backoff.mul_f64((100 - jitter) as f64 / 100.0)
 }

@@ -4,7 +4,7 @@
 //! The rows of tasks, pending work and wake-ups are only indexes. Executing a task twice is harmless, because every
 //! effect is keyed by run, event id and attempt.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use crate::{
     base::{
@@ -13,9 +13,8 @@ use crate::{
     },
     task::Offer,
     workflow::{
-        decide::{update, workflow_task},
-        execution::{Activity, Execution, Externals},
-        leader_state::{LeaderState, QueryState},
+        execution::{Activity, Execution, Externals, WorkflowTask},
+        leader_state::{LeaderState, QueryState, WaitingUpdate},
         message::MessageKey,
         nexus::callback,
     },
@@ -25,6 +24,9 @@ pub use everlog_state::workflow::pending::{
     LeaderView, changed_activities, has_work, is_finished, messages, offer, stored_activity_task,
     stored_tasks, stored_workflow_task, wake_at, workflow_offer,
 };
+
+/// The time for which a speculative task waits on a normal queue. It is then written, so that users can see it.
+const SCHEDULE_TO_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The waiting workflow task if it has no row, because it is sticky or speculative. Both time out within seconds.
 pub fn unstored_workflow_task(execution: &Execution, leader_state: &LeaderState) -> Option<Offer> {
@@ -140,10 +142,15 @@ fn updates_wake_at(execution: &Execution, leader_state: &LeaderState, now: Time)
     let due = [
         lacks_task_for_updates(execution, leader_state).then_some(now),
         leader_state.update_waiters.iter().map(|waiter| waiter.deadline).min(),
-        unpersisted.map(update::persist_at).min(),
-        unstarted.map(workflow_task::start_deadline),
+        unpersisted.map(WaitingUpdate::persist_at).min(),
+        unstarted.map(speculative_deadline),
     ];
     due.into_iter().flatten().min()
+}
+
+/// The schedule-to-start deadline of a speculative task.
+pub fn speculative_deadline(task: &WorkflowTask) -> Time {
+    task.scheduled_time + task.sticky_timeout.unwrap_or(SCHEDULE_TO_START_TIMEOUT)
 }
 
 /// Whether admitted updates are waiting and no workflow task is pending to deliver them.

@@ -22,8 +22,8 @@ use crate::{
     schedule::request::ScheduleReply,
     workflow::{
         execution::{Execution, WorkflowTask},
-        leader_state::StartedTask,
         message::{self, Message},
+        started_task::StartedTask,
     },
 };
 use everlog_state::standalone::Standalone;

@@ -11,7 +11,7 @@ use everlog_proto::api::{
         WorkflowTaskFailedCause,
     },
     query::v1::WorkflowQuery,
-    workflow::v1::{VersioningOverride, post_reset_operation::Variant},
+    workflow::v1::{PendingActivityInfo, VersioningOverride, post_reset_operation::Variant},
     workflowservice::v1::{
         PauseActivityRequest, PauseWorkflowExecutionRequest, RequestCancelWorkflowExecutionRequest,
         ResetActivityRequest, ResetWorkflowExecutionRequest, RespondActivityTaskCanceledRequest,
@@ -25,12 +25,14 @@ use everlog_proto::api::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{execution::Execution, record::EncodedEvent};
+use super::{
+    execution::Execution,
+    record::{EncodedEvent, Event},
+};
 use crate::{
     base::{codec::Proto, dedup::CommandId, key::RunKey, shared::Shared, time::Time, token::TaskToken},
     deployment::WorkerVersion,
     workflow::{
-        decide::import::Import,
         message::{Body, Message, MessageKey, Outcome},
         replay::Replay,
     },
@@ -204,6 +206,17 @@ pub enum Request {
         /// If the request names no run: the one that was current before its first attempt.
         since_run_id: String,
     },
+}
+
+/// A run as another server has exported it.
+#[derive(Clone, Debug)]
+pub struct Import {
+    pub run_id: String,
+    pub events: Vec<Event>,
+    /// The attempts of pending activities, which the history does not include.
+    pub activities: Vec<PendingActivityInfo>,
+    /// The search attributes registered in the namespace.
+    pub attributes: BTreeSet<String>,
 }
 
 /// The part of a reset's new run that has been decided so far.

@@ -6,25 +6,25 @@
 
 use everlog_proto::api::{
     common::v1::{Link, Principal},
-    enums::v1::EventType,
-    history::v1::{HistoryEvent, history_event::Attributes},
+    enums::v1::{EventType, TaskQueueKind},
+    history::v1::{HistoryEvent, WorkflowTaskScheduledEventAttributes, history_event::Attributes},
     sdk::v1::UserMetadata,
+    taskqueue::v1::TaskQueue,
 };
 
 use crate::{
     base::{
         codec::Proto,
         context::DecisionContext,
-        event::{is_completion, started_of, type_of, waits_for_task, wire_started_id},
+        event::{is_close, is_completion, started_of, type_of, waits_for_task, wire_started_id},
         mutant::{self, Mutant},
         reject::Reject,
         shared::Shared,
-        time::Time,
+        time::{Time, proto_duration},
     },
     workflow::{
         apply::apply,
-        decide::workflow_task,
-        execution::Execution,
+        execution::{Execution, WorkflowTask},
         leader_state::LeaderState,
         record::{EncodedEvent, Event, InternalRecord, Record},
         reply::Reply,
@@ -122,7 +122,7 @@ impl<'a> Transaction<'a> {
         // The flag applies to this event, not to those that `before_event` inserts.
         let worker_may_ignore = std::mem::take(&mut self.worker_may_ignore);
         if self.leader_state.speculative.is_some() {
-            workflow_task::before_event(self, kind);
+            self.before_event(kind);
         }
         debug_assert_ne!(kind, EventType::Unspecified, "every event that is written has a type");
 
@@ -224,6 +224,34 @@ impl<'a> Transaction<'a> {
         self.records.is_empty() && self.successor.is_none()
     }
 
+    /// The scheduled or started workflow task, which may be transient or speculative.
+    pub fn workflow_task(&self) -> Option<&WorkflowTask> {
+        self.execution.tasks.pending.as_ref().or(self.leader_state.speculative.as_ref())
+    }
+
+    /// Converts the speculative task to a normal one before an event is added. If the event closes the run and the
+    /// task is not started, it is dropped instead.
+    fn before_event(&mut self, kind: EventType) {
+        if kind == EventType::WorkflowTaskScheduled {
+            return;
+        }
+        if is_close(kind) && self.leader_state.started.is_none() {
+            self.leader_state.speculative = None;
+        }
+        self.write_speculative("");
+    }
+
+    /// Writes the Scheduled event of the speculative task. If the task is started, `identity` replaces the identity in
+    /// its Started event.
+    pub(super) fn write_speculative(&mut self, identity: &str) {
+        let Some(task) = self.leader_state.speculative.take() else { return };
+        if let Some(started) = &mut self.leader_state.started {
+            started.identity = identity.to_owned();
+        }
+        let attributes = speculative_scheduled(&self.execution, &task);
+        self.event_at(task.scheduled_time, attributes);
+    }
+
     /// The principal to record in an event. Events that the server or another caller caused have none, even if they are
     /// written with this request.
     fn principal_of(&self, kind: EventType) -> Option<Principal> {
@@ -252,4 +280,20 @@ impl<'a> Transaction<'a> {
         apply(&mut self.execution, &record);
         self.records.push(record);
     }
+}
+
+/// The Scheduled event of a speculative task, as it is or will be written.
+pub(super) fn speculative_scheduled(execution: &Execution, task: &WorkflowTask) -> Attributes {
+    let normal_name = execution.task_queue().to_owned();
+    let task_queue = match task.sticky_timeout {
+        Some(_) => TaskQueue { name: task.queue.clone(), kind: TaskQueueKind::Sticky as i32, normal_name },
+        None => {
+            TaskQueue { name: normal_name, kind: TaskQueueKind::Normal as i32, normal_name: String::new() }
+        }
+    };
+    Attributes::WorkflowTaskScheduledEventAttributes(WorkflowTaskScheduledEventAttributes {
+        task_queue: Some(task_queue),
+        start_to_close_timeout: Some(proto_duration(task.start_to_close_timeout)),
+        attempt: task.attempt,
+    })
 }

@@ -12,7 +12,7 @@ use everlog_proto::api::workflow::v1::{
 
 use crate::{
     deployment::{WorkerVersion, name::dotted_or_unversioned},
-    workflow::{execution::Execution, leader_state::StartedTask},
+    workflow::{execution::Execution, started_task::StartedTask},
 };
 pub use everlog_state::workflow::versioning::{
     Inherited, Override, Versioning, options_updated, search_attributes, started, task_completed,

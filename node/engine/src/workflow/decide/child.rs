@@ -28,10 +28,8 @@ use crate::{
     schedule::cron,
     workflow::{
         decide::{
-            BadCommand, activity, attributes,
-            command::{self, Task},
-            external::target,
-            retry, start, time_skipping, workflow_task,
+            BadCommand, CompletedTask, activity, attributes, external::target, retry, start, time_skipping,
+            validate, workflow_task,
         },
         execution::Child,
         message::{self, Message, Outcome},
@@ -47,7 +45,7 @@ pub fn start(
     tx: &mut Transaction<'_>,
     command: &Command,
     a: &StartChildWorkflowExecutionCommandAttributes,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
     rejected_attributes: Option<&str>,
 ) -> Result<(), BadCommand> {
     let (namespace, namespace_id) = target(tx, &a.namespace, task.namespaces, CAUSE)?;
@@ -192,15 +190,15 @@ fn checked(
     }
 
     let queue = a.task_queue.as_ref().map_or("", |queue| &queue.name);
-    if let Some(error) = command::queue_error(queue, limits) {
+    if let Some(error) = validate::queue_error(queue, limits) {
         return bad(format!(
             "invalid TaskQueue on {on}: {error}. WorkflowId={id} WorkflowType={kind} Namespace={ns} TaskQueue={}",
-            command::printed_queue(queue)
+            validate::printed_queue(queue)
         ));
     }
 
     let what = "StartChildWorkflowExecutionCommandAttributes. Input";
-    command::check_size(a.input.as_ref().map_or(0, |input| input.encoded_len()), limits, CAUSE, what)?;
+    validate::check_size(a.input.as_ref().map_or(0, |input| input.encoded_len()), limits, CAUSE, what)?;
     if a.memo.as_ref().map_or(0, |memo| memo.encoded_len()) > limits.memo_bytes_max {
         let message = "StartChildWorkflowExecutionCommandAttributes.Memo exceeds size limit.";
         return Err(BadCommand::too_large(CAUSE, message));

@@ -21,21 +21,18 @@ use prost::{Message, encoding::encoded_len_varint};
 
 use crate::{
     base::{
-        limits::Limits,
         mutant::{self, Mutant},
         reject::Reject,
     },
-    deployment::WorkerVersion,
     workflow::{
         apply::is_null,
         decide::{
-            BadCommand, activity, attributes, child, continue_as_new, external, nexus,
+            BadCommand, CompletedTask, activity, attributes, child, continue_as_new, external, nexus,
             retry::{self, Next},
             terminate, timer,
             update::Messages,
-            workflow_task::Outcome,
+            validate::{check_size, too_long},
         },
-        request::Namespaces,
         transaction::Transaction,
     },
 };
@@ -120,18 +117,13 @@ fn go_name(kind: CommandType) -> String {
     name.split('_').filter(|word| !word.is_empty()).map(capital).collect()
 }
 
-/// The completed workflow task that the commands came with.
-#[derive(Clone, Copy, Debug)]
-pub struct Task<'a> {
-    pub completed_event_id: i64,
-    pub identity: &'a str,
-    /// The worker's build id, or empty.
-    pub build_id: &'a str,
-    /// The worker's queue for worker commands, or empty.
-    pub control_queue: &'a str,
-    /// The worker's deployment version.
-    pub version: Option<&'a WorkerVersion>,
-    pub namespaces: &'a Namespaces,
+/// The results of the commands that affect the response and the next task.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The speculative task was discarded, so the worker must roll back to the previous one.
+    pub is_discarded: bool,
+    pub canceled_unstarted_activity: bool,
+    pub eager_activities: Vec<everlog_proto::api::workflowservice::v1::PollActivityTaskQueueResponse>,
 }
 
 /// Executes all commands and protocol messages, or returns the first invalid one.
@@ -139,9 +131,9 @@ pub fn run(
     tx: &mut Transaction<'_>,
     commands: &[Command],
     messages: &mut Messages<'_>,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
 ) -> Result<Outcome, BadCommand> {
-    let Task { completed_event_id, identity, .. } = task;
+    let CompletedTask { completed_event_id, identity, .. } = task;
     let mut started_children = BTreeSet::new();
     let mut outcome = Outcome::default();
     let mut eager = Vec::new();
@@ -262,40 +254,6 @@ fn missing_attributes(kind: CommandType) -> BadCommand {
 
     let name = go_name(kind);
     BadCommand::new(cause, format!("{name}CommandAttributes is not set on {name}Command."))
-}
-
-/// Temporal's error text for a name that is too long.
-pub(super) fn too_long(field: &str, command: &str, name: &str, limits: &Limits) -> String {
-    format!(
-        "{field} on {command}Command exceeds length limit. {field}={name} Length={} Limit={}",
-        name.len(),
-        limits.id_bytes_max
-    )
-}
-
-/// A task queue as Temporal prints it in errors.
-pub(super) fn printed_queue(name: &str) -> String {
-    format!("name:{name:?} kind:TASK_QUEUE_KIND_NORMAL")
-}
-
-/// Temporal's error text for an invalid task queue name in a command.
-pub(super) fn queue_error(name: &str, limits: &Limits) -> Option<&'static str> {
-    const RESERVED_PREFIX: &str = "/_sys/";
-    if name.len() > limits.id_bytes_max {
-        Some("taskQueue length exceeds limit")
-    } else if name.starts_with(RESERVED_PREFIX) {
-        Some("task queue name cannot start with reserved prefix /_sys/")
-    } else {
-        None
-    }
-}
-
-/// Checks a payload's size. An oversized payload terminates the run, because it can be neither stored nor omitted.
-pub(super) fn check_size(bytes: usize, limits: &Limits, cause: Cause, what: &str) -> Result<(), BadCommand> {
-    if bytes > limits.blob_bytes_max {
-        return Err(BadCommand::too_large(cause, format!("{what} exceeds size limit.")));
-    }
-    Ok(())
 }
 
 fn marker(

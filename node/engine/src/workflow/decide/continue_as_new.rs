@@ -22,7 +22,7 @@ use crate::{
     base::time::{self, Time, duration, proto_duration, set_duration},
     schedule::cron,
     workflow::{
-        decide::{BadCommand, attributes, claim, command, retry, start, terminate, time_skipping},
+        decide::{BadCommand, attributes, claim, retry, start, terminate, time_skipping, validate},
         execution::Execution,
         transaction::Transaction,
     },
@@ -286,13 +286,13 @@ fn validated(
     let requested = a.workflow_type.as_ref().map_or("", |kind| &kind.name);
     let name = if requested.is_empty() { old.workflow_type() } else { requested };
     if name.len() > limits.id_bytes_max {
-        return Err(bad(command::too_long("WorkflowType", "ContinueAsNewWorkflowExecution", name, limits)));
+        return Err(bad(validate::too_long("WorkflowType", "ContinueAsNewWorkflowExecution", name, limits)));
     }
 
     let requested = a.task_queue.as_ref().map_or("", |queue| &queue.name);
     let queue = if requested.is_empty() { old.task_queue() } else { requested };
-    let of = format!("WorkflowType={name} TaskQueue={}", command::printed_queue(queue));
-    if let Some(error) = command::queue_error(queue, limits) {
+    let of = format!("WorkflowType={name} TaskQueue={}", validate::printed_queue(queue));
+    if let Some(error) = validate::queue_error(queue, limits) {
         return Err(bad(format!("error validating {ON} TaskQueue: {error}. {of}")));
     }
 

@@ -5,10 +5,8 @@ use std::time::Duration;
 use crate::{
     base::{reject::Reject, time::Time},
     workflow::{
-        decide::{
-            Decided, query,
-            terminate::{self, SERVER_IDENTITY},
-        },
+        SERVER_IDENTITY,
+        decide::{Decided, query, terminate},
         pending,
         record::InternalRecord,
         reply::Reply,

@@ -12,10 +12,9 @@ use everlog_proto::api::{
 use crate::{
     base::{codec::Proto, key::RunKey, reject::Reject},
     workflow::{
+        SERVER_IDENTITY,
         decide::{
-            Decided, callback, cancel, child, claim, external, nexus, signal,
-            terminate::{self, SERVER_IDENTITY},
-            workflow_task,
+            Decided, callback, cancel, child, claim, external, nexus, signal, terminate, workflow_task,
         },
         execution::Execution,
         message::{self, Body, Message, MessageKey, Outcome},

@@ -23,11 +23,7 @@ use everlog_proto::api::{
 use prost::Message as _;
 
 use crate::workflow::{
-    decide::{
-        BadCommand,
-        command::{self, Task},
-        workflow_task,
-    },
+    decide::{BadCommand, CompletedTask, validate, workflow_task},
     message::Outcome,
     request::Namespaces,
     transaction::Transaction,
@@ -57,7 +53,7 @@ pub fn signal(
     tx: &mut Transaction<'_>,
     command: &Command,
     a: &SignalExternalWorkflowExecutionCommandAttributes,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
 ) -> Result<(), BadCommand> {
     let cause = Cause::BadSignalWorkflowExecutionAttributes;
     let on = "SignalExternalWorkflowExecutionCommand";
@@ -98,7 +94,7 @@ pub fn signal(
         return Err(BadCommand::new(Cause::PendingSignalsLimitExceeded, message));
     }
     let what = "SignalExternalWorkflowExecutionCommandAttributes.Input";
-    command::check_size(a.input.as_ref().map_or(0, |input| input.encoded_len()), limits, cause, what)?;
+    validate::check_size(a.input.as_ref().map_or(0, |input| input.encoded_len()), limits, cause, what)?;
 
     let attributes = SignalExternalWorkflowExecutionInitiatedEventAttributes {
         workflow_task_completed_event_id: task.completed_event_id,
@@ -125,7 +121,7 @@ pub fn cancel(
     tx: &mut Transaction<'_>,
     command: &Command,
     a: &RequestCancelExternalWorkflowExecutionCommandAttributes,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
     started_children: &BTreeSet<&str>,
 ) -> Result<(), BadCommand> {
     let cause = Cause::BadRequestCancelExternalWorkflowExecutionAttributes;

@@ -3,8 +3,6 @@
 //! Applying trusts its input, but this server did not produce these events. So each one is first validated against the
 //! preceding state.
 
-use std::collections::BTreeSet;
-
 use everlog_proto::api::{
     common::v1::{Priority, RetryPolicy, SearchAttributes},
     enums::v1::{EventType, PendingActivityState, WorkflowTaskFailedCause},
@@ -15,6 +13,7 @@ use everlog_proto::api::{
 use prost::Message as _;
 
 use super::activity::records;
+pub use crate::workflow::request::Import;
 use crate::{
     base::{
         codec::Proto,
@@ -48,16 +47,6 @@ const ATTEMPTS: std::ops::RangeInclusive<i32> = 0..=i32::MAX / 2;
 const SECONDS: std::ops::Range<i64> = 0..7_258_118_400;
 /// Maximum number of resets in a history. Each one copies the list of earlier resets.
 const RESETS_MAX: usize = 1_000;
-
-#[derive(Clone, Debug)]
-pub struct Import {
-    pub run_id: String,
-    pub events: Vec<Event>,
-    /// The attempts of pending activities, which the history does not include.
-    pub activities: Vec<PendingActivityInfo>,
-    /// The search attributes registered in the namespace.
-    pub attributes: BTreeSet<String>,
-}
 
 /// Validates the history and builds the run as it was on the source server.
 pub fn begin(ctx: &DecisionContext<'_>, key: RunKey, import: &Import) -> Result<NewRun, Reject> {

@@ -2,8 +2,6 @@
 
 #![allow(deprecated, reason = "older workers read the operation's id where newer ones read its token")]
 
-use std::time::Duration;
-
 use everlog_proto::api::{
     command::v1::{
         Command, RequestCancelNexusOperationCommandAttributes, ScheduleNexusOperationCommandAttributes,
@@ -22,15 +20,15 @@ use everlog_proto::api::{
 };
 use prost::Message as _;
 
+pub use crate::workflow::nexus::next_time;
 use crate::{
     base::{
         codec::Proto,
-        context::DecisionContext,
         event::finished_operation,
         time::{self, Time, duration, proto_duration},
     },
     workflow::{
-        decide::{BadCommand, command::Task, workflow_task},
+        decide::{BadCommand, CompletedTask, workflow_task},
         nexus::{
             NexusOperation, Outcome, PendingCall, TimeoutKind,
             callback::{Completion, End, rejection},
@@ -43,20 +41,12 @@ use crate::{
 /// Headers reserved for the server, which commands may not set.
 pub const RESERVED_HEADERS: [&str; 5] =
     ["request-timeout", "xdc-redirection-api", "caller-name", "caller-type", "call-initiation"];
-/// The backoff after the first failed call. It doubles with each further failure.
-const BACKOFF_FIRST: Duration = Duration::from_secs(1);
-/// `component.nexusoperations.retryPolicy.maxInterval`
-const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
-/// Enough doublings to reach [`BACKOFF_MAX`].
-const DOUBLINGS_MAX: u32 = 16;
-/// Maximum jitter of a backoff, so that calls that failed together are not retried together.
-const JITTER_PERCENT: u64 = 20;
 
 pub fn schedule(
     tx: &mut Transaction<'_>,
     command: &Command,
     a: &ScheduleNexusOperationCommandAttributes,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
     rejected: Option<&str>,
 ) -> Result<(), BadCommand> {
     let limits = tx.ctx.limits;
@@ -161,7 +151,7 @@ pub fn request_cancel(
     tx: &mut Transaction<'_>,
     command: &Command,
     a: &RequestCancelNexusOperationCommandAttributes,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
 ) -> Result<(), BadCommand> {
     let id = a.scheduled_event_id;
     let bad =
@@ -431,15 +421,6 @@ fn failure(tx: &Transaction<'_>, id: i64, cause: Failure) -> (Failure, String) {
         ..Failure::default()
     };
     (failure, a.request_id.clone())
-}
-
-/// The retry time of a call that failed after `made` earlier attempts: exponential backoff with jitter.
-pub fn next_time(ctx: &DecisionContext<'_>, made: i32) -> Time {
-    debug_assert!(made >= 0, "attempts are counted from zero");
-    let doublings = made.unsigned_abs().min(DOUBLINGS_MAX);
-    let backoff = BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX);
-    let jitter = ctx.rng() % (JITTER_PERCENT + 1);
-    ctx.now + backoff.mul_f64((100 - jitter) as f64 / 100.0)
 }
 
 fn plain(links: &[Proto<Link>]) -> Vec<Link> {

@@ -5,6 +5,7 @@
 //! keep running.
 
 use everlog_proto::api::{
+    enums::v1::EventType,
     history::v1::{
         WorkflowExecutionPausedEventAttributes, WorkflowExecutionUnpausedEventAttributes,
         history_event::Attributes,
@@ -13,10 +14,12 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    base::reject::Reject,
+    base::{event::event_type, reject::Reject},
     workflow::{
+        SERVER_IDENTITY,
         decide::{Decided, history_limit, workflow_task},
-        record::InternalRecord,
+        execution::Pause,
+        record::{InternalRecord, Record},
         reply::Reply,
         transaction::Transaction,
     },
@@ -72,4 +75,44 @@ pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseWorkflowExecutionReque
     }
     workflow_task::schedule_if_needed(tx);
     Ok(Some(Reply::Done))
+}
+
+/// Pauses the run if the transaction has added events beyond the limit. An unpaused run first gets a workflow task.
+pub(super) fn at_history_limit(tx: &mut Transaction<'_>) {
+    if !tx.ctx.limits.pauses_at_history_limit
+        || !tx.execution.is_running()
+        || tx.leader_state.started.is_some()
+    {
+        return;
+    }
+
+    let Some(reason) = history_limit::excess(tx) else { return };
+    let mut added = tx.records.iter().filter_map(|record| match record {
+        Record::Event(record) | Record::Flushed(record) => Some(event_type(&record.event)),
+        _ => None,
+    });
+    if added.clone().next().is_some() && added.all(|kind| kind != EventType::WorkflowExecutionUnpaused) {
+        tx.flush_buffer();
+        let request = PauseWorkflowExecutionRequest {
+            identity: SERVER_IDENTITY.into(),
+            reason,
+            request_id: Pause::HISTORY_LIMIT.into(),
+            ..Default::default()
+        };
+        // Rejected if the run is paused already, or has not begun.
+        let _ = pause(tx, &request);
+    }
+}
+
+/// Unpauses a run whose history limit has been raised.
+pub(super) fn wake(tx: &mut Transaction<'_>) {
+    if tx.execution.is_paused_at_limit() {
+        let request = UnpauseWorkflowExecutionRequest {
+            identity: SERVER_IDENTITY.into(),
+            reason: "the history limit was raised".into(),
+            ..Default::default()
+        };
+        // Rejected while the run exceeds a limit.
+        let _ = unpause(tx, &request);
+    }
 }

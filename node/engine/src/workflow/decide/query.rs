@@ -24,7 +24,7 @@ use crate::{
     },
     semaphore::{Holder, Stage},
     workflow::{
-        decide::{Decided, workflow_task},
+        decide::Decided,
         leader_state::{QueryState, WaitingQuery},
         pending,
         record::InternalRecord,
@@ -63,8 +63,8 @@ pub fn query(
     let deadline = tx.now() + Duration::from_millis(timeout_ms);
     check_ready(tx, deadline)?;
 
-    let direct = tx.execution.has_completed_task()
-        && (!tx.execution.is_running() || workflow_task::pending(tx).is_none());
+    let direct =
+        tx.execution.has_completed_task() && (!tx.execution.is_running() || tx.workflow_task().is_none());
     let buffered = tx.leader_state.queries.values().filter(|q| !matches!(q.state, QueryState::Direct { .. }));
     if !direct && buffered.count() >= tx.ctx.limits.buffered_queries_max {
         return Err(Reject::BusyWorkflow(
@@ -120,8 +120,8 @@ fn check_ready(tx: &Transaction<'_>, deadline: Time) -> Result<(), Reject> {
     }
 
     // Wait for the first task if it is due before the query's deadline. An update makes it due at once.
-    let is_woken = workflow_task::pending(tx).is_some()
-        || pending::lacks_task_for_updates(&tx.execution, &tx.leader_state);
+    let is_woken =
+        tx.workflow_task().is_some() || pending::lacks_task_for_updates(&tx.execution, &tx.leader_state);
     if !is_woken && tx.execution.is_backing_off() && tx.execution.execution_time > deadline {
         return Err(Reject::WorkflowNotReady("Workflow task is not scheduled yet.".into()));
     }
@@ -201,7 +201,7 @@ pub fn task_completed(tx: &mut Transaction<'_>, results: &ApiMap<String, Workflo
 
 /// Dispatches buffered queries directly if no workflow task is pending.
 pub fn unblock(tx: &mut Transaction<'_>) {
-    if tx.execution.is_running() && workflow_task::pending(tx).is_some() {
+    if tx.execution.is_running() && tx.workflow_task().is_some() {
         return;
     }
 
@@ -381,7 +381,7 @@ pub fn wake(tx: &mut Transaction<'_>) {
             to_normal_queue(tx, id);
         }
         // A workflow task has a sticky timeout of its own.
-        if workflow_task::pending(tx).is_none() {
+        if tx.workflow_task().is_none() {
             tx.record(InternalRecord::Sticky(None));
         }
     }

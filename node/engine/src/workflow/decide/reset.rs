@@ -28,10 +28,8 @@ use crate::{
         reject::Reject,
     },
     workflow::{
-        decide::{
-            terminate::{self, SERVER_IDENTITY},
-            workflow_task,
-        },
+        SERVER_IDENTITY,
+        decide::{terminate, workflow_task},
         execution::{Copied, Execution, MadeByReset},
         leader_state::LeaderState,
         record::{EncodedEvent, InternalRecord, Record},

@@ -38,11 +38,8 @@ use crate::{
     schedule::cron,
     semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
     workflow::{
-        decide::{
-            retry, signal,
-            terminate::{self, SERVER_IDENTITY},
-            time_skipping, workflow_task,
-        },
+        SERVER_IDENTITY,
+        decide::{retry, signal, terminate, time_skipping, workflow_task},
         execution::{Execution, begins_ahead, skipped_before},
         leader_state::LeaderState,
         message::{Message, Outcome, StartChild},

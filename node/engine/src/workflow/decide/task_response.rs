@@ -1,4 +1,4 @@
-//! `RespondWorkflowTaskCompleted`.
+//! A worker's response to a workflow task: `RespondWorkflowTaskCompleted` or `RespondWorkflowTaskFailed`.
 //!
 //! A completion is atomic. An invalid command rolls back the whole completion and fails the task instead
 //! (service/history/api/respondworkflowtaskcompleted).
@@ -9,13 +9,13 @@ use everlog_proto::api::{
     history::v1::{
         WorkflowTaskCompletedEventAttributes, WorkflowTaskFailedEventAttributes, history_event::Attributes,
     },
-    workflowservice::v1::{RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse},
+    protocol::v1::Message,
+    workflowservice::v1::{
+        RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse,
+        RespondWorkflowTaskFailedRequest,
+    },
 };
 
-use super::{
-    fail::check_token,
-    speculative::{self, is_discardable, pending},
-};
 use crate::{
     base::{
         mutant::{self, Mutant},
@@ -25,10 +25,13 @@ use crate::{
     },
     deployment::WorkerVersion,
     workflow::{
+        SERVER_IDENTITY,
         decide::{
-            BadCommand, Decided, command, history_limit, query,
-            terminate::{self, SERVER_IDENTITY},
-            update::{self, Messages},
+            BadCommand, CompletedTask, Decided,
+            command::{self, Outcome},
+            pause, query, terminate,
+            update::{self, MessageKind, Messages},
+            workflow_task::{self, check_token},
         },
         execution::Sticky,
         leader_state::StartedTask,
@@ -38,6 +41,9 @@ use crate::{
         transaction::Transaction,
     },
 };
+
+/// Maximum number of events since the last task that a worker with this capability can roll back.
+const ROLLBACK_EVENTS_MAX: i64 = 10;
 
 pub fn complete(
     tx: &mut Transaction<'_>,
@@ -55,8 +61,8 @@ pub fn complete(
     }
     command::check_sequence(&request.commands)?;
 
-    debug_assert!(pending(tx).is_some(), "a started task is pending");
-    let first_scheduled = pending(tx).map(|task| task.original_scheduled_time).unwrap_or_default();
+    debug_assert!(tx.workflow_task().is_some(), "a started task is pending");
+    let first_scheduled = tx.workflow_task().map(|task| task.original_scheduled_time).unwrap_or_default();
     let heartbeat =
         request.force_create_new_workflow_task && request.commands.is_empty() && request.messages.is_empty();
     if heartbeat && first_scheduled + tx.ctx.limits.workflow_task_heartbeat_max < tx.now() {
@@ -88,6 +94,34 @@ pub fn complete(
     }
 }
 
+pub fn fail(
+    tx: &mut Transaction<'_>,
+    token: &TaskToken,
+    request: &RespondWorkflowTaskFailedRequest,
+) -> Decided {
+    if !tx.execution.is_running() {
+        return Err(Reject::already_completed());
+    }
+    check_token(tx, token)?;
+
+    if request.cause() == WorkflowTaskFailedCause::GrpcMessageTooLarge {
+        terminate::end(tx, "GrpcMessageTooLarge", None, SERVER_IDENTITY, Vec::new());
+        return Ok(Some(Reply::Done));
+    }
+
+    let failed = WorkflowTaskFailedEventAttributes {
+        cause: request.cause,
+        failure: request.failure.clone(),
+        identity: request.identity.clone(),
+        #[allow(deprecated)]
+        binary_checksum: request.binary_checksum.clone(),
+        ..Default::default()
+    };
+    workflow_task::end_attempt(tx, TaskEnd::Failed { cause: request.cause() }, Some(failed));
+    workflow_task::schedule_if_needed(tx);
+    Ok(Some(Reply::Done))
+}
+
 /// Fails the task and terminates the run, because the pages of its completion exceed their limit.
 pub fn too_large(
     tx: &mut Transaction<'_>,
@@ -102,22 +136,13 @@ pub fn too_large(
     reject(tx, page, &BadCommand::too_large(WorkflowTaskFailedCause::RequestTooLarge, message))
 }
 
-/// The results of the commands that affect the response and the next task.
-#[derive(Debug, Default)]
-pub struct Outcome {
-    /// The speculative task was discarded, so the worker must roll back to the previous one.
-    pub is_discarded: bool,
-    pub canceled_unstarted_activity: bool,
-    pub eager_activities: Vec<everlog_proto::api::workflowservice::v1::PollActivityTaskQueueResponse>,
-}
-
 fn execute(
     tx: &mut Transaction<'_>,
     request: &RespondWorkflowTaskCompletedRequest,
     namespaces: &Namespaces,
 ) -> Result<Outcome, BadCommand> {
-    speculative::write(tx, &request.identity);
-    let Some(started) = super::write_started(tx) else { return Ok(Outcome::default()) };
+    tx.write_speculative(&request.identity);
+    let Some(started) = workflow_task::write_started(tx) else { return Ok(Outcome::default()) };
     tx.buffering = true;
 
     let deployment = request.deployment_options.as_ref();
@@ -144,7 +169,7 @@ fn execute(
     record_target(tx, &started);
     set_sticky(tx, request);
 
-    let task = command::Task {
+    let task = CompletedTask {
         completed_event_id,
         identity: &request.identity,
         build_id: build_of(request),
@@ -172,6 +197,26 @@ fn record_target(tx: &mut Transaction<'_>, started: &StartedTask) {
     if versioning.notified != notified || versioning.declined.is_some() {
         tx.record(InternalRecord::TargetNotified(notified));
     }
+}
+
+/// Whether the speculative task can be discarded: the worker only rejected updates, and is able to roll back.
+fn is_discardable(tx: &Transaction<'_>, request: &RespondWorkflowTaskCompletedRequest) -> bool {
+    if tx.leader_state.speculative.is_none()
+        || !request.commands.is_empty()
+        || request.force_create_new_workflow_task
+    {
+        return false;
+    }
+
+    let can_roll_back = request
+        .capabilities
+        .as_ref()
+        .is_some_and(|capabilities| capabilities.discard_speculative_workflow_task_with_events);
+    let max = if can_roll_back { ROLLBACK_EVENTS_MAX } else { 0 };
+    // The number of events after the last task's Started and Completed events.
+    let events_since = tx.execution.next_event_id - (tx.execution.tasks.last_completed_started_event_id + 2);
+    let is_rejection = |message: &Message| MessageKind::of(message) == Some(MessageKind::Rejection);
+    (0..=max).contains(&events_since) && request.messages.iter().all(is_rejection)
 }
 
 /// Discards a speculative task whose updates were all rejected.
@@ -241,31 +286,36 @@ fn finish(
         }
 
         // Before the next task, which may start at once.
-        history_limit::pause_if_exceeded(tx);
+        pause::at_history_limit(tx);
 
         let needs_task = request.force_create_new_workflow_task
             || !tx.execution.tasks.buffered.is_empty()
             || outcome.canceled_unstarted_activity;
         if needs_task {
-            super::schedule(tx);
+            workflow_task::schedule(tx);
             if heartbeat {
                 tx.record(InternalRecord::OriginalSchedule(first_scheduled));
             }
         } else if tx.leader_state.updates.iter().any(|update| !update.sent) {
             // Only updates are waiting. The task can be speculative only if the worker starts it inline.
             if request.return_new_workflow_task {
-                super::schedule_for_updates(tx);
+                workflow_task::schedule_for_updates(tx);
             } else {
-                super::schedule(tx);
+                workflow_task::schedule(tx);
             }
         }
 
-        if request.return_new_workflow_task && pending(tx).is_some() {
+        if request.return_new_workflow_task && tx.workflow_task().is_some() {
             let after_heartbeat = request.force_create_new_workflow_task;
             let version = WorkerVersion::of_worker(request.deployment_options.as_ref());
             let build_id = build_of(request);
-            let task =
-                super::start_inline(tx, &request.identity, build_id, version.as_ref(), after_heartbeat);
+            let task = workflow_task::start_inline(
+                tx,
+                &request.identity,
+                build_id,
+                version.as_ref(),
+                after_heartbeat,
+            );
             reply.workflow_task = Some(task);
         }
     }
@@ -281,7 +331,7 @@ fn reject(
     bad: &BadCommand,
 ) -> Decided {
     let unhandled = bad.cause == WorkflowTaskFailedCause::UnhandledCommand;
-    let attempt = pending(tx).map_or(1, |task| task.attempt);
+    let attempt = tx.workflow_task().map_or(1, |task| task.attempt);
     let text = bad.text();
     if attempt > 1 && !unhandled && !bad.terminates {
         // Write nothing: the task will time out, which slows down a broken worker.
@@ -303,23 +353,23 @@ fn reject(
     };
 
     update::fail_sent(tx);
-    super::end_attempt(tx, TaskEnd::Failed { cause: bad.cause }, Some(failed));
+    workflow_task::end_attempt(tx, TaskEnd::Failed { cause: bad.cause }, Some(failed));
     if bad.terminates {
         terminate::end(tx, &text, None, SERVER_IDENTITY, Vec::new());
     } else {
         if unhandled {
             tx.record(InternalRecord::CloseAttempted(true));
         }
-        super::schedule_if_needed(tx);
+        workflow_task::schedule_if_needed(tx);
     }
     Ok(Some(Reply::Rejected(Reject::InvalidArgument(text))))
 }
 
 fn end_attempt_of_heartbeat(tx: &mut Transaction<'_>) {
-    super::end_attempt(tx, TaskEnd::TimedOut(TimeoutType::StartToClose), None);
+    workflow_task::end_attempt(tx, TaskEnd::TimedOut(TimeoutType::StartToClose), None);
     if tx.execution.tasks.sticky.is_some() {
         tx.record(InternalRecord::Sticky(None));
     }
     tx.record(InternalRecord::NextAttempt(1));
-    super::schedule_if_needed(tx);
+    workflow_task::schedule_if_needed(tx);
 }

@@ -13,15 +13,13 @@ use crate::{
         reject::Reject,
     },
     workflow::{
+        SERVER_IDENTITY,
         decide::{Decided, cancel::check_chain, workflow_task},
         record::InternalRecord,
         reply::Reply,
         transaction::Transaction,
     },
 };
-
-/// The identity in events that the server itself causes.
-pub const SERVER_IDENTITY: &str = "history-service";
 
 pub fn terminate(tx: &mut Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> Decided {
     check_chain(tx, &request.first_execution_run_id)?;

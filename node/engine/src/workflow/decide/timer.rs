@@ -15,7 +15,7 @@ use crate::{
         time::{DURATION_MAX, duration, is_negative, proto_duration},
     },
     workflow::{
-        decide::{BadCommand, command::too_long},
+        decide::{BadCommand, validate::too_long},
         record::InternalRecord,
         transaction::Transaction,
     },

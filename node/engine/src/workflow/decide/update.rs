@@ -13,14 +13,12 @@ mod scenarios;
 mod wait;
 mod with_start;
 
-use std::time::Duration;
-
 pub use callbacks::fail_not_reapplied;
 use everlog_proto::api::{
-    enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, failure::v1::Failure,
-    update::v1::Request as UpdateRequest, workflowservice::v1::UpdateWorkflowExecutionRequest,
+    enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, update::v1::Request as UpdateRequest,
+    workflowservice::v1::UpdateWorkflowExecutionRequest,
 };
-pub use messages::{MessageKind, Messages, outgoing, reject_unanswered};
+pub use messages::{MessageKind, Messages, reject_unanswered};
 use prost::Message as _;
 pub use wait::finish_transaction;
 pub use with_start::{WithStart, completed, final_reply, with_start};
@@ -30,10 +28,14 @@ use crate::{
         codec::Proto,
         mutant::{self, Mutant},
         reject::Reject,
-        time::Time,
     },
     workflow::{
-        decide::{Decided, cancel::check_chain, workflow_task},
+        decide::{
+            Decided,
+            cancel::check_chain,
+            update_delivery::{count, waiting},
+            workflow_task,
+        },
         leader_state::WaitingUpdate,
         record::InternalRecord,
         transaction::Transaction,
@@ -42,8 +44,6 @@ use crate::{
 
 /// From this workflow task attempt on, new updates are rejected. Admitted ones are sent with each further attempt.
 const TASK_ATTEMPTS_BEFORE_REJECTION: i32 = 3;
-/// The delay after which an admitted update is persisted.
-const PERSIST_AFTER: Duration = Duration::from_millis(100);
 /// The size counted for an admitted update in addition to its request and twice its id.
 const WAITING_BYTES: usize = 55;
 
@@ -154,19 +154,6 @@ fn weight_bytes(update: &WaitingUpdate) -> usize {
     WAITING_BYTES + 2 * update.id.len() + update.request.as_ref().map_or(0, |request| request.encoded_len())
 }
 
-/// The number of updates of the run, excluding rejected ones.
-fn count(tx: &Transaction<'_>) -> usize {
-    let updates = &tx.execution.updates;
-    tx.leader_state.updates.len() + updates.accepted.len() + updates.completed.len()
-}
-
-/// Whether the run has enough updates to suggest continue-as-new.
-pub fn are_too_many(tx: &Transaction<'_>) -> bool {
-    let limits = tx.ctx.limits;
-    let suggested = limits.updates_total_max as f64 * limits.suggest_continue_as_new_updates_part;
-    limits.updates_total_max > 0 && suggested > 0.0 && count(tx) as f64 >= suggested
-}
-
 fn is_known(tx: &Transaction<'_>, id: &str) -> bool {
     let updates = &tx.execution.updates;
     updates.completed.contains_key(id) || updates.accepted.contains_key(id) || waiting(tx, id).is_some()
@@ -178,10 +165,6 @@ fn check_aborted(tx: &Transaction<'_>, id: &str) -> Result<(), Reject> {
         Some((_, why)) => Err(why.clone()),
         None => Ok(()),
     }
-}
-
-fn waiting<'a>(tx: &'a Transaction<'_>, id: &str) -> Option<&'a WaitingUpdate> {
-    tx.leader_state.updates.iter().find(|update| update.id == id)
 }
 
 /// Restores the updates that a previous leader persisted, and schedules a workflow task to deliver them.
@@ -212,7 +195,7 @@ pub fn restore(tx: &mut Transaction<'_>) {
 fn persist(tx: &mut Transaction<'_>) {
     let now = tx.now();
     let is_writing = !tx.records.is_empty();
-    let is_due = |update: &WaitingUpdate| !update.persisted && (is_writing || persist_at(update) <= now);
+    let is_due = |update: &WaitingUpdate| !update.persisted && (is_writing || update.persist_at() <= now);
 
     let mut records = Vec::new();
     for update in tx.leader_state.updates.iter_mut().filter(|update| is_due(update)) {
@@ -223,29 +206,6 @@ fn persist(tx: &mut Transaction<'_>) {
 
     for record in records {
         tx.record(record);
-    }
-}
-
-/// The time at which an update is persisted, unless it is accepted before.
-pub fn persist_at(update: &WaitingUpdate) -> Time {
-    update.admitted + PERSIST_AFTER
-}
-
-/// Attaches the admitted updates to the workflow task that is being started. After a workflow task heartbeat, those
-/// already sent are not sent again.
-pub fn attach(tx: &mut Transaction<'_>, after_heartbeat: bool) -> Vec<String> {
-    let mut attached = Vec::new();
-    for update in tx.leader_state.updates.iter_mut().filter(|update| !(after_heartbeat && update.sent)) {
-        update.sent = true;
-        attached.push(update.id.clone());
-    }
-    attached
-}
-
-/// Requeues the updates of a failed workflow task.
-pub fn release(tx: &mut Transaction<'_>) {
-    for update in &mut tx.leader_state.updates {
-        update.sent = false;
     }
 }
 
@@ -272,12 +232,6 @@ fn remove_persisted(tx: &mut Transaction<'_>, update: &WaitingUpdate) {
     if tx.execution.updates.admitted.contains_key(&update.id) {
         tx.record(InternalRecord::UpdateRemoved { update_id: update.id.clone() });
     }
-}
-
-/// The failure of an accepted update whose run closed before completing it.
-pub fn abandoned() -> Failure {
-    let message = "Workflow Update failed because the Workflow completed before the Update completed.";
-    messages::server_failure(message, "AcceptedUpdateCompletedWorkflow")
 }
 
 fn body_of(request: &UpdateWorkflowExecutionRequest) -> Result<&UpdateRequest, Reject> {

@@ -10,11 +10,11 @@ use everlog_proto::api::{
 use crate::{
     base::time::Time,
     workflow::{
+        SERVER_IDENTITY,
         decide::{
-            Decided, activity, continue_as_new, delete, history_limit, nexus, query,
+            Decided, activity, continue_as_new, delete, nexus, pause, query,
             retry::{self, Next},
-            terminate::{self, SERVER_IDENTITY},
-            time_skipping, timer, workflow_task,
+            terminate, time_skipping, timer, workflow_task,
         },
         pending,
         record::InternalRecord,
@@ -52,7 +52,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> Decided {
     if tx.execution.is_backing_off() && tx.execution.execution_time <= tx.now() {
         workflow_task::schedule_even_backing_off(tx);
     }
-    history_limit::wake(tx);
+    pause::wake(tx);
     time_skipping::wake(tx);
 
     let task_ended = workflow_task::wake(tx);

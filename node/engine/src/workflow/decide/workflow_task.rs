@@ -1,17 +1,15 @@
-//! Workflow tasks: scheduled, started, completed, failed, timed out.
+//! Workflow tasks: scheduled, started, failed, timed out. [`super::task_response`] handles the worker's response.
 //!
 //! Only the leader knows that a task is started ([`crate::workflow::leader_state`]). The Started event gets its id at
 //! once, but is written together with the event that ends the task. After a leader change, the same task is pending
 //! again and the old task token is rejected.
 
-mod complete;
 mod fail;
 mod speculative;
 mod start;
 
-pub use complete::{Outcome, complete, too_large};
-pub use fail::{end_attempt, fail, fail_started, fail_waiting, no_poller, undo_start, wake};
-pub use speculative::{before_event, pending, schedule_for_updates, stamp, start_deadline};
+pub use fail::{check_token, end_attempt, fail_started, fail_waiting, no_poller, undo_start, wake};
+pub use speculative::schedule_for_updates;
 pub use start::{start_eagerly, start_inline, start_task, started_reply, unwritten_events};
 
 use std::time::Duration;
@@ -28,7 +26,8 @@ use everlog_proto::api::{
 use crate::{
     base::{reject::Reject, time::proto_duration},
     workflow::{
-        decide::{Decided, terminate::SERVER_IDENTITY},
+        SERVER_IDENTITY,
+        decide::Decided,
         execution::{Execution, WorkflowTask},
         leader_state::StartedTask,
         record::InternalRecord,
@@ -62,7 +61,7 @@ pub(super) fn schedule(tx: &mut Transaction<'_>) {
         return tx.flush_buffer();
     }
     if tx.leader_state.speculative.is_some() {
-        return speculative::write(tx, "");
+        return tx.write_speculative("");
     }
 
     if !tx.execution.tasks.buffered.is_empty() {
@@ -178,7 +177,7 @@ pub(super) fn start_to_close_timeout(tx: &Transaction<'_>, attempt: i32) -> Dura
     const BACKOFF_INITIAL_SECONDS: u64 = 5;
     const RANDOM_PART: u32 = 5;
     let limits = tx.ctx.limits;
-    let base = pending(tx).expect("only a pending task starts").start_to_close_timeout;
+    let base = tx.workflow_task().expect("only a pending task starts").start_to_close_timeout;
     let beyond = attempt - limits.workflow_task_attempts_before_backoff;
     if beyond <= 0 {
         return base;

@@ -15,7 +15,7 @@ use everlog_proto::api::{
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Outcome, Resolution};
+use super::{Outcome, Resolution, next_time};
 use crate::{
     base::{
         codec::{self, Proto},
@@ -23,10 +23,7 @@ use crate::{
         key::RunKey,
         time::Time,
     },
-    workflow::{
-        decide::{nexus::next_time, update::abandoned},
-        execution::Execution,
-    },
+    workflow::{execution::Execution, failures::abandoned_update},
 };
 pub use everlog_state::callback::{Callback, Delivery, DeliveryResult, End, OfUpdate, SYSTEM_URL};
 pub use everlog_state::workflow::callbacks::{is_triggered, pending};
@@ -208,7 +205,7 @@ pub fn completion(execution: &Execution, callback: &Callback) -> Option<Completi
 
     let (closed, end) = match update.end {
         Some(key) => (**execution.nexus.update_ends.get(&key)?).clone(),
-        None => (execution.close_time?, End::with_failure(abandoned())),
+        None => (execution.close_time?, End::with_failure(abandoned_update())),
     };
     Some(Completion::new(callback, callback.registered, closed, link, end))
 }

@@ -14,12 +14,13 @@ use everlog_proto::api::{
     update::v1::Request as UpdateRequest,
 };
 
-use super::{id_of, messages::server_failure, waiting};
+use super::{id_of, waiting};
 use crate::{
     base::{codec::Proto, reject::Reject},
     workflow::{
         decide::callback::check_capacity,
         execution::Execution,
+        failures::update_failure,
         nexus::{Resolution, callback::DeliveryResult},
         record::InternalRecord,
         transaction::Transaction,
@@ -99,7 +100,7 @@ pub fn fail_not_reapplied(ended: &mut Transaction<'_>, new: &Execution) {
 
     for update_id in updates {
         let message = "Workflow Update failed because a reset of the Workflow did not reapply it.";
-        let failure = Proto(server_failure(message, "UpdateNotReapplied"));
+        let failure = Proto(update_failure(message, "UpdateNotReapplied"));
         ended.record(InternalRecord::UpdateRejected { update_id, at, failure });
     }
 }

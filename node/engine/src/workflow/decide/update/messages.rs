@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use everlog_proto::api::{
     command::v1::ProtocolMessageCommandAttributes,
     enums::v1::WorkflowTaskFailedCause as Cause,
-    failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo},
+    failure::v1::Failure,
     history::v1::{
         WorkflowExecutionUpdateAcceptedEventAttributes, WorkflowExecutionUpdateCompletedEventAttributes,
         history_event::Attributes,
     },
-    protocol::v1::{Message, message::SequencingId},
+    protocol::v1::Message,
     update::v1::{Acceptance, Outcome, Rejection, Request as UpdateRequest, Response, outcome},
 };
 use prost::Message as _;
@@ -21,12 +21,18 @@ use prost::Message as _;
 use super::{callbacks, check_total, remove_persisted, wait, waiting};
 use crate::{
     base::codec::Proto,
-    workflow::{decide::BadCommand, leader_state::WaitingUpdate, transaction::Transaction},
+    workflow::{
+        decide::{
+            BadCommand,
+            update_delivery::{PROTOCOL, message_id},
+        },
+        failures::update_failure,
+        leader_state::WaitingUpdate,
+        transaction::Transaction,
+    },
 };
 
 const CAUSE: Cause = Cause::BadUpdateWorkflowExecutionMessage;
-/// The protobuf package of update messages.
-const PROTOCOL: &str = "temporal.api.update.v1";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MessageKind {
@@ -344,43 +350,6 @@ pub fn reject_unanswered(tx: &mut Transaction<'_>) {
     let message = "Workflow Update is rejected because it wasn't processed by worker. Probably, Workflow Update \
                    is not supported by the worker.";
     for id in ids {
-        reject(tx, &id, server_failure(message, "UnprocessedUpdate"));
+        reject(tx, &id, update_failure(message, "UnprocessedUpdate"));
     }
-}
-
-pub(super) fn server_failure(message: &str, kind: &str) -> Failure {
-    Failure {
-        message: message.to_owned(),
-        source: "Server".into(),
-        failure_info: Some(FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
-            r#type: kind.to_owned(),
-            non_retryable: true,
-            ..Default::default()
-        })),
-        ..Failure::default()
-    }
-}
-
-/// The id of the message that delivers an update to a worker.
-pub(super) fn message_id(update_id: &str) -> String {
-    format!("{update_id}/request")
-}
-
-/// The protocol messages that deliver a task's updates to its worker.
-pub fn outgoing(tx: &Transaction<'_>, ids: &[String], started_event_id: i64) -> Vec<Message> {
-    let mut messages = Vec::new();
-    for id in ids {
-        // A worker reads a reapplied update from its Admitted event.
-        let Some(request) = waiting(tx, id).and_then(|update| update.request.as_ref()) else { continue };
-        messages.push(Message {
-            id: message_id(id),
-            protocol_instance_id: id.clone(),
-            body: Some(prost_types::Any {
-                type_url: format!("type.googleapis.com/{PROTOCOL}.Request"),
-                value: request.encode_to_vec(),
-            }),
-            sequencing_id: Some(SequencingId::EventId(started_event_id - 1)),
-        });
-    }
-    messages
 }

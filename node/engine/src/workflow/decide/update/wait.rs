@@ -7,11 +7,12 @@ use everlog_proto::api::{
     update::v1::{Outcome, outcome},
 };
 
-use super::{abandoned, persist, waiting};
+use super::{persist, waiting};
 use crate::{
     base::reject::Reject,
     workflow::{
         decide::workflow_task,
+        failures::abandoned_update,
         leader_state::UpdateWaiter,
         reply::{Reply, Started, UpdateOutcome, UpdateReply},
         transaction::Transaction,
@@ -60,7 +61,7 @@ fn reached(tx: &Transaction<'_>, id: &str) -> Option<(Stage, Option<UpdateOutcom
 }
 
 pub(super) fn failed() -> (Stage, Option<UpdateOutcome>) {
-    let outcome = Outcome { value: Some(outcome::Value::Failure(abandoned())), ..Default::default() };
+    let outcome = Outcome { value: Some(outcome::Value::Failure(abandoned_update())), ..Default::default() };
     (Stage::Completed, Some(UpdateOutcome::Value(Box::new(outcome))))
 }
 

@@ -9,23 +9,19 @@ use everlog_proto::api::{
     history::v1::{
         WorkflowTaskFailedEventAttributes, WorkflowTaskTimedOutEventAttributes, history_event::Attributes,
     },
-    workflowservice::v1::RespondWorkflowTaskFailedRequest,
 };
 
-use super::speculative::{self, pending, start_deadline};
 use crate::{
     base::{
         reject::Reject,
         token::{TaskToken, TokenTask},
     },
     workflow::{
-        decide::{
-            Decided, cause_name, query,
-            terminate::{self, SERVER_IDENTITY},
-            update,
-        },
+        SERVER_IDENTITY,
+        decide::{Decided, cause_name, query, update_delivery},
         execution::Problems,
         failures::error_text,
+        pending::speculative_deadline,
         record::InternalRecord,
         reply::Reply,
         request::TaskEnd,
@@ -33,36 +29,8 @@ use crate::{
     },
 };
 
-pub fn fail(
-    tx: &mut Transaction<'_>,
-    token: &TaskToken,
-    request: &RespondWorkflowTaskFailedRequest,
-) -> Decided {
-    if !tx.execution.is_running() {
-        return Err(Reject::already_completed());
-    }
-    check_token(tx, token)?;
-
-    if request.cause() == WorkflowTaskFailedCause::GrpcMessageTooLarge {
-        terminate::end(tx, "GrpcMessageTooLarge", None, SERVER_IDENTITY, Vec::new());
-        return Ok(Some(Reply::Done));
-    }
-
-    let failed = WorkflowTaskFailedEventAttributes {
-        cause: request.cause,
-        failure: request.failure.clone(),
-        identity: request.identity.clone(),
-        #[allow(deprecated)]
-        binary_checksum: request.binary_checksum.clone(),
-        ..Default::default()
-    };
-    end_attempt(tx, TaskEnd::Failed { cause: request.cause() }, Some(failed));
-    super::schedule_if_needed(tx);
-    Ok(Some(Reply::Done))
-}
-
 /// Checks that the token belongs to the currently started task.
-pub(super) fn check_token(tx: &Transaction<'_>, token: &TaskToken) -> Result<(), Reject> {
+pub fn check_token(tx: &Transaction<'_>, token: &TaskToken) -> Result<(), Reject> {
     if !matches!(token.task, TokenTask::Workflow { .. }) {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
     }
@@ -75,7 +43,7 @@ pub fn undo_start(tx: &mut Transaction<'_>, token: &TaskToken) {
     if check_token(tx, token).is_ok() {
         tx.leader_state.started = None;
         query::release(tx);
-        update::release(tx);
+        update_delivery::release(tx);
         if !tx.execution.tasks.buffered.is_empty() {
             tx.flush_buffer();
             super::schedule_if_needed(tx);
@@ -109,7 +77,7 @@ pub fn end_attempt(
     end: TaskEnd,
     failed: Option<WorkflowTaskFailedEventAttributes>,
 ) {
-    speculative::write(tx, failed.as_ref().map_or("", |failed| &failed.identity));
+    tx.write_speculative(failed.as_ref().map_or("", |failed| &failed.identity));
     let Some(task) = tx.execution.tasks.pending.clone() else { return };
     query::release(tx);
 
@@ -151,7 +119,7 @@ pub fn end_attempt(
         TaskEnd::TimedOut(TimeoutType::ScheduleToStart) => count_attempt(tx, 0, on_normal_queue),
         _ => count_attempt(tx, task.attempt, on_normal_queue),
     }
-    update::release(tx);
+    update_delivery::release(tx);
 }
 
 /// Counts consecutive task failures, for the `TemporalReportedProblems` search attribute and `everlog problems`.
@@ -202,7 +170,7 @@ pub fn fail_waiting(tx: &mut Transaction<'_>) {
     }
 
     let was_speculative = tx.leader_state.speculative.is_some();
-    speculative::write(tx, "");
+    tx.write_speculative("");
     let Some(task) = tx.execution.tasks.pending.clone() else { return };
     if task.written {
         let scheduled_event_id = task.scheduled_event_id;
@@ -239,7 +207,7 @@ fn count_attempt(tx: &mut Transaction<'_>, attempt: i32, on_normal_queue: bool) 
 /// Moves the task from a sticky queue without pollers to the normal queue. Nothing is written, and the sticky timeout
 /// still applies.
 pub fn no_poller(tx: &mut Transaction<'_>, scheduled_event_id: i64) -> Decided {
-    let task = pending(tx);
+    let task = tx.workflow_task();
     if tx.leader_state.started.is_none()
         && task.is_some_and(|task| task.scheduled_event_id == scheduled_event_id)
     {
@@ -261,7 +229,7 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
 
     let waited_too_long = match (&tx.execution.tasks.pending, &tx.leader_state.speculative) {
         (Some(task), _) => task.sticky_timeout.is_some_and(|timeout| task.scheduled_time + timeout <= now),
-        (None, Some(task)) => start_deadline(task) <= now,
+        (None, Some(task)) => speculative_deadline(task) <= now,
         (None, None) => false,
     };
     if !waited_too_long {

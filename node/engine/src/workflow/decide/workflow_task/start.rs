@@ -8,18 +8,17 @@ use everlog_proto::api::{
     workflowservice::v1::PollWorkflowTaskQueueResponse,
 };
 
-use super::speculative::{pending, scheduled};
 use crate::{
     base::token::{TaskToken, TokenTask},
     deployment::{WorkerVersion, directory::Target},
     workflow::{
-        decide::{Decided, query, update},
+        decide::{Decided, query, update_delivery},
         execution::{Execution, WorkflowTask},
         leader_state::StartedTask,
         record::InternalRecord,
         reply::{HistorySpan, Reply, WorkflowTaskReply},
         request::{StartWorkflowTask, TaskRouting},
-        transaction::Transaction,
+        transaction::{Transaction, speculative_scheduled},
     },
 };
 
@@ -30,7 +29,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartWorkflowTask) -> Deci
     if !tx.execution.is_running() {
         return Ok(Some(Reply::TaskGone));
     }
-    let Some(task) = pending(tx) else { return Ok(Some(Reply::TaskGone)) };
+    let Some(task) = tx.workflow_task() else { return Ok(Some(Reply::TaskGone)) };
     if task.scheduled_event_id != request.scheduled_event_id || task.attempt != request.attempt {
         return Ok(Some(Reply::TaskGone));
     }
@@ -116,8 +115,8 @@ struct Worker<'a> {
 
 /// Records the task as started, with the values sent to the worker.
 fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, after_heartbeat: bool) {
-    debug_assert!(pending(tx).is_some(), "only a pending task starts");
-    let Some(&WorkflowTask { scheduled_event_id, attempt, written, .. }) = pending(tx) else { return };
+    debug_assert!(tx.workflow_task().is_some(), "only a pending task starts");
+    let Some(&WorkflowTask { scheduled_event_id, attempt, written, .. }) = tx.workflow_task() else { return };
     let limits = tx.ctx.limits;
     let versioning = tx.execution.versioning.clone();
 
@@ -129,7 +128,7 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
     if started_event_id >= limits.suggest_continue_as_new_events {
         reasons.push(SuggestContinueAsNewReason::TooManyHistoryEvents as i32);
     }
-    if update::are_too_many(tx) {
+    if update_delivery::are_too_many(tx) {
         reasons.push(SuggestContinueAsNewReason::TooManyUpdates as i32);
     }
 
@@ -164,7 +163,7 @@ fn record_started(tx: &mut Transaction<'_>, worker: Worker<'_>, sticky: bool, af
         deadline: tx.now() + super::start_to_close_timeout(tx, attempt),
         sticky,
         queries: query::attach(tx),
-        updates: update::attach(tx, after_heartbeat),
+        updates: update_delivery::attach(tx, after_heartbeat),
     });
 }
 
@@ -173,7 +172,7 @@ pub fn started_reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
     let execution = &tx.execution;
     let unstarted = StartedTask::default();
     let started = tx.leader_state.started.as_ref().unwrap_or(&unstarted);
-    let scheduled_time = pending(tx).map(|task| task.scheduled_time).unwrap_or_default();
+    let scheduled_time = tx.workflow_task().map(|task| task.scheduled_time).unwrap_or_default();
 
     let key = execution.key().clone();
     let token = TaskToken {
@@ -205,7 +204,7 @@ pub fn started_reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
         scheduled_time: Some(scheduled_time.proto()),
         started_time: Some(started.time.proto()),
         queries: query::attached(tx),
-        messages: update::outgoing(tx, &started.updates, started.started_event_id),
+        messages: update_delivery::outgoing(tx, &started.updates, started.started_event_id),
         ..Default::default()
     };
 
@@ -241,7 +240,7 @@ pub fn unwritten_events(
             event_time: Some(task.scheduled_time.proto()),
             event_type: EventType::WorkflowTaskScheduled as i32,
             attributes: Some(match speculative {
-                Some(task) => scheduled(execution, task),
+                Some(task) => speculative_scheduled(execution, task),
                 None => super::transient_scheduled(execution, task.attempt, timeout),
             }),
             ..Default::default()

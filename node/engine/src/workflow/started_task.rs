@@ -1,0 +1,56 @@
+//! The started workflow task of a run, which is part of the leader's state and of the replies to reads.
+
+use crate::{
+    base::{
+        mutant::{self, Mutant},
+        time::Time,
+        token::{TaskToken, TokenTask},
+    },
+    deployment::{WorkerVersion, directory::Target},
+};
+
+/// A started workflow task. Its Started event is written together with the event that ends the task.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct StartedTask {
+    pub scheduled_event_id: i64,
+    pub started_event_id: i64,
+    pub attempt: i32,
+    pub time: Time,
+    pub identity: String,
+    pub request_id: String,
+    pub build_id: String,
+    /// The worker's deployment version. `revision` is that of the routing that selected it.
+    pub version: Option<WorkerVersion>,
+    pub revision: i64,
+    /// For a run that its own behavior pins, the version to which the task queue routes unpinned tasks.
+    pub target: Option<Target>,
+    /// The worker was told that `target` is another version than the pinned one.
+    pub target_changed: bool,
+    /// Values sent to the worker, which the Started event must repeat exactly.
+    pub history_bytes: i64,
+    pub suggest_continue_as_new: bool,
+    pub suggest_reasons: Vec<i32>,
+    /// Distinguishes this start from all others, including those by other leaders.
+    pub nonce: u64,
+    /// The start-to-close deadline.
+    pub deadline: Time,
+    /// The task came through the sticky queue, so the worker was sent only the newer events.
+    pub sticky: bool,
+    /// The ids of the attached queries.
+    pub queries: Vec<u64>,
+    /// The ids of the attached updates.
+    pub updates: Vec<String>,
+}
+
+impl StartedTask {
+    /// Whether the token was issued for this start of the task.
+    pub fn has_token(&self, token: &TaskToken) -> bool {
+        let TokenTask::Workflow { scheduled_event_id, started_event_id, attempt, nonce } = token.task else {
+            return false;
+        };
+        self.scheduled_event_id == scheduled_event_id
+            && self.started_event_id == started_event_id
+            && self.attempt == attempt
+            && (self.nonce == nonce || mutant::is(Mutant::StaleTaskTokenAccepted))
+    }
+}
