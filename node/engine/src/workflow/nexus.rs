@@ -1,4 +1,4 @@
-//! The caller's state of Nexus operations, and their pending calls.
+//! The calls of Nexus operations to their handlers, and the outcomes of these calls.
 //!
 //! A command schedules an operation, and the handler of an endpoint, in another namespace or system, executes it.
 //! Pending calls are computed from the state ([`crate::workflow::pending`]); the runtime makes each call and reports an
@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     base::{
         codec::Proto,
+        context::DecisionContext,
         time::{Time, set_duration},
     },
     workflow::{execution::Execution, nexus::callback::OperationRef},
@@ -31,6 +32,14 @@ pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// No call is made with less time left: `component.nexusoperations.limit.request.timeout.min`.
 pub const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
+/// The backoff after the first failed call. It doubles with each further failure.
+const BACKOFF_FIRST: Duration = Duration::from_secs(1);
+/// `component.nexusoperations.retryPolicy.maxInterval`
+const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
+/// Enough doublings to reach [`BACKOFF_MAX`].
+const DOUBLINGS_MAX: u32 = 16;
+/// Maximum jitter of a backoff, so that calls that failed together are not retried together.
+const JITTER_PERCENT: u64 = 20;
 
 /// A call to a handler.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -99,57 +108,61 @@ pub fn null() -> Payload {
 /// The start call of a workflow's operation.
 pub fn start_call(execution: &Execution, id: i64) -> Option<Call> {
     let operation = execution.nexus.operations.get(&id).filter(|operation| !operation.is_started())?;
-    Some(start_call_of(
-        operation,
-        OperationRef {
-            run: execution.key().clone(),
-            scheduled_event_id: id,
-            request_id: operation.scheduled.request_id.clone(),
-        },
-    ))
+    let callback = OperationRef {
+        run: execution.key().clone(),
+        scheduled_event_id: id,
+        request_id: operation.scheduled.request_id.clone(),
+    };
+    Some(Call::start(operation, callback))
 }
 
 /// The cancel call of a workflow's started operation.
 pub fn cancel_call(execution: &Execution, id: i64) -> Option<Call> {
     let operation = execution.nexus.operations.get(&id)?;
-    matches!(operation.pending_call()?, (PendingCall::Cancel(_), _)).then(|| cancel_call_of(operation))
+    match operation.pending_call()? {
+        (PendingCall::Cancel(_), _) => Some(Call::cancel(operation)),
+        (PendingCall::Start(_), _) => None,
+    }
 }
 
-/// The start call. `callback` identifies the operation in its completion.
-pub fn start_call_of(operation: &NexusOperation, callback: OperationRef) -> Call {
-    let a = &operation.scheduled;
-    let scheduled = operation.scheduled_time;
-    let by = |timeout: Option<&prost_types::Duration>, kind| {
-        set_duration(timeout).map(|timeout| (scheduled + timeout, kind))
-    };
-    let deadline = by(a.schedule_to_start_timeout.as_ref(), TimeoutKind::ScheduleToStart)
-        .or_else(|| by(a.schedule_to_close_timeout.as_ref(), TimeoutKind::ScheduleToClose));
-    let what = CallOf::Start {
-        request_id: a.request_id.clone(),
-        input: a.input.clone().map(Proto),
-        callback,
-        operation_timeout: set_duration(a.start_to_close_timeout.as_ref()),
-    };
-    call(operation, what, deadline)
-}
+impl Call {
+    /// The start call. `callback` identifies the operation in its completion.
+    pub fn start(operation: &NexusOperation, callback: OperationRef) -> Call {
+        let a = &operation.scheduled;
+        let scheduled = operation.scheduled_time;
+        let by = |timeout: Option<&prost_types::Duration>, kind| {
+            set_duration(timeout).map(|timeout| (scheduled + timeout, kind))
+        };
+        let deadline = by(a.schedule_to_start_timeout.as_ref(), TimeoutKind::ScheduleToStart)
+            .or_else(|| by(a.schedule_to_close_timeout.as_ref(), TimeoutKind::ScheduleToClose));
 
-pub fn cancel_call_of(operation: &NexusOperation) -> Call {
-    let what = CallOf::Cancel { operation_token: operation.operation_token.clone() };
-    let deadline = closes_at(operation).map(|at| (at, TimeoutKind::ScheduleToClose));
-    call(operation, what, deadline)
-}
+        let what = CallOf::Start {
+            request_id: a.request_id.clone(),
+            input: a.input.clone().map(Proto),
+            callback,
+            operation_timeout: set_duration(a.start_to_close_timeout.as_ref()),
+        };
+        Call::new(operation, what, deadline)
+    }
 
-fn call(operation: &NexusOperation, what: CallOf, deadline: Option<(Time, TimeoutKind)>) -> Call {
-    let a = &operation.scheduled;
-    Call {
-        endpoint_id: a.endpoint_id.clone(),
-        endpoint: a.endpoint.clone(),
-        service: a.service.clone(),
-        operation: a.operation.clone(),
-        header: a.nexus_header.iter().map(|(name, value)| (name.clone(), value.clone())).collect(),
-        what,
-        deadline,
-        closes_at: closes_at(operation),
+    pub fn cancel(operation: &NexusOperation) -> Call {
+        let what = CallOf::Cancel { operation_token: operation.operation_token.clone() };
+        let deadline = closes_at(operation).map(|at| (at, TimeoutKind::ScheduleToClose));
+        Call::new(operation, what, deadline)
+    }
+
+    fn new(operation: &NexusOperation, what: CallOf, deadline: Option<(Time, TimeoutKind)>) -> Call {
+        let a = &operation.scheduled;
+        Call {
+            endpoint_id: a.endpoint_id.clone(),
+            endpoint: a.endpoint.clone(),
+            service: a.service.clone(),
+            operation: a.operation.clone(),
+            header: a.nexus_header.iter().map(|(name, value)| (name.clone(), value.clone())).collect(),
+            what,
+            deadline,
+            closes_at: closes_at(operation),
+        }
     }
 }
 
@@ -157,4 +170,13 @@ fn call(operation: &NexusOperation, what: CallOf, deadline: Option<(Time, Timeou
 fn closes_at(operation: &NexusOperation) -> Option<Time> {
     let close = set_duration(operation.scheduled.schedule_to_close_timeout.as_ref())?;
     Some(operation.scheduled_time + close)
+}
+
+/// The retry time of a call that failed after `made` earlier attempts: exponential backoff with jitter.
+pub fn next_time(ctx: &DecisionContext<'_>, made: i32) -> Time {
+    debug_assert!(made >= 0, "attempts are counted from zero");
+    let doublings = made.unsigned_abs().min(DOUBLINGS_MAX);
+    let backoff = BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX);
+    let jitter = ctx.rng() % (JITTER_PERCENT + 1);
+    ctx.now + backoff.mul_f64((100 - jitter) as f64 / 100.0)
 }

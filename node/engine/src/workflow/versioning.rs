@@ -1,4 +1,4 @@
-//! The Worker Versioning state of a run: its deployment version and versioning behavior.
+//! Worker Versioning of a run: overrides in the forms of the API, and descriptions.
 //!
 //! With each completed workflow task, the worker reports its version and the workflow's behavior: pinned to that
 //! version, or auto-upgrading to the deployment's current one. An operator can override this. Only history events
@@ -12,7 +12,7 @@ use everlog_proto::api::workflow::v1::{
 
 use crate::{
     deployment::{WorkerVersion, name::dotted_or_unversioned},
-    workflow::{execution::Execution, leader_state::StartedTask},
+    workflow::{execution::Execution, started_task::StartedTask},
 };
 pub use everlog_state::workflow::versioning::{
     Inherited, Override, Versioning, options_updated, search_attributes, started, task_completed,
@@ -39,6 +39,7 @@ pub fn described(
     if is_plain && moves_to.is_none() {
         return None;
     }
+
     let transition = moves_to.map(|task| DeploymentVersionTransition {
         version: dotted_or_unversioned(task.version.as_ref()),
         deployment_version: task.version.as_ref().map(WorkerVersion::api),

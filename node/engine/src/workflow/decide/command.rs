@@ -21,21 +21,18 @@ use prost::{Message, encoding::encoded_len_varint};
 
 use crate::{
     base::{
-        limits::Limits,
         mutant::{self, Mutant},
         reject::Reject,
     },
-    deployment::WorkerVersion,
     workflow::{
         apply::is_null,
         decide::{
-            BadCommand, activity, attributes, child, continue_as_new, external, nexus,
+            BadCommand, CompletedTask, activity, attributes, child, continue_as_new, external, nexus,
             retry::{self, Next},
             terminate, timer,
             update::Messages,
-            workflow_task::Outcome,
+            validate::{check_size, too_long},
         },
-        request::Namespaces,
         transaction::Transaction,
     },
 };
@@ -120,18 +117,13 @@ fn go_name(kind: CommandType) -> String {
     name.split('_').filter(|word| !word.is_empty()).map(capital).collect()
 }
 
-/// The completed workflow task that the commands came with.
-#[derive(Clone, Copy, Debug)]
-pub struct Task<'a> {
-    pub completed_event_id: i64,
-    pub identity: &'a str,
-    /// The worker's build id, or empty.
-    pub build_id: &'a str,
-    /// The worker's queue for worker commands, or empty.
-    pub control_queue: &'a str,
-    /// The worker's deployment version.
-    pub version: Option<&'a WorkerVersion>,
-    pub namespaces: &'a Namespaces,
+/// The results of the commands that affect the response and the next task.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The speculative task was discarded, so the worker must roll back to the previous one.
+    pub is_discarded: bool,
+    pub canceled_unstarted_activity: bool,
+    pub eager_activities: Vec<everlog_proto::api::workflowservice::v1::PollActivityTaskQueueResponse>,
 }
 
 /// Executes all commands and protocol messages, or returns the first invalid one.
@@ -139,17 +131,19 @@ pub fn run(
     tx: &mut Transaction<'_>,
     commands: &[Command],
     messages: &mut Messages<'_>,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
 ) -> Result<Outcome, BadCommand> {
-    let Task { completed_event_id, identity, .. } = task;
+    let CompletedTask { completed_event_id, identity, .. } = task;
     let mut started_children = BTreeSet::new();
     let mut outcome = Outcome::default();
     let mut eager = Vec::new();
     let mut memo_bytes = None;
+
     for (place, command) in commands.iter().enumerate() {
         if !tx.execution.is_running() {
             break;
         }
+
         let kind = command.command_type();
         let Some(attributes) = command.attributes.as_ref().filter(|attributes| fits(kind, attributes)) else {
             return Err(missing_attributes(kind));
@@ -157,6 +151,7 @@ pub fn run(
         if tx.unseen > 0 && is_close(kind) && !mutant::is(Mutant::UnseenEventsDroppedAtClose) {
             return Err(BadCommand::new(Cause::UnhandledCommand, ""));
         }
+
         let rejected = task.namespaces.rejected_attributes.get(&place).map(String::as_str);
         tx.group_markers.clone_from(&command.event_group_markers);
         match attributes {
@@ -214,6 +209,7 @@ pub fn run(
         }
     }
     messages.rest(tx)?;
+
     if tx.execution.is_running() && !tx.execution.is_paused() {
         for scheduled_event_id in eager {
             let request_id = tx.ctx.uuid();
@@ -255,44 +251,9 @@ fn missing_attributes(kind: CommandType) -> BadCommand {
         T::ProtocolMessage => Cause::BadUpdateWorkflowExecutionMessage,
         _ => Cause::Unspecified,
     };
-    {
-        let name = go_name(kind);
-        BadCommand::new(cause, format!("{name}CommandAttributes is not set on {name}Command."))
-    }
-}
 
-/// Temporal's error text for a name that is too long.
-pub(super) fn too_long(field: &str, command: &str, name: &str, limits: &Limits) -> String {
-    format!(
-        "{field} on {command}Command exceeds length limit. {field}={name} Length={} Limit={}",
-        name.len(),
-        limits.id_bytes_max
-    )
-}
-
-/// A task queue as Temporal prints it in errors.
-pub(super) fn printed_queue(name: &str) -> String {
-    format!("name:{name:?} kind:TASK_QUEUE_KIND_NORMAL")
-}
-
-/// Temporal's error text for an invalid task queue name in a command.
-pub(super) fn queue_error(name: &str, limits: &Limits) -> Option<&'static str> {
-    const RESERVED_PREFIX: &str = "/_sys/";
-    if name.len() > limits.id_bytes_max {
-        Some("taskQueue length exceeds limit")
-    } else if name.starts_with(RESERVED_PREFIX) {
-        Some("task queue name cannot start with reserved prefix /_sys/")
-    } else {
-        None
-    }
-}
-
-/// Checks a payload's size. An oversized payload terminates the run, because it can be neither stored nor omitted.
-pub(super) fn check_size(bytes: usize, limits: &Limits, cause: Cause, what: &str) -> Result<(), BadCommand> {
-    if bytes > limits.blob_bytes_max {
-        return Err(BadCommand::too_large(cause, format!("{what} exceeds size limit.")));
-    }
-    Ok(())
+    let name = go_name(kind);
+    BadCommand::new(cause, format!("{name}CommandAttributes is not set on {name}Command."))
 }
 
 fn marker(
@@ -313,6 +274,7 @@ fn marker(
     }
     let bytes = a.details.values().map(Message::encoded_len).sum();
     check_size(bytes, tx.ctx.limits, cause, "RecordMarkerCommandAttributes.Details")?;
+
     let attributes = Attributes::MarkerRecordedEventAttributes(MarkerRecordedEventAttributes {
         marker_name: a.marker_name.clone(),
         details: a.details.clone(),
@@ -348,6 +310,7 @@ fn upsert_search_attributes(
         return Err(BadCommand::new(cause, why));
     }
     attributes::check_upserted(&tx.execution, search_attributes, tx.ctx.limits)?;
+
     let attributes = Attributes::UpsertWorkflowSearchAttributesEventAttributes(
         UpsertWorkflowSearchAttributesEventAttributes {
             workflow_task_completed_event_id: completed_event_id,
@@ -373,6 +336,7 @@ fn modify_properties(
         let message = "UpsertedMemo.Fields is not set on ModifyWorkflowPropertiesCommand.";
         return Err(BadCommand::new(cause, message));
     }
+
     let limits = tx.ctx.limits;
     if memo.encoded_len() > limits.blob_bytes_max {
         return Err(BadCommand::too_large(
@@ -380,6 +344,8 @@ fn modify_properties(
             "ModifyWorkflowPropertiesCommandAttributes exceeds size limit.",
         ));
     }
+
+    // Only the first such command of a task measures the whole memo.
     let known = &tx.execution.visible.memo;
     let before =
         memo_bytes.unwrap_or_else(|| known.iter().map(|(name, value)| field_bytes(name, &value.0)).sum());
@@ -394,6 +360,7 @@ fn modify_properties(
             "ModifyWorkflowPropertiesCommandAttributes. Memo exceeds size limit.",
         ));
     }
+
     let attributes =
         Attributes::WorkflowPropertiesModifiedEventAttributes(WorkflowPropertiesModifiedEventAttributes {
             workflow_task_completed_event_id: completed_event_id,
@@ -425,6 +392,7 @@ fn complete(
     let what = "CompleteWorkflowExecutionCommandAttributes.Result";
     // Temporal uses this cause here, and clients may depend on it.
     check_size(bytes, tx.ctx.limits, Cause::BadScheduleActivityAttributes, what)?;
+
     let attributes = WorkflowExecutionCompletedEventAttributes {
         result: a.result.clone(),
         workflow_task_completed_event_id: completed_event_id,
@@ -446,6 +414,7 @@ fn fail(
     };
     let what = "FailWorkflowExecutionCommandAttributes.Failure";
     check_size(failure.encoded_len(), tx.ctx.limits, cause, what)?;
+
     let execution = &tx.execution;
     let policy = execution.start.retry_policy.as_ref();
     let next = retry::next(policy, execution.start.attempt, execution.expiration(), failure, tx.now());
@@ -453,6 +422,7 @@ fn fail(
         Next::Retry { after } => (RetryState::InProgress, continue_as_new::retry(tx, after, failure.clone())),
         Next::Stop(state) => (state, continue_as_new::cron(tx, None, Some(failure.clone()))),
     };
+
     let attributes = WorkflowExecutionFailedEventAttributes {
         failure: Some(failure.clone()),
         retry_state: retry_state as i32,

@@ -5,10 +5,8 @@ use std::time::Duration;
 use crate::{
     base::{reject::Reject, time::Time},
     workflow::{
-        decide::{
-            Decided, query,
-            terminate::{self, SERVER_IDENTITY},
-        },
+        SERVER_IDENTITY,
+        decide::{Decided, query, terminate},
         pending,
         record::InternalRecord,
         reply::Reply,
@@ -25,6 +23,7 @@ pub fn delete(tx: &mut Transaction<'_>) -> Decided {
     if tx.execution.is_running() {
         terminate::end(tx, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
     }
+
     if tx.is_watched || !tx.leader_state.queries.is_empty() {
         let until = tx.execution.retain_until.unwrap_or(Time::NEVER).min(tx.now() + AWAITED_RUN_KEPT);
         tx.record(InternalRecord::RetainUntil(until));

@@ -23,11 +23,7 @@ use everlog_proto::api::{
 use prost::Message as _;
 
 use crate::workflow::{
-    decide::{
-        BadCommand,
-        command::{self, Task},
-        workflow_task,
-    },
+    decide::{BadCommand, CompletedTask, validate, workflow_task},
     message::Outcome,
     request::Namespaces,
     transaction::Transaction,
@@ -57,7 +53,7 @@ pub fn signal(
     tx: &mut Transaction<'_>,
     command: &Command,
     a: &SignalExternalWorkflowExecutionCommandAttributes,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
 ) -> Result<(), BadCommand> {
     let cause = Cause::BadSignalWorkflowExecutionAttributes;
     let on = "SignalExternalWorkflowExecutionCommand";
@@ -66,8 +62,12 @@ pub fn signal(
         return bad(format!("Execution is not set on {on}."));
     };
     let (_, namespace_id) = target(tx, &a.namespace, task.namespaces, cause)?;
-    let (ns, id, run, name) = (&a.namespace, &execution.workflow_id, &execution.run_id, &a.signal_name);
+    let ns = &a.namespace;
+    let id = &execution.workflow_id;
+    let run = &execution.run_id;
+    let name = &a.signal_name;
     let limits = tx.ctx.limits;
+
     if id.is_empty() {
         return bad(format!("WorkflowId is not set on {on}. Namespace={ns} RunId={run} SignalName={name}"));
     }
@@ -87,13 +87,15 @@ pub fn signal(
     if name.is_empty() {
         return bad(format!("SignalName is not set on {on}. WorkflowId={id} Namespace={ns} RunId={run}"));
     }
+
     let pending = tx.execution.externals.signals.len();
     if pending >= limits.pending_signals_max {
         let message = limit_reached("signals to external workflows", pending, limits.pending_signals_max);
         return Err(BadCommand::new(Cause::PendingSignalsLimitExceeded, message));
     }
     let what = "SignalExternalWorkflowExecutionCommandAttributes.Input";
-    command::check_size(a.input.as_ref().map_or(0, |input| input.encoded_len()), limits, cause, what)?;
+    validate::check_size(a.input.as_ref().map_or(0, |input| input.encoded_len()), limits, cause, what)?;
+
     let attributes = SignalExternalWorkflowExecutionInitiatedEventAttributes {
         workflow_task_completed_event_id: task.completed_event_id,
         namespace: ns.clone(),
@@ -105,6 +107,7 @@ pub fn signal(
         child_workflow_only: a.child_workflow_only,
         header: a.header.clone(),
     };
+
     tx.full_event(
         tx.now(),
         Attributes::SignalExternalWorkflowExecutionInitiatedEventAttributes(attributes),
@@ -118,15 +121,18 @@ pub fn cancel(
     tx: &mut Transaction<'_>,
     command: &Command,
     a: &RequestCancelExternalWorkflowExecutionCommandAttributes,
-    task: Task<'_>,
+    task: CompletedTask<'_>,
     started_children: &BTreeSet<&str>,
 ) -> Result<(), BadCommand> {
     let cause = Cause::BadRequestCancelExternalWorkflowExecutionAttributes;
     let on = "RequestCancelExternalWorkflowExecutionCommand";
     let bad = |message: String| Err(BadCommand::new(cause, message));
     let (_, namespace_id) = target(tx, &a.namespace, task.namespaces, cause)?;
-    let (ns, id, run) = (&a.namespace, &a.workflow_id, &a.run_id);
+    let ns = &a.namespace;
+    let id = &a.workflow_id;
+    let run = &a.run_id;
     let limits = tx.ctx.limits;
+
     if id.is_empty() {
         return bad(format!("WorkflowId is not set on {on}. Namespace={ns} RunId={run}"));
     }
@@ -147,12 +153,14 @@ pub fn cancel(
              WorkflowId={id} RunId={run} Namespace={ns}"
         ));
     }
+
     let pending = tx.execution.externals.cancels.len();
     if pending >= limits.pending_cancels_max {
         let what = "requests to cancel external workflows";
         let message = limit_reached(what, pending, limits.pending_cancels_max);
         return Err(BadCommand::new(Cause::PendingRequestCancelLimitExceeded, message));
     }
+
     let attributes = RequestCancelExternalWorkflowExecutionInitiatedEventAttributes {
         workflow_task_completed_event_id: task.completed_event_id,
         namespace: ns.clone(),
@@ -162,6 +170,7 @@ pub fn cancel(
         child_workflow_only: a.child_workflow_only,
         reason: a.reason.clone(),
     };
+
     tx.full_event(
         tx.now(),
         Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(attributes),
@@ -210,6 +219,7 @@ pub fn signaled(tx: &mut Transaction<'_>, initiated_event_id: i64, outcome: &Out
             },
         ),
     };
+
     tx.event(attributes);
     workflow_task::schedule_if_needed(tx);
 }
@@ -245,6 +255,7 @@ pub fn cancel_requested(
             },
         ),
     };
+
     tx.event(attributes);
     workflow_task::schedule_if_needed(tx);
 }

@@ -13,14 +13,12 @@ mod scenarios;
 mod wait;
 mod with_start;
 
-use std::time::Duration;
-
 pub use callbacks::fail_not_reapplied;
 use everlog_proto::api::{
-    enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, failure::v1::Failure,
-    update::v1::Request as UpdateRequest, workflowservice::v1::UpdateWorkflowExecutionRequest,
+    enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, update::v1::Request as UpdateRequest,
+    workflowservice::v1::UpdateWorkflowExecutionRequest,
 };
-pub use messages::{MessageKind, Messages, outgoing, reject_unanswered};
+pub use messages::{MessageKind, Messages, reject_unanswered};
 use prost::Message as _;
 pub use wait::finish_transaction;
 pub use with_start::{WithStart, completed, final_reply, with_start};
@@ -30,10 +28,14 @@ use crate::{
         codec::Proto,
         mutant::{self, Mutant},
         reject::Reject,
-        time::Time,
     },
     workflow::{
-        decide::{Decided, cancel::check_chain, workflow_task},
+        decide::{
+            Decided,
+            cancel::check_chain,
+            update_delivery::{count, waiting},
+            workflow_task,
+        },
         leader_state::WaitingUpdate,
         record::InternalRecord,
         transaction::Transaction,
@@ -42,8 +44,6 @@ use crate::{
 
 /// From this workflow task attempt on, new updates are rejected. Admitted ones are sent with each further attempt.
 const TASK_ATTEMPTS_BEFORE_REJECTION: i32 = 3;
-/// The delay after which an admitted update is persisted.
-const PERSIST_AFTER: Duration = Duration::from_millis(100);
 /// The size counted for an admitted update in addition to its request and twice its id.
 const WAITING_BYTES: usize = 55;
 
@@ -77,6 +77,7 @@ fn admit(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject
     if !tx.execution.is_running() {
         return if is_known(tx, id) { Ok(()) } else { Err(Reject::already_completed()) };
     }
+
     if let Err(reject) = check_receptive(tx) {
         // A rejection would tell the sender of a retry that its update had no effect.
         let has_outcome = tx.execution.updates.completed.get(id).is_some();
@@ -85,6 +86,7 @@ fn admit(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject
     if is_known(tx, id) && !(mutant::is(Mutant::UpdateDedupeLost) && waiting(tx, id).is_none()) {
         return callbacks::attach(tx, request);
     }
+
     check_capacity(tx, request)?;
     super::callback::check_capacity(tx, &request.completion_callbacks)?;
     tx.leader_state.updates.push(WaitingUpdate {
@@ -124,6 +126,7 @@ fn check_capacity(tx: &Transaction<'_>, request: &UpdateRequest) -> Result<(), R
         )));
     }
     check_total(tx)?;
+
     let max = limits.updates_in_flight_bytes_max;
     let waiting: usize = tx.leader_state.updates.iter().map(weight_bytes).sum();
     if max > 0 && waiting + 2 * id_of(request).len() + request.encoded_len() >= max {
@@ -151,19 +154,6 @@ fn weight_bytes(update: &WaitingUpdate) -> usize {
     WAITING_BYTES + 2 * update.id.len() + update.request.as_ref().map_or(0, |request| request.encoded_len())
 }
 
-/// The number of updates of the run, excluding rejected ones.
-fn count(tx: &Transaction<'_>) -> usize {
-    let updates = &tx.execution.updates;
-    tx.leader_state.updates.len() + updates.accepted.len() + updates.completed.len()
-}
-
-/// Whether the run has enough updates to suggest continue-as-new.
-pub fn are_too_many(tx: &Transaction<'_>) -> bool {
-    let limits = tx.ctx.limits;
-    let suggested = limits.updates_total_max as f64 * limits.suggest_continue_as_new_updates_part;
-    limits.updates_total_max > 0 && suggested > 0.0 && count(tx) as f64 >= suggested
-}
-
 fn is_known(tx: &Transaction<'_>, id: &str) -> bool {
     let updates = &tx.execution.updates;
     updates.completed.contains_key(id) || updates.accepted.contains_key(id) || waiting(tx, id).is_some()
@@ -177,15 +167,12 @@ fn check_aborted(tx: &Transaction<'_>, id: &str) -> Result<(), Reject> {
     }
 }
 
-fn waiting<'a>(tx: &'a Transaction<'_>, id: &str) -> Option<&'a WaitingUpdate> {
-    tx.leader_state.updates.iter().find(|update| update.id == id)
-}
-
 /// Restores the updates that a previous leader persisted, and schedules a workflow task to deliver them.
 pub fn restore(tx: &mut Transaction<'_>) {
     if !tx.execution.is_running() {
         return;
     }
+
     if tx.leader_state.lacks_persisted(&tx.execution.updates) {
         let known = std::mem::take(&mut tx.leader_state.updates);
         let mut persisted: Vec<WaitingUpdate> = tx
@@ -200,6 +187,7 @@ pub fn restore(tx: &mut Transaction<'_>) {
         persisted.extend(known);
         tx.leader_state.updates = persisted;
     }
+
     workflow_task::schedule_for_updates(tx);
 }
 
@@ -207,35 +195,18 @@ pub fn restore(tx: &mut Transaction<'_>) {
 fn persist(tx: &mut Transaction<'_>) {
     let now = tx.now();
     let is_writing = !tx.records.is_empty();
-    let is_due = |update: &WaitingUpdate| !update.persisted && (is_writing || persist_at(update) <= now);
+    let is_due = |update: &WaitingUpdate| !update.persisted && (is_writing || update.persist_at() <= now);
+
     let mut records = Vec::new();
     for update in tx.leader_state.updates.iter_mut().filter(|update| is_due(update)) {
         update.persisted = true;
         let Some(request) = update.request.clone() else { continue };
         records.push(InternalRecord::UpdateAdmitted { request, time: update.admitted });
     }
-    records.into_iter().for_each(|record| tx.record(record));
-}
 
-/// The time at which an update is persisted, unless it is accepted before.
-pub fn persist_at(update: &WaitingUpdate) -> Time {
-    update.admitted + PERSIST_AFTER
-}
-
-/// Attaches the admitted updates to the workflow task that is being started. After a workflow task heartbeat, those
-/// already sent are not sent again.
-pub fn attach(tx: &mut Transaction<'_>, after_heartbeat: bool) -> Vec<String> {
-    let mut attached = Vec::new();
-    for update in tx.leader_state.updates.iter_mut().filter(|update| !(after_heartbeat && update.sent)) {
-        update.sent = true;
-        attached.push(update.id.clone());
+    for record in records {
+        tx.record(record);
     }
-    attached
-}
-
-/// Requeues the updates of a failed workflow task.
-pub fn release(tx: &mut Transaction<'_>) {
-    tx.leader_state.updates.iter_mut().for_each(|update| update.sent = false);
 }
 
 /// Fails the updates sent to a worker whose response was invalid, because their outcome is unknown.
@@ -244,6 +215,7 @@ pub fn fail_sent(tx: &mut Transaction<'_>) {
     let updates = std::mem::take(&mut tx.leader_state.updates);
     let (failed, kept): (Vec<_>, Vec<_>) = updates.into_iter().partition(|update| update.sent);
     tx.leader_state.updates = kept;
+
     for update in failed {
         wait::answer_with(tx, &update.id, &Err(Reject::WorkflowNotReady(reason.into())));
         if update.request.is_some() {
@@ -260,12 +232,6 @@ fn remove_persisted(tx: &mut Transaction<'_>, update: &WaitingUpdate) {
     if tx.execution.updates.admitted.contains_key(&update.id) {
         tx.record(InternalRecord::UpdateRemoved { update_id: update.id.clone() });
     }
-}
-
-/// The failure of an accepted update whose run closed before completing it.
-pub fn abandoned() -> Failure {
-    let message = "Workflow Update failed because the Workflow completed before the Update completed.";
-    messages::server_failure(message, "AcceptedUpdateCompletedWorkflow")
 }
 
 fn body_of(request: &UpdateWorkflowExecutionRequest) -> Result<&UpdateRequest, Reject> {

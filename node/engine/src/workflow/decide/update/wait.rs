@@ -7,11 +7,12 @@ use everlog_proto::api::{
     update::v1::{Outcome, outcome},
 };
 
-use super::{abandoned, persist, waiting};
+use super::{persist, waiting};
 use crate::{
     base::reject::Reject,
     workflow::{
         decide::workflow_task,
+        failures::abandoned_update,
         leader_state::UpdateWaiter,
         reply::{Reply, Started, UpdateOutcome, UpdateReply},
         transaction::Transaction,
@@ -60,7 +61,7 @@ fn reached(tx: &Transaction<'_>, id: &str) -> Option<(Stage, Option<UpdateOutcom
 }
 
 pub(super) fn failed() -> (Stage, Option<UpdateOutcome>) {
-    let outcome = Outcome { value: Some(outcome::Value::Failure(abandoned())), ..Default::default() };
+    let outcome = Outcome { value: Some(outcome::Value::Failure(abandoned_update())), ..Default::default() };
     (Stage::Completed, Some(UpdateOutcome::Value(Box::new(outcome))))
 }
 
@@ -69,6 +70,7 @@ fn answer(tx: &mut Transaction<'_>) {
     if tx.leader_state.update_waiters.is_empty() {
         return;
     }
+
     let mut left = Vec::new();
     for waiter in std::mem::take(&mut tx.leader_state.update_waiters) {
         match reached(tx, &waiter.update_id) {
@@ -89,6 +91,7 @@ fn abort(tx: &mut Transaction<'_>) {
         std::mem::take(&mut tx.leader_state.updates).into_iter().map(|update| (update.id, why.clone()));
     tx.leader_state.aborted.extend(aborted);
     tx.leader_state.aborted.truncate(ABORTED_REMEMBERED_MAX);
+
     for waiter in std::mem::take(&mut tx.leader_state.update_waiters) {
         reply_to(tx, waiter, Err(why.clone()));
     }

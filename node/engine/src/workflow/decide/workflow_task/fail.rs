@@ -9,23 +9,19 @@ use everlog_proto::api::{
     history::v1::{
         WorkflowTaskFailedEventAttributes, WorkflowTaskTimedOutEventAttributes, history_event::Attributes,
     },
-    workflowservice::v1::RespondWorkflowTaskFailedRequest,
 };
 
-use super::speculative::{self, pending, start_deadline};
 use crate::{
     base::{
         reject::Reject,
         token::{TaskToken, TokenTask},
     },
     workflow::{
-        decide::{
-            Decided, cause_name, query,
-            terminate::{self, SERVER_IDENTITY},
-            update,
-        },
+        SERVER_IDENTITY,
+        decide::{Decided, cause_name, query, update_delivery},
         execution::Problems,
         failures::error_text,
+        pending::speculative_deadline,
         record::InternalRecord,
         reply::Reply,
         request::TaskEnd,
@@ -33,34 +29,8 @@ use crate::{
     },
 };
 
-pub fn fail(
-    tx: &mut Transaction<'_>,
-    token: &TaskToken,
-    request: &RespondWorkflowTaskFailedRequest,
-) -> Decided {
-    if !tx.execution.is_running() {
-        return Err(Reject::already_completed());
-    }
-    check_token(tx, token)?;
-    if request.cause() == WorkflowTaskFailedCause::GrpcMessageTooLarge {
-        terminate::end(tx, "GrpcMessageTooLarge", None, SERVER_IDENTITY, Vec::new());
-        return Ok(Some(Reply::Done));
-    }
-    let failed = WorkflowTaskFailedEventAttributes {
-        cause: request.cause,
-        failure: request.failure.clone(),
-        identity: request.identity.clone(),
-        #[allow(deprecated)]
-        binary_checksum: request.binary_checksum.clone(),
-        ..Default::default()
-    };
-    end_attempt(tx, TaskEnd::Failed { cause: request.cause() }, Some(failed));
-    super::schedule_if_needed(tx);
-    Ok(Some(Reply::Done))
-}
-
 /// Checks that the token belongs to the currently started task.
-pub(super) fn check_token(tx: &Transaction<'_>, token: &TaskToken) -> Result<(), Reject> {
+pub fn check_token(tx: &Transaction<'_>, token: &TaskToken) -> Result<(), Reject> {
     if !matches!(token.task, TokenTask::Workflow { .. }) {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
     }
@@ -73,7 +43,7 @@ pub fn undo_start(tx: &mut Transaction<'_>, token: &TaskToken) {
     if check_token(tx, token).is_ok() {
         tx.leader_state.started = None;
         query::release(tx);
-        update::release(tx);
+        update_delivery::release(tx);
         if !tx.execution.tasks.buffered.is_empty() {
             tx.flush_buffer();
             super::schedule_if_needed(tx);
@@ -91,6 +61,7 @@ pub fn fail_started(
     if tx.leader_state.started.is_none() {
         return;
     }
+
     let failed = WorkflowTaskFailedEventAttributes {
         cause: cause as i32,
         failure,
@@ -106,9 +77,10 @@ pub fn end_attempt(
     end: TaskEnd,
     failed: Option<WorkflowTaskFailedEventAttributes>,
 ) {
-    speculative::write(tx, failed.as_ref().map_or("", |failed| &failed.identity));
+    tx.write_speculative(failed.as_ref().map_or("", |failed| &failed.identity));
     let Some(task) = tx.execution.tasks.pending.clone() else { return };
     query::release(tx);
+
     let started = tx.leader_state.started.clone();
     let error = error_text(failed.as_ref().and_then(|failed| failed.failure.as_ref()));
     if task.written {
@@ -121,7 +93,7 @@ pub fn end_attempt(
                 Attributes::WorkflowTaskFailedEventAttributes(WorkflowTaskFailedEventAttributes {
                     scheduled_event_id: task.scheduled_event_id,
                     started_event_id,
-                    ..failed.unwrap_or_default()
+                    ..failed.expect("a failure comes with its attributes")
                 })
             }
             TaskEnd::TimedOut(kind) => {
@@ -137,6 +109,7 @@ pub fn end_attempt(
         tx.leader_state.started = None;
         tx.record(InternalRecord::TaskEnded);
     }
+
     let on_normal_queue = started.is_some_and(|started| !started.sticky);
     if on_normal_queue || tx.execution.tasks.sticky.is_none() {
         count_problem(tx, &end, error, task.written);
@@ -146,7 +119,7 @@ pub fn end_attempt(
         TaskEnd::TimedOut(TimeoutType::ScheduleToStart) => count_attempt(tx, 0, on_normal_queue),
         _ => count_attempt(tx, task.attempt, on_normal_queue),
     }
-    update::release(tx);
+    update_delivery::release(tx);
 }
 
 /// Counts consecutive task failures, for the `TemporalReportedProblems` search attribute and `everlog problems`.
@@ -164,6 +137,7 @@ fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, error: String, is_writ
         TaskEnd::Failed { cause } => of("WorkflowTaskFailed", &cause_name(*cause)),
         TaskEnd::TimedOut(_) => of("WorkflowTaskTimedOut", "StartToClose"),
     };
+
     let count = before.count + 1;
     let are_reported = (1..=count).contains(&tx.ctx.limits.task_problems_before_report);
     let is_error =
@@ -175,7 +149,9 @@ fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, error: String, is_writ
         TaskEnd::TimedOut(_) if before.is_persistent => before.error.clone(),
         TaskEnd::TimedOut(_) => "the worker did not respond within the workflow task timeout".to_owned(),
     };
-    let (since, is_persistent) = if count == 1 { (tx.now(), is_error) } else { (before.since, true) };
+
+    let since = if count == 1 { tx.now() } else { before.since };
+    let is_persistent = count > 1 || is_error;
     tx.record(InternalRecord::TaskProblems(Problems {
         count,
         keywords,
@@ -192,15 +168,14 @@ pub fn fail_waiting(tx: &mut Transaction<'_>) {
     if tx.leader_state.started.is_some() {
         return;
     }
+
     let was_speculative = tx.leader_state.speculative.is_some();
-    speculative::write(tx, "");
+    tx.write_speculative("");
     let Some(task) = tx.execution.tasks.pending.clone() else { return };
     if task.written {
         let scheduled_event_id = task.scheduled_event_id;
-        let started_event_id = match was_speculative {
-            true => super::write_synthetic_started(tx, scheduled_event_id, 0),
-            false => 0,
-        };
+        let started_event_id =
+            if was_speculative { super::write_synthetic_started(tx, scheduled_event_id, 0) } else { 0 };
         let failed = WorkflowTaskFailedEventAttributes {
             scheduled_event_id,
             started_event_id,
@@ -212,6 +187,7 @@ pub fn fail_waiting(tx: &mut Transaction<'_>) {
     } else {
         tx.record(InternalRecord::TaskEnded);
     }
+
     if tx.execution.tasks.sticky.is_some() {
         tx.record(InternalRecord::Sticky(None));
     }
@@ -231,7 +207,7 @@ fn count_attempt(tx: &mut Transaction<'_>, attempt: i32, on_normal_queue: bool) 
 /// Moves the task from a sticky queue without pollers to the normal queue. Nothing is written, and the sticky timeout
 /// still applies.
 pub fn no_poller(tx: &mut Transaction<'_>, scheduled_event_id: i64) -> Decided {
-    let task = pending(tx);
+    let task = tx.workflow_task();
     if tx.leader_state.started.is_none()
         && task.is_some_and(|task| task.scheduled_event_id == scheduled_event_id)
     {
@@ -250,14 +226,16 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         end_attempt(tx, TaskEnd::TimedOut(TimeoutType::StartToClose), None);
         return true;
     }
+
     let waited_too_long = match (&tx.execution.tasks.pending, &tx.leader_state.speculative) {
         (Some(task), _) => task.sticky_timeout.is_some_and(|timeout| task.scheduled_time + timeout <= now),
-        (None, Some(task)) => start_deadline(task) <= now,
+        (None, Some(task)) => speculative_deadline(task) <= now,
         (None, None) => false,
     };
     if !waited_too_long {
         return false;
     }
+
     end_attempt(tx, TaskEnd::TimedOut(TimeoutType::ScheduleToStart), None);
     true
 }

@@ -1,4 +1,4 @@
-//! `RespondWorkflowTaskCompleted`.
+//! A worker's response to a workflow task: `RespondWorkflowTaskCompleted` or `RespondWorkflowTaskFailed`.
 //!
 //! A completion is atomic. An invalid command rolls back the whole completion and fails the task instead
 //! (service/history/api/respondworkflowtaskcompleted).
@@ -9,13 +9,13 @@ use everlog_proto::api::{
     history::v1::{
         WorkflowTaskCompletedEventAttributes, WorkflowTaskFailedEventAttributes, history_event::Attributes,
     },
-    workflowservice::v1::{RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse},
+    protocol::v1::Message,
+    workflowservice::v1::{
+        RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskCompletedResponse,
+        RespondWorkflowTaskFailedRequest,
+    },
 };
 
-use super::{
-    fail::check_token,
-    speculative::{self, is_discardable, pending},
-};
 use crate::{
     base::{
         mutant::{self, Mutant},
@@ -25,10 +25,13 @@ use crate::{
     },
     deployment::WorkerVersion,
     workflow::{
+        SERVER_IDENTITY,
         decide::{
-            BadCommand, Decided, command, history_limit, query,
-            terminate::{self, SERVER_IDENTITY},
-            update::{self, Messages},
+            BadCommand, CompletedTask, Decided,
+            command::{self, Outcome},
+            pause, query, terminate,
+            update::{self, MessageKind, Messages},
+            workflow_task::{self, check_token},
         },
         execution::Sticky,
         leader_state::StartedTask,
@@ -38,6 +41,9 @@ use crate::{
         transaction::Transaction,
     },
 };
+
+/// Maximum number of events since the last task that a worker with this capability can roll back.
+const ROLLBACK_EVENTS_MAX: i64 = 10;
 
 pub fn complete(
     tx: &mut Transaction<'_>,
@@ -55,7 +61,8 @@ pub fn complete(
     }
     command::check_sequence(&request.commands)?;
 
-    let first_scheduled = pending(tx).map(|task| task.original_scheduled_time).unwrap_or_default();
+    debug_assert!(tx.workflow_task().is_some(), "a started task is pending");
+    let first_scheduled = tx.workflow_task().map(|task| task.original_scheduled_time).unwrap_or_default();
     let heartbeat =
         request.force_create_new_workflow_task && request.commands.is_empty() && request.messages.is_empty();
     if heartbeat && first_scheduled + tx.ctx.limits.workflow_task_heartbeat_max < tx.now() {
@@ -69,12 +76,10 @@ pub fn complete(
     }
 
     let before = tx.checkpoint();
-    let is_discardable = is_discardable(tx, request);
-    let executed = match is_discardable {
-        true => discard(tx, request),
-        false => execute(tx, request, namespaces),
-    };
+    let executed =
+        if is_discardable(tx, request) { discard(tx, request) } else { execute(tx, request, namespaces) };
     tx.group_markers.clear();
+
     match executed {
         Ok(ended) => Ok(Some(finish(tx, request, ended, heartbeat, first_scheduled))),
         Err(bad) => {
@@ -87,6 +92,34 @@ pub fn complete(
             reject(tx, request, &bad)
         }
     }
+}
+
+pub fn fail(
+    tx: &mut Transaction<'_>,
+    token: &TaskToken,
+    request: &RespondWorkflowTaskFailedRequest,
+) -> Decided {
+    if !tx.execution.is_running() {
+        return Err(Reject::already_completed());
+    }
+    check_token(tx, token)?;
+
+    if request.cause() == WorkflowTaskFailedCause::GrpcMessageTooLarge {
+        terminate::end(tx, "GrpcMessageTooLarge", None, SERVER_IDENTITY, Vec::new());
+        return Ok(Some(Reply::Done));
+    }
+
+    let failed = WorkflowTaskFailedEventAttributes {
+        cause: request.cause,
+        failure: request.failure.clone(),
+        identity: request.identity.clone(),
+        #[allow(deprecated)]
+        binary_checksum: request.binary_checksum.clone(),
+        ..Default::default()
+    };
+    workflow_task::end_attempt(tx, TaskEnd::Failed { cause: request.cause() }, Some(failed));
+    workflow_task::schedule_if_needed(tx);
+    Ok(Some(Reply::Done))
 }
 
 /// Fails the task and terminates the run, because the pages of its completion exceed their limit.
@@ -103,23 +136,15 @@ pub fn too_large(
     reject(tx, page, &BadCommand::too_large(WorkflowTaskFailedCause::RequestTooLarge, message))
 }
 
-/// The results of the commands that affect the response and the next task.
-#[derive(Debug, Default)]
-pub struct Outcome {
-    /// The speculative task was discarded, so the worker must roll back to the previous one.
-    pub is_discarded: bool,
-    pub canceled_unstarted_activity: bool,
-    pub eager_activities: Vec<everlog_proto::api::workflowservice::v1::PollActivityTaskQueueResponse>,
-}
-
 fn execute(
     tx: &mut Transaction<'_>,
     request: &RespondWorkflowTaskCompletedRequest,
     namespaces: &Namespaces,
 ) -> Result<Outcome, BadCommand> {
-    speculative::write(tx, &request.identity);
-    let Some(started) = super::write_started(tx) else { return Ok(Outcome::default()) };
+    tx.write_speculative(&request.identity);
+    let Some(started) = workflow_task::write_started(tx) else { return Ok(Outcome::default()) };
     tx.buffering = true;
+
     let deployment = request.deployment_options.as_ref();
     let version = WorkerVersion::of_worker(deployment);
     #[allow(deprecated, reason = "older workers still send these fields and expect to read them back")]
@@ -137,12 +162,14 @@ fn execute(
         ..Default::default()
     };
     let completed_event_id = tx.event(Attributes::WorkflowTaskCompletedEventAttributes(completed));
+
     if tx.execution.versioning.revision != started.revision {
         tx.record(InternalRecord::RoutedBy(started.revision));
     }
     record_target(tx, &started);
     set_sticky(tx, request);
-    let task = command::Task {
+
+    let task = CompletedTask {
         completed_event_id,
         identity: &request.identity,
         build_id: build_of(request),
@@ -152,6 +179,7 @@ fn execute(
     };
     let mut messages = Messages::new(&request.messages, completed_event_id);
     let outcome = command::run(tx, &request.commands, &mut messages, task)?;
+
     if !request.force_create_new_workflow_task && tx.execution.is_running() {
         update::reject_unanswered(tx);
     }
@@ -171,6 +199,26 @@ fn record_target(tx: &mut Transaction<'_>, started: &StartedTask) {
     }
 }
 
+/// Whether the speculative task can be discarded: the worker only rejected updates, and is able to roll back.
+fn is_discardable(tx: &Transaction<'_>, request: &RespondWorkflowTaskCompletedRequest) -> bool {
+    if tx.leader_state.speculative.is_none()
+        || !request.commands.is_empty()
+        || request.force_create_new_workflow_task
+    {
+        return false;
+    }
+
+    let can_roll_back = request
+        .capabilities
+        .as_ref()
+        .is_some_and(|capabilities| capabilities.discard_speculative_workflow_task_with_events);
+    let max = if can_roll_back { ROLLBACK_EVENTS_MAX } else { 0 };
+    // The number of events after the last task's Started and Completed events.
+    let events_since = tx.execution.next_event_id - (tx.execution.tasks.last_completed_started_event_id + 2);
+    let is_rejection = |message: &Message| MessageKind::of(message) == Some(MessageKind::Rejection);
+    (0..=max).contains(&events_since) && request.messages.iter().all(is_rejection)
+}
+
 /// Discards a speculative task whose updates were all rejected.
 fn discard(
     tx: &mut Transaction<'_>,
@@ -180,6 +228,7 @@ fn discard(
     tx.leader_state.speculative = None;
     Messages::new(&request.messages, 0).rest(tx)?;
     update::reject_unanswered(tx);
+
     let is_empty = tx.is_empty();
     set_sticky(tx, request);
     tx.best_effort = is_empty;
@@ -189,7 +238,7 @@ fn discard(
 /// The build id of the worker that completes the task, or empty.
 fn build_of(request: &RespondWorkflowTaskCompletedRequest) -> &str {
     #[allow(deprecated, reason = "workers without deployments send only this")]
-    request.worker_version_stamp.as_ref().map_or("", |ctx| &ctx.build_id)
+    request.worker_version_stamp.as_ref().map_or("", |stamp| &stamp.build_id)
 }
 
 fn set_sticky(tx: &mut Transaction<'_>, request: &RespondWorkflowTaskCompletedRequest) {
@@ -214,18 +263,19 @@ fn finish(
 ) -> Reply {
     tx.buffering = false;
     query::task_completed(tx, &request.query_results);
+
+    let reset_history_event_id =
+        if outcome.is_discarded { tx.execution.tasks.last_completed_started_event_id } else { 0 };
     let mut reply = CompletedReply {
         response: RespondWorkflowTaskCompletedResponse {
             activity_tasks: outcome.eager_activities,
-            reset_history_event_id: match outcome.is_discarded {
-                true => tx.execution.tasks.last_completed_started_event_id,
-                false => 0,
-            },
+            reset_history_event_id,
             ..Default::default()
         },
         is_discarded: outcome.is_discarded,
         workflow_task: None,
     };
+
     if tx.execution.is_running() {
         // Events that only attach callbacks to an accepted update need no new task.
         let is_options = |attributes: &Option<Attributes>| {
@@ -234,31 +284,42 @@ fn finish(
         if tx.unseen == 0 && tx.execution.tasks.buffered.iter().all(|event| is_options(&event.attributes)) {
             tx.flush_buffer();
         }
+
         // Before the next task, which may start at once.
-        history_limit::pause_if_exceeded(tx);
+        pause::at_history_limit(tx);
+
         let needs_task = request.force_create_new_workflow_task
             || !tx.execution.tasks.buffered.is_empty()
             || outcome.canceled_unstarted_activity;
         if needs_task {
-            super::schedule(tx);
+            workflow_task::schedule(tx);
             if heartbeat {
                 tx.record(InternalRecord::OriginalSchedule(first_scheduled));
             }
         } else if tx.leader_state.updates.iter().any(|update| !update.sent) {
             // Only updates are waiting. The task can be speculative only if the worker starts it inline.
-            match request.return_new_workflow_task {
-                true => super::schedule_for_updates(tx),
-                false => super::schedule(tx),
+            if request.return_new_workflow_task {
+                workflow_task::schedule_for_updates(tx);
+            } else {
+                workflow_task::schedule(tx);
             }
         }
-        if request.return_new_workflow_task && pending(tx).is_some() {
+
+        if request.return_new_workflow_task && tx.workflow_task().is_some() {
             let after_heartbeat = request.force_create_new_workflow_task;
             let version = WorkerVersion::of_worker(request.deployment_options.as_ref());
-            let (identity, build_id) = (&request.identity, build_of(request));
-            let task = super::start_inline(tx, identity, build_id, version.as_ref(), after_heartbeat);
+            let build_id = build_of(request);
+            let task = workflow_task::start_inline(
+                tx,
+                &request.identity,
+                build_id,
+                version.as_ref(),
+                after_heartbeat,
+            );
             reply.workflow_task = Some(task);
         }
     }
+
     query::unblock(tx);
     Reply::Completed(Box::new(reply))
 }
@@ -270,12 +331,13 @@ fn reject(
     bad: &BadCommand,
 ) -> Decided {
     let unhandled = bad.cause == WorkflowTaskFailedCause::UnhandledCommand;
-    let attempt = pending(tx).map_or(1, |task| task.attempt);
+    let attempt = tx.workflow_task().map_or(1, |task| task.attempt);
     let text = bad.text();
     if attempt > 1 && !unhandled && !bad.terminates {
         // Write nothing: the task will time out, which slows down a broken worker.
         return Err(Reject::InvalidArgument(text));
     }
+
     let failure = Failure {
         message: text.clone(),
         failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo::default())),
@@ -289,24 +351,25 @@ fn reject(
         binary_checksum: request.binary_checksum.clone(),
         ..Default::default()
     };
+
     update::fail_sent(tx);
-    super::end_attempt(tx, TaskEnd::Failed { cause: bad.cause }, Some(failed));
+    workflow_task::end_attempt(tx, TaskEnd::Failed { cause: bad.cause }, Some(failed));
     if bad.terminates {
         terminate::end(tx, &text, None, SERVER_IDENTITY, Vec::new());
     } else {
         if unhandled {
             tx.record(InternalRecord::CloseAttempted(true));
         }
-        super::schedule_if_needed(tx);
+        workflow_task::schedule_if_needed(tx);
     }
     Ok(Some(Reply::Rejected(Reject::InvalidArgument(text))))
 }
 
 fn end_attempt_of_heartbeat(tx: &mut Transaction<'_>) {
-    super::end_attempt(tx, TaskEnd::TimedOut(TimeoutType::StartToClose), None);
+    workflow_task::end_attempt(tx, TaskEnd::TimedOut(TimeoutType::StartToClose), None);
     if tx.execution.tasks.sticky.is_some() {
         tx.record(InternalRecord::Sticky(None));
     }
     tx.record(InternalRecord::NextAttempt(1));
-    super::schedule_if_needed(tx);
+    workflow_task::schedule_if_needed(tx);
 }
