@@ -1,5 +1,5 @@
-//! Cluster metadata: members, the slot map, shard placement, namespaces, search attributes, Nexus endpoints, task
-//! queue settings and the dynamic configuration.
+//! Decisions on the cluster metadata: members, shard placement, namespaces, search attributes, Nexus endpoints, task
+//! queue settings and the dynamic configuration. The state and its records are in [`everlog_state::cluster`].
 //!
 //! It is small, changes rarely, and every node needs all of it. So it is a single replicated state machine in shard 0:
 //! a [`Request`] is decided into [`Record`]s, which go through the Raft log and are applied on every node. A record
@@ -259,11 +259,15 @@ pub fn decide(
     ctx: &DecisionContext,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let (mut records, reply) = decide_unchecked(cluster, request, ctx)?;
+
     let mut after = cluster.clone();
-    records.iter().for_each(|record| apply(&mut after, record));
+    for record in &records {
+        apply(&mut after, record);
+    }
     if records.iter().any(|record| matches!(record, Record::Member(_))) {
         records.extend(placement::rebalance(&after, after.placement.replicas));
     }
+
     usage::check(cluster, &after, request)?;
     Ok((records, reply))
 }
@@ -325,4 +329,10 @@ fn decide_unchecked(
         Request::SetSigningKey(_) if cluster.signing_key.is_set() => Ok((Vec::new(), Reply::Done)),
         Request::SetSigningKey(key) => Ok((vec![Record::SigningKey(*key)], Reply::Done)),
     }
+}
+
+/// The decision that stores a namespace and replies with it.
+fn put_namespace(namespace: Namespace) -> (Vec<Record>, Reply) {
+    let reply = Reply::Namespace(Box::new(namespace.clone()));
+    (vec![Record::Namespace(namespace)], reply)
 }

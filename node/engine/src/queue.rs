@@ -260,6 +260,7 @@ impl Queue {
         if self.matched.contains(&task.key, now) {
             return;
         }
+
         let priority = task.priority();
         if self.backlog.insert(now, task, &self.config) {
             self.meters.added(now, priority, 1);
@@ -273,6 +274,7 @@ impl Queue {
             out.push_back(Output::PollerRejected { queue: self.key.clone(), poller });
             return;
         }
+
         // The Go SDK sends the default if its worker has no limit.
         let is_limit = |rate: &f64| rate.is_finite() && *rate >= 0.0 && *rate != RATE_PER_SECOND_DEFAULT;
         poller.max_tasks_per_second =
@@ -285,6 +287,7 @@ impl Queue {
             }
             None => self.end_rate_of(now, poller.worker()),
         }
+
         self.seen(now, &poller);
         self.waiting.insert(now, poller);
         self.dispatch(now, out);
@@ -317,7 +320,9 @@ impl Queue {
     /// Only a task that reaches a worker counts against a rate limit, so the match's tokens are returned.
     pub(crate) fn match_failed(&mut self, now: Time, task: &Task, out: &mut VecDeque<Output>) {
         if self.matched.remove(&task.key) {
-            self.limit.iter_mut().for_each(RateLimit::refund);
+            if let Some(limit) = &mut self.limit {
+                limit.refund();
+            }
             self.backlog.refund(task);
             self.dispatch(now, out);
         }
@@ -339,6 +344,7 @@ impl Queue {
             self.polled_at = None;
             self.reject_all(Rejection::NoPoller, out);
         }
+
         self.last_poll_got_task = false;
         self.end_rate_of(now, worker_instance_key);
         self.dispatch(now, out);
@@ -381,12 +387,14 @@ impl Queue {
         if let Some(expiry) = self.matched.last_until() {
             wake = wake.min(expiry);
         }
+
         if self.backlog.is_empty() {
             if self.waiting.is_empty() {
                 wake = wake.min(self.used_at + QUEUE_IDLE);
             }
             return wake;
         }
+
         wake = wake.min(self.backlog.sweep_at());
         if !self.waiting.is_empty() {
             // Both polls and tasks are waiting, so a rate limit is preventing a match.
@@ -414,6 +422,7 @@ impl Queue {
                 is_used.then_some((priority, stats))
             })
             .collect();
+
         let worker_rate = self.worker_rate.as_ref().map(|rate| rate.per_second);
         Description {
             pollers: self.history.list(now, worker_rate),
@@ -437,6 +446,7 @@ impl Queue {
             self.worker_rate = None;
             self.limit(now);
         }
+
         self.is_throttled = false;
         while !self.waiting.is_empty() && !self.backlog.is_empty() {
             if !self.backlog.is_ready(now, &self.config) {
@@ -448,15 +458,19 @@ impl Queue {
                 self.meters.throttled(now);
                 return;
             }
+
             let (Some(task), Some((since, poller))) =
                 (self.backlog.pop(now, &self.config), self.waiting.pop())
             else {
+                debug_assert!(false, "a ready backlog has a next task");
                 return;
             };
+
             self.seen(now, &poller);
             self.last_poll_got_task = true;
             self.matched.insert(now, task.key.clone());
             self.meters.dispatched(now, task.priority());
+
             let backlog_count_hint = (self.backlog.count() + self.unoffered.count(None)) as i64;
             let poll_delta = self.poll_delta(now, since);
             out.push_back(Output::Match(Match {
@@ -515,7 +529,10 @@ impl Queue {
     /// busy.
     fn worker_rate_ends_at(&self) -> Time {
         let is_unwanted = !self.waiting.is_empty() && !self.waiting.requests_rate();
-        self.worker_rate.as_ref().filter(|_| is_unwanted).map_or(Time::NEVER, |rate| rate.until)
+        match &self.worker_rate {
+            Some(rate) if is_unwanted => rate.until,
+            _ => Time::NEVER,
+        }
     }
 
     fn end_rate_of(&mut self, now: Time, worker: &str) {
@@ -533,9 +550,13 @@ impl Queue {
 
     fn seen(&mut self, now: Time, poller: &Poller) {
         self.used_at = now;
-        (self.polled_at, self.last_poll_got_task) = (Some(now), false);
+        self.polled_at = Some(now);
+        self.last_poll_got_task = false;
         self.history.seen(now, poller);
-        if let Some(rate) = self.worker_rate.as_mut().filter(|_| poller.max_tasks_per_second.is_some()) {
+
+        if poller.max_tasks_per_second.is_some()
+            && let Some(rate) = &mut self.worker_rate
+        {
             rate.until = now + WORKER_RATE_KEPT;
         }
     }
@@ -554,5 +575,18 @@ impl Queue {
 
     fn reject(&self, task: Task, reason: Rejection) -> Output {
         Output::TaskRejected { queue: self.key.clone(), task, reason }
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    fn check_invariants(&self) {
+        self.backlog.check_invariants();
+        self.unoffered.check_invariants();
+        self.waiting.check_invariants();
+        self.history.check_invariants();
+
+        if !self.waiting.is_empty() && !self.backlog.is_empty() {
+            let is_limited = self.is_throttled || self.config.key_per_second.is_some();
+            assert!(is_limited, "only a rate limit keeps a task from a waiting poll");
+        }
     }
 }

@@ -39,3 +39,6 @@ mod scenarios;
 mod spec_scenarios;
 
 pub use self::{error::SpecError, search::Steps, spec::Spec, state::ScheduleKey};
+
+/// Maximum encoded size of a specification. It is limited because every search examines every calendar.
+pub const SPEC_BYTES_MAX: usize = 128 * 1024;

@@ -205,6 +205,19 @@ macro_rules! kinds {
             fn step_down(&mut self) -> Vec<Call> {
                 [$(self.$actors.step_down()),*].concat()
             }
+
+            /// Checks the actors, and returns the entities that have a batch in flight.
+            #[cfg(any(test, feature = "testing"))]
+            fn check_invariants(&self, proposer: &Proposer) -> Vec<Entity> {
+                $(self.$actors.check_invariants();)*
+
+                let pinned_bytes: usize = [$(self.$actors.pinned_bytes()),*].into_iter().sum();
+                assert_eq!(proposer.pins.total(), pinned_bytes, "the pinned bytes are those of the actors");
+
+                let mut in_flight = Vec::new();
+                $(in_flight.extend(self.$actors.in_flight().cloned().map(Entity::$kind));)*
+                in_flight
+            }
         }
     };
 }
@@ -261,9 +274,15 @@ impl Shard {
     pub fn with_memory(slots: Vec<u16>, limits: ShardMemory) -> Shard {
         let mut kinds = Kinds::default();
         kinds.workflows.idle_bytes_max = limits.cached_bytes;
-        let backlogs = Backlogs::new(&slots, limits.offered_bytes);
-        let (proposer, takeover, unseen) = Default::default();
-        Shard { slots, kinds, proposer, backlogs, takeover, unseen }
+
+        Shard {
+            backlogs: Backlogs::new(&slots, limits.offered_bytes),
+            slots,
+            kinds,
+            proposer: Proposer::default(),
+            takeover: PendingScan::default(),
+            unseen: BTreeMap::new(),
+        }
     }
 
     pub fn is_leader(&self) -> bool {
@@ -372,14 +391,18 @@ impl Shard {
         if !self.is_leader() {
             return;
         }
+
         let proposer = &mut self.proposer;
         for run in self.takeover.next_page(TAKEOVER_PAGE_RUNS, reader) {
             self.kinds.workflows.take_over(now, &run.workflow, &run.run_id, reader, proposer);
         }
         self.kinds.workflows.wake_after_clock_jump(now, &mut self.unseen, reader, proposer);
+
         self.kinds.end_tick(now, reader, proposer);
+
         let is_waiting = |offer: &Offer| self.kinds.is_waiting(offer);
         self.backlogs.end_tick(now, &Source { reader, is_waiting: &is_waiting }, proposer);
+
         proposer.end_tick();
     }
 
@@ -396,6 +419,15 @@ impl Shard {
             return Some(Time(0));
         }
         self.kinds.wake_at().into_iter().chain(self.backlogs.wake_at()).min()
+    }
+
+    /// Panics if a counter or an index disagrees with what it describes. Visits all that is in memory.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn check_invariants(&self) {
+        let in_flight = self.kinds.check_invariants(&self.proposer);
+        self.proposer.check_invariants(&in_flight);
+        self.backlogs.check_invariants();
+        assert!(self.is_leader() || !self.is_busy(), "a follower has no work");
     }
 
     fn become_leader(&mut self, now: Time, term: u64, seed: u64, reader: &dyn StateReader) {

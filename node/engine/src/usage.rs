@@ -60,16 +60,20 @@ impl Usage {
         let mut all = Usage::default();
         for (owner, part) in parts.into_iter().flat_map(|part| part.0) {
             let sum = all.0.entry(owner).or_default();
-            part.accounts
-                .into_iter()
-                .for_each(|(account, it)| *sum.accounts.entry(account).or_default() += it);
-            part.types.into_iter().for_each(|(name, it)| *sum.types.entry(name).or_default() += it);
+            for (account, amount) in part.accounts {
+                *sum.accounts.entry(account).or_default() += amount;
+            }
+            for (name, amount) in part.types {
+                *sum.types.entry(name).or_default() += amount;
+            }
             sum.has_more_types |= part.has_more_types;
         }
+
         for owned in all.0.values_mut().filter(|owned| owned.types.len() > TYPES_MAX) {
             let mut types: Vec<_> = std::mem::take(&mut owned.types).into_iter().collect();
             types.sort_by_key(|(_, amount)| Reverse(amount.bytes));
-            (owned.types, owned.has_more_types) = (types.into_iter().take(TYPES_MAX).collect(), true);
+            owned.types = types.into_iter().take(TYPES_MAX).collect();
+            owned.has_more_types = true;
         }
         all
     }
@@ -100,6 +104,7 @@ pub fn largest_histories(
         }
     }
     found.sort();
+
     let read = |(rest, namespace, workflow_type): (Vec<u8>, String, Vec<u8>)| {
         let run = rows::parse_ranked_run(&namespace, &rest)?;
         let state = read::execution_core(stored, &run)?;

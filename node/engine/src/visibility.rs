@@ -12,6 +12,7 @@
 mod attributes;
 mod condition;
 mod datetime;
+mod error;
 mod fields;
 mod filter;
 pub mod index;
@@ -24,6 +25,7 @@ mod plan;
 mod row;
 pub(crate) mod scan;
 mod search;
+mod sort_key;
 pub(crate) mod syntax;
 mod value;
 
@@ -40,11 +42,11 @@ pub use self::{
         system_attributes,
     },
     datetime::parse as parse_datetime,
-    fields::OperationField,
-    filter::{ExecutionKind, Filter, FilterError, Purpose},
+    error::{FilterError, SearchError},
+    filter::{ExecutionKind, Filter, Purpose},
     page::{Counts, Found, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX, PageToken, Part, merge},
-    row::{Closed, MEMO_TAG, Parent, Row},
-    search::{Rows, RunState, Search, SearchError, Stored},
+    row::{Closed, MEMO_TAG, OperationField, Parent, Row},
+    search::{Rows, RunState, Search, Stored},
     syntax::check_batch,
 };
 pub(crate) use self::{
@@ -62,6 +64,9 @@ pub const QUERY_DEPTH_MAX: usize = 200;
 pub const QUERY_TERMS_MAX: usize = 1 << 14;
 /// Maximum number of fields in `ORDER BY`.
 pub const QUERY_ORDER_FIELDS_MAX: usize = 4;
+/// Maximum number of groups in a count, and the maximum total size of their names.
+const GROUPS_MAX: usize = 10_000;
+const GROUPS_BYTES_MAX: usize = 2 << 20;
 
 /// Formats a text as a string literal of the filter language.
 pub fn quoted(text: &str) -> String {

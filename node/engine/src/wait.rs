@@ -10,27 +10,17 @@ pub mod queued;
 mod scenarios;
 pub mod sentence;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::inspect::v1::{Cause, ConcurrencyLimit, Wait};
 use serde::{Deserialize, Serialize};
 
 use crate::workflow::failures::is_benign;
-use crate::workflow::read;
 use crate::{
-    base::{
-        codec::Proto,
-        key::{RunKey, WorkflowKey},
-        text::truncated,
-        time::Time,
-    },
+    base::{codec::Proto, key::WorkflowKey, text::truncated, time::Time},
     entity::quarantine::Quarantine,
     semaphore::{Claim, Ticket},
     task::Offer,
-    visibility::Stored,
     workflow::{
         execution::{Activity, Child, Execution, Pause},
         failures::error_text,
@@ -72,16 +62,24 @@ pub fn of_run(state: &StateReply) -> Vec<RunWait> {
     if !run.is_running() {
         return waits.all;
     }
+
     waits.of_workflow();
     waits.of_workflow_task(state);
-    run.activities.iter().for_each(|(id, activity)| waits.of_activity(*id, activity));
-    run.children.values().for_each(|child| waits.of_child(child));
-    run.nexus.operations.values().for_each(|operation| waits.of_operation(operation));
+    for (id, activity) in run.activities.iter() {
+        waits.of_activity(*id, activity);
+    }
+    for child in run.children.values() {
+        waits.of_child(child);
+    }
+    for operation in run.nexus.operations.values() {
+        waits.of_operation(operation);
+    }
     waits.of_messages();
     for (id, timer) in run.timers.iter() {
         let wait = Wait { id: id.clone(), until: waits.time(timer.fire_at), ..Wait::default() };
         waits.add(Cause::Timer, timer.started_time, wait, None);
     }
+
     if waits.all.is_empty() && run.has_completed_task() {
         waits.add(Cause::Signal, run.latest, Wait::default(), None);
     }
@@ -99,7 +97,9 @@ pub fn order(wait: &Wait) -> (i32, Option<Time>) {
 
 /// Keeps the first waits of each cause, and one for each queue or semaphore. Returns the number of the others.
 pub fn abridge(waits: &mut Vec<RunWait>) -> usize {
-    let (all, mut counts, mut places) = (waits.len(), BTreeMap::new(), BTreeSet::new());
+    let all = waits.len();
+    let mut counts = BTreeMap::new();
+    let mut places = BTreeSet::new();
     waits.retain(|it| {
         let is_new = match &it.lookup {
             Some(Lookup::Queue(offer)) => {
@@ -108,6 +108,7 @@ pub fn abridge(waits: &mut Vec<RunWait>) -> usize {
             Some(Lookup::Semaphore(ticket)) => places.insert((None, ticket.semaphore.name().to_owned())),
             _ => true,
         };
+
         let count = counts.entry(it.wait.cause).or_insert(0);
         *count += usize::from(is_new);
         is_new && *count <= if it.wait.cause() == Cause::Child { CHILDREN_MAX } else { WAITS_PER_CAUSE_MAX }
@@ -138,10 +139,6 @@ fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
     waits.all.into_iter().map(|it| it.wait.0).find(|wait| wait.cause == cause)
 }
 
-fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {
-    read::execution(stored, run)
-}
-
 struct Waits<'a> {
     run: &'a Execution,
     all: Vec<RunWait>,
@@ -161,7 +158,8 @@ impl Waits<'_> {
     }
 
     fn add_pause(&mut self, cause: Cause, pause: &Pause, wait: Wait) {
-        let (error, identity) = (truncated(&pause.reason, REASON_BYTES_MAX), pause.identity.clone());
+        let error = truncated(&pause.reason, REASON_BYTES_MAX);
+        let identity = pause.identity.clone();
         self.add(cause, pause.time, Wait { error, identity, ..wait }, None);
     }
 
@@ -181,18 +179,21 @@ impl Waits<'_> {
             let name = if run.is_paused_at_limit() { HISTORY_LIMIT } else { "" };
             self.add_pause(Cause::Paused, pause, Wait { name: name.to_owned(), ..Wait::default() });
         }
+
         let tasks = &run.tasks.problems;
         if tasks.is_persistent {
             let wait =
                 Wait { attempt: tasks.count as i32 + 1, error: tasks.error.clone(), ..Wait::default() };
             self.add(Cause::WorkflowTaskFailing, tasks.since, wait, None);
         }
+
         if run.is_backing_off() {
-            let (until, error) =
-                (self.time(run.execution_time), error_text(run.start.continued_failure.as_ref()));
+            let until = self.time(run.execution_time);
+            let error = error_text(run.start.continued_failure.as_ref());
             let wait = Wait { until, error, attempt: run.start.attempt, ..Wait::default() };
             self.add(Cause::StartDelay, run.start_time, wait, None);
         }
+
         let needs_slot = !run.is_paused() && (!run.is_backing_off() || !run.updates.admitted.is_empty());
         if let Some(claim) = run.claim.as_deref().filter(|claim| claim.waits() && needs_slot) {
             self.add_claim(claim, Wait::default());
@@ -202,10 +203,13 @@ impl Waits<'_> {
     fn of_workflow_task(&mut self, state: &StateReply) {
         let run = self.run;
         if let Some(task) = &state.started {
-            let (identity, until) = (task.identity.clone(), self.time(task.deadline));
+            let identity = task.identity.clone();
+            let until = self.time(task.deadline);
             let wait = Wait { identity, until, attempt: task.attempt, ..Wait::default() };
             self.add(Cause::WorkflowTaskRunning, task.time, wait, None);
-        } else if let Some(task) = state.workflow_task().filter(|_| run.can_dispatch()) {
+        } else if run.can_dispatch()
+            && let Some(task) = state.workflow_task()
+        {
             // A sticky task moves to the normal queue within seconds.
             let lookup = Lookup::Queue(pending::workflow_offer(run, task, false));
             self.add(Cause::Backlog, task.scheduled_time, Wait::default(), Some(lookup));
@@ -216,23 +220,27 @@ impl Waits<'_> {
     }
 
     fn of_activity(&mut self, event_id: i64, activity: &Activity) {
-        let (name, id) = (activity.kind().to_owned(), activity.id().to_owned());
+        let name = activity.kind().to_owned();
+        let id = activity.id().to_owned();
         let wait = Wait { name, id, attempt: activity.attempt, ..Wait::default() };
-        let until = self.time(activity.scheduled_time).filter(|_| activity.is_backing_off());
+        let until = if activity.is_backing_off() { self.time(activity.scheduled_time) } else { None };
+
         let failure = activity
             .last_failure
             .as_deref()
             .filter(|failure| !is_benign(failure) && (activity.keeps_failing() || activity.is_backing_off()));
         if failure.is_some() {
-            let (error, identity) = (error_text(failure), activity.last_identity.clone());
+            let error = error_text(failure);
+            let identity = activity.last_identity.clone();
             let wait = Wait { error, identity, until, ..wait.clone() };
             self.add(Cause::ActivityFailing, activity.first_scheduled_time, wait, None);
         }
+
         if let Some(pause) = &activity.pause {
             self.add_pause(Cause::ActivityPaused, pause, wait);
         } else if let Some(start) = &activity.started {
-            let (identity, until) =
-                (start.identity.clone(), activity.deadline().and_then(|it| self.time(it)));
+            let identity = start.identity.clone();
+            let until = activity.deadline().and_then(|it| self.time(it));
             self.add(Cause::ActivityRunning, start.time, Wait { identity, until, ..wait }, None);
         } else if let Some(claim) = activity.claim().filter(|claim| claim.waits()) {
             self.add_claim(claim, wait);
@@ -244,7 +252,8 @@ impl Waits<'_> {
     }
 
     fn of_child(&mut self, child: &Child) {
-        let (initiated, namespace_id) = (&child.initiated, &*self.run.key().workflow.namespace_id);
+        let initiated = &child.initiated;
+        let namespace_id = &*self.run.key().workflow.namespace_id;
         let name = initiated.workflow_type.as_ref().map(|it| it.name.clone()).unwrap_or_default();
         // The caller may have no role in another namespace.
         let is_followed = child.is_started() && ["", namespace_id].contains(&&*initiated.namespace_id);
@@ -274,6 +283,7 @@ impl Waits<'_> {
         let cancels = run.externals.cancels.values().map(|it| (&it.initiated.workflow_execution, it.since));
         let parent =
             run.parent.awaits_release.then(|| (&run.start.parent_workflow_execution, run.start_time));
+
         for (other, since) in signals.chain(cancels).chain(parent) {
             let id = other.as_ref().map(|it| it.workflow_id.clone()).unwrap_or_default();
             self.add(Cause::Message, since, Wait { id, ..Wait::default() }, None);

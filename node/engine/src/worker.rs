@@ -113,6 +113,7 @@ impl Workers {
         if heartbeat.encoded_len() <= HEARTBEAT_BYTES_MAX {
             self.change(namespace_id.into(), |workers| workers.record(now, heartbeat));
         }
+
         while self.bytes > WORKERS_BYTES_MAX
             && let Some((_, largest)) = self.by_size.last()
         {
@@ -125,12 +126,14 @@ impl Workers {
         let Some(workers) = self.namespaces.get(namespace_id) else {
             return Part { is_last: true, ..Part::default() };
         };
+
         let (from, to) = match selection {
             Selection::After(None) => (Bound::Unbounded, Bound::Unbounded),
             Selection::After(Some(key)) => (Bound::Excluded(key.as_str()), Bound::Unbounded),
             Selection::Only(key) => (Bound::Included(key.as_str()), Bound::Included(key.as_str())),
         };
         let mut rest = workers.entries.range::<str, _>((from, to)).peekable();
+
         let mut part = Part { is_known: true, ..Part::default() };
         let mut bytes = 0;
         while part.reports.len() < PART_WORKERS_MAX
@@ -170,7 +173,10 @@ impl Workers {
             self.by_size.remove(&(workers.bytes, namespace_id.clone()));
             self.bytes -= workers.bytes;
         }
+
         change(&mut workers);
+
+        debug_assert_eq!(workers.order.len(), workers.entries.len(), "each worker is indexed by its age");
         if let Some((oldest, _)) = workers.order.first() {
             self.by_age.insert((*oldest, namespace_id.clone()));
             self.by_size.insert((workers.bytes, namespace_id.clone()));
@@ -187,9 +193,11 @@ impl NamespaceWorkers {
         let received_at = self.remove(&key).map_or(now, |before| now.max(before + Duration::from_nanos(1)));
         let is_gone = heartbeat.status == WorkerStatus::Shutdown as i32;
         let entry = Entry { received_at, heartbeat: (!is_gone).then(|| heartbeat.encode_to_vec().into()) };
+
         self.bytes += entry.bytes(&key);
         self.order.insert((received_at, key.clone()));
         self.entries.insert(key, entry);
+
         while self.bytes > NAMESPACE_BYTES_MAX {
             self.evict_oldest();
         }
@@ -226,6 +234,7 @@ pub fn merge(parts: Vec<Part>) -> Part {
         .map(|report| report.worker_instance_key.clone())
         .min();
     let is_known = parts.iter().any(|part| part.is_known);
+
     let mut latest: BTreeMap<String, WorkerReport> = BTreeMap::new();
     for report in parts.into_iter().flat_map(|part| part.reports) {
         if complete_up_to.as_ref().is_some_and(|up_to| report.worker_instance_key > *up_to) {
@@ -238,5 +247,6 @@ pub fn merge(parts: Vec<Part>) -> Part {
             }
         }
     }
+
     Part { reports: latest.into_values().collect(), is_last: complete_up_to.is_none(), is_known }
 }

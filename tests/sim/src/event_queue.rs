@@ -9,9 +9,20 @@ use everlog_engine::{
     task::Notice,
     workflow::{reply::Reply, request::Request},
 };
-use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_proto::api::{
+    history::v1::HistoryEvent,
+    workflowservice::v1::{PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse},
+};
 
-use crate::worker::PolledTask;
+/// The virtual time at which a simulation starts.
+pub const BEGIN: Time = Time(1_700_000_000_000_000_000);
+
+/// The task that a poll returns.
+#[derive(Clone, Debug)]
+pub enum PolledTask {
+    Workflow(PollWorkflowTaskQueueResponse, Vec<HistoryEvent>),
+    Activity(PollActivityTaskQueueResponse),
+}
 
 #[derive(Clone, Debug)]
 pub enum Event {

@@ -9,7 +9,7 @@ use everlog_engine::workflow::{
 };
 use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
 
-use crate::{machine::text_of, sim::Sim};
+use crate::machine::text_of;
 
 pub fn record(record: &Record) -> String {
     match record {
@@ -72,23 +72,4 @@ pub fn event_line(event: &HistoryEvent) -> String {
         let _ = write!(line, " {more}");
     }
     line
-}
-
-/// The committed histories of all runs of a workflow.
-pub fn histories(sim: &Sim, workflow: &str) -> String {
-    let mut text = String::new();
-    for log in &sim.logs {
-        let mut executions = log.reference.executions();
-        executions.sort_by_key(|execution| execution.start_time);
-        for execution in executions.iter().filter(|execution| execution.workflow_id() == workflow) {
-            let _ = writeln!(text, "-- run {} {:?}", execution.run_id(), execution.status());
-            for event in log.reference.history(execution.key()) {
-                let _ = writeln!(text, "   {}", event_line(&event));
-            }
-            if !execution.tasks.buffered.is_empty() {
-                let _ = writeln!(text, "   and {} buffered", execution.tasks.buffered.len());
-            }
-        }
-    }
-    text
 }

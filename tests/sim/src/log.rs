@@ -2,7 +2,7 @@
 //!
 //! Committed entries are durable and totally ordered. A proposal may commit late, commit after its proposer was
 //! deposed, or be lost with its leader; the proposer learns the outcome late or never. Only the leader of the
-//! proposal's own term appends it. This module has the state; [`crate::raft`] has the transitions.
+//! proposal's own term appends it. This module has the state; [`crate::sim::raft`] has the transitions.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -17,6 +17,7 @@ use everlog_engine::{
     entity::entry::Entry,
     testing::MemoryTables,
 };
+use xxhash_rust::xxh3::Xxh3;
 
 /// Identity of a proposal. A restarted node is a new incarnation, and so a different proposer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -85,4 +86,16 @@ impl Log {
             ProposalStatus::Lost
         }
     }
+}
+
+/// A hash of all rows, which must be equal on all replicas.
+pub fn digest(tables: &MemoryTables) -> u64 {
+    let mut hasher = Xxh3::new();
+    for (key, value) in tables.rows() {
+        hasher.update(&(key.len() as u32).to_le_bytes());
+        hasher.update(key);
+        hasher.update(&(value.len() as u32).to_le_bytes());
+        hasher.update(value);
+    }
+    hasher.digest()
 }

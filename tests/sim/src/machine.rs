@@ -29,10 +29,7 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
 };
 
-use crate::{
-    handler::{ENDPOINT, operation_name, step_of},
-    program::{ActivitySpec, Program, Step, activity_id},
-};
+use crate::program::{ActivitySpec, ENDPOINT, Program, Step, activity_id, operation_name, step_of};
 
 /// All workers poll this queue for workflow tasks and for activities.
 pub const QUEUE: &str = "work";

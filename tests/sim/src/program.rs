@@ -5,7 +5,24 @@
 
 use std::time::Duration;
 
-use crate::{handler::AT_ONCE, random::Random};
+use crate::random::Random;
+
+/// The Nexus endpoint that programs call.
+pub const ENDPOINT: &str = "handlers";
+/// The result of a synchronous operation.
+pub const AT_ONCE: &str = "now";
+
+/// Encodes an operation name: the step, the handler workflow's program (if any), and the number of calls that fail
+/// first.
+pub fn operation_name(step: usize, program: Option<usize>, failures: i32) -> String {
+    let program = program.map_or_else(|| AT_ONCE.to_owned(), |program| program.to_string());
+    format!("{step}.{program}.{failures}")
+}
+
+/// The step that an operation belongs to.
+pub fn step_of(operation: &str) -> Option<usize> {
+    operation.split('.').next()?.parse().ok()
+}
 
 #[derive(Clone, Debug)]
 pub struct Program {

@@ -1,7 +1,7 @@
 //! The recorded history of requests, replies and executions, which the checkers compare with the committed state.
 
 use everlog_engine::{
-    base::{key::RunKey, time::Time},
+    base::{key::RunKey, reject::Reject, time::Time},
     workflow::reply::{Reply, UpdateOutcome, UpdateReply},
 };
 use everlog_proto::api::{
@@ -11,7 +11,20 @@ use everlog_proto::api::{
 use prost::Message;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::rpc::Outcome;
+/// The end of an RPC, as its caller sees it.
+#[derive(Clone, Debug)]
+pub enum Outcome {
+    Done {
+        reply: Reply,
+        events: Vec<HistoryEvent>,
+    },
+    /// `certain` means that no attempt can have taken effect.
+    Rejected {
+        reject: Reject,
+        certain: bool,
+    },
+    Unknown,
+}
 
 #[derive(Debug, Default)]
 pub struct Records {

@@ -1,6 +1,7 @@
 //! Running seeds, singly or in parallel, and reporting failures.
 
 use std::{
+    fmt::Write as _,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Mutex,
@@ -8,7 +9,7 @@ use std::{
     },
 };
 
-use crate::{coverage::Coverage, settings::Settings, sim::Sim, trace::Trace};
+use crate::{coverage::Coverage, format::event_line, settings::Settings, sim::Sim, trace::Trace};
 
 /// The result of one seed.
 #[derive(Debug)]
@@ -84,7 +85,7 @@ pub fn trace_text(seed: u64, whole: bool) -> String {
     text += &sim.trace.text(if whole { None } else { workflow.as_deref() });
     if let Some(workflow) = &workflow {
         text += &format!("\nprogram: {:#?}\n", sim.program_of(workflow));
-        text += &crate::format::histories(&sim, workflow);
+        text += &histories(&sim, workflow);
     }
     match (&sim.violation, ended) {
         (Some(violation), _) => {
@@ -92,6 +93,25 @@ pub fn trace_text(seed: u64, whole: bool) -> String {
         }
         (None, Err(_)) => text += "\nthe engine panicked\n",
         (None, Ok(())) => text += "\nall invariants hold\n",
+    }
+    text
+}
+
+/// The committed histories of all runs of a workflow.
+fn histories(sim: &Sim, workflow: &str) -> String {
+    let mut text = String::new();
+    for log in &sim.logs {
+        let mut executions = log.reference.executions();
+        executions.sort_by_key(|execution| execution.start_time);
+        for execution in executions.iter().filter(|execution| execution.workflow_id() == workflow) {
+            let _ = writeln!(text, "-- run {} {:?}", execution.run_id(), execution.status());
+            for event in log.reference.history(execution.key()) {
+                let _ = writeln!(text, "   {}", event_line(&event));
+            }
+            if !execution.tasks.buffered.is_empty() {
+                let _ = writeln!(text, "   and {} buffered", execution.tasks.buffered.len());
+            }
+        }
     }
     text
 }

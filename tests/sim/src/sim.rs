@@ -5,6 +5,21 @@
 //! execution. Faults are injected in the safety phase. In the liveness phase they stop, and all work must finish within
 //! a deadline. The checkers run after a final phase of quiescence.
 
+pub mod check;
+pub mod deployments;
+pub mod driver;
+pub mod faults;
+pub mod handler;
+pub mod pauses;
+pub mod raft;
+pub mod resets;
+pub mod rpc;
+pub mod schedules;
+pub mod session;
+pub mod standalone;
+pub mod standalone_operation;
+pub mod worker;
+
 use std::{sync::Arc, time::Duration};
 
 use everlog_engine::base::{
@@ -13,27 +28,23 @@ use everlog_engine::base::{
     time::Time,
 };
 
+use self::{
+    deployments::Changes, rpc::Rpc, schedules::SimSchedule, session::Session, standalone::SimActivity,
+    standalone_operation::SimOperation, worker::Worker,
+};
 use crate::{
     coverage::Coverage,
-    deployments::Changes,
-    event_queue::{Caller, Event, EventQueue, Message, Recovery},
+    event_queue::{BEGIN, Caller, Event, EventQueue, Message, Recovery},
     log::Log,
     node::Node,
     program::{self, Program},
     random::Random,
     record::Records,
-    rpc::Rpc,
-    schedules::{self, SimSchedule},
-    session::{self, Session},
     settings::Settings,
-    standalone::{self, SimActivity},
-    standalone_operation::{self, SimOperation},
     trace::Trace,
-    worker::Worker,
 };
 
 pub const NAMESPACE: &str = "ns";
-pub const BEGIN: Time = Time(1_700_000_000_000_000_000);
 /// Deadline of the liveness phase.
 pub const LIVENESS_MAX: Duration = Duration::from_secs(30 * 60);
 /// Time allowed for reaching quiescence after the last workflow has closed.
@@ -199,7 +210,7 @@ impl Sim {
             }
             if self.phase == Phase::Liveness && (self.now > liveness_ends || self.is_done()) {
                 if !self.is_done() {
-                    crate::check::unfinished(self);
+                    check::unfinished(self);
                     break;
                 }
                 self.phase = Phase::Quiescence;
@@ -209,7 +220,7 @@ impl Sim {
             self.execute(event);
         }
         if self.violation.is_none() {
-            crate::check::all(self);
+            check::all(self);
         }
     }
 

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use everlog_engine::base::time::Time;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::{event_queue::Event, sim::BEGIN};
+use crate::event_queue::{BEGIN, Event};
 
 #[derive(Default)]
 pub struct Trace {

@@ -16,10 +16,10 @@ pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Record>, Re
         );
         return Err(Reject::InvalidArgument(why));
     }
-    key.permissions
-        .iter()
-        .try_for_each(|it| it.parse::<Permission>().map(drop))
-        .map_err(Reject::InvalidArgument)?;
+    for permission in &key.permissions {
+        permission.parse::<Permission>().map_err(Reject::InvalidArgument)?;
+    }
+
     if cluster.api_keys.get(&key.name).is_some_and(|known| **known != *key) {
         return Err(Reject::FailedPrecondition(format!("API key {} already exists", key.name)));
     }
@@ -28,6 +28,7 @@ pub(super) fn create(cluster: &Cluster, key: &ApiKey) -> Result<(Vec<Record>, Re
             "the cluster has reached its maximum of {KEYS_MAX} API keys"
         )));
     }
+
     Ok((vec![Record::ApiKey(key.clone())], Reply::Done))
 }
 
@@ -42,6 +43,7 @@ pub(super) fn remove_roles_in(cluster: &Cluster, namespace: &str) -> Vec<Record>
     let is_kept = |role: &String| {
         !role.parse::<Permission>().is_ok_and(|it| it.namespace.as_deref() == Some(namespace))
     };
+
     let mut records = Vec::new();
     for key in cluster.api_keys.values().filter(|key| !key.permissions.iter().all(is_kept)) {
         let mut key = ApiKey::clone(key);

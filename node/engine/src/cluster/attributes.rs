@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    Cluster, Record, Reply, SearchAttribute,
-    namespace::{Namespace, put},
-};
+use everlog_state::cluster::namespace::{Namespace, SearchAttribute};
+
+use super::{Cluster, Record, Reply, put_namespace};
 use crate::{
     base::reject::Reject,
     semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
@@ -55,6 +54,7 @@ pub(super) fn add(
         {
             return Err(invalid(format!("Search attribute {name} must have the type {needed}.")));
         }
+
         // As in Temporal, an existing attribute is left unchanged, whatever its type.
         if !namespace.search_attributes.contains_key(name) {
             let field = free_field(&namespace.search_attributes, value_type)?;
@@ -62,7 +62,8 @@ pub(super) fn add(
             namespace.search_attributes.insert(name.clone(), attribute);
         }
     }
-    Ok(if namespace == **before { (Vec::new(), Reply::Done) } else { put(namespace) })
+
+    Ok(if namespace == **before { (Vec::new(), Reply::Done) } else { put_namespace(namespace) })
 }
 
 pub(super) fn remove(
@@ -78,7 +79,8 @@ pub(super) fn remove(
         }
         namespace.search_attributes.remove(name);
     }
-    Ok(if namespace == **before { (Vec::new(), Reply::Done) } else { put(namespace) })
+
+    Ok(if namespace == **before { (Vec::new(), Reply::Done) } else { put_namespace(namespace) })
 }
 
 /// Applies the aliases of an UpdateNamespace request: a map from field to alias, where an empty alias frees the field.
@@ -148,9 +150,11 @@ fn free_field(
 
 fn type_of_field(field: &str) -> Option<ValueType> {
     let (name, number) = field.split_at_checked(field.len().checked_sub(2)?)?;
-    let number: usize = number.bytes().all(|byte| byte.is_ascii_digit()).then(|| number.parse().ok())??;
-    let all = (1..=i32::from(u8::MAX)).map_while(ValueType::from_api);
-    (number > 0).then(|| all.into_iter().find(|value_type| value_type.name() == name))?
+    if number == "00" || !number.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+
+    (1..=i32::from(u8::MAX)).map_while(ValueType::from_api).find(|value_type| value_type.name() == name)
 }
 
 fn invalid(message: String) -> Reject {

@@ -59,6 +59,7 @@ pub(super) fn start(
     if let Some(known) = cluster.batches.get(&key(namespace_id, &request.job_id)) {
         return Err(already_started(known));
     }
+
     let batch = Batch {
         namespace_id: namespace_id.to_owned(),
         job_id: request.job_id.clone(),
@@ -76,6 +77,8 @@ pub(super) fn start(
         page: None,
         keep_until: None,
     };
+
+    // Closed batches make way for the new one, the oldest first.
     let mut closed: Vec<&Arc<Batch>> = own.iter().copied().filter(|batch| !batch.is_running()).collect();
     closed.sort_by_key(|batch| batch.close_time);
     let too_many = (own.len() + 1).saturating_sub(BATCHES_MAX);
@@ -90,6 +93,7 @@ pub(super) fn start(
             records.push(deletion(old));
         }
     }
+
     records.push(Record::Batch(Box::new(batch)));
     Ok((records, Reply::Done))
 }
@@ -104,6 +108,7 @@ pub(super) fn stop(
     if !batch.is_running() {
         return Err(Reject::already_completed());
     }
+
     let update = closed(cluster, BatchUpdate::from_batch(batch), State::Failed, ctx);
     Ok((vec![Record::BatchUpdated(update)], Reply::Done))
 }
@@ -117,6 +122,7 @@ pub(super) fn step(
     if !batch.is_running() || batch.run_id != step.run_id || batch.cursor != step.from {
         return Err(Reject::already_completed());
     }
+
     let mut update = BatchUpdate::from_batch(batch);
     match (&step.what, update.page.take()) {
         (Progress::Page { page, total }, None) => {
@@ -159,7 +165,7 @@ pub(super) fn purge(cluster: &Cluster, namespace_id: &str) -> Vec<Record> {
 }
 
 fn already_started(batch: &Batch) -> Reject {
-    let (job_id, run_id) = (&batch.job_id, &batch.run_id);
+    let Batch { job_id, run_id, .. } = batch;
     let message = if batch.is_running() {
         format!("Workflow execution is already running. WorkflowId: {job_id}, RunId: {run_id}.")
     } else {
@@ -168,6 +174,7 @@ fn already_started(batch: &Batch) -> Reject {
              policy: reject duplicate workflow Id."
         )
     };
+
     Reject::AlreadyStarted {
         message,
         start_request_id: batch.start_request_id.clone(),

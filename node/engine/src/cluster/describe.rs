@@ -94,6 +94,7 @@ pub fn config(namespace: &Namespace) -> NamespaceConfig {
     });
     let aliases =
         namespace.search_attributes.iter().map(|(alias, attribute)| (attribute.field.clone(), alias.clone()));
+
     NamespaceConfig {
         workflow_execution_retention_ttl: Some(proto_duration(namespace.retention)),
         bad_binaries: Some(BadBinaries { binaries: binaries.collect() }),

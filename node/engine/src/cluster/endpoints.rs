@@ -19,6 +19,7 @@ pub(super) fn create(cluster: &Cluster, spec: &EndpointSpec, ctx: &DecisionConte
             "the maximum of {ENDPOINTS_MAX} endpoints is reached"
         )));
     }
+
     let created = Some(ctx.now);
     decided(Endpoint { id: ctx.uuid(), version: 1, spec: spec.clone(), created, modified: None })
 }
@@ -43,6 +44,7 @@ pub(super) fn update(
     if cluster.endpoint_by_name(&spec.name).is_some_and(|other| other.id != id) {
         return Err(already_registered("updating", &spec.name));
     }
+
     decided(Endpoint {
         id: id.to_owned(),
         version: before.version + 1,

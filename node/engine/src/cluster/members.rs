@@ -10,6 +10,7 @@ use super::{Cluster, FEATURE_LEVEL, MEMBERS_MAX, NODES_MAX, Record, Reply, Shard
 use crate::base::{context::DecisionContext, reject::Reject, time::Time};
 use everlog_state::cluster::members::has_same_identity;
 pub use everlog_state::cluster::members::{Member, MemberState, NodeId, NodeInfo};
+
 type Decided = Result<(Vec<Record>, Reply), Reject>;
 
 /// Maximum length of a name, zone or address.
@@ -23,6 +24,7 @@ pub fn force_new_cluster(cluster: &Cluster, node: NodeInfo, shards: u16, now: Ti
     let voters = vec![[node.id].into(); shards.into()];
     let placed = Record::Placed(ShardPlacement { voters, replicas: cluster.placement.replicas });
     let first = Record::Member(Member { info: node, state: MemberState::Voter, joined: now });
+
     // The settings stay, even if the new node reuses an id and has none in its file.
     let mut settings = (*cluster.settings).clone();
     settings.announced.clear();
@@ -30,11 +32,17 @@ pub fn force_new_cluster(cluster: &Cluster, node: NodeInfo, shards: u16, now: Ti
 }
 
 pub(super) fn enroll(cluster: &Cluster, voters: &[NodeInfo], ctx: &DecisionContext) -> Decided {
-    voters.iter().try_for_each(|node| check(cluster, node))?;
+    for node in voters {
+        check(cluster, node)?;
+    }
+    if !cluster.members.is_empty() {
+        return Ok((Vec::new(), Reply::Done));
+    }
+
     let voter = |node: &NodeInfo| {
         Record::Member(Member { info: node.clone(), state: MemberState::Voter, joined: ctx.now })
     };
-    Ok((voters.iter().filter(|_| cluster.members.is_empty()).map(voter).collect(), Reply::Done))
+    Ok((voters.iter().map(voter).collect(), Reply::Done))
 }
 
 pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], ctx: &DecisionContext) -> Decided {
@@ -47,6 +55,7 @@ pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], ctx: &De
             "the cluster has reached its maximum of {MEMBERS_MAX} members, including removed ones"
         )));
     }
+
     let (replaced, others): (Vec<&Member>, Vec<&Member>) = cluster
         .members
         .values()
@@ -62,6 +71,7 @@ pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], ctx: &De
     if others.len() >= NODES_MAX {
         return Err(reject(format!("the cluster has reached its maximum of {NODES_MAX} nodes")));
     }
+
     let mut records = Vec::new();
     for old in replaced {
         let NodeInfo { id, name, peer_address, .. } = &old.info;
@@ -73,6 +83,7 @@ pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], ctx: &De
         check_quorum_without(cluster, old, live)?;
         records.push(in_state(old, MemberState::Leaving));
     }
+
     let info = NodeInfo { id, ..node.clone() };
     records.push(Record::Member(Member { info, state: MemberState::Learner, joined: ctx.now }));
     Ok((records, Reply::Joined(id)))
@@ -81,33 +92,39 @@ pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], ctx: &De
 pub(super) fn announce(cluster: &Cluster, node: &NodeInfo) -> Decided {
     check(cluster, node)?;
     let member = cluster.member(node.id)?;
+
     let mut others = cluster.members.values().filter(|other| other.stays() && other.info.id != node.id);
     // An unnamed node uses its address as its name, and another member that also moved may still be listed under it.
     let is_named = node.name != node.peer_address;
     if let Some(other) = others.find(|other| is_named && other.info.name == node.name) {
         return Err(reject(format!("node {} already has the name {}", other.info.id, node.name)));
     }
-    let changed =
-        (member.info != *node).then(|| Record::Member(Member { info: node.clone(), ..member.clone() }));
-    Ok((changed.into_iter().collect(), Reply::Done))
+
+    if member.info == *node {
+        return Ok((Vec::new(), Reply::Done));
+    }
+    Ok((vec![Record::Member(Member { info: node.clone(), ..member.clone() })], Reply::Done))
 }
 
 /// Moves a member from state `from` to `to`. Does nothing in any other state.
 pub(super) fn advance(cluster: &Cluster, node: NodeId, from: MemberState, to: MemberState) -> Decided {
     let member = cluster.member(node)?;
-    Ok(((member.state == from).then(|| in_state(member, to)).into_iter().collect(), Reply::Done))
+    let records = if member.state == from { vec![in_state(member, to)] } else { Vec::new() };
+    Ok((records, Reply::Done))
 }
 
 pub(super) fn drain(cluster: &Cluster, node: NodeId, live: &[NodeId]) -> Decided {
     if !cluster.member(node)?.votes() {
         return Err(reject(format!("node {node} is joining or leaving, and cannot be drained")));
     }
+
     let others = || cluster.active_members().filter(|other| other.votes() && other.info.id != node);
     if let Some(other) = others().find(|other| other.state == MemberState::Draining) {
         return Err(reject(format!("node {} is already drained; drain one node at a time", other.info.id)));
     }
-    let (alive, voters) =
-        (others().filter(|other| live.contains(&other.info.id)).count(), others().count() + 1);
+
+    let alive = others().filter(|other| live.contains(&other.info.id)).count();
+    let voters = others().count() + 1;
     if alive <= voters / 2 {
         return Err(no_quorum(node, alive, voters));
     }
@@ -123,8 +140,10 @@ pub(super) fn remove(
     if cluster.members.get(&node).is_some_and(|member| !member.stays()) {
         return Ok((Vec::new(), Reply::Done));
     }
+
     let member = cluster.member(node)?;
     check_quorum_without(cluster, member, live)?;
+
     let remaining = cluster.members.values().filter(|member| member.stays()).count() - 1;
     let replicas = cluster.replication_factor();
     if member.votes() && remaining < replicas && !allow_fewer_replicas {
@@ -138,12 +157,15 @@ pub(super) fn remove(
 
 /// Checks that the other voters have a quorum. A drained node does not count as alive: it may stop at any moment.
 fn check_quorum_without(cluster: &Cluster, member: &Member, live: &[NodeId]) -> Result<(), Reject> {
+    if !member.votes() {
+        return Ok(());
+    }
+
     let node = member.info.id;
     let others = || cluster.active_members().filter(|other| other.votes() && other.info.id != node);
     let alive =
         others().filter(|other| other.state == MemberState::Voter && live.contains(&other.info.id)).count();
     match others().count() {
-        _ if !member.votes() => Ok(()),
         0 => Err(reject(format!("node {node} is the last voter"))),
         voters if alive <= voters / 2 => Err(no_quorum(node, alive, voters)),
         _ => Ok(()),
@@ -163,6 +185,7 @@ pub(super) fn raise_feature_level(cluster: &Cluster, level: u32) -> Decided {
             outdated.info.id, outdated.info.feature_level
         )));
     }
+
     Ok((vec![Record::FeatureLevelRaised { level }], Reply::Done))
 }
 
@@ -175,6 +198,7 @@ fn check(cluster: &Cluster, node: &NodeInfo) -> Result<(), Reject> {
             "a node's name, zone and addresses must have 1 to {TEXT_BYTES_MAX} bytes"
         )));
     }
+
     if node.feature_level < cluster.feature_level {
         return Err(reject(format!(
             "node {} reads feature level {}, the cluster writes {}: upgrade the node first",

@@ -10,7 +10,7 @@ use everlog_proto::api::{
 
 use super::{
     Cluster, NAMESPACE_INFO_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, Record, Reply, attributes,
-    batches,
+    batches, put_namespace,
 };
 use crate::base::{
     context::DecisionContext,
@@ -50,6 +50,7 @@ pub(super) fn register(
             "the maximum of {NAMESPACES_MAX} namespaces is reached"
         )));
     }
+
     let namespace = Namespace {
         id: ctx.uuid(),
         name: name.clone(),
@@ -64,7 +65,7 @@ pub(super) fn register(
         restore: None,
     };
     check_size(&namespace)?;
-    Ok(put(namespace))
+    Ok(put_namespace(namespace))
 }
 
 pub(super) fn update(
@@ -75,6 +76,7 @@ pub(super) fn update(
     check_name(&request.namespace)?;
     let before = cluster.namespace(&request.namespace)?;
     let mut namespace = (**before).clone();
+
     if let Some(info) = &request.update_info {
         if !info.description.is_empty() {
             namespace.description = info.description.clone();
@@ -88,13 +90,16 @@ pub(super) fn update(
             namespace.state = info.state;
         }
     }
+
     if let Some(config) = &request.config {
         if config.workflow_execution_retention_ttl.is_some() {
             namespace.retention = retention(config.workflow_execution_retention_ttl.as_ref())?;
         }
+
         let added = config.bad_binaries.iter().flat_map(|bad| &bad.binaries).map(|(checksum, bad)| {
-            let (reason, operator) = (bad.reason.clone(), bad.operator.clone());
-            (checksum.clone(), BadBinary { reason, operator, created: ctx.now })
+            let bad =
+                BadBinary { reason: bad.reason.clone(), operator: bad.operator.clone(), created: ctx.now };
+            (checksum.clone(), bad)
         });
         namespace.bad_binaries.extend(added);
         if namespace.bad_binaries.len() > BAD_BINARIES_MAX {
@@ -102,14 +107,17 @@ pub(super) fn update(
                 "Total resetBinaries cannot exceed the max limit: {BAD_BINARIES_MAX}"
             )));
         }
+
         let aliases: BTreeMap<_, _> = config.custom_search_attribute_aliases.iter().collect();
         attributes::change_aliases(&mut namespace.search_attributes, &aliases)?;
     }
+
     if !request.delete_bad_binary.is_empty()
         && namespace.bad_binaries.remove(&request.delete_bad_binary).is_none()
     {
         return Err(invalid(&format!("Bad binary checksum {} doesn't exists.", request.delete_bad_binary)));
     }
+
     if let Some(replication) = &request.replication_config {
         check_replication(replication)?;
     }
@@ -120,11 +128,12 @@ pub(super) fn update(
             request.namespace
         )));
     }
+
     check_size(&namespace)?;
     if namespace == **before {
         return Ok((Vec::new(), Reply::Namespace(Box::new(namespace))));
     }
-    Ok(put(namespace))
+    Ok(put_namespace(namespace))
 }
 
 pub(super) fn deprecate(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, Reply), Reject> {
@@ -133,8 +142,9 @@ pub(super) fn deprecate(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, R
     if namespace.state != NamespaceState::Registered as i32 {
         return Ok((Vec::new(), Reply::Done));
     }
+
     namespace.state = NamespaceState::Deprecated as i32;
-    Ok(put(namespace))
+    Ok(put_namespace(namespace))
 }
 
 /// Renames the namespace, which frees its name immediately. Its id remains until its runs are purged.
@@ -152,6 +162,7 @@ pub(super) fn delete(
     if namespace.is_deleted() && namespace.name.contains("-deleted-") {
         return Ok((Vec::new(), Reply::Namespace(Box::new(namespace))));
     }
+
     let keys = super::api_keys::remove_roles_in(cluster, &namespace.name);
     let long_enough = (DELETED_SUFFIX_BYTES..=namespace.id.len()).find_map(|bytes| {
         let name = format!("{}-deleted-{}", namespace.name, namespace.id.get(..bytes)?);
@@ -159,9 +170,10 @@ pub(super) fn delete(
     });
     namespace.name = long_enough.unwrap_or_else(|| namespace.id.clone());
     namespace.state = NamespaceState::Deleted as i32;
+
     let at = ctx.now + delay.unwrap_or(PURGE_DELAY);
     let due = Record::NamespacePurgeDue { id: namespace.id.clone(), at };
-    let (mut records, reply) = put(namespace);
+    let (mut records, reply) = put_namespace(namespace);
     records.push(due);
     records.extend(keys);
     Ok((records, reply))
@@ -178,7 +190,8 @@ pub(super) fn soft_delete(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, R
     if namespace.is_soft_deleted() {
         return Ok((Vec::new(), Reply::Done));
     }
-    Ok(put(Namespace { state: NamespaceState::SoftDeleted as i32, ..(**namespace).clone() }))
+
+    Ok(put_namespace(Namespace { state: NamespaceState::SoftDeleted as i32, ..(**namespace).clone() }))
 }
 
 pub(super) fn restore(
@@ -186,7 +199,8 @@ pub(super) fn restore(
     id: &str,
     ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
-    let (namespace, state) = (cluster.namespace_by_id(id)?, NamespaceState::Registered as i32);
+    let namespace = cluster.namespace_by_id(id)?;
+    let state = NamespaceState::Registered as i32;
     if namespace.state == state {
         return Ok((Vec::new(), Reply::Done));
     }
@@ -196,8 +210,9 @@ pub(super) fn restore(
             namespace.name
         )));
     }
+
     let restore = Some(Restore { run_id: ctx.uuid(), at: ctx.now });
-    Ok(put(Namespace { state, restore, ..(**namespace).clone() }))
+    Ok(put_namespace(Namespace { state, restore, ..(**namespace).clone() }))
 }
 
 pub(super) fn purge(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, Reply), Reject> {
@@ -212,11 +227,6 @@ pub(super) fn purge(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, Reply),
             Err(Reject::FailedPrecondition(format!("namespace {} is not deleted", namespace.name)))
         }
     }
-}
-
-pub(super) fn put(namespace: Namespace) -> (Vec<Record>, Reply) {
-    let reply = Reply::Namespace(Box::new(namespace.clone()));
-    (vec![Record::Namespace(namespace)], reply)
 }
 
 fn check_name(name: &str) -> Result<(), Reject> {
@@ -268,6 +278,7 @@ fn check_size(namespace: &Namespace) -> Result<(), Reject> {
         .iter()
         .map(|(checksum, bad)| checksum.len() + bad.reason.len() + bad.operator.len())
         .sum();
+
     let bytes = namespace.description.len() + namespace.owner_email.len() + data + bad;
     if bytes > NAMESPACE_INFO_BYTES_MAX {
         return Err(invalid("Namespace info size exceeds limit."));

@@ -40,6 +40,7 @@ pub(super) fn delete(
             named.map(|settings| Record::TaskQueueDeleted(settings.id())).collect()
         }
     };
+
     if records.is_empty() {
         return Err(Reject::NotFound(format!("the metadata of namespace {namespace} has no {object}")));
     }

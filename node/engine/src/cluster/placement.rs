@@ -5,7 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cluster, NodeId, Record, Reply};
+use everlog_state::cluster::members::NodeId;
+
+use super::{Cluster, Record, Reply};
 use crate::base::reject::Reject;
 pub use everlog_state::cluster::placement::ShardPlacement;
 pub use everlog_types::limits::REPLICAS_DEFAULT;
@@ -26,11 +28,13 @@ pub(super) fn rebalance(cluster: &Cluster, replicas: u8) -> Option<Record> {
     let zones: Zones<'_> = staying.map(|member| (member.info.id, &*member.info.zone)).collect();
     // A replication factor of 1 is only for a single node.
     let replicas = if zones.len() > 1 { replicas.max(REPLICAS_DEFAULT) } else { replicas };
+
     let mut voters = cluster.placement.voters.clone();
     if !zones.is_empty() {
         voters.resize(cluster.slots.shards().len(), BTreeSet::new());
         place(&mut voters, &zones, replicas.into());
     }
+
     let placement = ShardPlacement { replicas, voters };
     (placement != cluster.placement).then_some(Record::Placed(placement))
 }
@@ -38,9 +42,12 @@ pub(super) fn rebalance(cluster: &Cluster, replicas: u8) -> Option<Record> {
 type Zones<'a> = BTreeMap<NodeId, &'a str>;
 
 fn place(shards: &mut [BTreeSet<NodeId>], zones: &Zones<'_>, replicas: usize) {
-    shards.iter_mut().for_each(|shard| shard.retain(|node| zones.contains_key(node)));
+    for shard in shards.iter_mut() {
+        shard.retain(|node| zones.contains_key(node));
+    }
     let count = |node: &NodeId| (*node, shards.iter().filter(|shard| shard.contains(node)).count());
     let mut nodes = Nodes { zones, loads: zones.keys().map(count).collect() };
+
     for shard in shards.iter_mut() {
         while shard.len() > replicas
             && let Some(worst) = shard.iter().copied().max_by_key(|node| nodes.cost(shard, *node))
@@ -53,6 +60,7 @@ fn place(shards: &mut [BTreeSet<NodeId>], zones: &Zones<'_>, replicas: usize) {
             nodes.give(shard, best);
         }
     }
+
     // Terminates: each move reduces the number of same-zone replica pairs, or else the sum of the squared loads.
     while let Some((shard, from, to)) = nodes.best_move(shards) {
         nodes.take(&mut shards[shard], from);
@@ -90,6 +98,7 @@ impl Nodes<'_> {
             replicas.extend(shard.iter().map(|node| (self.cost(shard, *node), at, *node)));
         }
         replicas.sort_unstable();
+
         replicas.into_iter().rev().find_map(|(cost, at, from)| {
             let rest = &shards[at] - &[from].into();
             self.best_for(&rest).filter(|to| self.cost(&rest, *to) < cost).map(|to| (at, from, to))
@@ -98,12 +107,12 @@ impl Nodes<'_> {
 
     fn give(&mut self, shard: &mut BTreeSet<NodeId>, node: NodeId) {
         shard.insert(node);
-        self.loads.entry(node).and_modify(|load| *load += 1);
+        *self.loads.get_mut(&node).expect("replicas are only on known nodes") += 1;
     }
 
     fn take(&mut self, shard: &mut BTreeSet<NodeId>, node: NodeId) {
         shard.remove(&node);
-        self.loads.entry(node).and_modify(|load| *load -= 1);
+        *self.loads.get_mut(&node).expect("replicas are only on known nodes") -= 1;
     }
 }
 

@@ -66,9 +66,11 @@ pub(super) fn announce(
     node: NodeId,
     values: &SettingValues,
 ) -> Result<(Vec<Record>, Reply), Reject> {
-    let (mut after, new) = (StoredSettings::clone(&cluster.settings), hash(values));
+    let mut after = StoredSettings::clone(&cluster.settings);
+    let new = hash(values);
     let has_changed = after.announced.remove(&node) != new;
     after.announced.extend(new.map(|hash| (node, hash)));
+
     let applies = match after.file_owner(cluster) {
         Some(_) => has_changed && new.is_some(),
         None => has_changed || new.is_some(),
@@ -85,14 +87,18 @@ fn commit(before: &StoredSettings, after: StoredSettings) -> Result<(Vec<Record>
             "the settings would exceed {SETTINGS_BYTES_MAX} bytes"
         )));
     }
+
     let names: BTreeSet<_> = before.merged().into_keys().chain(after.merged().into_keys()).collect();
     let changes = names.into_iter().filter_map(|name| {
-        let (old, new) = (before.get(name), after.get(name));
+        let old = before.get(name);
+        let new = after.get(name);
         let differs = old != new || before.of_operator.get(name) != after.of_operator.get(name);
         differs.then(|| SettingChange { name: name.clone(), old: old.cloned(), new: new.cloned() })
     });
     let reply = Reply::Settings(changes.collect());
-    Ok((Vec::from_iter((after != *before).then_some(Record::Settings(after))), reply))
+
+    let records = if after == *before { Vec::new() } else { vec![Record::Settings(after)] };
+    Ok((records, reply))
 }
 
 /// Long values are cut, so that both fit into an audit record.

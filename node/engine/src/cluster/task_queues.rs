@@ -31,6 +31,7 @@ pub(super) fn configure(
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let request = &with_limit_as_weight(request)?;
     check(request, weights_max)?;
+
     let id = (namespace_id.to_owned(), request.task_queue.clone(), request.task_queue_type);
     let before = cluster.task_queues.get(&id);
     if before.is_none() && cluster.task_queues_of(namespace_id).count() >= TASK_QUEUES_SET_MAX {
@@ -38,8 +39,10 @@ pub(super) fn configure(
             "the namespace has reached its maximum of {TASK_QUEUES_SET_MAX} task queues with custom settings"
         )));
     }
+
     let mut settings = before.map_or_else(TaskQueueSettings::default, |before| (**before).clone());
     (settings.namespace_id, settings.name, settings.kind) = id;
+
     let setting = |update: &RateLimitUpdate| RateSetting {
         per_second: update.rate_limit.as_ref().map(|limit| limit.requests_per_second),
         reason: update.reason.clone(),
@@ -52,6 +55,7 @@ pub(super) fn configure(
     if let Some(update) = &request.update_fairness_key_rate_limit_default {
         settings.key_rate = Some(setting(update));
     }
+
     if request.set_fairness_weight_overrides.contains_key(QUEUE_LIMIT_KEY)
         || request.unset_fairness_weight_overrides.iter().any(|key| key == QUEUE_LIMIT_KEY)
     {
@@ -62,11 +66,13 @@ pub(super) fn configure(
             update_time: Some(ctx.now.proto()),
         }));
     }
+
     settings.weights.retain(|key, _| !request.unset_fairness_weight_overrides.contains(key));
     settings.weights.extend(request.set_fairness_weight_overrides.iter().map(|(k, w)| (k.clone(), *w)));
     if settings.weights.len() > weights_max {
         return Err(invalid("fairness weight overrides update rejected: exceeding maximum key size".into()));
     }
+
     let reply = Reply::TaskQueue(Box::new(settings.clone()));
     Ok((vec![Record::TaskQueue(settings)], reply))
 }
@@ -103,6 +109,7 @@ fn check(request: &UpdateTaskQueueConfigRequest, weights_max: usize) -> Result<(
     {
         return Err(invalid(format!("Setting {what} on workflow task queues is not allowed.")));
     }
+
     for (field, _, update) in rates {
         let Some(update) = update else { continue };
         if update.rate_limit.as_ref().is_some_and(|limit| limit.requests_per_second < 0.0) {
@@ -110,6 +117,7 @@ fn check(request: &UpdateTaskQueueConfigRequest, weights_max: usize) -> Result<(
         }
         check_text(&format!("{field}.Reason"), &update.reason)?;
     }
+
     check_text("Identity", &request.identity)?;
     check_weights(request, weights_max)?;
     if let Some(limit) = request.set_fairness_weight_overrides.get(QUEUE_LIMIT_KEY) {
@@ -120,6 +128,7 @@ fn check(request: &UpdateTaskQueueConfigRequest, weights_max: usize) -> Result<(
             return Err(invalid(format!("{QUEUE_LIMIT_KEY} must be a whole number from 1 to {SLOTS_MAX}.")));
         }
     }
+
     if request.task_queue.starts_with(PARTITION_PREFIX) {
         let name = &request.task_queue;
         return Err(invalid(format!("task queue family name cannot have prefix {PARTITION_PREFIX} {name}")));
@@ -135,13 +144,15 @@ fn check_text(field: &str, text: &str) -> Result<(), Reject> {
 }
 
 fn check_weights(request: &UpdateTaskQueueConfigRequest, weights_max: usize) -> Result<(), Reject> {
-    let (set, unset) = (&request.set_fairness_weight_overrides, &request.unset_fairness_weight_overrides);
+    let set = &request.set_fairness_weight_overrides;
+    let unset = &request.unset_fairness_weight_overrides;
     let count = set.len() + unset.len();
     if count > weights_max {
         return Err(invalid(format!(
             "too many fairness weight overrides in request: got {count}, maximum {weights_max}"
         )));
     }
+
     let mut weights: Vec<_> = set.iter().collect();
     weights.sort_unstable_by_key(|(key, _)| *key);
     for (key, weight) in weights {
@@ -152,6 +163,7 @@ fn check_weights(request: &UpdateTaskQueueConfigRequest, weights_max: usize) -> 
             )));
         }
     }
+
     for key in unset {
         check_key(key)?;
     }

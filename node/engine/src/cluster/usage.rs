@@ -1,4 +1,4 @@
-//! The memory that the cluster metadata takes on every node, and each namespace's share of it.
+//! Limits the memory that the cluster metadata takes on every node, and each namespace's share of it.
 //!
 //! A namespace is charged for itself, its task queue settings and its batches. Sizes depend only on the content, so
 //! they are equal on all replicas.
@@ -27,6 +27,7 @@ pub(super) fn check(before: &Cluster, after: &Cluster, request: &Request) -> Res
     if total <= before.usage.total {
         return Ok(());
     }
+
     let id = match request {
         Request::UpdateNamespace(request) => &before.namespace(&request.namespace)?.id,
         Request::AddSearchAttributes { namespace, .. } => &before.namespace(namespace)?.id,
@@ -42,6 +43,7 @@ pub(super) fn check(before: &Cluster, after: &Cluster, request: &Request) -> Res
             )));
         }
     };
+
     let bytes = after.namespace_bytes(id);
     if allows(&after.usage, id, bytes) {
         return Ok(());

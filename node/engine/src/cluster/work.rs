@@ -63,14 +63,15 @@ impl Work {
         request.executions.clear();
         request.target_executions.clear();
         let request: Shared<Proto<StartBatchOperationRequest>> = Proto(request).into();
+
         let is_reset = matches!(request.operation, Some(Operation::ResetOperation(_)));
         let work = |(id, run_id): &(String, String)| {
             let workflow = WorkflowKey::new(&batch.namespace_id, id);
             // The run that a reset creates must recognize the batch, whose query may find it.
             let identified = workflow.run(if is_reset { "" } else { run_id });
             let request_id = derived_id(&identified, 0, &format!("batch\0{}", batch.run_id));
-            let since_run_id =
-                page.current_runs.get(id).filter(|_| run_id.is_empty()).cloned().unwrap_or_default();
+            let current = if run_id.is_empty() { page.current_runs.get(id) } else { None };
+            let since_run_id = current.cloned().unwrap_or_default();
             Work {
                 target: workflow.run(run_id),
                 since: batch.start_time,
@@ -115,13 +116,9 @@ impl Work {
         let named = self.target.workflow.clone();
         let Some(kind) = standalone_kind(&self.request) else {
             let request = Box::new(self.workflow_request()?);
-            return Some(
-                (
-                    named,
-                    Request::Batched { request, since: self.since, since_run_id: self.since_run_id.clone() },
-                )
-                    .into(),
-            );
+            let batched =
+                Request::Batched { request, since: self.since, since_run_id: self.since_run_id.clone() };
+            return Some((named, batched).into());
         };
         Some((StandaloneKey { kind, named }, self.standalone_request()?).into())
     }
@@ -136,6 +133,7 @@ impl Work {
             identity: identity.to_owned(),
             reason: reason.to_owned(),
         };
+
         Some(match self.request.operation.as_ref()? {
             Operation::CancelActivitiesOperation(_) | Operation::CancelNexusOperationsOperation(_) => {
                 StandaloneRequest::Cancel(stop)
@@ -156,6 +154,7 @@ impl Work {
             run_id: self.target.run_id.to_string(),
         };
         let batch = &self.request.0;
+
         Some(match batch.operation.as_ref()? {
             Operation::TerminationOperation(operation) => {
                 Request::Terminate(Box::new(TerminateWorkflowExecutionRequest {
@@ -231,6 +230,7 @@ impl Work {
             Some(Target::LastWorkflowTask(())) => (0, Some(ResetTo::LastTask)),
             Some(Target::FirstWorkflowTask(())) | None => (0, Some(ResetTo::FirstTask)),
         };
+
         #[allow(deprecated, reason = "older clients set only these fields")]
         let request = ResetWorkflowExecutionRequest {
             workflow_execution: Some(execution),
@@ -260,6 +260,7 @@ fn options_of(operation: &BatchOperationReset) -> ResetOptions {
     if let Some(options) = &operation.options {
         return options.clone();
     }
+
     let target = match operation.reset_type() {
         ResetType::LastWorkflowTask => Target::LastWorkflowTask(()),
         _ => Target::FirstWorkflowTask(()),

@@ -42,25 +42,28 @@ impl Backlog {
     pub(super) fn insert(&mut self, now: Time, task: Task, config: &Config) -> bool {
         self.remove_if(&task.key, |queued| !queued.is_ranked_like(&task));
         if let Some(position) = self.positions.get(&task.key) {
-            if let Some(waiting) = self.tasks.get_mut(position) {
-                waiting.offered_at = now;
-                // Update the deadline: query ids are reused after their run has been evicted from memory.
-                let before = std::mem::replace(&mut waiting.task.deadline, task.deadline);
-                if let Some(deadline) = before {
-                    self.deadlines.remove(&(deadline, position.clone()));
-                }
-                self.deadlines.extend(task.deadline.map(|deadline| (deadline, position.clone())));
+            let waiting = self.tasks.get_mut(position).expect("an indexed task is in the backlog");
+            waiting.offered_at = now;
+
+            // Update the deadline: query ids are reused after their run has been evicted from memory.
+            let before = std::mem::replace(&mut waiting.task.deadline, task.deadline);
+            if let Some(deadline) = before {
+                self.deadlines.remove(&(deadline, position.clone()));
             }
+            self.deadlines.extend(task.deadline.map(|deadline| (deadline, position.clone())));
             return false;
         }
+
         let rank = if task.is_query() { RANK_QUERY } else { task.priority() };
         let position = (rank, task.fairness.key.clone(), task.queued_at, self.arrivals);
         if self.tasks.is_empty() {
             self.swept_at = now;
         }
+
         self.arrivals += 1;
         self.unstored_bytes += task.unstored_bytes();
         self.counts[rank as usize] += 1;
+
         self.ages.insert(age(&position));
         self.scheduler.add(rank, &task.fairness, config);
         self.positions.insert(task.key.clone(), position.clone());
@@ -81,7 +84,8 @@ impl Backlog {
         let (rank, key) = self.scheduler.next(now, RANK_QUERY, config)?;
         let first = (rank, key, Time(i64::MIN), 0);
         let position = self.tasks.range(first..).next()?.0.clone();
-        let fairness = &self.tasks.get(&position)?.task.fairness;
+
+        let fairness = &self.tasks[&position].task.fairness;
         self.scheduler.serve(now, rank, fairness, RANK_QUERY, config);
         self.take(&position)
     }
@@ -134,6 +138,7 @@ impl Backlog {
         if self.is_empty() || now < self.sweep_at() {
             return;
         }
+
         self.swept_at = now;
         let stale: Vec<Position> = self
             .tasks
@@ -202,6 +207,30 @@ impl Backlog {
         }
         Some(task)
     }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn check_invariants(&self) {
+        let mut counts = [0_usize; PRIORITY_MAX as usize + 1];
+        let mut groups = BTreeMap::<(i32, String), usize>::new();
+        let mut deadlines = BTreeSet::new();
+        let mut unstored_bytes = 0;
+        for (position, Waiting { task, .. }) in &self.tasks {
+            assert_eq!(self.positions.get(&task.key), Some(position), "a task is indexed by its key");
+            assert!(self.ages.contains(&age(position)), "a task is indexed by its age");
+
+            counts[position.0 as usize] += 1;
+            *groups.entry((position.0, position.1.clone())).or_default() += 1;
+            deadlines.extend(task.deadline.map(|deadline| (deadline, position.clone())));
+            unstored_bytes += task.unstored_bytes();
+        }
+
+        assert_eq!(self.positions.len(), self.tasks.len(), "only waiting tasks have a position");
+        assert_eq!(self.ages.len(), self.tasks.len(), "only waiting tasks have an age");
+        assert_eq!(self.deadlines, deadlines, "the deadlines are those of the tasks");
+        assert_eq!(self.counts, counts, "a backlog counts the tasks of each rank");
+        assert_eq!(self.unstored_bytes, unstored_bytes, "a backlog counts the bytes of its tasks");
+        self.scheduler.check_invariants(&groups);
+    }
 }
 
 fn age((rank, _, queued_at, arrival): &Position) -> Age {
@@ -221,6 +250,7 @@ impl Matched {
         if self.order.len() >= MATCHES_REMEMBERED_MAX {
             self.evict_first();
         }
+
         let until = now + MATCH_REMEMBERED;
         self.until.insert(key.clone(), until);
         self.order.push_back((until, key));

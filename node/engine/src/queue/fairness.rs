@@ -67,6 +67,7 @@ impl StrideScheduler {
             weight,
             throttled_until: None,
         });
+
         state.tasks += 1;
         state.weight = weight;
         if state.tasks == 1 {
@@ -77,17 +78,20 @@ impl StrideScheduler {
     /// Uncounts a task that left the backlog.
     pub(super) fn remove(&mut self, rank: i32, key: &str) {
         let group = (rank, key.to_owned());
-        let Some(state) = self.groups.get_mut(&group) else { return };
+        let state = self.groups.get_mut(&group).expect("a task in the backlog is counted");
         state.tasks -= 1;
         if state.tasks > 0 {
             return;
         }
-        let (pass, throttled_until) = (state.pass, state.throttled_until);
+
+        let pass = state.pass;
+        let throttled_until = state.throttled_until;
         self.groups.remove(&group);
-        match throttled_until {
+        let was_scheduled = match throttled_until {
             Some(until) => self.throttled.remove(&(until, rank, group.1)),
             None => self.runnable.remove(&(rank, pass, group.1)),
         };
+        debug_assert!(was_scheduled, "a group is runnable or throttled");
     }
 
     /// The rank and key to serve next. Throttles any key ahead of it that has exhausted its rate limit.
@@ -96,17 +100,18 @@ impl StrideScheduler {
         loop {
             let (rank, pass, key) = self.runnable.first()?.clone();
             let group = (rank, key.clone());
-            let weight = self.groups.get(&group).map_or(1.0, |state| state.weight);
-            let per_second = config.key_per_second.filter(|_| rank > rated_above);
-            let until = per_second.map_or(now, |rate| self.rate(now, &key, rate * weight).next());
+            let weight = self.groups[&group].weight;
+            let until = match config.key_per_second {
+                Some(rate) if rank > rated_above => self.rate(now, &key, rate * weight).next(),
+                _ => now,
+            };
             if until <= now {
                 return Some(group);
             }
+
             self.runnable.remove(&(rank, pass, key.clone()));
             self.throttled.insert((until, rank, key));
-            if let Some(state) = self.groups.get_mut(&group) {
-                state.throttled_until = Some(until);
-            }
+            self.groups.get_mut(&group).expect("a runnable group has tasks").throttled_until = Some(until);
         }
     }
 
@@ -120,10 +125,13 @@ impl StrideScheduler {
         config: &Config,
     ) {
         let weight = weight(config, fairness);
-        if let Some(per_second) = config.key_per_second.filter(|_| rank > rated_above) {
+        if rank > rated_above
+            && let Some(per_second) = config.key_per_second
+        {
             self.rate(now, &fairness.key, per_second * weight).take(now);
         }
-        let Some(state) = self.groups.get_mut(&(rank, fairness.key.clone())) else { return };
+
+        let state = self.groups.get_mut(&(rank, fairness.key.clone())).expect("a served task is counted");
         let before = (rank, state.pass, fairness.key.clone());
         self.virtual_time.insert(rank, state.pass);
         state.pass += stride(weight);
@@ -137,6 +145,7 @@ impl StrideScheduler {
     pub(super) fn refund(&mut self, rank: i32, key: &str) {
         let Some(rate) = self.rates.get_mut(key) else { return };
         rate.refund();
+
         let until = self.groups.get(&(rank, key.to_owned())).and_then(|state| state.throttled_until);
         if let Some(throttled) = until.and_then(|until| self.throttled.take(&(until, rank, key.to_owned()))) {
             self.put_back(throttled);
@@ -157,20 +166,19 @@ impl StrideScheduler {
     }
 
     fn release(&mut self, now: Time) {
-        while self.throttled.first().is_some_and(|(until, ..)| *until <= now) {
-            if let Some(first) = self.throttled.pop_first() {
-                self.put_back(first);
-            }
+        while self.throttled.first().is_some_and(|(until, ..)| *until <= now)
+            && let Some(first) = self.throttled.pop_first()
+        {
+            self.put_back(first);
         }
     }
 
     fn put_back(&mut self, (_, rank, key): (Time, i32, String)) {
         let virtual_time = self.virtual_time.get(&rank).copied().unwrap_or_default();
-        if let Some(state) = self.groups.get_mut(&(rank, key.clone())) {
-            state.throttled_until = None;
-            state.pass = state.pass.max(virtual_time);
-            self.runnable.insert((rank, state.pass, key));
-        }
+        let state = self.groups.get_mut(&(rank, key.clone())).expect("a throttled group has tasks");
+        state.throttled_until = None;
+        state.pass = state.pass.max(virtual_time);
+        self.runnable.insert((rank, state.pass, key));
     }
 
     /// The token bucket of a key. A new one starts full.
@@ -182,8 +190,27 @@ impl StrideScheduler {
                 self.rates.pop_first();
             }
         }
+
         let rate = self.rates.entry(key.to_owned()).or_insert_with(|| RateLimit::new(now, per_second));
         rate.set(now, per_second);
         rate
+    }
+
+    /// `tasks` has the number of tasks of each group in the backlog.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn check_invariants(&self, tasks: &BTreeMap<Group, usize>) {
+        assert_eq!(self.groups.len(), tasks.len(), "the groups are those with tasks");
+        assert_eq!(self.runnable.len() + self.throttled.len(), tasks.len(), "a group is scheduled once");
+
+        for (group, state) in &self.groups {
+            assert_eq!(tasks.get(group), Some(&state.tasks), "a group counts its tasks");
+
+            let (rank, key) = group.clone();
+            let is_scheduled = match state.throttled_until {
+                Some(until) => self.throttled.contains(&(until, rank, key)),
+                None => self.runnable.contains(&(rank, state.pass, key)),
+            };
+            assert!(is_scheduled, "a group is runnable or throttled");
+        }
     }
 }

@@ -93,6 +93,7 @@ impl Description {
             let seen = poller.last_access_time.as_ref();
             std::cmp::Reverse(seen.map(Time::from_proto))
         });
+
         add_stats(&mut self.stats, &other.stats);
         for (priority, stats) in &other.stats_by_priority {
             add_stats(self.stats_by_priority.entry(*priority).or_default(), stats);
@@ -154,6 +155,7 @@ impl Queues {
             });
             return;
         }
+
         self.with(now, key, |queue, out| queue.offer(now, task, out));
     }
 
@@ -168,6 +170,7 @@ impl Queues {
             self.outputs.push_back(Output::PollerRejected { queue: key.clone(), poller });
             return;
         }
+
         self.polls.insert(poller.id, key.clone());
         self.with(now, key, |queue, out| queue.poll(now, poller, out));
     }
@@ -209,6 +212,7 @@ impl Queues {
             self.shut_down.insert(hash);
             self.shutdowns.push_back((now + SHUTDOWN_REMEMBERED, hash, namespace_id.into()));
         }
+
         let is_own = |key: &QueueKey| key.kind == QueueKind::Sticky && *key.name == *sticky_queue;
         let queues = self.queues.range(QueueKey::unversioned(namespace_id, "", QueueKind::Workflow)..);
         let keys: Vec<QueueKey> = queues
@@ -216,6 +220,7 @@ impl Queues {
             .filter(|(key, entry)| is_own(key) || entry.queue.knows(worker_instance_key))
             .map(|(key, _)| key.clone())
             .collect();
+
         for key in keys {
             self.with(now, &key, |queue, out| {
                 queue.shut_down_worker(now, worker_instance_key, is_own(&key), out)
@@ -251,6 +256,7 @@ impl Queues {
             if before.unwrap_or_default() == config {
                 continue;
             }
+
             let versions = self.queues.range(key.clone()..).map(|(other, _)| other.clone());
             let versions: Vec<QueueKey> =
                 versions.take_while(|other| other.is_same_task_queue(&key)).collect();
@@ -323,6 +329,7 @@ impl Queues {
         let queues = self.queues.range(first..).take_while(|(key, _)| {
             *key.namespace_id == *namespace_id && name.is_none_or(|name| *key.name == *name)
         });
+
         let mut summaries = BTreeMap::<QueueKey, Summary>::new();
         for (key, entry) in queues.filter(|(key, _)| key.kind != QueueKind::Sticky) {
             summaries.entry(key.of_version(None)).or_default().include(now, &entry.queue);
@@ -359,6 +366,7 @@ impl Queues {
         let affected =
             self.queues.iter().filter(|(key, entry)| !entry.queue.backlog.is_empty() && may_move(key));
         let keys: Vec<QueueKey> = affected.map(|(key, _)| key.clone()).collect();
+
         for key in keys {
             let mut moved = Vec::new();
             self.with(now, &key, |queue, out| {
@@ -370,6 +378,7 @@ impl Queues {
                         true
                     }
                 });
+
                 for (task, version) in tasks.into_iter().zip(to) {
                     match version {
                         Some(version) => moved.push((version, task)),
@@ -381,6 +390,7 @@ impl Queues {
                     }
                 }
             });
+
             for (version, task) in moved {
                 self.offer(now, &QueueKey { version, ..key.clone() }, task);
             }
@@ -423,14 +433,17 @@ impl Queues {
             let config = self.configs.get(&key.of_version(None)).cloned().unwrap_or_default();
             Entry { queue: Queue::new(key.clone(), now, config), wake: Time::NEVER, bytes: 0 }
         });
+
         let headroom = self.memory.held(&key.namespace_id) / POLLER_HEADROOM_DIVISOR;
         entry.queue.history.is_frozen = !self.memory.allows(&key.namespace_id, headroom);
         operation(&mut entry.queue, &mut self.outputs);
+
         let bytes = entry.queue.bytes();
         if bytes != entry.bytes {
             self.memory.acquire(&key.namespace_id, bytes);
             self.memory.release(&key.namespace_id, std::mem::replace(&mut entry.bytes, bytes));
         }
+
         for output in self.outputs.range(first_output..) {
             if let Output::Match(super::Match { poller, .. })
             | Output::PollerTimedOut { poller, .. }
@@ -439,6 +452,7 @@ impl Queues {
                 self.polls.remove(&poller.id);
             }
         }
+
         self.wakes.remove(&(entry.wake, key.clone()));
         if entry.queue.is_idle(now) {
             self.remove(key);
@@ -446,5 +460,25 @@ impl Queues {
         }
         entry.wake = entry.queue.wake_at();
         self.wakes.insert((entry.wake, key.clone()));
+    }
+
+    /// Panics if a counter or an index disagrees with the queues. Visits all tasks and polls.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn check_invariants(&self) {
+        for (key, entry) in &self.queues {
+            entry.queue.check_invariants();
+            assert_eq!(entry.bytes, entry.queue.bytes(), "a queue is charged for its memory");
+            assert!(self.wakes.contains(&(entry.wake, key.clone())), "a queue has a wake-up");
+        }
+        assert_eq!(self.wakes.len(), self.queues.len(), "each wake-up has its own queue");
+
+        let bytes: usize = self.queues.values().map(|entry| entry.bytes).sum();
+        assert_eq!(self.memory.total(), bytes, "the memory in use is that of the queues");
+
+        let polls: usize = self.queues.values().map(|entry| entry.queue.waiting.len()).sum();
+        assert_eq!(self.polls.len(), polls, "the indexed polls are those that wait");
+
+        assert_eq!(self.shut_down.len(), self.shutdowns.len(), "each shutdown expires");
+        assert_eq!(self.shutdown_counts.total(), self.shutdowns.len(), "each shutdown is counted");
     }
 }

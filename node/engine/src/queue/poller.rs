@@ -76,6 +76,7 @@ impl Waiting {
     pub(super) fn insert(&mut self, now: Time, poller: Poller) {
         let timeout = poller.deadline.map_or(Time::NEVER, |deadline| deadline - LONG_POLL_MARGIN);
         let end = timeout.min(now + LONG_POLL);
+
         self.remove(poller.id);
         self.ends.insert((end, poller.id));
         self.with_rate += usize::from(poller.max_tasks_per_second.is_some());
@@ -84,8 +85,8 @@ impl Waiting {
 
     /// Removes the next poll to be served. Also returns when it started waiting.
     pub(super) fn pop(&mut self) -> Option<(Time, Poller)> {
-        let (id, place) = self.polls.first_key_value()?;
-        let (id, since) = (*id, place.since);
+        let (&id, place) = self.polls.first_key_value()?;
+        let since = place.since;
         Some((since, self.remove(id)?))
     }
 
@@ -127,6 +128,15 @@ impl Waiting {
     pub(super) fn len(&self) -> usize {
         self.polls.len()
     }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn check_invariants(&self) {
+        let ends: BTreeSet<_> = self.polls.iter().map(|(id, place)| (place.end, *id)).collect();
+        assert_eq!(self.ends, ends, "the timeouts are those of the polls");
+
+        let with_rate = self.polls.values().filter(|place| place.poller.max_tasks_per_second.is_some());
+        assert_eq!(self.with_rate, with_rate.count(), "the polls that request a rate are counted");
+    }
 }
 
 /// Recent pollers, by identity.
@@ -157,7 +167,9 @@ impl Seen {
 impl PollerHistory {
     pub(super) fn seen(&mut self, now: Time, poller: &Poller) {
         if let Some(seen) = self.pollers.get_mut(&poller.identity) {
-            (seen.at, seen.until) = (now, now + poller.listed_for);
+            seen.at = now;
+            seen.until = now + poller.listed_for;
+
             let is_same = seen.version_capabilities == poller.version_capabilities
                 && seen.deployment_options == poller.deployment_options;
             if is_same || self.is_frozen {
@@ -169,6 +181,7 @@ impl PollerHistory {
                 self.bytes -= seen.bytes(&identity);
             }
         }
+
         if self.is_frozen || self.pollers.len() >= POLLERS_LISTED_MAX {
             return;
         }
@@ -204,6 +217,12 @@ impl PollerHistory {
         let mut seen: Vec<_> = self.pollers.iter().filter(|(_, seen)| now < seen.until).collect();
         seen.sort_by_key(|(_, seen)| std::cmp::Reverse(seen.at));
         seen.into_iter().map(|(identity, seen)| info(identity, seen, rate)).collect()
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn check_invariants(&self) {
+        let bytes: usize = self.pollers.iter().map(|(identity, seen)| seen.bytes(identity)).sum();
+        assert_eq!(self.bytes, bytes, "the history counts the bytes of its pollers");
     }
 }
 

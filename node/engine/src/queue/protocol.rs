@@ -26,6 +26,7 @@ impl Task {
             OfferedTask::Activity { .. } | OfferedTask::StandaloneActivity { .. } => QueueKind::Activity,
             OfferedTask::Nexus { .. } => QueueKind::Nexus,
         };
+
         let key = QueueKey::unversioned(&offer.run.workflow.namespace_id, &offer.queue, kind);
         let task = Task {
             key: TaskKey { run: offer.run, task: offer.task },
@@ -52,10 +53,12 @@ impl Match {
         let run: &RunKey = &self.task.key.run;
         let run_id = run.run_id.to_string();
         let poller = &self.poller;
-        let (identity, request_id) = (poller.identity.clone(), poller.request_id.clone());
+        let identity = poller.identity.clone();
+        let request_id = poller.request_id.clone();
         let queue = self.queue.name.to_string();
         let build_id = poller.version_capabilities.as_ref();
         let build_id = build_id.map(|capabilities| capabilities.build_id.clone()).unwrap_or_default();
+
         let request = match self.task.key.task {
             OfferedTask::Workflow { scheduled_event_id, attempt, .. } => {
                 Request::StartWorkflowTask(StartWorkflowTask {

@@ -141,7 +141,8 @@ impl Meter {
         let number = bucket(now);
         let (of, count) = &mut self.counts[number.rem_euclid(BUCKETS as i64) as usize];
         if *of != number {
-            (*of, *count) = (number, 0);
+            *of = number;
+            *count = 0;
         }
         *count = count.saturating_add(tasks);
     }

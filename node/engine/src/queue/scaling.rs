@@ -36,10 +36,12 @@ impl Scaling {
         if waited >= IDLE_WAIT {
             return -1;
         }
+
         RateLimit::update(&mut self.limit, now, DECISIONS_PER_SECOND * pollers.max(1) as f64);
         if !self.limit.as_mut().is_some_and(|limit| limit.take(now)) {
             return 0;
         }
+
         let (added, dispatched) = rates;
         let is_backlog_old = backlog_age.is_some_and(|age| age > BACKLOG_AGE_MAX);
         i32::from(is_backlog_old || added / dispatched > ADDED_PER_DISPATCHED_MAX)

@@ -32,6 +32,7 @@ impl Status {
             other_polled_versions: others.map(|queue| version(&queue.key)).collect(),
             ..QueueState::default()
         };
+
         let own = own.first();
         if let Some(queue) = own {
             let of_worker = queue.worker_rate.as_ref().map(|rate| rate.per_second);
@@ -42,6 +43,7 @@ impl Status {
             state.rate_limit_is_from_worker = queue.config.per_second.is_none() && of_worker.is_some();
             state.fairness_key_rate_limit = queue.config.key_per_second;
         }
+
         let has_limit = state.rate_limit.or(state.fairness_key_rate_limit).is_some();
         let cause = match own.filter(|queue| queue.has_workers(now)) {
             None if key.version.is_some() => Cause::VersionWithoutWorkers,

@@ -30,6 +30,7 @@ impl Summary {
         self.backlog_age = self.backlog_age.max(now.since(oldest.unwrap_or(now)));
         self.unpolled_backlog += if queue.has_workers(now) { 0 } else { tasks as u64 };
         self.pollers += queue.history.count_since(now - (LONG_POLL + LONG_POLL_MARGIN)) as u32;
+
         let of_workers = queue.worker_rate.as_ref().map(|rate| rate.per_second);
         self.rate_limit = queue.config.per_second.or(self.rate_limit).or(of_workers);
         self.fairness_key_rate_limit = queue.config.key_per_second;

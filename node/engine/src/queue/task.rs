@@ -60,6 +60,7 @@ impl Task {
         if !matches!(self.key.task, Workflow { sticky: true, .. } | Query { .. } | Nexus { .. }) {
             return 0;
         }
+
         let version = self.placement.version.as_ref().map_or(0, |it| it.deployment.len() + it.build_id.len());
         let names = self.key.run.workflow.workflow_id.len() + self.placement.normal_queue.len() + version;
         TASK_BYTES + names + 4 * self.fairness.key.len()

@@ -21,8 +21,10 @@ impl Unoffered {
         if self.counts.is_empty() {
             self.swept_at = now;
         }
+
         let before = self.counts.insert((priority, window), (tasks, now)).map_or(0, |(tasks, _)| tasks);
         let total = &mut self.by_priority[priority as usize];
+        // The counts come from peers, so their sum may overflow.
         *total = total.wrapping_sub(before).wrapping_add(tasks);
         before
     }
@@ -44,5 +46,15 @@ impl Unoffered {
                 self.by_priority[priority as usize] = self.by_priority[priority as usize].wrapping_sub(tasks);
             }
         }
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn check_invariants(&self) {
+        let mut by_priority = [0_u64; PRIORITY_MAX as usize + 1];
+        for ((priority, _), (tasks, _)) in &self.counts {
+            let total = &mut by_priority[*priority as usize];
+            *total = total.wrapping_add(*tasks);
+        }
+        assert_eq!(self.by_priority, by_priority, "the totals are the sums of the reported counts");
     }
 }

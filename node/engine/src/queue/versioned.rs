@@ -18,11 +18,13 @@ pub fn place(directory: &Directory, key: &QueueKey, task: &Task) -> Option<Optio
     if placement.pinned && placement.version.is_none() && task.is_query() {
         return Some(None);
     }
+
     let queue = queue_of(key, task);
     let is_activity = key.kind == QueueKind::Activity;
     let workflow_id = &task.key.run.workflow.workflow_id;
     let routed_to =
         directory.dispatch_version(&key.namespace_id, &queue, workflow_id, is_activity, placement);
+
     // A sticky queue holds only runs that stay on its worker's version.
     let stays = key.kind != QueueKind::Sticky || routed_to == placement.version;
     stays.then(|| routed_to.map(Arc::new))
@@ -35,6 +37,7 @@ pub fn routed(directory: &Directory, matched: &Match) -> TaskRouting {
     let queue = queue_of(key, task);
     let target = directory.target(&key.namespace_id, &queue, &task.key.run.workflow.workflow_id, placement);
     let version = key.version.as_deref();
+
     // A run can move to the worker's version only if that version polls the run's workflow task queue.
     let own = if placement.normal_queue.is_empty() { &*key.name } else { &placement.normal_queue };
     let own = polled_queue(own, QueueKind::Workflow);
@@ -42,6 +45,7 @@ pub fn routed(directory: &Directory, matched: &Match) -> TaskRouting {
         version.is_some_and(|version| !directory.has_queue(&key.namespace_id, version, queue))
     };
     let independent = lacks(placement.version.as_ref(), &queue) || lacks(version, &own);
+
     TaskRouting {
         version: version.cloned(),
         revision: target.revision.max(placement.revision),

@@ -47,6 +47,7 @@ impl Calendar {
             year: (!spec.year.is_empty()).then(|| years(&spec.year)),
             once: spec.comment.split(|c: char| !c.is_alphanumeric() && c != '=').any(|word| word == ONCE),
         };
+
         let Calendar { second, minute, hour, day, month, weekday, year, .. } = &calendar;
         let sets = [second, minute, hour, day, month, weekday];
         let names_some = sets.into_iter().all(|set| *set != 0) && *year != Some(0);
@@ -101,6 +102,7 @@ pub(super) fn next_unexcluded(calendars: &[Calendar], civil: Civil) -> Civil {
             }
         }
     }
+
     let Sets { hour, minute, second, .. } = taken;
     Sets { month: !0, hour: ALL_24 & !hour, minute: ALL_60 & !minute, second: ALL_60 & !second }.next(civil)
 }
@@ -161,7 +163,9 @@ fn years(ranges: &[Range]) -> u128 {
 /// The values of a range within `min..=max`.
 pub(super) fn values(range: &Range, min: i32, max: i32) -> impl Iterator<Item = i32> {
     let step = range.step.max(1);
-    let (start, end) = (i64::from(range.start), range.end.max(range.start).min(max));
+    let start = i64::from(range.start);
+    let end = range.end.max(range.start).min(max);
+
     let skipped = (i64::from(min) - start).max(0);
     let step_wide = i64::from(step);
     let first = start + (skipped + step_wide - 1) / step_wide * step_wide;

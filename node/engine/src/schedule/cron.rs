@@ -57,6 +57,7 @@ pub fn backoff(schedule: &str, last: Time, now: Time) -> Option<Duration> {
     if schedule.is_empty() {
         return None;
     }
+
     let schedule = CronSchedule::parse(schedule).ok()?;
     let mut next = schedule.next(last)?;
     if next < now
@@ -67,10 +68,12 @@ pub fn backoff(schedule: &str, last: Time, now: Time) -> Option<Duration> {
         let missed = (now.0 - next.0 + interval - 1) / interval;
         next = Time(next.0 + missed * interval);
     }
+
     // A calendar does not depend on the previous run, so search from just before now.
     if next < now {
         next = schedule.next(Time(now.0 - 1))?;
     }
+
     let wait = next.since(now);
     Some(Duration::from_secs(wait.as_secs() + u64::from(wait.subsec_nanos() > 0)))
 }
@@ -113,6 +116,7 @@ impl CronSchedule {
         if text.len() > CRON_BYTES_MAX {
             return Err(CronError::TooLong);
         }
+
         let (zone, text) = match text.strip_prefix("CRON_TZ=").or_else(|| text.strip_prefix("TZ=")) {
             Some(named) => {
                 let (name, rest) = named.split_once(' ').unwrap_or((named, ""));
@@ -123,12 +127,14 @@ impl CronSchedule {
         if text.is_empty() {
             return Err(CronError::Missing);
         }
+
         if let Some(interval) = text.strip_prefix("@every ") {
             // Unlike in Schedules, the unit `d` is not allowed here.
-            let nanos = go_duration::parse(interval).filter(|_| !interval.contains('d'));
+            let nanos = if interval.contains('d') { None } else { go_duration::parse(interval) };
             let nanos = nanos.ok_or(CronError::Duration(text.to_owned()))?;
             return Ok(CronSchedule::Every { seconds: (nanos / SECOND_NANOS).max(1) });
         }
+
         let expanded = cron_string::predefined(text);
         if expanded.starts_with('@') {
             return Err(CronError::Descriptor(text.to_owned()));
@@ -138,6 +144,7 @@ impl CronSchedule {
             let count = fields.len();
             return Err(CronError::Fields { count, fields: fields.into_iter().map(str::to_owned).collect() });
         };
+
         let calendars = |day: &str, weekday: &str| {
             let mut month_end = MonthEnd::default();
             let plain = StructuredCalendarSpec {
@@ -151,6 +158,7 @@ impl CronSchedule {
             };
             Ok::<_, CronError>(month_end.calendars(plain))
         };
+
         let calendars = if is_unrestricted(day) || is_unrestricted(weekday) {
             calendars(day, weekday)?
         } else {
@@ -192,6 +200,7 @@ fn range(part: &str, bounds: &Bounds) -> Result<Range, CronError> {
         [span, step] => (span, Some(number(step).filter(|step| *step > 0).ok_or_else(fault)?)),
         _ => return Err(fault()),
     };
+
     let (start, end) = match span.split('-').collect::<Vec<_>>()[..] {
         ["*" | "?"] => (bounds.min, bounds.max),
         [single] => {
@@ -201,6 +210,7 @@ fn range(part: &str, bounds: &Bounds) -> Result<Range, CronError> {
         [start, end] => (value(start, bounds).ok_or_else(fault)?, value(end, bounds).ok_or_else(fault)?),
         _ => return Err(fault()),
     };
+
     if start < bounds.min || end > bounds.max || start > end {
         return Err(fault());
     }
@@ -214,7 +224,7 @@ fn value(text: &str, bounds: &Bounds) -> Option<i32> {
 }
 
 fn number(text: &str) -> Option<i32> {
-    text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
+    if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ pub(super) fn parse(text: &str) -> Result<Cron, SpecError> {
         let (_, interval) = rest.split_once(' ').ok_or(SpecError::CronNoInterval)?;
         return interval_of(interval).map(Cron::Interval);
     }
+
     let fields: Vec<&str> = predefined(text).split_whitespace().collect();
     let (second, fields, year) = match fields[..] {
         [_, _, _, _, _] => ("", &fields[..], ""),
@@ -33,6 +34,7 @@ pub(super) fn parse(text: &str) -> Result<Cron, SpecError> {
         [second, .., year] if fields.len() == 7 => (second, &fields[1..6], year),
         _ => return Err(SpecError::CronFields),
     };
+
     let spec = CalendarSpec {
         second: second.to_owned(),
         minute: fields[0].to_owned(),
@@ -107,6 +109,7 @@ fn duration_error(text: &str) -> String {
         if unit.len() == rest.len() {
             break;
         }
+
         let end = unit.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(unit.len());
         let (unit, after) = unit.split_at(end);
         if unit.is_empty() {

@@ -42,6 +42,7 @@ pub fn decide(
     if !exists {
         return Err(request::not_found(&id));
     }
+
     match command {
         // Matching times can be listed even for a closed schedule.
         ScheduleRequest::MatchingTimes { after, until } => matching_times(tx, *after, *until),
@@ -71,6 +72,7 @@ fn create(
     if exists && state.is_open() {
         return Err(request::exists(state.key.schedule_id()));
     }
+
     let (definition, flags) = define(create.schedule.clone().unwrap_or_default());
     tx.record(ScheduleRecord::Created(Box::new(Creation {
         at: tx.ctx.now,
@@ -86,6 +88,7 @@ fn create(
             .map(|attributes| encode_payloads(&attributes.indexed_fields))
             .unwrap_or_default(),
     })));
+
     let conflict_token = tx.state.conflict_token;
     if let Some(patch) = &create.initial_patch {
         apply_patch(tx, patch);
@@ -119,6 +122,7 @@ fn update(tx: &mut ScheduleTransaction<'_>, update: &UpdateScheduleRequest) -> R
     if token != 0 && token != tx.state.conflict_token {
         return Err(Reject::FailedPrecondition("mismatched conflict token".to_owned()));
     }
+
     let (definition, flags) = define(update.schedule.clone().unwrap_or_default());
     let search_attributes =
         update.search_attributes.as_ref().map(|attributes| encode_payloads(&attributes.indexed_fields));
@@ -155,6 +159,7 @@ fn apply_patch(tx: &mut ScheduleTransaction<'_>, patch: &everlog_proto::api::sch
             tx.record(ScheduleRecord::Dropped(1));
         }
     }
+
     for backfill in &patch.backfill_request {
         let time =
             |time: &Option<prost_types::Timestamp>| time.as_ref().map(Time::from_proto).unwrap_or_default();
@@ -164,6 +169,7 @@ fn apply_patch(tx: &mut ScheduleTransaction<'_>, patch: &everlog_proto::api::sch
             overlap: backfill.overlap_policy,
         });
     }
+
     for (notes, paused) in [(&patch.pause, true), (&patch.unpause, false)] {
         if !notes.is_empty() {
             tx.change_flags(|flags| {
@@ -183,6 +189,7 @@ fn matching_times(
     if let Err(error) = &tx.compiled.spec {
         return Err(Reject::InvalidArgument(format!("invalid schedule: {error}")));
     }
+
     let times = tx.search(after, until, MATCHING_TIMES_MAX);
     let more = !times.complete && times.due.len() < MATCHING_TIMES_MAX;
     Ok(ScheduleReply::Times {
@@ -201,6 +208,7 @@ fn describe(tx: &mut ScheduleTransaction<'_>) -> DescribeScheduleResponse {
         limited_actions: state.flags.limited_actions,
         remaining_actions: state.flags.remaining_actions,
     });
+
     let execution = |workflow_id: &str, run_id: &str| WorkflowExecution {
         workflow_id: workflow_id.to_owned(),
         run_id: run_id.to_owned(),
@@ -224,6 +232,7 @@ fn describe(tx: &mut ScheduleTransaction<'_>) -> DescribeScheduleResponse {
         invalid_schedule_error: tx.compiled.spec.as_ref().err().map(ToString::to_string).unwrap_or_default(),
         ..ScheduleInfo::default()
     };
+
     DescribeScheduleResponse {
         schedule: Some(schedule),
         info: Some(info),
@@ -277,6 +286,7 @@ pub(crate) fn closed(tx: &mut ScheduleTransaction<'_>, run_id: &str, closed: &Cl
     let result = closed.result.as_ref().map(|result| Encoded::from(result.encode_to_vec()));
     let failure = closed.failure.as_ref().map(|failure| Encoded::from(failure.encode_to_vec()));
     tx.record(ScheduleRecord::Closed { run_id: run_id.to_owned(), status: closed.status, result, failure });
+
     let policies = tx.compiled.schedule.policies.clone().unwrap_or_default();
     if !policies.pause_on_failure || tx.state.flags.paused {
         return;
@@ -294,6 +304,7 @@ pub(crate) fn closed(tx: &mut ScheduleTransaction<'_>, run_id: &str, closed: &Cl
         }
         _ => return,
     };
+
     tx.change_flags(|flags| {
         flags.paused = true;
         flags.notes = notes;

@@ -35,7 +35,7 @@ pub enum SpecError {
     #[error("invalid calendar spec: {}", join(.0))]
     Calendar(Vec<SpecError>),
     /// A limit of Everlog; Temporal has none.
-    #[error("specification is larger than {} bytes", super::spec::SPEC_BYTES_MAX)]
+    #[error("specification is larger than {} bytes", super::SPEC_BYTES_MAX)]
     TooLarge,
     #[error("comment is too long")]
     Comment,

@@ -37,6 +37,7 @@ pub(super) fn row(state: &ScheduleState) -> Row {
     let has_large_memo = overflows(&state.memo);
     let mut memo = if has_large_memo { Default::default() } else { state.memo.clone() };
     memo.insert(INFO.to_owned(), Encoded::from(encode_ordered(&info(state))));
+
     let mut search_attributes = state.search_attributes.clone();
     let [paused, next_time, running, buffered] = SCHEDULE_ATTRIBUTES;
     for ((name, kind), json) in [
@@ -45,9 +46,12 @@ pub(super) fn row(state: &ScheduleState) -> Row {
         (running, Some(state.running.len().to_string())),
         (buffered, Some((state.buffered.len() + state.launching.len()).to_string())),
     ] {
-        let encoded = json.map(|json| Encoded::from(encode_ordered(&payload::attribute(kind.name(), json))));
-        search_attributes.extend(encoded.map(|encoded| (name.to_owned(), encoded)));
+        if let Some(json) = json {
+            let encoded = Encoded::from(encode_ordered(&payload::attribute(kind.name(), json)));
+            search_attributes.insert(name.to_owned(), encoded);
+        }
     }
+
     Row {
         namespace_id: state.key.namespace_id().to_owned(),
         workflow_id: state.key.schedule_id().to_owned(),
@@ -72,6 +76,7 @@ pub fn entry(row: &Row) -> ScheduleListEntry {
     if let Some(attributes) = &mut shown.search_attributes {
         attributes.indexed_fields.retain(|name, _| SCHEDULE_ATTRIBUTES.iter().all(|(own, _)| own != name));
     }
+
     ScheduleListEntry {
         schedule_id: row.workflow_id.clone(),
         memo: Some(shown.memo.unwrap_or_default()),
@@ -85,11 +90,13 @@ pub fn entry(row: &Row) -> ScheduleListEntry {
 fn info(state: &ScheduleState) -> ScheduleListInfo {
     let schedule = state.schedule();
     let workflow_type = start::action(&schedule).and_then(|action| action.workflow_type.clone());
+
     let mut spec = schedule.spec.unwrap_or_default();
     spec.timezone_data.clear();
     spec.structured_calendar.truncate(LISTED_CALENDARS_MAX);
     spec.exclude_structured_calendar.truncate(LISTED_CALENDARS_MAX);
     spec.interval.truncate(LISTED_CALENDARS_MAX);
+
     let skipped = state.recent.len().saturating_sub(LISTED_ACTIONS_MAX);
     ScheduleListInfo {
         spec: Some(spec),
@@ -104,14 +111,19 @@ fn info(state: &ScheduleState) -> ScheduleListInfo {
 
 /// A schedule's charge to the usage counters.
 pub fn charge(state: &ScheduleState) -> Option<Charge<'_>> {
-    (!state.purged).then(|| {
-        Charge::of_bytes(state.key.slot(), state.key.namespace_id(), Account::Other, state.encode().len())
-    })
+    if state.purged {
+        return None;
+    }
+    Some(Charge::of_bytes(state.key.slot(), state.key.namespace_id(), Account::Other, state.encode().len()))
 }
 
 /// The key and value of the visibility row. Only open schedules have one.
 pub fn list_row(state: &ScheduleState) -> Option<rows::Row> {
-    let row = state.is_open().then(|| row(state))?;
+    if !state.is_open() {
+        return None;
+    }
+
+    let row = row(state);
     Some((list_key(&state.key, &row), row.encode()))
 }
 
@@ -122,7 +134,7 @@ pub fn list_start(slot: u16, namespace_id: &str) -> Vec<u8> {
     bytes
 }
 
-fn list_key(key: &ScheduleKey, row: &crate::visibility::Row) -> Vec<u8> {
+fn list_key(key: &ScheduleKey, row: &Row) -> Vec<u8> {
     let mut bytes = list_start(key.slot(), key.namespace_id());
     bytes.extend(row.sort_key());
     bytes

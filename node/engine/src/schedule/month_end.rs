@@ -52,7 +52,10 @@ impl MonthEnd {
         let rest = without(field, |part| {
             let day = part.strip_suffix(['L', 'l'])?;
             let is_single = !day.is_empty() && day.chars().all(char::is_alphanumeric);
-            self.weekdays.extend(is_single.then(|| parse(day).ok())??);
+            if !is_single {
+                return None;
+            }
+            self.weekdays.extend(parse(day).ok()?);
             Some(())
         });
         rest.map_or(Ok(Vec::new()), |rest| parse(&rest))
@@ -63,6 +66,7 @@ impl MonthEnd {
         if self.days_before == 0 && self.weekdays.is_empty() {
             return vec![plain];
         }
+
         let has =
             |ranges: &[Range], value| ranges.iter().any(|range| values(range, value, value).count() > 0);
         let mut calendars = Vec::new();
@@ -70,6 +74,8 @@ impl MonthEnd {
             let is_as_long =
                 |month: &i32| [2000, 2001].iter().any(|year| days_in_month(*year, *month) == length);
             let month = ranges((1..=12).filter(is_as_long).filter(|month| has(&plain.month, *month)), 1);
+
+            // The length of February depends on the year.
             let mut year = plain.year.clone();
             if length < 30 {
                 let years = (0..LEAP_YEAR_INTERVAL)
@@ -81,17 +87,17 @@ impl MonthEnd {
                     continue;
                 }
             }
+
             let is_named =
                 |day: &i32| has(&plain.day_of_month, *day) || self.days_before >> (length - day) & 1 == 1;
             for (first, weekdays) in [(1, &plain.day_of_week), (length - WEEK_DAYS + 1, &self.weekdays)] {
                 let day_of_month = ranges((first..=length).filter(is_named), 1);
                 if !month.is_empty() && !day_of_month.is_empty() && !weekdays.is_empty() {
-                    let (month, year, day_of_week) = (month.clone(), year.clone(), weekdays.clone());
                     calendars.push(StructuredCalendarSpec {
                         day_of_month,
-                        month,
-                        year,
-                        day_of_week,
+                        month: month.clone(),
+                        year: year.clone(),
+                        day_of_week: weekdays.clone(),
                         ..plain.clone()
                     });
                 }

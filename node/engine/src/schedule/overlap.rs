@@ -38,6 +38,7 @@ pub(super) fn resolve_overlaps(
             plan.exclusive = Some(start.clone());
             continue;
         }
+
         match policy {
             Policy::BufferOne if waiting > 0 => plan.skipped.push(start.number),
             Policy::BufferOne | Policy::BufferAll => waiting += 1,
@@ -54,6 +55,7 @@ pub(super) fn resolve_overlaps(
             _ => plan.skipped.push(start.number),
         }
     }
+
     if plan.cancel || plan.terminate {
         // They would only be stopped together with the running workflows.
         plan.replaced.extend(std::mem::take(&mut plan.concurrent).iter().map(|start| start.number));

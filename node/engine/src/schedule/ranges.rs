@@ -84,6 +84,7 @@ pub(super) fn parse(field: Field, text: &str) -> Result<Vec<Range>, SpecError> {
     if field.is_year() && text == "*" {
         return Ok(Vec::new());
     }
+
     let mut ranges = Vec::new();
     for part in text.split(',') {
         let (start, end, step) = bounds(field, part)?;
@@ -113,6 +114,7 @@ fn bounds(field: Field, part: &str) -> Result<(i32, i32, i32), SpecError> {
     if step.is_some_and(|step| step < 1) {
         return Err(SpecError::Step { field: field.name });
     }
+
     let (start, end) = match part.split('-').collect::<Vec<_>>()[..] {
         ["*"] => (field.min, field.max),
         [single] => {

@@ -75,6 +75,7 @@ impl Matcher {
                 return Found::Unfinished(at);
             }
             steps.take(1 + self.calendars.len());
+
             if at >= span.end {
                 span = self.span(at, steps);
             }
@@ -83,12 +84,14 @@ impl Matcher {
                 steps.take(self.intervals.len());
                 hit = self.next_hit(at);
             }
+
             let civil = Civil::at(at + offset);
             let mut next = if skipped_at == Some(at) { at } else { hit };
             if next > at && !self.calendars.is_empty() {
                 let calendars = self.calendars.iter().filter(|calendar| !(is_repeated && calendar.once));
                 next = next.min(next_matching(calendars, civil).seconds() - offset);
             }
+
             if next == at {
                 steps.take(excluded.len());
                 next = next_unexcluded(excluded, civil).seconds() - offset;
@@ -103,15 +106,21 @@ impl Matcher {
 
     /// The span of constant offset that starts at `at`.
     fn span(&self, at: i64, steps: &mut Steps) -> OffsetSpan {
-        let (offset, end) = (self.zone.offset(at), self.zone.next_change(at).unwrap_or(i64::MAX));
+        let offset = self.zone.offset(at);
+        let end = self.zone.next_change(at).unwrap_or(i64::MAX);
         let plain = OffsetSpan { offset, end, ..OffsetSpan::default() };
         let once = || self.calendars.iter().filter(|calendar| calendar.once);
-        let Some(change) = once().next().and_then(|_| self.zone.last_change(at)) else { return plain };
+        if once().next().is_none() {
+            return plain;
+        }
+        let Some(change) = self.zone.last_change(at) else { return plain };
+
         // The first civil time that had not occurred before the transition.
         let mut civil = change + self.zone.offset(change - 1);
         if civil > at + offset {
             return OffsetSpan { end: end.min(civil - offset), is_repeated: true, ..plain };
         }
+
         while at == change && civil < at + offset {
             steps.take(self.calendars.len());
             let next = next_matching(once(), Civil::at(civil)).seconds();

@@ -9,7 +9,7 @@ use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    SpecError,
+    SPEC_BYTES_MAX, SpecError,
     calendar::{Calendar, YEAR_MAX, YEAR_MIN},
     cron_string::{self, Cron},
     search::{Found, Matcher, Steps},
@@ -19,8 +19,6 @@ use crate::base::time::{Time, duration};
 
 /// Maximum length of a calendar's comment.
 const COMMENT_BYTES_MAX: usize = 200;
-/// Maximum encoded size of a specification. It is limited because every search examines every calendar.
-pub const SPEC_BYTES_MAX: usize = 128 * 1024;
 const SECOND_NANOS: i64 = 1_000_000_000;
 /// The end of [`YEAR_MAX`].
 pub(super) const LATEST_SECOND: i64 = 4_133_980_800;
@@ -74,6 +72,7 @@ impl Spec {
     pub fn times(&self, seed: u64, after: Time, until: Time, limit: usize, steps: &mut Steps) -> Times {
         let start = Time(self.start.unwrap_or_default().0.saturating_sub(SECOND_NANOS));
         let last = self.end.map_or(until, |end| end.min(until)).0.div_euclid(SECOND_NANOS);
+
         let mut times = Times { due: Vec::new(), searched: after, complete: false };
         while times.due.len() < limit {
             let from = times.searched.max(start).0.div_euclid(SECOND_NANOS) + 1;
@@ -107,6 +106,7 @@ impl Spec {
         if self.jitter_ms == 0 {
             return time(nominal);
         }
+
         // A time without its jitter is useless, so this search has no budget. The jitter bounds its length.
         let mut all = Steps::new(usize::MAX);
         let farthest = nominal + (self.jitter_ms / 1000) as i64 + 1;
@@ -115,6 +115,7 @@ impl Spec {
             Found::Nothing | Found::Unfinished(_) => self.jitter_ms,
         };
         steps.take(all.taken());
+
         let rng = xxh3_64_with_seed(&nominal.to_be_bytes(), seed) >> 32;
         let millis = ((u128::from(rng) * u128::from(limit)) >> 32) as i64;
         Time(time(nominal).0 + millis * 1_000_000)
@@ -144,6 +145,7 @@ fn zone(spec: &ScheduleSpec) -> Result<Zone, SpecError> {
 /// Validates a specification and converts it to the form in which it is stored and described.
 pub fn canonical(given: &ScheduleSpec) -> Result<ScheduleSpec, SpecError> {
     check_size(given)?;
+
     let mut spec = given.clone();
     for calendar in std::mem::take(&mut spec.calendar) {
         spec.structured_calendar.extend(cron_string::calendars(&calendar)?);
@@ -153,14 +155,18 @@ pub fn canonical(given: &ScheduleSpec) -> Result<ScheduleSpec, SpecError> {
         spec.exclude_structured_calendar.extend(cron_string::calendars(&calendar)?);
     }
     take_cron_strings(&mut spec)?;
+
     for calendar in &spec.structured_calendar {
         check_calendar(calendar)?;
     }
     for interval in &spec.interval {
         check_interval(interval)?;
     }
+
     let calendars = spec.structured_calendar.iter_mut().chain(&mut spec.exclude_structured_calendar);
-    calendars.for_each(fill_in_ranges);
+    for calendar in calendars {
+        fill_in_ranges(calendar);
+    }
     check_size(&spec)?;
     zone(&spec)?;
     Ok(spec)
@@ -189,6 +195,7 @@ fn take_cron_strings(spec: &mut ScheduleSpec) -> Result<(), SpecError> {
         }
         agreed = Some(zone);
     }
+
     let Some(zone) = agreed.filter(|zone| !zone.is_empty()) else { return Ok(()) };
     let another = !spec.timezone_name.is_empty() && spec.timezone_name != zone;
     if another || !spec.timezone_data.is_empty() {
@@ -213,6 +220,7 @@ fn check_calendar(spec: &StructuredCalendarSpec) -> Result<(), SpecError> {
             }
         }
     };
+
     check("Second", &spec.second, 0, 59);
     check("Minute", &spec.minute, 0, 59);
     check("Hour", &spec.hour, 0, 23);
@@ -223,6 +231,7 @@ fn check_calendar(spec: &StructuredCalendarSpec) -> Result<(), SpecError> {
     if spec.comment.len() > COMMENT_BYTES_MAX {
         errors.push(SpecError::Comment);
     }
+
     if errors.is_empty() { Ok(()) } else { Err(SpecError::Calendar(errors)) }
 }
 
@@ -231,7 +240,9 @@ fn check_interval(spec: &IntervalSpec) -> Result<(), SpecError> {
         span.as_ref()
             .map_or(0, |span| i128::from(span.seconds) * i128::from(SECOND_NANOS) + i128::from(span.nanos))
     };
-    let (interval, phase) = (nanos(&spec.interval), nanos(&spec.phase));
+    let interval = nanos(&spec.interval);
+    let phase = nanos(&spec.phase);
+
     if interval < i128::from(SECOND_NANOS) {
         Err(SpecError::IntervalTooSmall)
     } else if phase < 0 {

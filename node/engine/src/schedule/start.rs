@@ -13,12 +13,12 @@ use prost::Message;
 use super::{
     outbound::{OutboundRequest, StopRequest},
     state::{Launch, Running, ScheduleState},
-    transaction::seconds_text,
 };
 use crate::base::{
     codec::Proto,
     mutant::{self, Mutant},
     payload,
+    time::Time,
 };
 
 pub(crate) const STARTED_BY: &str = "TemporalScheduledById";
@@ -35,14 +35,16 @@ pub(crate) fn request(state: &ScheduleState, schedule: &Schedule, launch: &Launc
     let mut fields = action.search_attributes.map(|attributes| attributes.indexed_fields).unwrap_or_default();
     fields.insert(STARTED_FOR.to_owned(), text(&seconds_text(launch.start.nominal), "Datetime"));
     fields.insert(STARTED_BY.to_owned(), text(state.key.schedule_id(), "Keyword"));
+
     // A scheduled time has exactly one run, whereas a trigger or backfill may repeat one.
     let reuse = if launch.start.manual {
         WorkflowIdReusePolicy::AllowDuplicate
     } else {
         WorkflowIdReusePolicy::RejectDuplicate
     };
-    let carried = |bytes: &Option<_>| bytes.as_ref().filter(|_| launch.tracked).cloned();
-    let (result, failure) = (carried(&state.last_result), carried(&state.last_failure));
+    let result = if launch.tracked { state.last_result.as_ref() } else { None };
+    let failure = if launch.tracked { state.last_failure.as_ref() } else { None };
+
     let start = StartWorkflowExecutionRequest {
         namespace: state.namespace.clone(),
         workflow_id: launch.workflow_id.clone(),
@@ -84,6 +86,7 @@ pub(crate) fn stop(state: &ScheduleState, running: &Running) -> Option<OutboundR
         identity: identity(state),
         reason: format!("{how} by schedule overlap policy"),
     };
+
     Some(if stop.terminate {
         OutboundRequest::Terminate(stop_request)
     } else {
@@ -93,6 +96,12 @@ pub(crate) fn stop(state: &ScheduleState, running: &Running) -> Option<OutboundR
 
 fn identity(state: &ScheduleState) -> String {
     format!("temporal-scheduler-{}-{}", state.namespace, state.key.schedule_id())
+}
+
+/// Formats a time as RFC 3339 in UTC, truncated to seconds.
+pub(super) fn seconds_text(time: Time) -> String {
+    let seconds = time.0.div_euclid(1_000_000_000);
+    prost_types::Timestamp { seconds, nanos: 0 }.to_string()
 }
 
 /// A string as a search attribute payload of type `kind`.

@@ -15,6 +15,7 @@ use super::{
     Spec, SpecError, Steps, overlap,
     record::{ScheduleRecord, apply},
     spec::Times,
+    start::seconds_text,
     state::{Backfill, BufferedStart, Flags, Launch, ScheduleState},
 };
 use crate::base::{
@@ -49,7 +50,6 @@ const MANUAL_LAUNCH_TIMEOUT: Duration = Duration::from_secs(60);
 /// A scheduled start is retried until its catch-up window closes, within these bounds.
 const LAUNCH_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 const LAUNCH_TIMEOUT_MAX: Duration = Duration::from_secs(60 * 60);
-const SECOND_NANOS: i64 = 1_000_000_000;
 
 /// A decoded and compiled definition, cached while the schedule is in memory.
 #[derive(Debug)]
@@ -168,7 +168,8 @@ impl<'a> ScheduleTransaction<'a> {
 
     /// Buffers the starts that have become due since the last transaction.
     pub fn process_times(&mut self) {
-        let (from, now) = (self.state.last_processed, self.ctx.now.max(self.state.last_processed));
+        let from = self.state.last_processed;
+        let now = self.ctx.now.max(from);
         if self.compiled.spec.is_err() || !self.state.may_act(false) {
             // Times during a pause are skipped.
             if now > from {
@@ -176,22 +177,25 @@ impl<'a> ScheduleTransaction<'a> {
             }
             return;
         }
+
         let catchup_window = self.compiled.catchup_window();
         let times = self.search(from, now, TIMES_PER_TXN_MAX);
         // Progress alone is not worth a log entry.
         let idle = times.complete && times.due.is_empty() && self.records.is_empty();
         let woken = self.state.wake.is_some_and(|wake| wake <= now);
-        let (mut missed, mut dropped) = (0, 0);
+
+        let mut missed = 0;
+        let mut dropped = 0;
         for due in times.due {
             if self.state.update_time.is_some_and(|updated| updated > due.at) {
                 // Skip times before an update that only the new specification matches.
             } else if now.since(due.at) > catchup_window {
                 missed += 1;
-            } else {
-                dropped +=
-                    i64::from(!self.buffer(due.nominal, due.at, Policy::Unspecified as i32, Cause::Spec));
+            } else if !self.buffer(due.nominal, due.at, Policy::Unspecified as i32, Cause::Spec) {
+                dropped += 1;
             }
         }
+
         if missed > 0 {
             self.record(ScheduleRecord::Missed(missed));
         }
@@ -208,8 +212,10 @@ impl<'a> ScheduleTransaction<'a> {
         if self.state.buffered.len() >= self.ctx.limits.schedules.buffered_max {
             return false;
         }
+
         let number = self.state.next_start;
-        let (manual, triggered) = (cause != Cause::Spec, cause == Cause::Trigger);
+        let manual = cause != Cause::Spec;
+        let triggered = cause == Cause::Trigger;
         self.record(ScheduleRecord::Buffered(BufferedStart {
             number,
             nominal,
@@ -218,6 +224,7 @@ impl<'a> ScheduleTransaction<'a> {
             manual,
             triggered,
         }));
+
         // The status of the running workflows must be checked again.
         self.seen_running.clear();
         true
@@ -250,6 +257,7 @@ impl<'a> ScheduleTransaction<'a> {
             for due in &times.due {
                 self.buffer(due.nominal, due.at, backfill.overlap, Cause::Backfill);
             }
+
             self.record(if times.complete {
                 ScheduleRecord::BackfillEnded
             } else {
@@ -272,6 +280,7 @@ impl<'a> ScheduleTransaction<'a> {
             self.record(ScheduleRecord::Unbuffered(numbers));
             return;
         }
+
         let compiled = self.compiled.clone();
         let is_running = !state.running.is_empty();
         let plan = overlap::resolve_overlaps(&state.buffered, is_running, |policy| compiled.resolve(policy));
@@ -282,10 +291,12 @@ impl<'a> ScheduleTransaction<'a> {
         if !plan.replaced.is_empty() {
             self.record(ScheduleRecord::Unbuffered(plan.replaced));
         }
+
         let concurrent = plan.concurrent.into_iter().map(|start| (start, false));
         for (start, tracked) in concurrent.chain(plan.exclusive.map(|start| (start, true))) {
             self.launch(start, tracked);
         }
+
         let to_stop = self.state.running.iter().any(|running| match running.stop {
             None => plan.cancel || plan.terminate,
             Some(stop) => plan.terminate && !stop.terminate,
@@ -303,6 +314,7 @@ impl<'a> ScheduleTransaction<'a> {
         if !start.manual && self.state.flags.limited_actions {
             self.change_flags(|flags| flags.remaining_actions -= 1);
         }
+
         let now = self.ctx.now;
         let timeout = if start.manual {
             MANUAL_LAUNCH_TIMEOUT
@@ -326,7 +338,9 @@ impl<'a> ScheduleTransaction<'a> {
         let base = super::start::action(&self.compiled.schedule).map_or("", |action| &action.workflow_id);
         let second = seconds_text(start.nominal);
         let id = format!("{base}-{second}");
-        let (state, running) = (&self.state, WorkflowExecutionStatus::Running as i32);
+
+        let state = &self.state;
+        let running = WorkflowExecutionStatus::Running as i32;
         let is_taken = || {
             state.last_untracked_trigger.is_some_and(|time| seconds_text(time) == second)
                 || state.launching.iter().any(|launch| launch.workflow_id == id)
@@ -344,6 +358,7 @@ impl<'a> ScheduleTransaction<'a> {
             }
             return;
         }
+
         self.process_backfills();
         loop {
             let before = self.records.len();
@@ -366,6 +381,7 @@ impl<'a> ScheduleTransaction<'a> {
             None => (!ahead.complete).then(|| ahead.searched.max(self.ctx.now + SEARCH_PAUSE)),
         };
         let future = self.within_action_limit(ahead);
+
         let more = !self.state.backfills.is_empty() && self.backfill_capacity() > 0;
         let expiry = self.idle_expiry(next);
         if expiry.is_some_and(|end| end <= self.ctx.now) {
@@ -373,6 +389,7 @@ impl<'a> ScheduleTransaction<'a> {
             self.record(ScheduleRecord::Ended { keep_until });
             return;
         }
+
         let backfill = more.then(|| self.ctx.now + BACKFILL_PAUSE);
         let wake = [next, backfill, expiry, self.next_check()].into_iter().flatten().min();
         if (wake, &future) != (self.state.wake, &self.state.future) {
@@ -382,11 +399,15 @@ impl<'a> ScheduleTransaction<'a> {
 
     /// The next time at which the running workflows are checked, so that the list entry does not stay stale.
     fn next_check(&self) -> Option<Time> {
+        if self.state.running.is_empty() {
+            return None;
+        }
+
         let interval =
             self.ctx.now.since(self.state.last_event()).clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX);
         // A wake-up that is already planned is kept, which saves a log entry.
         let planned = self.state.wake.filter(|wake| *wake > self.ctx.now).unwrap_or(Time::NEVER);
-        (!self.state.running.is_empty()).then(|| planned.min(self.ctx.now + interval))
+        Some(planned.min(self.ctx.now + interval))
     }
 
     /// Pauses a schedule whose searches keep exhausting their budget. The search of any reasonable schedule gets far
@@ -396,14 +417,18 @@ impl<'a> ScheduleTransaction<'a> {
             self.fruitless = 0;
             return;
         }
+
         self.fruitless += 1;
         if self.fruitless < FRUITLESS_TXS_MAX {
             return;
         }
+
         self.fruitless = 0;
         let backfills = self.state.backfills.len();
         if backfills > 0 {
-            (0..backfills).for_each(|_| self.record(ScheduleRecord::BackfillEnded));
+            for _ in 0..backfills {
+                self.record(ScheduleRecord::BackfillEnded);
+            }
             self.record(ScheduleRecord::Dropped(backfills as i64));
         }
         if !self.state.flags.paused {
@@ -449,18 +474,13 @@ impl<'a> ScheduleTransaction<'a> {
     }
 }
 
-/// Formats a time as RFC 3339 in UTC, truncated to seconds.
-pub(super) fn seconds_text(time: Time) -> String {
-    let seconds = time.0.div_euclid(SECOND_NANOS);
-    prost_types::Timestamp { seconds, nanos: 0 }.to_string()
-}
-
 /// A deterministic request id for a start, formatted as a UUID.
 fn request_id(incarnation: &str, number: u64) -> String {
     let hash = xxh3_128(format!("{incarnation}/{number}").as_bytes());
-    let (high, low) = ((hash >> 64) as u64, hash as u64);
-    let (high, low) =
-        ((high & 0xFFFF_FFFF_FFFF_0FFF) | 0x4000, (low & 0x3FFF_FFFF_FFFF_FFFF) | 0x8000_0000_0000_0000);
+    // Sets the version and the variant of a random UUID.
+    let high = ((hash >> 64) as u64 & 0xFFFF_FFFF_FFFF_0FFF) | 0x4000;
+    let low = (hash as u64 & 0x3FFF_FFFF_FFFF_FFFF) | 0x8000_0000_0000_0000;
+
     format!(
         "{:08x}-{:04x}-{:04x}-{:04x}-{:012x}",
         high >> 32,

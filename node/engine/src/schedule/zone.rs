@@ -20,6 +20,7 @@ impl Zone {
         if name.contains("..") || name.starts_with(['/', '\\']) {
             return Err(SpecError::ZoneName);
         }
+
         match TimeZone::get(name) {
             Ok(zone) if !zone.is_unknown() && zone.iana_name() == Some(name) => Ok(Zone(zone)),
             _ => Err(SpecError::UnknownZone(name.to_owned())),

@@ -9,6 +9,9 @@
 //! send nothing. They keep their state, so a worker can still complete its task when the namespace resumes.
 
 mod batch;
+#[cfg(any(test, feature = "testing"))]
+mod invariants;
+mod wake;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -19,7 +22,7 @@ use std::{
 
 pub(super) use self::batch::Batch;
 use super::{
-    Call, CallReply, Output, StateReader,
+    Call, CallReply, StateReader,
     outgoing::{Outgoing, Parked},
     pins::{Pin, Wait},
     proposer::{Proposer, not_leader},
@@ -41,9 +44,6 @@ pub(super) const WOKEN_TIMEOUT: Duration = Duration::from_millis(50);
 /// An actor sends its offers and checks its timers when its mailbox is empty, and at least this often under steady
 /// load.
 const BUSY_MAX: Duration = Duration::from_millis(20);
-/// Rows that are due within the same interval of this length are read slot by slot, since a slot's rows share storage
-/// blocks.
-const SLOT_GROUPING: Duration = Duration::from_secs(10);
 /// The budget of search steps per kind and tick, for decisions that search, such as those of schedules.
 const STEPS_PER_TICK_MAX: usize = crate::schedule::transaction::STEPS_PER_TX_MAX;
 
@@ -143,7 +143,9 @@ pub(super) trait Actor: Debug + Sized {
 
     /// Makes all offers and messages due again, since a leader change may have lost them.
     fn leaders_changed(&mut self) {
-        self.outgoing().for_each(|(_, outgoing)| outgoing.reset());
+        for (_, outgoing) in self.outgoing() {
+            outgoing.reset();
+        }
     }
 
     /// The time of the next timer.
@@ -176,6 +178,10 @@ pub(super) trait Actor: Debug + Sized {
 
     /// Loads a run, if it exists.
     fn load_run(&mut self, _run_id: &str, _reader: &dyn StateReader) {}
+
+    /// Panics if the actor contradicts itself.
+    #[cfg(any(test, feature = "testing"))]
+    fn check_invariants(&self) {}
 }
 
 #[derive(Debug)]
@@ -307,6 +313,7 @@ impl<A: Actor> Actors<A> {
         if Arc::ptr_eq(&before, &self.suspended) || before.is_subset(&self.suspended) {
             return false;
         }
+
         let keys = self.active.keys().chain(self.parked.keys());
         let keys: Vec<_> = keys.filter(|key| before.contains(key.named().1)).cloned().collect();
         for key in keys {
@@ -327,16 +334,19 @@ impl<A: Actor> Actors<A> {
             suspended: self.suspended.clone(),
             ..Actors::default()
         };
-        let active = std::mem::replace(self, empty).active.into_values();
-        let calls = active.flat_map(|active| {
-            let waiting = active.waiting.into_iter().filter_map(|waiting| match waiting {
-                Waiting::Request(call, _) => call,
-                Waiting::Wake => None,
-            });
-            let replies = active.replies.into_iter().map(|(call, _)| call);
-            waiting.chain(replies).chain(active.actor.into_calls()).collect::<Vec<_>>()
-        });
-        calls.collect()
+        let before = std::mem::replace(self, empty);
+
+        let mut calls = Vec::new();
+        for active in before.active.into_values() {
+            for waiting in active.waiting {
+                if let Waiting::Request(Some(call), _) = waiting {
+                    calls.push(call);
+                }
+            }
+            calls.extend(active.replies.into_iter().map(|(call, _)| call));
+            calls.extend(active.actor.into_calls());
+        }
+        calls
     }
 
     pub(super) fn request(
@@ -355,21 +365,30 @@ impl<A: Actor> Actors<A> {
             // Retryable, so that a message from another namespace waits for the restore.
             return proposer.reply(call, Err(Reject::Unavailable("the namespace is soft-deleted".into())));
         }
-        let (request, namespace_id) = (request.into(), key.named().1);
-        let own = || self.active.get(key).map_or_else(Pin::default, |active| active.pin);
+
+        let request = request.into();
+        let namespace_id = key.named().1;
         let wait = A::wait_of(&request);
-        if let Some(Err(reject)) = wait.map(|wait| proposer.pins.check(namespace_id, wait, own(), reader)) {
-            return proposer.reply(call, Err(reject));
+        if let Some(wait) = wait {
+            let own = self.active.get(key).map_or_else(Pin::default, |active| active.pin);
+            if let Err(reject) = proposer.pins.check(namespace_id, wait, own, reader) {
+                return proposer.reply(call, Err(reject));
+            }
         }
+
         let active = self.activate(key, reader);
         if active.waiting.len() + active.actor.watchers() >= ACTOR_WAITING_MAX {
             let message = format!("too many requests wait for this {}", key.named().0);
             return proposer.reply(call, Err(Reject::BusyWorkflow(message)));
         }
-        if let Some(wait) = wait.filter(|_| active.pin.bytes == 0) {
+
+        if let Some(wait) = wait
+            && active.pin.bytes == 0
+        {
             let pin = Pin { is_for_worker: wait != Wait::Poll, bytes: active.bytes() };
             proposer.pins.set(namespace_id, &mut active.pin, pin);
         }
+
         active.waiting.push_back(Waiting::Request(Some(call), request));
         self.touch(now, key, proposer);
     }
@@ -401,15 +420,19 @@ impl<A: Actor> Actors<A> {
         if self.is_suspended(key) {
             return;
         }
+
         self.activate(key, reader).actor.load_run(run_id, reader);
         self.push_wake(key);
         self.touch(now, key, proposer);
     }
 
     fn push_wake(&mut self, key: &A::Key) {
-        let Some(active) = self.active.get_mut(key) else { return };
+        let active = self.active.get_mut(key).expect("an actor is activated before it is woken");
         active.waiting.push_back(Waiting::Wake);
-        self.woken += usize::from(!std::mem::replace(&mut active.woken, true));
+        if !active.woken {
+            active.woken = true;
+            self.woken += 1;
+        }
     }
 
     /// Loads a run with pending work, and sends its offers and messages.
@@ -424,6 +447,7 @@ impl<A: Actor> Actors<A> {
         if self.is_suspended(key) {
             return;
         }
+
         self.activate(key, reader).actor.load_run(run_id, reader);
         self.touch(now, key, proposer);
     }
@@ -440,159 +464,18 @@ impl<A: Actor> Actors<A> {
         self.drop_idle(now);
     }
 
-    /// Wakes due actors: those in memory by their timers, the others by their rows.
-    fn wake_due(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
-        let permits =
-            if now < self.throttled_until { WOKEN_MAX.saturating_sub(self.woken) } else { WOKEN_MAX };
-        let full = self.woken + permits;
-        for by_rows in [self.are_rows_first, !self.are_rows_first] {
-            match by_rows {
-                true => self.wake_slots(now, full, reader, proposer),
-                false => self.wake_in_memory(now, full, reader, proposer),
-            }
-        }
-        if permits > 0 && self.woken >= full {
-            self.throttled_until = now + WOKEN_TIMEOUT;
-            self.are_rows_first ^= true;
-        }
-    }
-
-    /// Wakes active and parked actors until `full` are woken.
-    fn wake_in_memory(&mut self, now: Time, full: usize, reader: &dyn StateReader, proposer: &mut Proposer) {
-        let mut budget = WAKES_PER_TICK_MAX;
-        while budget > 0
-            && self.woken < full
-            && let Some((_, key)) = self.wakes.first().filter(|(at, _)| *at <= now).cloned()
-        {
-            budget -= 1;
-            self.wakes.pop_first();
-            if self.is_suspended(&key) || self.repeat(now, &key, proposer) {
-                continue;
-            }
-            let active = self.activate(&key, reader);
-            active.wake = None;
-            if active.actor.is_due(now) {
-                self.push_wake(&key);
-            }
-            self.touch(now, &key, proposer);
-        }
-    }
-
-    /// Wakes entities by their rows until `full` are woken, starting with the most overdue slots.
-    fn wake_slots(&mut self, now: Time, full: usize, reader: &dyn StateReader, proposer: &mut Proposer) {
-        if now < self.sweep_at {
-            return;
-        }
-        let woken = self.woken;
-        let due = self.slot_wakes.iter().take_while(|(at, _)| *at <= now);
-        let mut slots: Vec<_> =
-            due.map(|(at, slot)| (at.0 / SLOT_GROUPING.as_nanos() as i64, *slot)).collect();
-        slots.sort_unstable();
-        for (_, slot) in slots {
-            if self.woken >= full {
-                break;
-            }
-            self.wake_slot(now, slot, full - self.woken, reader, proposer);
-        }
-        if A::SWEEP_PAUSE.is_some() && self.woken > woken {
-            self.sweep_at = now + WOKEN_TIMEOUT;
-        }
-    }
-
-    /// Repeats the offers of a parked actor. Returns false if the actor has to be activated.
-    fn repeat(&mut self, now: Time, key: &A::Key, proposer: &mut Proposer) -> bool {
-        let Some(asleep) = self.parked.get_mut(key) else { return false };
-        if asleep.due.is_some_and(|due| due <= now) {
-            return false;
-        }
-        for (_, parked) in &mut asleep.runs {
-            let Some(offers) = parked.repeated(now) else { return false };
-            offers.into_iter().for_each(|offer| proposer.emit(Output::Offer(offer)));
-        }
-        let again = asleep.runs.iter().filter_map(|(_, parked)| parked.again_at());
-        asleep.wake = again.chain(asleep.due).min();
-        self.wakes.extend(asleep.wake.map(|at| (at, key.clone())));
-        true
-    }
-
-    /// Wakes up to `limit` entities whose rows in this slot are due.
-    fn wake_slot(
-        &mut self,
-        now: Time,
-        slot: u16,
-        limit: usize,
-        reader: &dyn StateReader,
-        proposer: &mut Proposer,
-    ) {
-        let Some(kind) = A::WAKE_ROWS else { return };
-        let mut from = self.sleeping.get(&slot).map_or_else(Vec::new, |sleeping| sleeping.read.clone());
-        match from.is_empty() {
-            true => from = rows::kind_start(slot, kind),
-            false => from.push(0),
-        }
-        let mut found = reader.first_rows(from, rows::kind_end(slot, kind), limit + 1);
-        let time_of = |row: &[u8]| rows::split_time(row).map_or(Time(i64::MIN), |(at, _)| at);
-        let due = found.partition_point(|(row, _)| time_of(row) <= now).min(limit);
-        // From now on, the rows before `next` are tracked by their actors in memory.
-        let next = found.get(due).map(|(row, _)| time_of(row));
-        found.truncate(due);
-        for (row, _) in &found {
-            if let Some((key, run_id)) = A::of_wake_row(row)
-                && !self.is_in_memory(&key, &run_id)
-            {
-                self.wake(now, &key, &run_id, reader, proposer);
-            }
-        }
-        let sleeping = self.set_slot_wake(slot, next);
-        if let Some((last, _)) = found.into_iter().next_back() {
-            sleeping.read = last;
-        }
-        if let Some(pause) = A::SWEEP_PAUSE
-            && next.is_none()
-            && !sleeping.read.is_empty()
-        {
-            self.set_slot_wake(slot, Some(now + pause)).read.clear();
-        }
-    }
-
-    /// Sets the time at which the first unread row of a slot is due.
-    fn set_slot_wake(&mut self, slot: u16, at: Option<Time>) -> &mut Sleeping {
-        let sleeping = self.sleeping.entry(slot).or_default();
-        if let Some(old) = std::mem::replace(&mut sleeping.at, at) {
-            self.slot_wakes.remove(&(old, slot));
-        }
-        self.slot_wakes.extend(at.map(|at| (at, slot)));
-        sleeping
-    }
-
-    /// Whether a run is covered by [`Actors::wakes`], so that its row can be ignored.
-    fn is_in_memory(&self, key: &A::Key, run_id: &str) -> bool {
-        let is_active = self.active.get(key).is_some_and(|active| active.actor.has_run(run_id));
-        let is_parked = |parked: &Asleep| parked.runs.iter().any(|(id, _)| **id == *run_id);
-        is_active || self.parked.get(key).is_some_and(is_parked)
-    }
-
-    /// Notes that this slot has a wake-up row at `at`, rewinding its scan position if needed.
-    fn sleep(&mut self, slot: u16, at: Time) {
-        let Some(kind) = A::WAKE_ROWS else { return };
-        let known = self.sleeping.get(&slot).and_then(|sleeping| sleeping.at);
-        let sleeping = self.set_slot_wake(slot, Some(known.map_or(at, |known| known.min(at))));
-        let rows_of_time = rows::time_key(slot, kind, at);
-        if sleeping.read >= rows_of_time {
-            sleeping.read = rows_of_time;
-        }
-    }
-
     /// Decides the waiting requests, round-robin over the ready actors.
     fn decide(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
         let mut steps = 0;
         while steps < STEPS_PER_TICK_MAX
             && let Some(key) = self.next_ready()
         {
-            let Some(active) = self.active.get_mut(&key) else { continue };
+            let active = self.active.get_mut(&key).expect("a ready actor is active");
             steps += active.decide(now, &key, reader, proposer);
-            let rows = if active.in_flight { None } else { active.finish_batch(proposer) };
-            if let Some(at) = rows {
+
+            if !active.in_flight
+                && let Some(at) = active.finish_batch(proposer)
+            {
                 self.sleep(key.slot(), at);
             }
             self.touch(now, &key, proposer);
@@ -612,10 +495,16 @@ impl<A: Actor> Actors<A> {
     }
 
     pub(super) fn committed(&mut self, now: Time, key: &A::Key, proposer: &mut Proposer) {
+        debug_assert!(
+            self.active.get(key).is_some_and(|active| active.in_flight),
+            "only a batch in flight is committed"
+        );
         let Some(active) = self.active.get_mut(key) else { return };
         active.in_flight = false;
+
         proposer.reply_all(std::mem::take(&mut active.replies));
         proposer.reply_all(active.actor.watched(now));
+
         if let Some(at) = active.finish_batch(proposer) {
             self.sleep(key.slot(), at);
         }
@@ -626,7 +515,9 @@ impl<A: Actor> Actors<A> {
     pub(super) fn rejected(&mut self, now: Time, key: &A::Key, run_id: &str, proposer: &mut Proposer) {
         if let Some(active) = self.active.get_mut(key) {
             let of_run = active.actor.outgoing().filter(|(id, _)| ***id == *run_id);
-            of_run.for_each(|(_, outgoing)| outgoing.rejected(now));
+            for (_, outgoing) in of_run {
+                outgoing.rejected(now);
+            }
             self.touch(now, key, proposer);
         } else if let Some(parked) = self.parked.get_mut(key) {
             let of_run = parked.runs.iter_mut().filter(|(id, _)| **id == *run_id);
@@ -639,19 +530,23 @@ impl<A: Actor> Actors<A> {
 
     /// Repeats the offers to queues in `slots`, which have moved. Other parked offers are not repeated.
     pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<u16>, proposer: &mut Proposer) {
-        let moved = self.parked.iter_mut().filter_map(|(key, parked)| {
-            let had = parked
-                .runs
-                .iter_mut()
-                .fold(false, |had, (_, parked)| parked.repeat_offers(now, slots) || had);
-            had.then(|| key.clone())
-        });
-        for key in moved.collect::<Vec<_>>() {
+        let mut moved = Vec::new();
+        for (key, asleep) in &mut self.parked {
+            let mut is_due = false;
+            for (_, parked) in &mut asleep.runs {
+                is_due |= parked.repeat_offers(now, slots);
+            }
+            if is_due {
+                moved.push(key.clone());
+            }
+        }
+        for key in moved {
             self.reschedule(key, now);
         }
+
         for key in self.active.keys().cloned().collect::<Vec<_>>() {
-            let active = self.active.get_mut(&key).into_iter();
-            active.for_each(|active| active.actor.leaders_changed());
+            let active = self.active.get_mut(&key).expect("touching an actor evicts none");
+            active.actor.leaders_changed();
             self.touch(now, &key, proposer);
         }
     }
@@ -677,9 +572,18 @@ impl<A: Actor> Actors<A> {
                     *outgoing = parked.unpark();
                 }
             }
-            let (waiting, replies) = (VecDeque::new(), Vec::new());
-            let (in_flight, idle_since, busy_since, woken, pin) = Default::default();
-            Active { actor, waiting, in_flight, replies, wake, idle_since, busy_since, woken, pin }
+
+            Active {
+                actor,
+                waiting: VecDeque::new(),
+                in_flight: false,
+                replies: Vec::new(),
+                wake,
+                idle_since: None,
+                busy_since: None,
+                woken: false,
+                pin: Pin::default(),
+            }
         })
     }
 
@@ -687,12 +591,15 @@ impl<A: Actor> Actors<A> {
     fn touch(&mut self, now: Time, key: &A::Key, proposer: &mut Proposer) {
         let is_suspended = self.is_suspended(key);
         let Some(active) = self.active.get_mut(key) else { return };
+
         if let Some(old) = active.wake.take() {
             self.wakes.remove(&(old, key.clone()));
         }
         if let Some(since) = active.idle_since.take() {
-            self.idle_bytes -= self.idle.remove(&(since, key.clone())).unwrap_or_default();
+            self.idle_bytes -= self.idle.remove(&(since, key.clone())).expect("an idle actor is indexed");
         }
+
+        // The commit touches it again.
         if active.in_flight {
             return;
         }
@@ -708,20 +615,28 @@ impl<A: Actor> Actors<A> {
             }
             return;
         }
+
         active.busy_since = None;
-        self.woken -= usize::from(std::mem::take(&mut active.woken));
+        if active.woken {
+            active.woken = false;
+            self.woken -= 1;
+        }
         if !is_suspended {
             active.actor.send_pending(key, now, proposer);
         }
+
         let repeated = active.actor.outgoing().filter_map(|(_, outgoing)| outgoing.again_at()).min();
         active.wake = active.actor.wake_at(now).into_iter().chain(repeated).min();
         if let Some(wake) = active.wake {
             self.wakes.insert((wake, key.clone()));
         }
-        let (is_idle, bytes) = (active.actor.is_idle(now), active.bytes());
+
+        let is_idle = active.actor.is_idle(now);
+        let bytes = active.bytes();
         let pin =
             Pin { is_for_worker: active.actor.awaits_response(), bytes: if is_idle { 0 } else { bytes } };
         proposer.pins.set(key.named().1, &mut active.pin, pin);
+
         if is_idle {
             active.idle_since = Some(now);
             self.idle.insert((now, key.clone()), bytes);
@@ -737,11 +652,15 @@ impl<A: Actor> Actors<A> {
             && let Some(((since, key), bytes)) = self.idle.pop_first()
         {
             self.idle_bytes -= bytes;
-            let Some(Active { mut actor, wake, .. }) = self.active.remove(&key) else { continue };
+            let Active { mut actor, wake, in_flight, waiting, .. } =
+                self.active.remove(&key).expect("an idle actor is active");
+            debug_assert!(!in_flight && waiting.is_empty(), "an idle actor has no request");
+
             let park = |(id, outgoing): (&Arc<str>, &mut Outgoing)| {
                 Some((id.clone(), std::mem::take(outgoing).park()?))
             };
             let runs: Vec<_> = actor.outgoing().filter_map(park).collect();
+
             let unparked = actor
                 .row_wakes()
                 .into_iter()
@@ -749,6 +668,7 @@ impl<A: Actor> Actors<A> {
             if let Some(at) = unparked.map(|(_, at)| at).min() {
                 self.sleep(key.slot(), A::SWEEP_PAUSE.map_or(at, |pause| now + pause));
             }
+
             if !runs.is_empty() {
                 // Use the time at which it became idle: a call that became due since has not been made yet.
                 self.parked.insert(key, Asleep { runs, due: actor.wake_at(since), wake });
@@ -771,10 +691,12 @@ impl<A: Actor> Actors<A> {
         if !self.round.is_empty() || !self.ready.is_empty() {
             return Some(Time(0));
         }
+
         let active = self.wakes.first().map(|(at, _)| *at);
         let sleeping = self.slot_wakes.first().map(|(at, _)| self.sweep_at.max(*at));
         let idle = self.idle.keys().next().map(|(since, _)| *since + A::IDLE_KEPT);
         let at = [active, sleeping, idle].into_iter().flatten().min()?;
+
         // Before that time, only a commit allows further wake-ups.
         Some(if self.woken >= WOKEN_MAX { at.max(self.throttled_until) } else { at })
     }
@@ -799,9 +721,12 @@ impl<A: Actor> Active<A> {
         reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) -> usize {
+        assert!(!self.in_flight, "an actor has at most one batch in flight");
+
         let limits = reader.limits(key.named().1);
         let mut batch = Batch::default();
         let mut audit_events = Vec::new();
+
         while !batch.is_full()
             && !self.actor.is_deleted()
             && let Some(waiting) = self.waiting.pop_front()
@@ -809,8 +734,8 @@ impl<A: Actor> Active<A> {
             let mut ctx = DecisionContext::new(now, proposer.next_seed(), &limits);
             match waiting {
                 Waiting::Request(call, request) => {
-                    let (audited, had) =
-                        (call.and_then(|call| proposer.take_audited(call)), batch.weight.records());
+                    let audited = call.and_then(|call| proposer.take_audited(call));
+                    let had = batch.weight.records();
                     ctx.principal = audited.as_ref().map(|audited| &audited.event.principal);
                     self.actor.decide(call, request, &ctx, &mut batch, reader);
                     audit_events.extend(audited.and_then(|audited| batch.record(call, audited, had)));
@@ -818,11 +743,14 @@ impl<A: Actor> Active<A> {
                 Waiting::Wake => self.actor.wake(&ctx, &mut batch, reader),
             }
         }
+
         // Sealing uses no randomness.
         let part = self.actor.seal(&DecisionContext::new(now, 0, &limits), &mut batch);
         proposer.reply_all(batch.immediate);
+
         let has_audit_events = !audit_events.is_empty();
         proposer.record(audit_events.into_iter());
+
         match part {
             None => {
                 if has_audit_events {

@@ -24,7 +24,10 @@ use self::{
     rotation::Rotation,
     window::{TASK_BYTES, Window},
 };
-use super::{Output, StateReader, proposer::Proposer};
+use super::{
+    Output, StateReader,
+    proposer::{Proposer, TaskChange},
+};
 use crate::{
     base::{
         budget::interleave,
@@ -64,15 +67,6 @@ const VISIT_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// How often a queue is sent the number of unoffered tasks if it changes, and if it does not.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
 const COUNT_REPEATED_EVERY: Duration = Duration::from_secs(10);
-
-/// A change of a stored task, as the leader sees it. A task that a worker has started may keep its row for a while.
-#[derive(Debug)]
-pub(super) enum TaskChange {
-    Added(Offer),
-    /// The task has left its queue for a worker.
-    Started(Offer),
-    Removed(Offer),
-}
 
 /// The rows of the tasks.
 pub(super) struct Source<'a> {
@@ -166,7 +160,9 @@ impl Backlog {
     }
 
     fn shrink(&mut self, capacity: usize, cx: &mut Context<'_>) {
-        self.windows.iter_mut().for_each(|window| window.shrink(capacity, cx));
+        for window in &mut self.windows {
+            window.shrink(capacity, cx);
+        }
     }
 
     /// Sends the number of unoffered tasks of a window to the queue of `sample`.
@@ -174,6 +170,7 @@ impl Backlog {
         let window = id.hash as u64 ^ u64::from(id.block) ^ side as u64;
         let counted = sample.as_ref().map(|(offer, _)| Box::new(offer.clone()));
         let before = std::mem::replace(&mut self.counted[side], counted);
+
         if let Some((offer, tasks)) = sample.or(before.map(|offer| (*offer, 0))) {
             cx.proposer.emit(Output::Notify(offer, Notice::Unoffered { window, tasks }));
         }
@@ -184,18 +181,23 @@ impl Backlog {
         self.count_at = cx.now + COUNT_REPEATED_EVERY;
         for (side, percent) in [100.0 - self.ramp, self.ramp].into_iter().enumerate() {
             let window = &mut self.windows[side];
-            let sample =
-                window.is_partial().then(|| Some((*window.offered().next()?.offer).clone())).flatten();
+            let first = if window.is_partial() { window.offered().next() } else { None };
+            let sample = first.map(|offered| (*offered.offer).clone());
+
+            // Another ramp divides the tasks differently, so both windows are read again.
             if let Some(ramp) = sample.as_ref().map(|offer| reader.ramp(offer)).filter(|it| *it != self.ramp)
             {
                 self.shrink(0, cx);
                 let inside = if ramp > 0.0 { Window::unread(cx.capacity) } else { Window::default() };
-                (self.ramp, self.windows) = (ramp, [Window::unread(cx.capacity), inside]);
+                self.ramp = ramp;
+                self.windows = [Window::unread(cx.capacity), inside];
                 return;
             }
+
             let sample = sample.map(|offer| {
                 let stored =
                     count_of(reader.row(&id.count_key()).as_deref()) as f64 * f64::from(percent) / 100.0;
+                // With a ramp, `stored` is only an estimate.
                 (offer, (stored as u64).saturating_sub(window.len() as u64))
             });
             self.send_count(id, side, sample, cx);
@@ -250,8 +252,12 @@ impl Backlogs {
         for backlog in self.loaded.values_mut() {
             for window in &mut backlog.windows {
                 if window.offered().next().is_some_and(|first| first.is_in(slots)) {
-                    window.offered().for_each(|offered| offered.reset(now));
-                    (backlog.count_at, self.totals.repeat_at, self.repeat_after) = (now, now, now);
+                    for offered in window.offered() {
+                        offered.reset(now);
+                    }
+                    backlog.count_at = now;
+                    self.totals.repeat_at = now;
+                    self.repeat_after = now;
                 }
             }
         }
@@ -262,16 +268,19 @@ impl Backlogs {
         while let Some(change) = proposer.next_task_change() {
             self.change(now, change, proposer);
         }
+
         if self.page_at <= now && self.reading.len() < PAGE_BACKLOGS {
             self.load_page(now, source.reader, proposer);
         }
         if self.count_at <= now {
             self.count(now, source.reader, proposer);
         }
+
         self.read(now, source, proposer);
         if self.totals.repeat_at.max(self.repeat_after) <= now {
             self.repeat(now, proposer);
         }
+
         // This also ends the pauses that began before the clock was set back.
         self.repeat_after = self.repeat_after.min(now + VISIT_PAUSE_MAX);
         self.page_at = self.page_at.min(now + PAGE_PAUSE);
@@ -281,16 +290,19 @@ impl Backlogs {
         let (TaskChange::Added(offer) | TaskChange::Started(offer) | TaskChange::Removed(offer)) = &change;
         let position = Position::of(offer);
         let backlog = self.loaded.entry(position.backlog).or_insert_with(|| {
+            // Once the rotation has ended, a backlog that is not loaded has no rows.
             let unread = self.rotation.next().map(|_| Window::unread(self.totals.capacity(false)));
             Backlog::new(now, unread.unwrap_or_default())
         });
         backlog.namespace_id.get_or_insert_with(|| offer.run.workflow.namespace_id.clone());
+
         let window = &mut backlog.windows[side_of(offer, backlog.ramp)];
         if let TaskChange::Started(_) = change
             && std::mem::replace(&mut backlog.drains_until, now + STALLED_AFTER) <= now
         {
             window.grow(self.totals.capacity(true));
         }
+
         let mut cx = self.totals.context(now, backlog.drains_until, proposer);
         if let TaskChange::Added(offer) = change {
             window.add(position, offer, &mut cx);
@@ -300,6 +312,7 @@ impl Backlogs {
                 proposer.emit(Output::Notify(offer, Notice::Withdrawn));
             }
         }
+
         self.changed(now, position.backlog, proposer);
     }
 
@@ -307,27 +320,23 @@ impl Backlogs {
     fn changed(&mut self, now: Time, id: BacklogId, proposer: &mut Proposer) {
         let Some(backlog) = self.loaded.get_mut(&id) else { return };
         if backlog.windows.iter().all(Window::is_empty) {
-            (0..2).for_each(|side| {
-                backlog.send_count(
-                    id,
-                    side,
-                    None,
-                    &mut self.totals.context(now, backlog.drains_until, proposer),
-                )
-            });
+            let mut cx = self.totals.context(now, backlog.drains_until, proposer);
+            for side in 0..2 {
+                backlog.send_count(id, side, None, &mut cx);
+            }
             self.loaded.remove(&id);
             return;
         }
-        (backlog.count_at, self.count_at) = (now, self.count_at.min(now + COUNT_EVERY));
-        if !backlog.is_reading
-            && backlog
-                .windows
-                .iter()
-                .any(|window| window.needs_rows(self.totals.capacity(now < backlog.drains_until)))
-        {
+
+        backlog.count_at = now;
+        self.count_at = self.count_at.min(now + COUNT_EVERY);
+
+        let capacity = self.totals.capacity(now < backlog.drains_until);
+        if !backlog.is_reading && backlog.windows.iter().any(|window| window.needs_rows(capacity)) {
             backlog.is_reading = true;
             self.reading.push_back(id);
         }
+
         if self.bytes() > self.bytes_max {
             self.shrink(now, proposer);
         }
@@ -352,6 +361,7 @@ impl Backlogs {
                 backlog.shrink(cx.capacity, &mut cx);
             }
         }
+
         let mut by_age: Vec<_> = self
             .loaded
             .iter_mut()
@@ -359,6 +369,7 @@ impl Backlogs {
             .collect();
         by_age.sort_unstable_by_key(|(moved_at, id, _)| Reverse((*moved_at, *id)));
         let mut kept = interleave(by_age, |(.., namespace_id)| namespace_id.clone());
+
         while self.bytes() > target
             && kept.len() > 1
             && let Some((_, id, _)) = kept.pop()
@@ -377,6 +388,7 @@ impl Backlogs {
     fn load_page(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
         let mut left = (self.bytes_max / (32 * BACKLOG_BYTES)).clamp(1, PAGE_BACKLOGS);
         self.page_at = Time(0);
+
         while left > 0
             && let Some(next) = self.rotation.next()
         {
@@ -384,10 +396,12 @@ impl Backlogs {
                 self.rotation.advance(None);
                 continue;
             };
+
             let from = next.max(BacklogId { block, hash: 0 }).count_key();
             let page = reader.first_rows(from, rows::kind_end(block, Kind::TaskCount), left + 1);
             let page: Vec<_> = page.iter().filter_map(|(key, _)| Some(BacklogId::parse(key)?.0)).collect();
             self.rotation.advance(page.get(left).copied().or(Some(BacklogId { block: block + 1, hash: 0 })));
+
             for id in page.into_iter().take(left) {
                 self.loaded
                     .entry(id)
@@ -404,16 +418,14 @@ impl Backlogs {
         while rows < ROWS_PER_TICK_MAX
             && let Some(id) = self.reading.pop_front()
         {
+            // It may have been emptied or evicted while it waited.
             let Some(backlog) = self.loaded.get_mut(&id) else { continue };
             backlog.is_reading = false;
+
             for (side, window) in backlog.windows.iter_mut().enumerate() {
                 let is_own = |offer: &Offer| side_of(offer, backlog.ramp) == side;
-                rows += window.read(
-                    id,
-                    source,
-                    is_own,
-                    &mut self.totals.context(now, backlog.drains_until, proposer),
-                );
+                let mut cx = self.totals.context(now, backlog.drains_until, proposer);
+                rows += window.read(id, source, is_own, &mut cx);
             }
             self.changed(now, id, proposer);
         }
@@ -423,24 +435,32 @@ impl Backlogs {
     fn count(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
         let is_partial = self.loaded.values().flat_map(|backlog| &backlog.windows).any(Window::is_partial);
         self.count_at = if is_partial { now + COUNT_EVERY } else { Time::NEVER };
+
         let is_cramped = self.totals.share < DRAINING_WEIGHT && self.draining_bytes(now) < self.bytes_max / 4;
         if self.bytes() < self.bytes_max / 2 || is_cramped {
             self.totals.share =
                 if is_partial { SHARE_MAX.min(self.totals.share * 3 / 2 + 1) } else { SHARE_MAX };
         }
+
         let mut reading = Vec::new();
         for (id, backlog) in self.loaded.iter_mut().filter(|(_, backlog)| backlog.count_at <= now) {
             let mut cx = self.totals.context(now, backlog.drains_until, proposer);
             backlog.count(*id, reader, &mut cx);
-            reading
-                .extend(backlog.windows.iter().any(|window| window.needs_rows(cx.capacity)).then_some(*id));
+            if backlog.windows.iter().any(|window| window.needs_rows(cx.capacity)) {
+                reading.push(*id);
+            }
         }
-        reading.into_iter().for_each(|id| self.changed(now, id, proposer));
+        for id in reading {
+            self.changed(now, id, proposer);
+        }
     }
 
     fn repeat(&mut self, now: Time, proposer: &mut Proposer) {
-        let (rejected, mut repeated, mut visited) = (std::mem::take(&mut self.rejected), 0, 0);
+        let rejected = std::mem::take(&mut self.rejected);
+        let mut repeated = 0;
+        let mut visited = 0;
         self.totals.repeat_at = Time::NEVER;
+
         for offered in
             self.loaded.values_mut().flat_map(|backlog| &mut backlog.windows).flat_map(Window::offered)
         {
@@ -453,9 +473,24 @@ impl Backlogs {
                 proposer.emit(Output::Offer(offer));
                 repeated += 1;
             }
+
             self.totals.repeat_at = self.totals.repeat_at.min(offered.again_at());
             visited += 1;
         }
+
         self.repeat_after = now + if repeated == REPEATED_MAX { REPEAT_PAUSE } else { VISIT_PAUSE * visited };
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn check_invariants(&self) {
+        let mut bytes = 0;
+        for (id, backlog) in &self.loaded {
+            assert!(!backlog.is_reading || self.reading.contains(id), "a reading backlog has a turn");
+            for window in &backlog.windows {
+                window.check_invariants();
+                bytes += window.bytes();
+            }
+        }
+        assert_eq!(self.totals.bytes, bytes, "the offered bytes are those of the windows");
     }
 }

@@ -54,12 +54,14 @@ impl Actor for Deployment {
         let state = self.state.as_deref().cloned();
         let before = state.unwrap_or_else(|| DeploymentState::fresh(self.key.clone()));
         let mut tx = DeploymentTransaction::new(ctx, before);
+
         let outcome = decide(&mut tx, self.state.is_some(), &request);
         let mut outcome = outcome.and_then(|reply| validate(&tx.records).map(|()| reply));
         if outcome.is_ok() && !tx.records.is_empty() && !reader.allows_deployment(&tx.state) {
             let why = "the namespace's worker deployments would exceed their share of memory; delete versions or metadata";
             outcome = Err(Reject::DeploymentsFull(why.into()));
         }
+
         if outcome.is_ok() && !tx.records.is_empty() {
             batch.kinds.push(request.kind());
             batch.weight.add(&tx.records);
@@ -75,14 +77,23 @@ impl Actor for Deployment {
 
     fn seal(&mut self, _: &DecisionContext<'_>, batch: &mut Batch<Vec<DeploymentRecord>>) -> Option<Part> {
         let records = std::mem::take(&mut batch.changes);
-        let state = self.state.as_mut().filter(|_| !records.is_empty())?;
+        if records.is_empty() {
+            return None;
+        }
+
+        let state = self.state.as_mut().expect("records are accepted together with their state");
         if mutant::is(Mutant::VersionChangeAnsweredEarly) {
             batch.immediate.append(&mut batch.replies);
         }
+
         let version = state.version;
         Arc::make_mut(state).version += 1;
-        let (key, prepared) = (self.key.clone(), Some(state.clone()));
-        Some(Part::Deployment(DeploymentChange { key, version, records, prepared }))
+        Some(Part::Deployment(DeploymentChange {
+            key: self.key.clone(),
+            version,
+            records,
+            prepared: Some(state.clone()),
+        }))
     }
 
     fn trim(&mut self) -> Option<Time> {

@@ -59,10 +59,12 @@ impl Offered {
 
     /// Returns the offer if it is due again, and advances its backoff.
     pub(super) fn repeat(&mut self, now: Time) -> Option<Offer> {
-        (self.backoff.again_at <= now).then(|| {
-            self.backoff = Backoff::again(now, self.backoff.times);
-            (*self.offer).clone()
-        })
+        if self.backoff.again_at > now {
+            return None;
+        }
+
+        self.backoff = Backoff::again(now, self.backoff.times);
+        Some((*self.offer).clone())
     }
 
     /// Schedules an early retry, because it was not delivered.
@@ -96,6 +98,7 @@ impl Backoff {
 
     /// Schedules an early retry after a rejection.
     fn retry_soon(&mut self, now: Time) {
+        // `times` is 0 after a reset.
         let interval = doubled(OFFER_AFTER_REJECTION_MIN, self.times.saturating_sub(1));
         self.again_at = self.again_at.min(now + interval.min(OFFER_AFTER_REJECTION_MAX));
     }
@@ -117,6 +120,7 @@ impl Outgoing {
         if before.is_some_and(|backoff| backoff.again_at > now) {
             return None;
         }
+
         let offer = make(task.clone());
         let backoff = Backoff::again(now, before.map_or(0, |backoff| backoff.times));
         self.offered.insert(task, Offered { backoff, offer: Box::new(offer.clone()) });
@@ -141,6 +145,7 @@ impl Outgoing {
         if pending.is_empty() && self.sent.is_empty() {
             return Vec::new();
         }
+
         let mut sent = BTreeMap::new();
         let mut messages = Vec::new();
         for entity in pending {
@@ -153,14 +158,16 @@ impl Outgoing {
                 before => {
                     messages.extend(compose(entity));
                     let times = before.map_or(0, |backoff| backoff.times);
-                    match entity.is_call() {
-                        true => Backoff { again_at: now + CALL_LOST_AFTER, times: times + 1 },
-                        false => Backoff::again(now, times),
+                    if entity.is_call() {
+                        Backoff { again_at: now + CALL_LOST_AFTER, times: times + 1 }
+                    } else {
+                        Backoff::again(now, times)
                     }
                 }
             };
             sent.insert(entity, backoff);
         }
+
         self.sent = sent;
         messages
     }
@@ -180,7 +187,9 @@ impl Outgoing {
         let messages =
             self.sent.iter_mut().filter(|(entity, _)| !entity.is_call()).map(|(_, backoff)| backoff);
         let offered = self.offered.values_mut().map(|offered| &mut offered.backoff);
-        offered.chain(messages).for_each(|backoff| backoff.retry_soon(now));
+        for backoff in offered.chain(messages) {
+            backoff.retry_soon(now);
+        }
     }
 
     /// Makes all offers and messages due now, except for calls, which are still in flight.
@@ -218,11 +227,10 @@ impl Parked {
 
     /// Schedules early retries after a rejection. Returns the time of the first.
     pub(super) fn rejected(&mut self, now: Time) -> Option<Time> {
-        let backoff = self.offered.iter_mut().map(|offered| {
-            offered.backoff.retry_soon(now);
-            offered.backoff.again_at
-        });
-        backoff.min()
+        for offered in &mut self.offered {
+            offered.rejected(now);
+        }
+        self.offered.iter().map(Offered::again_at).min()
     }
 
     fn is_empty(&self) -> bool {
@@ -234,7 +242,12 @@ impl Parked {
         let offered = self.offered.iter_mut().filter(|offered| offered.is_in(slots));
         let messages =
             self.sent.iter_mut().filter(|(entity, _)| !entity.is_call()).map(|(_, backoff)| backoff);
-        let backoff = offered.map(|offered| &mut offered.backoff).chain(messages);
-        backoff.map(|backoff| *backoff = Backoff { again_at: now, times: 0 }).count() > 0
+
+        let mut is_any_due = false;
+        for backoff in offered.map(|offered| &mut offered.backoff).chain(messages) {
+            *backoff = Backoff { again_at: now, times: 0 };
+            is_any_due = true;
+        }
+        is_any_due
     }
 }

@@ -36,6 +36,8 @@ impl PendingScan {
                 self.last = Some(run.clone());
                 found.push(run);
             }
+
+            // A short page is the last of its slot.
             limit -= page.len();
             if limit > 0 {
                 self.slots.pop();

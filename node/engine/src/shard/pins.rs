@@ -50,11 +50,13 @@ impl Pins {
         let is_for_worker = wait != Wait::Poll;
         let own_bytes = if own.is_for_worker == is_for_worker { own.bytes } else { 0 };
         let others = self.0[usize::from(is_for_worker)].held(namespace_id) - own_bytes;
+
         // This task carries the queries and updates that pin the actor.
         let unpins = wait == Wait::Task && own_bytes > 0;
         if unpins || others < PINNED_BYTES_MIN || others < reader.pinned_bytes_max() {
             return Ok(());
         }
+
         let cause = if is_for_worker { "workflow tasks, queries and updates" } else { "long polls" };
         Err(Reject::Overloaded(format!(
             "the {cause} of this namespace hold its whole share of the node's memory"
@@ -68,5 +70,10 @@ impl Pins {
             self.0[usize::from(pin.is_for_worker)].release(namespace_id, pin.bytes);
             *pin = new;
         }
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn total(&self) -> usize {
+        self.0.iter().map(Budget::total).sum()
     }
 }

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::{Call, CallReply, Offer, Output, backlogs::TaskChange, pins::Pins, schedule::WorkflowCall};
+use super::{Call, CallReply, Offer, Output, pins::Pins, workflow_call::WorkflowCall};
 use crate::{
     base::{
         audit::{AuditEvent, AuditedCall},
@@ -111,14 +111,25 @@ impl Validate for Record {
 pub(super) fn validate<F: Validate>(records: &[F]) -> Result<(), Reject> {
     let rejected =
         |why: String| Reject::InvalidArgument(format!("the result of this request cannot be stored: {why}"));
+
     let bytes: usize = records.iter().map(codec::size).sum();
     if bytes > REQUEST_RECORDS_BYTES_MAX {
         return Err(rejected(format!(
             "its size of {bytes} bytes exceeds the maximum of {REQUEST_RECORDS_BYTES_MAX}"
         )));
     }
+
     let mut unchecked = records.iter().filter(|record| !record.is_readable());
     unchecked.try_for_each(codec::check_round_trip).map_err(|error| rejected(error.to_string()))
+}
+
+/// A change of a stored task, as the leader sees it. A task that a worker has started may keep its row for a while.
+#[derive(Debug)]
+pub(super) enum TaskChange {
+    Added(Offer),
+    /// The task has left its queue for a worker.
+    Started(Offer),
+    Removed(Offer),
 }
 
 #[derive(Debug, Default)]
@@ -156,6 +167,7 @@ struct Draft {
 
 impl Proposer {
     pub(super) fn become_leader(&mut self, term: u64, seed: u64) {
+        debug_assert!(self.proposals.is_empty(), "no proposal outlives its term");
         self.term = Some(term);
         self.seed = seed;
     }
@@ -173,6 +185,7 @@ impl Proposer {
         self.audited.clear();
         self.pins = Pins::default();
         self.task_changes.clear();
+
         let reads = std::mem::take(&mut self.reads).into_values().flatten();
         let waiting: Vec<CallReply> = reads.chain(std::mem::take(&mut self.reads_of_tick)).collect();
         for call in calls.into_iter().chain(waiting.into_iter().map(|(call, _)| call)) {
@@ -192,13 +205,16 @@ impl Proposer {
 
     /// Reports to the backlogs that a stored task was replaced. `is_started` says whether a worker has the old one.
     pub(super) fn replace_task(&mut self, old: Option<Offer>, new: Option<Offer>, is_started: bool) {
-        if old != new {
-            self.task_changes.extend(old.map(if is_started {
-                TaskChange::Started
-            } else {
-                TaskChange::Removed
-            }));
-            self.task_changes.extend(new.map(TaskChange::Added));
+        if old == new {
+            return;
+        }
+
+        if let Some(old) = old {
+            let change = if is_started { TaskChange::Started(old) } else { TaskChange::Removed(old) };
+            self.task_changes.push_back(change);
+        }
+        if let Some(new) = new {
+            self.task_changes.push_back(TaskChange::Added(new));
         }
     }
 
@@ -229,6 +245,7 @@ impl Proposer {
     }
 
     pub(super) fn read_ended(&mut self, read: u64, is_confirmed: bool) {
+        // The reads of an earlier term were rejected when it ended.
         for (call, reply) in self.reads.remove(&read).unwrap_or_default() {
             self.reply(call, if is_confirmed { reply } else { Err(not_leader()) });
         }
@@ -286,9 +303,11 @@ impl Proposer {
     /// Proposes the current entry, unless it is empty.
     fn propose(&mut self) {
         let Draft { entry, kinds, entities, .. } = std::mem::take(&mut self.draft);
-        let Some(term) = self.term.filter(|_| !entities.is_empty() || !entry.audit_events.is_empty()) else {
+        if entities.is_empty() && entry.audit_events.is_empty() {
             return;
-        };
+        }
+
+        let term = self.term.expect("only a leader decides");
         self.next_proposal += 1;
         self.proposals.insert(self.next_proposal, entities);
         self.emit(Output::Propose { proposal: self.next_proposal, term, entry, kinds });
@@ -307,9 +326,27 @@ impl Proposer {
         self.proposals.contains_key(&proposal)
     }
 
-    /// The entities of a committed entry.
+    /// The entities of a committed entry. Empty for a proposal of an earlier term.
     pub(super) fn committed(&mut self, proposal: u64) -> Vec<Entity> {
         self.proposals.remove(&proposal).unwrap_or_default()
+    }
+
+    /// `in_flight` has the entities whose actors wait for a commit.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn check_invariants(&self, in_flight: &[Entity]) {
+        assert!(self.draft.entities.is_empty(), "a tick proposes all that it decides");
+        assert!(self.reads_of_tick.is_empty(), "a tick requests a read index for its reads");
+
+        let proposed: Vec<&Entity> = self.proposals.values().flatten().collect();
+        assert_eq!(proposed.len(), in_flight.len(), "an entity is in at most one proposal");
+        for entity in in_flight {
+            assert!(proposed.contains(&entity), "a batch in flight is in a proposal");
+        }
+
+        if !self.is_leader() {
+            assert!(self.proposals.is_empty() && self.reads.is_empty(), "a follower waits for nothing");
+            assert!(self.workflow_calls.is_empty(), "a follower has no call in flight");
+        }
     }
 }
 

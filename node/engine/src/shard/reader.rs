@@ -79,7 +79,8 @@ pub trait StateReader {
     /// [`prefetch`](super::prefetch).
     fn history_rows(&self, run: &RunKey, from: i64) -> Box<dyn Iterator<Item = Row> + '_> {
         // The row that holds the first event may begin before it.
-        let (first, after) = (rows::history_key(run, 0), rows::history_key(run, from.saturating_add(1)));
+        let first = rows::history_key(run, 0);
+        let after = rows::history_key(run, from.saturating_add(1));
         let begin = self.last_row(first, after).map_or_else(|| rows::history_key(run, from), |(key, _)| key);
         self.stream_rows(begin, rows::history_key(run, i64::MAX))
     }

@@ -14,6 +14,7 @@ use super::{
     Call, CallReply, StateReader,
     actors::{Actor, Batch},
     proposer::{Proposer, validate},
+    workflow_call::WorkflowCall,
 };
 use crate::{
     base::{codec, context::DecisionContext, key::WorkflowKey, rows::Kind, time::Time},
@@ -77,20 +78,6 @@ pub(super) enum Inbound {
     Reply(WorkflowCall, OutboundReply),
 }
 
-/// Identifies a call to a workflow within one schedule.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum WorkflowCall {
-    Launch(u64),
-    Stop {
-        run_id: String,
-        terminate: bool,
-    },
-    /// Checks whether the workflow is still running.
-    Check(String),
-    /// Waits for the workflow to close.
-    Watch(String),
-}
-
 #[derive(Clone, Copy, Debug, Default)]
 struct Attempt {
     in_flight: bool,
@@ -142,6 +129,7 @@ impl Actor for Schedule {
         if exists && tx.state.is_open() && !reads {
             tx.process_times();
         }
+
         match (request, call) {
             (Inbound::Reply(workflow_call, reply), _) => {
                 self.on_reply(&mut tx, workflow_call, &reply);
@@ -165,13 +153,11 @@ impl Actor for Schedule {
                 }
                 Ok(reply) => {
                     let answer = call.map(|call| (call, Ok(Reply::Schedule(reply))));
-                    match reads {
-                        true => {
-                            self.accept(tx, batch);
-                            batch.replies.extend(answer);
-                        }
-                        false if self.finish(tx, batch, answer) => batch.kinds.push(request.kind()),
-                        false => {}
+                    if reads {
+                        self.accept(tx, batch);
+                        batch.replies.extend(answer);
+                    } else if self.finish(tx, batch, answer) {
+                        batch.kinds.push(request.kind());
                     }
                 }
             },
@@ -184,6 +170,7 @@ impl Actor for Schedule {
             self.checks_running |= tx.state.wake.is_some_and(|wake| wake <= ctx.now);
             tx.process_times();
         }
+
         if !self.finish(tx, batch, None) {
             self.not_before = ctx.now + WAKE_PAUSE;
         }
@@ -196,18 +183,28 @@ impl Actor for Schedule {
     fn seal(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<Records>) -> Option<Part> {
         self.reply_to_describes(ctx, batch);
         let records = std::mem::take(&mut batch.changes);
-        let state = self.state.as_mut().filter(|_| !records.is_empty())?;
+        if records.is_empty() {
+            return None;
+        }
+
+        let state = self.state.as_mut().expect("records are accepted together with their state");
         // The state, its visibility row, and an event log record.
         batch.weight.add_output(3 * codec::size(&**state));
+
         let version = state.version;
         Arc::make_mut(state).version += 1;
-        let (key, prepared) = (self.key.clone(), Some(state.clone()));
-        Some(Part::Schedule(ScheduleChange { key, version, records, prepared }))
+        Some(Part::Schedule(ScheduleChange {
+            key: self.key.clone(),
+            version,
+            records,
+            prepared: Some(state.clone()),
+        }))
     }
 
     fn trim(&mut self) -> Option<Time> {
         if self.is_deleted() {
-            (self.state, self.compiled) = (None, None);
+            self.state = None;
+            self.compiled = None;
         }
         None
     }
@@ -231,13 +228,11 @@ impl Actor for Schedule {
     }
 
     fn wake_at(&self, _: Time) -> Option<Time> {
-        let planned = self
-            .state
-            .as_ref()
-            .and_then(|state| if state.closed_until.is_some() { state.closed_until } else { state.wake });
+        let planned = self.state.as_ref().and_then(|state| state.closed_until.or(state.wake));
         let again =
             self.attempts.values().filter(|attempt| !attempt.in_flight).map(|attempt| attempt.again_at);
         let described = self.describing.iter().map(|describe| describe.deadline);
+
         let earliest = planned.into_iter().chain(again).chain(described).min();
         earliest.map(|earliest| earliest.max(self.not_before))
     }
@@ -282,6 +277,7 @@ impl Schedule {
             batch.replies.extend(answer.map(|(call, _)| (call, Err(reject))));
             return false;
         }
+
         let changes = !tx.records.is_empty();
         self.accept(tx, batch);
         batch.replies.extend(answer);
@@ -330,6 +326,7 @@ impl Schedule {
             (WorkflowCall::Watch(_), OutboundReply::Running) => false,
             (WorkflowCall::Check(_) | WorkflowCall::Watch(_), _) => true,
         };
+
         if again {
             let attempt = self.attempts.entry(workflow_call).or_default();
             let pause = RETRY_PAUSE_MIN.saturating_mul(1 << attempt.times.min(10)).min(RETRY_PAUSE_MAX);
@@ -343,6 +340,7 @@ impl Schedule {
         if self.describing.is_empty() {
             return;
         }
+
         let (ready, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.describing)
             .into_iter()
             .partition(|describe| self.is_current_for(describe) || describe.deadline <= ctx.now);
@@ -350,6 +348,7 @@ impl Schedule {
         if ready.is_empty() {
             return;
         }
+
         let exists = self.state.is_some();
         let mut tx = self.transaction(ctx);
         let reply = decide::decide(&mut tx, exists, &ScheduleRequest::Describe).map(Reply::Schedule);
@@ -376,11 +375,13 @@ impl Schedule {
             self.attempts.clear();
             return Vec::new();
         };
+
         let workflow = |id: &str| WorkflowKey::new(key.namespace_id(), id);
         let watch = |run_id: &str, timeout: Duration| OutboundRequest::Watch {
             first_run_id: run_id.to_owned(),
             timeout_ms: timeout.as_millis() as u64,
         };
+
         let mut calls = Vec::new();
         if !state.launching.is_empty() {
             let compiled = self.compiled.get_or_insert_with(|| Compiled::new(&state)).clone();
@@ -393,12 +394,14 @@ impl Schedule {
                 ));
             }
         }
+
         let waits = !state.buffered.is_empty();
         let checks = std::mem::take(&mut self.checks_running);
         let watches =
             waits || now < self.watch_until || (!state.running.is_empty() && state.pauses_on_failure());
         for running in &state.running {
-            let (run_id, workflow) = (&running.run_id, workflow(&running.workflow_id));
+            let run_id = &running.run_id;
+            let workflow = workflow(&running.workflow_id);
             if let (Some(request), Some(stop)) = (start::stop(&state, running), running.stop) {
                 let workflow_call = WorkflowCall::Stop { run_id: run_id.clone(), terminate: stop.terminate };
                 calls.push((workflow_call, workflow.clone(), request));
@@ -414,6 +417,7 @@ impl Schedule {
                 calls.push((WorkflowCall::Watch(run_id.clone()), workflow, watch(run_id, WATCH_TIMEOUT)));
             }
         }
+
         let known: BTreeSet<&WorkflowCall> =
             calls.iter().map(|(workflow_call, _, _)| workflow_call).collect();
         self.attempts.retain(|workflow_call, attempt| attempt.in_flight || known.contains(workflow_call));

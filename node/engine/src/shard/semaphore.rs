@@ -81,6 +81,7 @@ impl Semaphore {
     fn hold(&mut self, position: Position, slot: Slot) {
         self.unconfirmed += usize::from(!slot.is_confirmed);
         self.grants.insert((Time(0), position.clone()));
+
         // A confirmed holder that was just loaded is contacted once, and then rarely.
         let interval = if slot.is_confirmed { GRANT_INTERVAL_MAX } else { GRANT_INTERVAL_MIN };
         self.holders.insert(position, Holding { slot, confirmed_at: Time(0), grant_at: Time(0), interval });
@@ -103,8 +104,11 @@ impl Semaphore {
 
     /// Loads the next page of waiters if needed. All earlier decisions must have been applied to the tables.
     fn load_waiters(&mut self, reader: &dyn StateReader) {
-        let is_short = self.waiters.len() < PAGE_TICKETS;
-        let Some(after) = self.unread.take_if(|_| is_short) else { return };
+        if self.waiters.len() >= PAGE_TICKETS {
+            return;
+        }
+        let Some(after) = self.unread.take() else { return };
+
         let page = self.read(List::Waiting, &after, PAGE_TICKETS, reader);
         self.unread = page.get(PAGE_TICKETS - 1).map(|(position, _)| position.clone());
         self.waiters.extend(page.into_iter().filter_map(|(position, slot)| Some((position, slot?.ticket))));
@@ -113,6 +117,7 @@ impl Semaphore {
     fn handle(&mut self, kind: TicketMessage, ticket: Ticket, now: Time) -> Option<Record> {
         let position = rows::position(&ticket);
         let is_unread = self.unread.as_ref().is_some_and(|unread| position > *unread);
+
         match (kind, self.holders.get_mut(&position)) {
             (TicketMessage::Acquire, None) if is_unread => Some(Record::Waits(ticket)),
             (TicketMessage::Acquire, None) => {
@@ -135,8 +140,11 @@ impl Semaphore {
                 self.grants.remove(&(holding.grant_at, position));
                 Some(Record::Released(ticket))
             }
-            (TicketMessage::Release, None) => (self.waiters.remove(&position).is_some() || is_unread)
-                .then_some(Record::StopsWaiting(ticket)),
+            (TicketMessage::Release, None) => {
+                let may_have_waited = self.waiters.remove(&position).is_some() || is_unread;
+                may_have_waited.then_some(Record::StopsWaiting(ticket))
+            }
+            // Messages are delivered at least once, and in any order.
             _ => None,
         }
     }
@@ -191,8 +199,11 @@ impl Actor for Semaphore {
             has_wake_row: reader.row(&rows::wake_key(key)).is_some(),
             retry_at: None,
         };
+
         for (position, slot) in semaphore.read(List::Holding, &[], usize::MAX, reader) {
-            if let Some(slot) = slot.filter(|_| !mutant::is(Mutant::SemaphoreHoldersLost)) {
+            if let Some(slot) = slot
+                && !mutant::is(Mutant::SemaphoreHoldersLost)
+            {
                 semaphore.hold(position, slot);
             }
         }
@@ -212,6 +223,7 @@ impl Actor for Semaphore {
         if kind == TicketMessage::Held {
             self.delay_grants(ctx.now);
         }
+
         let record = self.handle(kind, ticket, ctx.now);
         batch.weight.add(record.as_slice());
         batch.changes.extend(record);
@@ -236,12 +248,15 @@ impl Actor for Semaphore {
             records.extend([Record::StopsWaiting(ticket), Record::Holds(slot.clone())]);
             self.hold(position, slot);
         }
+
         let lacks_limit = self.waiters.values().next().is_some_and(|first| limit_of(first, ctx.limits) == 0);
         self.retry_at = lacks_limit.then(|| ctx.now + GRANT_INTERVAL_MIN);
+
         if self.has_wake_row != self.is_busy() {
             self.has_wake_row = self.is_busy();
             records.push(Record::Busy(self.has_wake_row));
         }
+
         batch.weight.add(&records[weighed..]);
         (!records.is_empty()).then(|| Part::Semaphore(SemaphoreChange { key: self.key.clone(), records }))
     }
@@ -264,9 +279,11 @@ impl Actor for Semaphore {
             holding.grant_at = now + holding.interval;
             holding.interval = (holding.interval * 2).min(GRANT_INTERVAL_MAX);
             self.grants.insert((holding.grant_at, position));
-            let kind = match has_waiters && holding.slot.is_confirmed {
-                true => TicketMessage::Recall(now.since(holding.confirmed_at)),
-                false => TicketMessage::Grant,
+
+            let kind = if has_waiters && holding.slot.is_confirmed {
+                TicketMessage::Recall(now.since(holding.confirmed_at))
+            } else {
+                TicketMessage::Grant
             };
             proposer.emit(Output::Send(Box::new(message::of_ticket(kind, holding.slot.ticket.clone()))));
         }
@@ -276,7 +293,8 @@ impl Actor for Semaphore {
     fn leaders_changed(&mut self) {
         self.grants.clear();
         for (position, holding) in &mut self.holders {
-            (holding.grant_at, holding.interval) = (Time(0), GRANT_INTERVAL_MIN);
+            holding.grant_at = Time(0);
+            holding.interval = GRANT_INTERVAL_MIN;
             self.grants.insert((Time(0), position.clone()));
         }
     }
@@ -285,7 +303,8 @@ impl Actor for Semaphore {
         if self.must_load_waiters() {
             return Some(now);
         }
-        let grant_at = self.grants.first().map(|(at, _)| *at).filter(|_| self.is_busy());
+
+        let grant_at = if self.is_busy() { self.grants.first().map(|(at, _)| *at) } else { None };
         grant_at.into_iter().chain(self.retry_at).min()
     }
 
@@ -294,7 +313,7 @@ impl Actor for Semaphore {
     }
 
     fn row_wakes(&self) -> Vec<(&str, Time)> {
-        self.has_wake_row.then_some(("", Time(0))).into_iter().collect()
+        if self.has_wake_row { vec![("", Time(0))] } else { Vec::new() }
     }
 
     /// A position has the ids of its ticket, and the nodes of the maps are half full.
@@ -305,6 +324,19 @@ impl Actor for Semaphore {
 
     fn of_wake_row(row: &[u8]) -> Option<(SemaphoreKey, String)> {
         Some((rows::parse_wake(row)?, String::new()))
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    fn check_invariants(&self) {
+        let unconfirmed = self.holders.values().filter(|holding| !holding.slot.is_confirmed).count();
+        assert_eq!(self.unconfirmed, unconfirmed, "a semaphore counts its unconfirmed holders");
+
+        assert_eq!(self.grants.len(), self.holders.len(), "each holder has one next grant");
+        for (at, position) in &self.grants {
+            let grant_at = self.holders.get(position).map(|holding| holding.grant_at);
+            assert_eq!(grant_at, Some(*at), "a grant is indexed by its time");
+            assert!(!self.waiters.contains_key(position), "a holder does not wait");
+        }
     }
 }
 

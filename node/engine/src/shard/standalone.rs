@@ -92,9 +92,13 @@ impl Actor for Standalone {
     const WAKE_ROWS: Option<rows::Kind> = Some(rows::Kind::StandaloneWake);
 
     fn load(key: &StandaloneKey, reader: &dyn StateReader) -> Standalone {
-        let (runs, watchers) = (BTreeMap::new(), Vec::new());
-        let mut standalone =
-            Standalone { key: key.clone(), current: None, runs, watchers, tickets: Tickets::default() };
+        let mut standalone = Standalone {
+            key: key.clone(),
+            current: None,
+            runs: BTreeMap::new(),
+            watchers: Vec::new(),
+            tickets: Tickets::default(),
+        };
         if let Some(run_id) = reader.standalone_current(key) {
             standalone.load_run(&run_id, reader);
             standalone.current = Some(run_id.into());
@@ -116,7 +120,9 @@ impl Actor for Standalone {
         if batch.weight.records() > had {
             batch.kinds.push(request.kind());
         }
+
         let (Some(call), Some(outcome)) = (call, outcome) else { return };
+        // A dispatched task is fenced by its token, so it needs no read index.
         let is_immediate =
             batch.changes.is_empty() && matches!(outcome, Ok(Reply::ActivityTask(..) | Reply::TaskGone));
         if is_immediate { batch.immediate.push((call, outcome)) } else { batch.replies.push((call, outcome)) }
@@ -124,8 +130,9 @@ impl Actor for Standalone {
 
     fn wake(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<Changes>, _: &dyn StateReader) {
         for run_id in self.runs.keys().cloned().collect::<Vec<_>>() {
-            let Some(run) = self.runs.get(&run_id) else { continue };
+            let run = &self.runs[&run_id];
             let is_soft_due = run.soft_until().is_some_and(|until| until <= ctx.now);
+
             let mut tx = Transaction::new(ctx, (*run.state).clone());
             control::wake(&mut tx);
             if is_soft_due || !tx.records.is_empty() {
@@ -137,25 +144,25 @@ impl Actor for Standalone {
     fn seal(&mut self, _: &DecisionContext<'_>, batch: &mut Batch<Changes>) -> Option<Part> {
         let mut changes = std::mem::take(&mut batch.changes);
         for change in &mut changes {
-            if let Some(run) = self.runs.get_mut(&change.run.run.run_id) {
-                // The prepared state includes the soft records that followed the last durable one.
-                batch.weight.add(&run.soft);
-                change.records.append(&mut run.soft);
-                run.soft_since = None;
-                Arc::make_mut(&mut run.state).version += 1;
-                change.prepared = Some(run.state.clone());
-            }
+            let run = self.runs.get_mut(&change.run.run.run_id).expect("a changed run stays in memory");
+
+            // The prepared state includes the soft records that followed the last durable one.
+            batch.weight.add(&run.soft);
+            change.records.append(&mut run.soft);
+            run.soft_since = None;
+
+            Arc::make_mut(&mut run.state).version += 1;
+            change.prepared = Some(run.state.clone());
         }
         (!changes.is_empty()).then_some(Part::Standalone(changes))
     }
 
     fn watched(&mut self, now: Time) -> Vec<CallReply> {
         let mut replies = Vec::new();
-        let (runs, key) = (&self.runs, &self.key);
         self.watchers.retain(|watcher| {
-            let state = runs.get(&watcher.run_id).map(|run| &run.state).filter(|state| !state.deleted);
+            let state = self.runs.get(&watcher.run_id).map(|run| &run.state).filter(|state| !state.deleted);
             let reply = match state {
-                None => Err(unknown(key)),
+                None => Err(unknown(&self.key)),
                 Some(state) if is_seen(state, watcher.until, now) => {
                     Ok(Reply::Standalone(Some(state.clone())))
                 }
@@ -198,6 +205,7 @@ impl Actor for Standalone {
 
     fn send_pending(&mut self, _: &StandaloneKey, now: Time, proposer: &mut Proposer) {
         self.tickets.release_all_but(tickets(&self.runs), proposer);
+
         for run in self.runs.values_mut() {
             let mut call = match run.state.run.kind {
                 Kind::Activity => {
@@ -208,6 +216,7 @@ impl Actor for Standalone {
                 }
                 Kind::Operation => operation::due_call(&run.state, now),
             };
+
             let mut pending = callback::due(&run.state, now);
             pending.extend(call.as_ref().map(|message| message.key));
             let compose = |entity| callback::compose(&run.state, entity).or_else(|| call.take());
@@ -263,6 +272,13 @@ impl Actor for Standalone {
             self.runs.insert(run_id.into(), Run::new(state));
         }
     }
+
+    #[cfg(any(test, feature = "testing"))]
+    fn check_invariants(&self) {
+        for run in self.runs.values() {
+            assert_eq!(run.soft.is_empty(), run.soft_since.is_none(), "soft records have a deadline");
+        }
+    }
 }
 
 impl Standalone {
@@ -282,6 +298,7 @@ impl Standalone {
         if let Some(reply) = self.repeated(request, ctx.now, reader) {
             return Ok(Some(reply));
         }
+
         let current = self.current.as_ref().and_then(|current| self.runs.get(current));
         let current = current.map(|run| &*run.state);
         let started = match request {
@@ -300,11 +317,12 @@ impl Standalone {
             }
             return Ok(Some(started.reply));
         }
+
         let run_id = match (self.find(request.run_id(), reader), request) {
             (Err(_), StandaloneRequest::Ticket(..)) => return Ok(Some(Reply::Message(Outcome::Unknown))),
             (found, _) => found?,
         };
-        let Some(run) = self.runs.get(&run_id) else { return Ok(None) };
+        let run = &self.runs[&run_id];
         match request {
             StandaloneRequest::Read { .. } => return Ok(Some(Reply::Standalone(Some(run.state.clone())))),
             StandaloneRequest::Watch { until, timeout_ms, .. } => {
@@ -317,10 +335,12 @@ impl Standalone {
             }
             _ => {}
         }
+
         let mut tx = Transaction::new(ctx, (*run.state).clone());
         let reply = decide(&mut tx, request)?;
         dedup::remember(&mut tx, request);
         validate(&tx.records)?;
+
         // The start of an attempt may be lost with the leader, unless the attempt must run at most once.
         let is_soft = matches!(request, StandaloneRequest::StartActivityTask(_))
             && tx.state.activity().is_some_and(|body| {
@@ -338,6 +358,7 @@ impl Standalone {
     /// The reply to a retry. A request that names no run may have been accepted by an earlier one.
     fn repeated(&self, request: &StandaloneRequest, now: Time, reader: &dyn StateReader) -> Option<Reply> {
         dedup::request_id(request)?;
+
         let load = |run_id: &str| {
             let in_memory = self.runs.get(run_id).map(|run| run.state.clone());
             in_memory.or_else(|| reader.standalone(&self.key.run(run_id))).filter(|run| !run.deleted)
@@ -345,6 +366,7 @@ impl Standalone {
         if !request.run_id().is_empty() {
             return load(request.run_id()).and_then(|run| dedup::answer(&run, request));
         }
+
         let runs = std::iter::successors(load(self.current.as_deref()?), |run| {
             let is_recent = now <= run.start_time + CLIENT_RETRY_MAX + CLOCK_SKEW_MAX;
             if is_recent && !run.previous_run_id.is_empty() { load(&run.previous_run_id) } else { None }
@@ -359,12 +381,14 @@ impl Standalone {
             (true, Some(current)) => current.clone(),
             (true, None) => return Err(unknown(&self.key)),
         };
+
         self.load_run(&wanted, reader);
         let is_there = self.runs.get(&wanted).is_some_and(|run| !run.state.deleted);
         if is_there { Ok(wanted) } else { Err(unknown(&self.key)) }
     }
 
     fn keep_soft(&mut self, tx: Transaction<'_>) {
+        debug_assert!(self.runs.contains_key(&tx.state.run.run.run_id), "a deciding run is in memory");
         let Some(run) = self.runs.get_mut(&tx.state.run.run.run_id) else { return };
         if !tx.records.is_empty() {
             run.soft_since.get_or_insert(tx.ctx.now);
@@ -384,14 +408,20 @@ impl Standalone {
             .runs
             .entry(run_id)
             .or_insert_with(|| Run::new(Arc::new(standalone::Standalone::fresh(state.run.clone()))));
+
         let position = batch.changes.iter().position(|change| change.run == state.run);
         let position = position.unwrap_or_else(|| {
             // The state and its visibility row. Later growth is counted as records.
             batch.weigh_run(&state.run.run.run_id, 2 * state.heap_bytes());
-            let (run, version) = (state.run.clone(), state.version);
-            batch.changes.push(StandaloneChange { run, version, records: Vec::new(), prepared: None });
+            batch.changes.push(StandaloneChange {
+                run: state.run.clone(),
+                version: state.version,
+                records: Vec::new(),
+                prepared: None,
+            });
             batch.changes.len() - 1
         });
+
         let change = &mut batch.changes[position];
         let added = change.records.len();
         change.records.append(&mut run.soft);

@@ -3,9 +3,7 @@
 mod decide;
 mod dedup;
 pub(super) mod drafter;
-mod import;
 pub(super) mod prefetch;
-mod reset;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -123,20 +121,26 @@ impl Run {
     /// Reports the changes of the stored tasks, and releases the slots that activities no longer claim. Soft records
     /// only start tasks, so every task that is reported as waiting has its row.
     fn report_changes(&mut self, proposer: &mut Proposer) {
-        let (after, is_started) = (&self.execution, self.leader_state.started.is_some());
+        let after = &self.execution;
+        let is_started = self.leader_state.started.is_some();
         if self.reported.is_same(after) && self.was_started == is_started {
             return;
         }
-        let (old, before) =
-            (self.reported_workflow_task(), std::mem::replace(&mut self.reported, after.clone()));
+
+        let old = self.reported_workflow_task();
+        let before = std::mem::replace(&mut self.reported, after.clone());
         self.was_started = is_started;
         proposer.replace_task(old, self.reported_workflow_task(), is_started);
+
         pending::changed_activities(Some(&before), after, |id| {
             let [old, new] = [&before, after].map(|run| pending::stored_activity_task(run, id));
             proposer.replace_task(old, new, after.activities.get(&id).is_some_and(|it| it.started.is_some()));
+
             let [old, new] =
                 [&before, after].map(|run| run.claim_of(Holder::Activity(id)).map(|it| &it.ticket));
-            if let Some(ended) = old.filter(|_| old != new) {
+            if old != new
+                && let Some(ended) = old
+            {
                 semaphore::release(ended.clone(), proposer);
             }
         });
@@ -148,11 +152,13 @@ impl Run {
         let task = pending::unstored_workflow_task(execution, leader_state);
         let has_task = task.is_some() || execution.tasks.pending.is_some() && execution.can_dispatch();
         let task_waits = has_task && leader_state.started.is_none();
+
         // Whether a query is offered to the sticky queue, if at all.
         let stickiness = |id: &u64| match leader_state.queries.get(id)?.state {
             QueryState::Direct { sticky } => Some(sticky),
             QueryState::Buffered | QueryState::Attached => None,
         };
+
         // After a change of the version, all tasks are offered again to its workers.
         let is_same_version =
             std::mem::replace(offered_on, execution.versioning.clone()) == execution.versioning;
@@ -166,12 +172,15 @@ impl Run {
                 proposer.emit(Output::Notify(dropped, Notice::Withdrawn));
             }
         }
+
         let task = task.and_then(|offer| outgoing.offer(offer.task.clone(), now, |_| offer));
         let queries = leader_state.queries.iter().filter_map(|(id, query)| {
             let sticky = stickiness(id)?;
             outgoing.offer(OfferedTask::Query { id: *id, sticky }, now, |task| {
-                let queue = execution.tasks.sticky.as_ref().filter(|_| sticky);
-                let queue = queue.map_or(execution.task_queue(), |sticky| &sticky.queue);
+                let queue: &str = match execution.tasks.sticky.as_ref() {
+                    Some(own) if sticky => &own.queue,
+                    _ => execution.task_queue(),
+                };
                 let reject_at = execution.wall_time(query.deadline) - NO_POLLER_MARGIN;
                 let deadline = (!sticky).then_some(reject_at);
                 let offer = Offer { deadline, ..pending::offer(execution, queue, task, query.offered, None) };
@@ -181,7 +190,10 @@ impl Run {
                 }
             })
         });
-        task.into_iter().chain(queries).for_each(|offer| proposer.emit(Output::Offer(offer)));
+
+        for offer in task.into_iter().chain(queries) {
+            proposer.emit(Output::Offer(offer));
+        }
     }
 }
 
@@ -251,9 +263,13 @@ impl Actor for Workflow {
     const IDLE_KEPT: Duration = ACTOR_IDLE_KEPT;
 
     fn load(key: &WorkflowKey, reader: &dyn StateReader) -> Workflow {
-        let (runs, watchers) = (BTreeMap::new(), Vec::new());
-        let mut workflow =
-            Workflow { key: key.clone(), current: None, runs, watchers, tickets: Tickets::default() };
+        let mut workflow = Workflow {
+            key: key.clone(),
+            current: None,
+            runs: BTreeMap::new(),
+            watchers: Vec::new(),
+            tickets: Tickets::default(),
+        };
         if let Some(run_id) = reader.current(key) {
             workflow.load(&run_id, reader);
             workflow.current = Some(run_id.into());
@@ -275,9 +291,10 @@ impl Actor for Workflow {
             batch.changes.draft = draft;
             batch.decide_request(self, call, &request, ctx, reader);
             batch.changes.draft = None;
-            return batch.changes.prefetched.clear();
+            batch.changes.prefetched.clear();
+        } else {
+            batch.decide_request(self, call, &request, ctx, reader);
         }
-        batch.decide_request(self, call, &request, ctx, reader);
     }
 
     fn wake(&mut self, ctx: &DecisionContext<'_>, batch: &mut Batch<RunChanges>, reader: &dyn StateReader) {
@@ -293,6 +310,7 @@ impl Actor for Workflow {
         let is_done = |watcher: &mut Watcher| watcher.deadline <= now || self.is_seen(watcher);
         let done: Vec<_> = watchers.extract_if(.., is_done).collect();
         self.watchers = watchers;
+
         let answer = |watcher: Watcher| Some((watcher.call, Ok(Reply::State(self.state(&watcher.run_id)?))));
         done.into_iter().filter_map(answer).collect()
     }
@@ -321,7 +339,9 @@ impl Actor for Workflow {
     }
 
     fn report_changes(&mut self, proposer: &mut Proposer) {
-        self.runs.values_mut().for_each(|run| run.report_changes(proposer));
+        for run in self.runs.values_mut() {
+            run.report_changes(proposer);
+        }
     }
 
     fn heap_bytes(&self) -> usize {
@@ -367,6 +387,7 @@ impl Actor for Workflow {
 
     fn send_pending(&mut self, _: &WorkflowKey, now: Time, proposer: &mut Proposer) {
         self.tickets.release_all_but(tickets(&self.runs), proposer);
+
         for run in self.runs.values_mut() {
             run.offer(now, proposer);
             let due = pending::due_messages(&run.execution, now);
@@ -424,6 +445,17 @@ impl Actor for Workflow {
     fn load_run(&mut self, run_id: &str, reader: &dyn StateReader) {
         self.load(run_id, reader);
     }
+
+    #[cfg(any(test, feature = "testing"))]
+    fn check_invariants(&self) {
+        for (run_id, run) in &self.runs {
+            assert_eq!(run.execution.key().run_id, *run_id, "a decision gives the state back to its run");
+            assert_eq!(run.soft.is_empty(), run.soft_since.is_none(), "soft records have a deadline");
+        }
+        for watcher in &self.watchers {
+            assert!(self.runs.contains_key(&watcher.run_id), "a watched run stays in memory");
+        }
+    }
 }
 
 impl Actors<Workflow> {
@@ -441,7 +473,8 @@ impl Actors<Workflow> {
         while budget > 0
             && let Some((slot, from)) = unseen.pop_first()
         {
-            let (first, end) = (rows::time_key(slot, Kind::Wake, from), rows::kind_end(slot, Kind::Wake));
+            let first = rows::time_key(slot, Kind::Wake, from);
+            let end = rows::kind_end(slot, Kind::Wake);
             let page = reader.first_rows(first, end, budget);
             if page.len() == budget
                 && let Some((last, _)) = page.last().and_then(|(row, _)| rows::parse_wake(row))
@@ -449,8 +482,10 @@ impl Actors<Workflow> {
                 // Always advance, even if more than a page of rows have the same time.
                 unseen.insert(slot, if last > from { last } else { Time(last.0 + 1) });
             }
+
             // Scanning an empty slot also has a cost.
             budget -= page.len().max(SLOT_SCAN_COST).min(budget);
+
             for (row, written) in &page {
                 if clock_rollback::is_ahead(rows::wake_written(written), now)
                     && let Some((_, run)) = rows::parse_wake(row)

@@ -17,10 +17,25 @@ use crate::{
     },
 };
 
+/// Identifies a call to a workflow within one schedule.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum WorkflowCall {
+    Launch(u64),
+    Stop {
+        run_id: String,
+        terminate: bool,
+    },
+    /// Checks whether the workflow is still running.
+    Check(String),
+    /// Waits for the workflow to close.
+    Watch(String),
+}
+
 impl OutboundRequest {
     pub fn request(&self, workflow_id: &str) -> Request {
         let execution =
             || Some(WorkflowExecution { workflow_id: workflow_id.to_owned(), run_id: String::new() });
+
         match self {
             OutboundRequest::Start(start) => Request::Start(Box::new(start.0.clone())),
             OutboundRequest::Cancel(stopping) => {

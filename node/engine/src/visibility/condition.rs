@@ -137,6 +137,7 @@ impl Test {
             Some(Value::List(list)) => Some(list.iter().any(|text| passes(text))),
             _ => (value_type != ValueType::Keyword).then_some(false),
         };
+
         Some(match self {
             Test::Compare { comparison, value } => comparison.holds(found?.compare(value)?),
             Test::In { not, values } => {

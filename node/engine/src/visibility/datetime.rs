@@ -16,6 +16,7 @@ pub fn parse(text: &str) -> Option<i64> {
     let month = number(&mut rest, 2)?;
     expect(&mut rest, b"-")?;
     let day = number(&mut rest, 2)?;
+
     expect(&mut rest, b"T")?;
     let hour_digits = if rest.get(1) == Some(&b':') { 1 } else { 2 };
     let hour = number(&mut rest, hour_digits)?;
@@ -28,6 +29,7 @@ pub fn parse(text: &str) -> Option<i64> {
     if !rest.is_empty() || hour > 23 || minute > 59 || second > 59 {
         return None;
     }
+
     // The casts are lossless: these numbers have two or four digits.
     let date = Date::new(year as i16, month as i8, day as i8).ok()?;
     let seconds = date.duration_since(EPOCH).as_secs() + hour * 3600 + minute * 60 + second - offset;
@@ -37,7 +39,12 @@ pub fn parse(text: &str) -> Option<i64> {
 
 /// Parses `now`, `now-1h` or `now + 2d12h` into nanoseconds since the epoch.
 pub(super) fn parse_relative(text: &str, now: Time) -> Option<i64> {
-    let shift = text.get(3..).filter(|_| text[..3].eq_ignore_ascii_case("now"))?.trim();
+    let (word, shift) = text.split_at_checked(3)?;
+    if !word.eq_ignore_ascii_case("now") {
+        return None;
+    }
+
+    let shift = shift.trim();
     let nanos = match shift.split_at_checked(1) {
         Some((sign @ ("+" | "-"), duration)) => go_duration::parse(&format!("{sign}{}", duration.trim()))?,
         _ if shift.is_empty() => 0,
@@ -63,6 +70,7 @@ fn fraction(rest: &mut &[u8]) -> Option<i64> {
     let digits = after.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (fraction, tail) = after.split_at(digits);
     *rest = tail;
+
     let padded = fraction.iter().chain(std::iter::repeat(&b'0')).take(9);
     (digits > 0).then(|| padded.fold(0, |total, byte| total * 10 + i64::from(byte - b'0')))
 }
@@ -77,6 +85,7 @@ fn offset(rest: &mut &[u8]) -> Option<i64> {
         _ => return None,
     };
     *rest = &rest[1..];
+
     let hours = number(rest, 2)?;
     expect(rest, b":")?;
     let minutes = number(rest, 2)?;

@@ -9,7 +9,12 @@ use super::{
     attributes::{PROBLEM, QUEUED_TASK},
     predefined_attributes, system_attributes,
 };
-use super::{datetime, json, json::Json, row::Row, value::Value};
+use super::{
+    datetime, json,
+    json::Json,
+    row::{OperationField, Row},
+    value::Value,
+};
 
 /// Marks system runs. Lists omit them unless the query mentions this attribute.
 pub(crate) const NAMESPACE_DIVISION: &str = "TemporalNamespaceDivision";
@@ -46,34 +51,6 @@ pub(super) enum Source {
     Nothing,
     /// A search attribute of the row.
     Attribute(String),
-}
-
-/// A field that only standalone Nexus operations have. It is stored in the `memo` of their rows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OperationField {
-    Endpoint,
-    Service,
-    Operation,
-    RequestId,
-}
-
-impl OperationField {
-    const ALL: [OperationField; 4] = [
-        OperationField::Endpoint,
-        OperationField::Service,
-        OperationField::Operation,
-        OperationField::RequestId,
-    ];
-
-    /// The name of the field in rows and in queries.
-    pub(crate) fn key(self) -> &'static str {
-        match self {
-            OperationField::Endpoint => "Endpoint",
-            OperationField::Service => "Service",
-            OperationField::Operation => "Operation",
-            OperationField::RequestId => "RequestId",
-        }
-    }
 }
 
 impl Field {
@@ -116,7 +93,7 @@ impl Field {
     /// Resolves a name in a query over workflows. Tries system, custom and predefined attributes in this order, and
     /// then adds or removes the prefix `Temporal`.
     pub(super) fn resolve(name: &str, custom: &BTreeMap<String, ValueType>) -> Option<Field> {
-        let found = system(name)
+        let (source, value_type) = system(name)
             .or_else(|| Some((Source::Attribute(name.to_owned()), *custom.get(name)?)))
             .or_else(|| predefined(name))
             .or_else(|| predefined(&format!("{RESERVED_PREFIX}{name}")))
@@ -125,7 +102,7 @@ impl Field {
                 system(short).or_else(|| predefined(short)).or_else(|| schedule_id(short))
             })
             .or_else(|| schedule_id(name))?;
-        Some(Field { alias: name.to_owned(), value_type: found.1, source: found.0 })
+        Some(Field { alias: name.to_owned(), value_type, source })
     }
 
     pub(super) fn is_system(&self, name: &str) -> bool {
@@ -197,6 +174,7 @@ fn schedule_id(name: &str) -> Option<(Source, ValueType)> {
 fn system_value(name: &str, row: &Row) -> Option<Value> {
     let text = |text: &str| Some(Value::Text(text.to_owned()));
     let closed = |number: fn(&super::row::Closed) -> i64| row.closed.as_ref().map(number).map(Value::Int);
+
     match name {
         "WorkflowId" => text(&row.workflow_id),
         "RunId" => text(&row.run_id),
@@ -229,6 +207,7 @@ fn attribute_value(name: &str, value_type: ValueType, row: &Row) -> Option<Value
         }
         json => json,
     };
+
     Some(match (value_type, json) {
         (ValueType::Keyword | ValueType::Text, Json::Text(text)) => Value::Text(text),
         (ValueType::Int, Json::Number(number)) => Value::Int(number.parse().ok()?),

@@ -9,11 +9,13 @@ use super::{
     QUERY_ORDER_FIELDS_MAX,
     condition::{Comparison, Condition, Test},
     datetime,
+    error::FilterError,
     fields::Field,
     order::Order,
     pattern::{PATTERN_CHARS_MAX, Pattern},
-    plan,
+    plan::Plan,
     row::Row,
+    sort_key::SortKeys,
     syntax::{self, Expr},
     value::Value,
 };
@@ -59,39 +61,6 @@ const USUAL_COST: usize = 1024;
 /// The maximum cost for one row. Only the words that a query seeks in `Text` attributes can exceed it.
 const COST_MAX: usize = 1 << 18;
 
-/// The prefix of syntax errors.
-const MALFORMED: &str = "malformed SQL query: ";
-
-/// An invalid query. Converts to `InvalidArgument`.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid query: {0}")]
-pub struct FilterError(String);
-
-impl From<FilterError> for Reject {
-    fn from(error: FilterError) -> Reject {
-        Reject::InvalidArgument(error.to_string())
-    }
-}
-
-impl FilterError {
-    /// The message without the `invalid query` and `malformed SQL query` prefixes.
-    pub fn reason(&self) -> &str {
-        self.0.strip_prefix(MALFORMED).unwrap_or(&self.0)
-    }
-
-    pub(super) fn malformed(message: String) -> FilterError {
-        FilterError(format!("{MALFORMED}{message}"))
-    }
-
-    pub(super) fn invalid(message: String) -> FilterError {
-        FilterError(format!("invalid expression: {message}"))
-    }
-
-    fn unsupported(message: String) -> FilterError {
-        FilterError(format!("operation is not supported: {message}"))
-    }
-}
-
 impl Filter {
     /// Whether it has an `ORDER BY` other than the order of the list.
     pub fn is_sorted(&self) -> bool {
@@ -124,6 +93,7 @@ impl Filter {
     ) -> Result<Filter, FilterError> {
         let statement = syntax::parse(query)?;
         let limit = statement.limit.as_deref().map(|limit| limit_of(limit, purpose)).transpose()?;
+
         let all_divisions = matches!(kind, ExecutionKind::Activities | ExecutionKind::Operations);
         let mut resolver = Resolver { purpose, kind, custom, now, all_divisions, fields: Vec::new() };
         let condition = statement.condition.as_ref().map(|expr| resolver.condition(expr)).transpose()?;
@@ -132,11 +102,12 @@ impl Filter {
                 "query seeks more than about {COST_MAX} bytes of words"
             )));
         }
+
         let group_by = resolver.group_by(&statement.group_by)?;
         let order_by = resolver.order_by(&statement.order_by)?;
         let mut filter =
             Filter { condition, all_divisions: resolver.all_divisions, group_by, order_by, limit };
-        if plan::is_list_order(&filter) {
+        if filter.is_list_order() {
             filter.order_by.clear();
         }
         Ok(filter)
@@ -152,16 +123,34 @@ impl Filter {
         let statement = syntax::parse(query)?;
         let kind = ExecutionKind::Schedules;
         let mut resolver = Resolver { purpose, kind, custom, now, all_divisions: false, fields: Vec::new() };
-        statement.condition.as_ref().map(|expr| resolver.condition(expr)).transpose()?;
+
+        if let Some(expr) = &statement.condition {
+            resolver.condition(expr)?;
+        }
         for expr in statement.group_by.iter().chain(statement.order_by.iter().map(|(expr, _)| expr)) {
             resolver.field(expr)?;
         }
+
         match resolver.fields.iter().find(|field| !field.is_of_schedules(custom)) {
             Some(field) => Err(Reject::InvalidArgument(format!(
                 "invalid query filter for schedules: cannot filter on {:?}",
                 field.alias
             ))),
             None => Ok(Filter::parse_for(purpose, kind, query, custom, now)?),
+        }
+    }
+
+    pub(super) fn plan(&self) -> Plan<'_> {
+        Plan::new(self.condition.as_ref())
+    }
+
+    /// Whether `ORDER BY` is equivalent to the default list order.
+    fn is_list_order(&self) -> bool {
+        let is_open_only = || self.plan().within.iter().all(SortKeys::is_open);
+        match &self.order_by[..] {
+            [by] => by.is_latest_first("CloseTime") || by.is_latest_first("StartTime") && is_open_only(),
+            [first, then] => first.is_latest_first("CloseTime") && then.is_latest_first("StartTime"),
+            _ => false,
         }
     }
 
@@ -243,9 +232,11 @@ impl Resolver<'_> {
             }
             value => vec![self.value(&field, value)?],
         };
+
         let is_in = matches!(operator, "IN" | "NOT IN");
         let not = operator.starts_with("NOT ") || operator == "!=";
-        let (is_like, is_contains) = (operator.ends_with("LIKE"), operator.ends_with("CONTAINS"));
+        let is_like = operator.ends_with("LIKE");
+        let is_contains = operator.ends_with("CONTAINS");
         let supported = match field.value_type {
             ValueType::Keyword | ValueType::KeywordList | ValueType::Text if is_like || is_contains => true,
             ValueType::KeywordList => is_in || matches!(operator, "=" | "!="),
@@ -264,6 +255,7 @@ impl Resolver<'_> {
         if !is_in && matches!(right, Expr::Tuple(_)) {
             return Err(FilterError::invalid(format!("unexpected value type {}", right.type_name())));
         }
+
         let test = match (field.value_type, values.first(), Comparison::parse(operator)) {
             (_, Some(Value::Text(text)), _) if is_like => Test::Like { not, pattern: pattern_of(text)? },
             (ValueType::KeywordList, ..) => {
@@ -287,7 +279,9 @@ impl Resolver<'_> {
                 field.alias, field.value_type
             )));
         }
-        let (from, to) = (self.value(&field, from)?, self.value(&field, to)?);
+
+        let from = self.value(&field, from)?;
+        let to = self.value(&field, to)?;
         Ok(Condition::Test(field, Test::Between { not, from, to }))
     }
 
@@ -310,6 +304,7 @@ impl Resolver<'_> {
                 ));
             }
         };
+
         let field = self.field(expr)?;
         // Temporal accepts these for any purpose.
         let is_usual =
@@ -336,6 +331,7 @@ impl Resolver<'_> {
             }
             order.push(Order { field, descending: *descending });
         }
+
         if self.purpose != Purpose::List && !order.is_empty() {
             return Err(FilterError::unsupported("'ORDER BY' clause".to_owned()));
         }
@@ -351,6 +347,7 @@ impl Resolver<'_> {
         let Expr::Column(name) = expr else {
             return Err(FilterError::invalid(format!("must be a column name but was {}", expr.type_name())));
         };
+
         let resolve = match self.kind {
             ExecutionKind::Workflows => Field::resolve,
             ExecutionKind::Activities => Field::resolve_of_activity,
@@ -360,7 +357,8 @@ impl Resolver<'_> {
         // Temporal's SQL parser folds this keyword to lower case.
         let folded = if name.eq_ignore_ascii_case("status") { "status" } else { name.as_str() };
         let field = resolve(name, self.custom).or_else(|| resolve(folded, self.custom));
-        let field = field.ok_or_else(|| FilterError(format!("invalid search attribute: {folded}")))?;
+        let field = field.ok_or_else(|| FilterError::unknown_attribute(folded))?;
+
         self.all_divisions |= field.is_namespace_division();
         self.fields.push(field.clone());
         Ok(field)
@@ -391,10 +389,8 @@ fn value_of(field: &Field, expr: &Expr) -> Result<Value, FilterError> {
     match expr {
         Expr::Text(text) => typed(field, Value::Text(text.clone())),
         Expr::Number(number) => typed(field, number_of(number)?),
-        Expr::Bool(value) => {
-            let is_bool = field.value_type == ValueType::Bool;
-            is_bool.then_some(Value::Bool(*value)).ok_or_else(|| wrong_type(field, &Value::Bool(*value)))
-        }
+        Expr::Bool(value) if field.value_type == ValueType::Bool => Ok(Value::Bool(*value)),
+        Expr::Bool(value) => Err(wrong_type(field, &Value::Bool(*value))),
         Expr::Unary(operator @ ("~" | "!"), _) => {
             Err(FilterError::unsupported(format!("unary operator {operator:?}")))
         }
@@ -451,6 +447,7 @@ fn status(field: &Field, value: Value) -> Result<Value, FilterError> {
         Value::Text(name) => status_of(name),
         other => return Err(unexpected_type(field, other)),
     };
+
     match (found, value) {
         (Some(status), _) => Ok(Value::Int(status as i64)),
         (None, Value::Text(name)) => {

@@ -60,6 +60,7 @@ impl Term<'_> {
     pub(super) fn start(&self, slot: u16, namespace_id: &str) -> Vec<u8> {
         let mut key = kind_start(block(slot), Kind::Index);
         push_text(&mut key, namespace_id);
+
         match self {
             Term::Class { workflow_type, status } => {
                 key.push(b'T');
@@ -133,11 +134,13 @@ pub fn keys(slot: u16, row: &Row) -> BTreeSet<Vec<u8>> {
     let mut add = |term: Term<'_>| {
         keys.insert([term.start(slot, &row.namespace_id), sort_key.clone()].concat());
     };
+
     add(class);
     add(Term::Id(&row.workflow_id));
     if let Some(parent) = &row.parent {
         add(Term::Parent(&parent.workflow_id));
     }
+
     let names = row.search_attributes.keys().filter(|name| is_indexed(name));
     let mut attributes: Vec<_> = names.map(|name| (name, texts(row, name))).collect();
     // The longest lists overflow first.
@@ -146,7 +149,9 @@ pub fn keys(slot: u16, row: &Row) -> BTreeSet<Vec<u8>> {
     for (name, texts) in attributes {
         count += texts.len();
         if count <= INDEXED_TEXTS_MAX {
-            texts.iter().for_each(|text| add(Term::Attribute { name, text }));
+            for text in &texts {
+                add(Term::Attribute { name, text });
+            }
         } else {
             add(Term::Overflow { name });
         }

@@ -3,7 +3,7 @@
 //! Temporal parses a query as the tail of an SQL statement, and its errors give positions in that statement. Ours do
 //! the same: a position is the offset of the token's end plus one.
 
-use super::{QUERY_TOKENS_MAX, filter::FilterError};
+use super::{QUERY_TOKENS_MAX, error::FilterError};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Token {
@@ -73,6 +73,7 @@ pub(super) fn tokens(query: &str, before: usize) -> Result<Vec<Located>, FilterE
         let is_end = next.token == Token::End;
         lexer.is_pattern = next.token.is_keyword("like");
         tokens.push(next);
+
         if is_end {
             return Ok(tokens);
         }
@@ -94,6 +95,7 @@ impl<'a> Lexer<'a> {
         self.skip_space_and_comments();
         let rest = self.rest();
         let Some(first) = rest.chars().next() else { return Ok(self.located(Token::End)) };
+
         match first {
             '\'' | '"' => self.text(first, before),
             '`' => self.name(before),
@@ -130,6 +132,7 @@ impl<'a> Lexer<'a> {
                 self.at += i + quote.len_utf8();
                 return Ok(self.located(Token::Text(text)));
             }
+
             match c {
                 '\\' => match chars.next() {
                     Some((_, wild @ ('%' | '_'))) if self.is_pattern => text.extend([c, wild]),
@@ -139,6 +142,7 @@ impl<'a> Lexer<'a> {
                 c => text.push(c),
             }
         }
+
         self.at = self.query.len();
         Err(self.located(Token::Text(text)).unexpected(before))
     }
@@ -162,6 +166,7 @@ impl<'a> Lexer<'a> {
         let digits = |from: usize| {
             from + rest[from..].find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len() - from)
         };
+
         let mut end = digits(0);
         if rest[..end] == *"0" && rest[end..].starts_with(['x', 'X']) {
             end += 1 + rest[end + 1..].find(|c: char| !c.is_ascii_hexdigit()).unwrap_or(rest.len() - end - 1);
@@ -177,6 +182,7 @@ impl<'a> Lexer<'a> {
                 }
             }
         }
+
         self.at += end;
         let number = self.located(Token::Number(rest[..end].to_owned()));
         if self.rest().starts_with(is_word_start) { Err(number.unexpected(before)) } else { Ok(number) }
@@ -186,6 +192,7 @@ impl<'a> Lexer<'a> {
         loop {
             let rest = self.rest().trim_start_matches([' ', '\n', '\r', '\t']);
             self.at = self.query.len() - rest.len();
+
             let comment = if rest.starts_with("--") || rest.starts_with('#') || rest.starts_with("//") {
                 rest.find('\n').unwrap_or(rest.len())
             } else if let Some(inside) = rest.strip_prefix("/*") {

@@ -33,6 +33,7 @@ impl Order {
             // UTF-8 never contains byte 255, so adding one frees zero as the terminator.
             Some(Value::Text(text)) => text.bytes().map(|byte| byte + 1).chain([0]).collect(),
         };
+
         key.push(0);
         key.extend(bytes.into_iter().map(|byte| if self.descending { !byte } else { byte }));
     }
@@ -43,8 +44,11 @@ pub(super) fn sort_key(order: &[Order], row: &Row) -> Vec<u8> {
     if order.is_empty() {
         return row.sort_key();
     }
+
     let mut key = Vec::new();
-    order.iter().for_each(|by| by.push(row, &mut key));
+    for by in order {
+        by.push(row, &mut key);
+    }
     row.push_tiebreaker(&mut key);
     key
 }

@@ -26,6 +26,7 @@ impl Pattern {
         if text.chars().nth(PATTERN_CHARS_MAX).is_some() {
             return None;
         }
+
         let mut pattern = Pattern { last: 1, ..Pattern::default() };
         let mut chars = text.chars();
         while let Some(c) = chars.next() {
@@ -33,11 +34,13 @@ impl Pattern {
                 pattern.repeats |= pattern.last;
                 continue;
             }
+
             pattern.last <<= 1;
             if c == '_' {
                 pattern.any |= pattern.last;
                 continue;
             }
+
             let c = if c == '\\' { chars.next().unwrap_or(c) } else { c };
             *pattern.plain.entry(c).or_default() |= pattern.last;
             if pattern.any | pattern.repeats == 0 {

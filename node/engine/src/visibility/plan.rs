@@ -8,10 +8,9 @@ use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 use super::{
     condition::{Comparison, Condition, Test},
     fields::{Field, Source},
-    filter::Filter,
     index::is_indexed,
-    page::{SortKeys, after_close, after_start, is_closed},
     row::Row,
+    sort_key::{SortKeys, after_close, after_start, is_closed},
     value::Value,
 };
 
@@ -57,30 +56,22 @@ pub(super) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    pub(super) fn of(filter: &'a Filter) -> Plan<'a> {
+    pub(super) fn new(condition: Option<&'a Condition>) -> Plan<'a> {
         let mut conjuncts = Vec::new();
-        if let Some(condition) = &filter.condition {
+        if let Some(condition) = condition {
             flatten(condition, &mut conjuncts);
         }
+
         let of_class: Vec<&Condition> =
             conjuncts.iter().copied().filter(|conjunct| depends_only_on(conjunct, &[TYPE, STATUS])).collect();
         let is_all = of_class.len() == conjuncts.len();
+
         let path = conjuncts
             .iter()
             .filter_map(|conjunct| path(conjunct))
             .min_by_key(rank)
             .unwrap_or(AccessPath::All);
         Plan { path, within: within(&conjuncts), classes: Classes { conjuncts: of_class, is_all } }
-    }
-}
-
-/// Whether `ORDER BY` is equivalent to the default list order.
-pub(super) fn is_list_order(filter: &Filter) -> bool {
-    let is_open_only = || Plan::of(filter).within.iter().all(SortKeys::is_open);
-    match &filter.order_by[..] {
-        [by] => by.is_latest_first("CloseTime") || by.is_latest_first("StartTime") && is_open_only(),
-        [first, then] => first.is_latest_first("CloseTime") && then.is_latest_first("StartTime"),
-        _ => false,
     }
 }
 
@@ -108,7 +99,11 @@ pub(super) fn row_of_class(workflow_type: &str, status: i32) -> Row {
 
 fn flatten<'a>(condition: &'a Condition, into: &mut Vec<&'a Condition>) {
     match condition {
-        Condition::And(operands) => operands.iter().for_each(|operand| flatten(operand, into)),
+        Condition::And(operands) => {
+            for operand in operands {
+                flatten(operand, into);
+            }
+        }
         conjunct => into.push(conjunct),
     }
 }
@@ -145,6 +140,7 @@ fn path(conjunct: &Condition) -> Option<AccessPath> {
         }
         _ => return None,
     };
+
     match &field.source {
         Source::System("WorkflowId") => Some(AccessPath::Ids(texts)),
         Source::System("ParentWorkflowId") => Some(AccessPath::Parents(texts)),
@@ -199,6 +195,7 @@ impl Span {
             ) if field.is_system(name) => (*from, *to),
             _ => return,
         };
+
         self.from = self.from.max(from);
         self.to = self.to.min(to);
     }
@@ -206,8 +203,10 @@ impl Span {
 
 /// The ranges of sort keys to scan: open runs by start time, then closed runs by close time.
 fn within(conjuncts: &[&Condition]) -> Vec<SortKeys> {
-    let (mut start, mut close) = (Span::ALWAYS, Span::ALWAYS);
-    let (mut open, mut closed) = (allows_status(conjuncts, false), allows_status(conjuncts, true));
+    let mut start = Span::ALWAYS;
+    let mut close = Span::ALWAYS;
+    let mut open = allows_status(conjuncts, false);
+    let mut closed = allows_status(conjuncts, true);
     for conjunct in conjuncts {
         start.narrow(conjunct, "StartTime");
         close.narrow(conjunct, "CloseTime");
@@ -218,10 +217,13 @@ fn within(conjuncts: &[&Condition]) -> Vec<SortKeys> {
             closed &= *not;
         }
     }
+
+    // An open run has no close time, so any bound on that excludes it.
     open &= close.is_always();
     if open && closed && start.is_always() {
         return vec![SortKeys::all()];
     }
+
     let mut within = Vec::new();
     if open {
         within.push(SortKeys { from: after_start(start.to), to: after_start(start.from.saturating_sub(1)) });

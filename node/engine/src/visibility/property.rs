@@ -11,11 +11,7 @@ use everlog_proto::{
     encode_ordered,
 };
 
-use super::{
-    plan::{AccessPath, Plan},
-    row::Bytes,
-    *,
-};
+use super::{plan::AccessPath, row::Bytes, *};
 use crate::{
     base::{
         context::DecisionContext,
@@ -406,7 +402,7 @@ fn concatenated_pages_are_the_list() {
             _ => (*dice.pick(&known)).to_owned(),
         };
         let filter = Filter::parse(&text, &attributes()).unwrap();
-        if matches!(Plan::of(&filter).path, AccessPath::Ids(_) | AccessPath::IdPrefix(_)) {
+        if matches!(filter.plan().path, AccessPath::Ids(_) | AccessPath::IdPrefix(_)) {
             continue;
         }
         let (tables, rows) = tables(&dice, 1 + dice.below(4));

@@ -14,7 +14,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     attributes::{FAIRNESS_KEY, PRIORITY_KEY, PROBLEM, QUEUED_TASK},
-    fields::OperationField,
     json::{self, Json},
 };
 use crate::base::{
@@ -70,12 +69,41 @@ pub struct Parent {
     pub run_id: String,
 }
 
+/// A field that only standalone Nexus operations have. It is stored in the `memo` of their rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OperationField {
+    Endpoint,
+    Service,
+    Operation,
+    RequestId,
+}
+
+impl OperationField {
+    pub(super) const ALL: [OperationField; 4] = [
+        OperationField::Endpoint,
+        OperationField::Service,
+        OperationField::Operation,
+        OperationField::RequestId,
+    ];
+
+    /// The name of the field in rows and in queries.
+    pub(crate) fn key(self) -> &'static str {
+        match self {
+            OperationField::Endpoint => "Endpoint",
+            OperationField::Service => "Service",
+            OperationField::Operation => "Operation",
+            OperationField::RequestId => "RequestId",
+        }
+    }
+}
+
 impl Row {
     /// Converts the row to an entry of a list response.
     pub fn info(&self) -> WorkflowExecutionInfo {
         let closed = self.closed.unwrap_or_default();
         let mut attributes = SearchAttributes { indexed_fields: decode_payloads(&self.search_attributes) };
         attributes.indexed_fields.remove(PROBLEM);
+
         WorkflowExecutionInfo {
             execution: Some(execution(&self.workflow_id, &self.run_id)),
             r#type: Some(WorkflowType { name: self.workflow_type.clone() }),

@@ -247,7 +247,7 @@ fn the_groups_of_a_count_are_limited() {
     let query = "GROUP BY WorkflowId";
     let filter =
         Filter::parse_for(Purpose::Count, ExecutionKind::Workflows, query, &attributes(), None).unwrap();
-    for (groups, bytes) in [(page::GROUPS_MAX, 8), (page::GROUPS_BYTES_MAX / 1024, 1024)] {
+    for (groups, bytes) in [(GROUPS_MAX, 8), (GROUPS_BYTES_MAX / 1024, 1024)] {
         let mut all = Counts::default();
         let mut add = |number: usize| {
             let mut one = Counts::default();

@@ -15,14 +15,16 @@ use std::{
 
 use super::{
     attributes::QUEUED_TASK,
+    error::SearchError,
     filter::Filter,
     index::{Tally, Term, ids_start, listed_prefix, sort_key_after_id, tally_prefix, tally_type},
     order,
-    page::{Counts, Found, GROUPS_BYTES_MAX, GROUPS_MAX, Part, SortKeys},
+    page::{Counts, Found, Part},
     plan::{self, AccessPath, CLOCK_SKEW_MAX_NANOS, Plan},
     row::Row,
+    sort_key::{SortKeys, is_closed},
 };
-use crate::base::{codec::CodecError, key, reject::Reject, rows::end_of};
+use crate::base::{codec::CodecError, key, rows::end_of};
 
 /// Maximum number of workflow types in a block for which the type index is used. With more, all rows are scanned.
 const TYPES_MERGED_MAX: usize = 256;
@@ -40,25 +42,6 @@ const QUEUED_TASKS_MAX: usize = 256;
 const PART_BYTES_MAX: usize = 8 << 20;
 
 pub type Rows<'a> = Box<dyn Iterator<Item = (Vec<u8>, Vec<u8>)> + 'a>;
-
-#[derive(Debug, thiserror::Error)]
-pub enum SearchError {
-    #[error("a visibility row is unreadable: {0}")]
-    Unreadable(#[from] CodecError),
-    #[error("'ORDER BY' would read more than {0} rows of a shard: narrow the query")]
-    TooManyToSort(usize),
-    #[error("'GROUP BY' makes more than {GROUPS_MAX} groups, or {GROUPS_BYTES_MAX} bytes of their names")]
-    TooManyGroups,
-}
-
-impl From<SearchError> for Reject {
-    fn from(error: SearchError) -> Reject {
-        match error {
-            SearchError::Unreadable(_) => Reject::Internal(error.to_string()),
-            _ => Reject::InvalidArgument(format!("invalid query: {error}")),
-        }
-    }
-}
 
 /// The state of a run, as the tables hold it.
 pub enum RunState {
@@ -111,7 +94,7 @@ pub struct Search<'a> {
 impl Search<'_> {
     /// Returns the first `limit` matching runs.
     pub fn list(&self, stored: &dyn Stored, limit: usize) -> Result<Part, SearchError> {
-        let plan = Plan::of(self.filter);
+        let plan = self.filter.plan();
         if let AccessPath::IdPrefix(prefix) = &plan.path
             && let Some(part) = self.page_of_common_prefix(stored, prefix, limit)?
         {
@@ -136,6 +119,7 @@ impl Search<'_> {
         if !is_common || self.filter.is_sorted() {
             return Ok(None);
         }
+
         let reads_max = self.reads_max.min(limit.saturating_mul(INDEX_SELECTIVITY_MIN as usize));
         let starts = self.blocks.iter().map(|block| listed_prefix(*block, self.namespace_id)).collect();
         let part = Search { reads_max, ..*self }.list_at(stored, starts, limit)?;
@@ -156,6 +140,7 @@ impl Search<'_> {
         if !self.filter.order_by.is_empty() {
             return self.sorted_page(streams, limit);
         }
+
         let mut rows = Vec::new();
         let mut bytes = 0;
         let read_to = self.walk(streams, |found, _| {
@@ -173,11 +158,15 @@ impl Search<'_> {
         let read_to = self.walk(streams, |found, row| {
             first.add(row, found.row);
             // All further rows closed, and thus started, before a row that was already evicted.
-            if let (true, Some(close), Some((_, start))) = (by_start, row.close_time, &first.evicted) {
+            if by_start
+                && let Some(close) = row.close_time
+                && let Some((_, start)) = &first.evicted
+            {
                 is_complete = close.saturating_add(CLOCK_SKEW_MAX_NANOS) < *start;
             }
             !is_complete
         })?;
+
         if read_to.is_some() && !is_complete {
             return Err(SearchError::TooManyToSort(self.reads_max));
         }
@@ -186,7 +175,7 @@ impl Search<'_> {
 
     /// Counts the matching runs. If the read limit is reached, also returns the sort key after which to resume.
     pub fn count(&self, stored: &dyn Stored) -> Result<(Counts, Option<Vec<u8>>), SearchError> {
-        let plan = Plan::of(self.filter);
+        let plan = self.filter.plan();
         let mut counts = Counts::default();
         if plan.classes.is_all && self.filter.group_by.as_ref().is_none_or(plan::is_of_class) {
             for block in self.blocks {
@@ -202,6 +191,7 @@ impl Search<'_> {
             }
             return Ok((counts, None));
         }
+
         self.count_walked(self.streams(stored, &plan)?)
     }
 
@@ -239,17 +229,20 @@ impl Search<'_> {
                 value
             }));
         }
+
         let mut last: Option<Vec<u8>> = None;
         let mut reads = 0;
         while let Some(Reverse((sort_key, number))) = heads.pop() {
             let stream = &mut streams[number];
-            let value = values[number].take().unwrap_or_default();
+            let value = values[number].take().expect("the head of a stream has a value");
+
             // Skip duplicates: a run with two of the queried values is in two streams.
             if last.as_ref() != Some(&sort_key) {
                 if reads >= self.reads_max {
                     return Ok(last);
                 }
                 reads += 1;
+
                 let row = match &stream.listed {
                     None => Some(value),
                     Some(listed) => stream.stored.get(&[&listed[..], &sort_key].concat()),
@@ -263,6 +256,7 @@ impl Search<'_> {
                     }
                 }
             }
+
             values[number] = stream.next().map(|(sort_key, value)| {
                 heads.push(Reverse((sort_key, number)));
                 value
@@ -280,7 +274,7 @@ impl Search<'_> {
     }
 
     fn streams_at<'s>(&self, stored: &'s dyn Stored, starts: Vec<Vec<u8>>) -> Vec<Stream<'s>> {
-        let plan = Plan::of(self.filter);
+        let plan = self.filter.plan();
         starts.into_iter().map(|start| self.stream(stored, &plan, start, None)).collect()
     }
 
@@ -298,6 +292,7 @@ impl Search<'_> {
             streams.push(stream);
             return Ok(());
         }
+
         if let AccessPath::Attribute { name, texts } = &plan.path
             && name == QUEUED_TASK
         {
@@ -309,6 +304,7 @@ impl Search<'_> {
             );
             return Ok(());
         }
+
         let classes = if plan.classes.is_any() || matches!(plan.path, AccessPath::Ids(_)) {
             None
         } else {
@@ -333,6 +329,7 @@ impl Search<'_> {
                 return Ok(());
             }
         };
+
         for term in terms {
             let listed = Some(listed_prefix(block, self.namespace_id));
             streams.push(self.stream(stored, plan, term.start(block, self.namespace_id), listed));
@@ -364,7 +361,7 @@ impl Search<'_> {
         self.tallies(stored, block, |workflow_type, tally| {
             types += 1;
             for (_, status, runs) in tally.counts() {
-                if is_open_only && super::page::is_closed(status) {
+                if is_open_only && is_closed(status) {
                     continue;
                 }
                 wanted.all += runs;
@@ -375,6 +372,7 @@ impl Search<'_> {
             }
             types <= TYPES_MERGED_MAX
         })?;
+
         // A class appears twice if it has runs both with and without a division.
         wanted.classes.sort();
         wanted.classes.dedup();
@@ -442,8 +440,10 @@ impl<'a> TopK<'a> {
         if *key <= *self.search.after || self.evicted.as_ref().is_some_and(|(evicted, _)| key >= *evicted) {
             return;
         }
+
         self.bytes += encoded.len();
         self.bytes -= self.rows.insert(key, (row.start_time, encoded)).map_or(0, |(_, before)| before.len());
+
         while self.rows.len() > 1
             && (self.rows.len() > self.limit || self.bytes > PART_BYTES_MAX)
             && let Some((key, (start, encoded))) = self.rows.pop_last()
@@ -499,6 +499,7 @@ impl Iterator for Stream<'_> {
             if let Some((key, value)) = self.rows.as_mut().and_then(Iterator::next) {
                 return Some((key[self.start.len()..].to_vec(), value));
             }
+
             let SortKeys { from, to } = self.left.pop_front()?;
             let at = |sort_key: &[u8]| [&self.start[..], sort_key].concat();
             self.rows = Some(self.stored.scan(at(&from), at(&to)));

@@ -5,7 +5,7 @@
 
 use super::{
     QUERY_DEPTH_MAX, QUERY_TERMS_MAX,
-    filter::FilterError,
+    error::FilterError,
     lexer::{Located, Token, is_reserved, tokens},
 };
 use crate::base::go_duration;
@@ -92,6 +92,7 @@ pub(super) fn parse(query: &str) -> Result<Statement, FilterError> {
     if query.is_empty() {
         return Ok(Statement::default());
     }
+
     let begins = |words: &str| query.get(..words.len()).is_some_and(|q| q.eq_ignore_ascii_case(words));
     let is_limit = query.split_whitespace().next().is_some_and(|word| word.eq_ignore_ascii_case("limit"));
     let has_condition = !begins("order by") && !begins("group by") && !is_limit;
@@ -148,22 +149,28 @@ impl Parser {
         if has_condition {
             statement.condition = Some(self.or()?);
         }
+
         if self.eat("group") {
             self.keyword("by")?;
             statement.group_by = self.list()?;
         }
+
         if self.eat("order") {
             self.keyword("by")?;
             loop {
-                statement.order_by.push((self.operand()?, !self.eat("asc") && self.eat("desc")));
+                let field = self.operand()?;
+                let is_descending = !self.eat("asc") && self.eat("desc");
+                statement.order_by.push((field, is_descending));
                 if !self.eat_symbol(",") {
                     break;
                 }
             }
         }
+
         if self.eat("limit") {
             statement.limit = Some(self.list()?);
         }
+
         self.eat_symbol(";");
         if self.peek() == &Token::End { Ok(statement) } else { Err(self.unexpected()) }
     }
@@ -196,6 +203,7 @@ impl Parser {
         while self.eat("not") {
             is_negated = !is_negated;
         }
+
         let left = self.operand()?;
         self.predicate(Box::new(left))
             .map(|inner| if is_negated { Expr::Not(Box::new(inner)) } else { inner })
@@ -207,6 +215,7 @@ impl Parser {
         if self.terms > self.terms_max {
             return Err(FilterError::invalid(format!("query has more than {} terms", self.terms_max)));
         }
+
         for (symbol, operator) in [
             ("=", "="),
             ("!=", "!="),
@@ -224,6 +233,7 @@ impl Parser {
         if self.eat("is") {
             return self.is(left);
         }
+
         let not = self.eat("not");
         for (keyword, operator, negated) in [
             ("like", "LIKE", "NOT LIKE"),
@@ -245,6 +255,7 @@ impl Parser {
             self.keyword("and")?;
             return Ok(Expr::Between { not, left, from, to: Box::new(self.operand()?) });
         }
+
         if not { Err(self.unexpected()) } else { Ok(*left) }
     }
 
@@ -277,6 +288,7 @@ impl Parser {
         if self.peek() == &Token::Symbol("(") {
             return self.parenthesis();
         }
+
         let expr = match self.peek() {
             Token::Text(text) => Expr::Text(text.clone()),
             Token::Number(number) => Expr::Number(number.clone()),
@@ -303,6 +315,7 @@ impl Parser {
                 break;
             }
         }
+
         if self.peek() == &Token::Symbol("(") {
             self.at += 1;
             if !self.eat_symbol(")") {
@@ -355,6 +368,7 @@ impl Parser {
                 "query is nested deeper than {QUERY_DEPTH_MAX} levels"
             )));
         }
+
         let result = parse(self);
         self.depth -= 1;
         result
@@ -394,6 +408,7 @@ fn binary(left: &Expr, operator: &str, right: &Expr) -> Result<Expr, FilterError
     let (Expr::Now(shift), "+" | "-", Expr::Text(text)) = (left, operator, right) else {
         return Ok(Expr::Binary);
     };
+
     let nanos = go_duration::parse(text).or_else(|| go_duration::parse_clock(text));
     let nanos = nanos.ok_or_else(|| FilterError::invalid(format!("unable to parse duration '{text}'")))?;
     Ok(Expr::Now(if operator == "+" { shift.saturating_add(nanos) } else { shift.saturating_sub(nanos) }))

@@ -39,6 +39,7 @@ fn compare_int_double(int: i64, double: f64) -> Option<Ordering> {
     if double < -TOO_LARGE {
         return Some(Ordering::Greater);
     }
+
     let whole = double.trunc();
     Some(int.cmp(&(whole as i64)).then_with(|| whole.partial_cmp(&double).unwrap_or(Ordering::Equal)))
 }

@@ -41,7 +41,8 @@ impl<'a> Reader<'a> {
         namespace_ids: &BTreeSet<String>,
         name: &str,
     ) -> (Vec<ConcurrencyLimit>, bool) {
-        let (mut limits, mut is_truncated) = (Vec::new(), false);
+        let mut limits = Vec::new();
+        let mut is_truncated = false;
         for &block in blocks {
             for namespace_id in scan::namespaces(self.stored, block, Kind::Semaphore, namespace_ids) {
                 let key = |name: &str| SemaphoreKey::new(&namespace_id, name);
@@ -57,6 +58,7 @@ impl<'a> Reader<'a> {
                 }
             }
         }
+
         limits.retain(|limit| limit.holder_count + limit.waiter_count > 0);
         is_truncated |= keep_busiest(&mut limits);
         (limits, is_truncated)
@@ -69,12 +71,14 @@ impl<'a> Reader<'a> {
             let mut all = scan::with_prefix(self.stored, &rows::key(key, list, &[])).fuse();
             let first = all.by_ref().take(tickets_max).filter_map(|(_, row)| Slot::decode(&row).ok());
             let first: Vec<Ticket> = first.map(|slot| slot.ticket).collect();
+
             let more = all.by_ref().take(self.rows_left).count();
             self.rows_left -= more;
             counts_are_partial |= all.next().is_some();
             let count = (first.len() + more) as u64;
             (first, count)
         });
+
         ConcurrencyLimit {
             namespace: key.0.namespace_id.to_string(),
             name: key.name().to_owned(),
@@ -99,7 +103,9 @@ impl<'a> Reader<'a> {
 /// Keeps the limits with most waiters, in that order. Returns whether any was dropped.
 pub fn keep_busiest(limits: &mut Vec<ConcurrencyLimit>) -> bool {
     limits.sort_by_cached_key(|it| (Reverse((it.waiter_count, it.holder_count)), it.name.clone()));
-    limits.drain(LIMITS_MAX.min(limits.len())..).count() > 0
+    let is_truncated = limits.len() > LIMITS_MAX;
+    limits.truncate(LIMITS_MAX);
+    is_truncated
 }
 
 fn request(ticket: &Ticket) -> SlotRequest {

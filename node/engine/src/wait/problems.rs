@@ -24,6 +24,7 @@ use crate::{
     entity::{Entity, quarantine::Quarantine},
     queue::{QueueKey, QueueKind, Status},
     visibility::{QUEUED_TASK, Stored, quoted, scan},
+    workflow::read,
 };
 
 /// Maximum number of groups that are read for one cause of one namespace in a block. They are in the order of their
@@ -44,7 +45,8 @@ pub struct Found {
 impl Found {
     /// Reads the problems in the states of runs. The cost depends on the number of groups, not of runs.
     pub fn in_index(stored: &dyn Stored, blocks: &[u16], namespace_ids: &BTreeSet<String>) -> Found {
-        let (mut found, mut counts) = (Found::default(), BTreeMap::<(String, Group), u64>::new());
+        let mut found = Found::default();
+        let mut counts = BTreeMap::<(String, Group), u64>::new();
         for &block in blocks {
             for namespace_id in scan::namespaces(stored, block, Kind::ProblemCount, namespace_ids) {
                 for GroupCount { group, runs } in found.read_counts(stored, block, &namespace_id) {
@@ -52,6 +54,7 @@ impl Found {
                 }
             }
         }
+
         let mut counts: Vec<_> = counts.into_iter().collect();
         found.is_truncated |= keep_largest(&mut counts, |((id, group), runs)| (group.cause, *runs, id));
         let problem = |((namespace_id, group), runs)| with_oldest(stored, blocks, namespace_id, group, runs);
@@ -61,11 +64,13 @@ impl Found {
 
     fn read_counts(&mut self, stored: &dyn Stored, block: u16, namespace_id: &str) -> Vec<GroupCount> {
         let start = rows::namespace_start(block, Kind::ProblemCount, namespace_id);
-        let (mut counts, mut scan) = (Vec::new(), scan::with_prefix(stored, &start));
+        let mut counts = Vec::new();
+        let mut scan = scan::with_prefix(stored, &start);
         let mut per_cause = BTreeMap::new();
         while let Some((key, row)) = scan.next() {
             if increment(&mut per_cause, key[start.len()]) > BLOCK_GROUPS_MAX {
                 self.is_truncated = true;
+                // Skips to the next cause.
                 scan = stored.scan(rows::end_of(&key[..=start.len()]), rows::end_of(&start));
             } else {
                 counts.extend(GroupCount::decode(&row));
@@ -91,8 +96,10 @@ impl Found {
 
     pub fn add_queue(&mut self, key: &QueueKey, Status { cause, state, oldest }: Status) {
         let Some(task) = oldest else { return };
-        let (detail, is_stored) = (queued::name(key), key.kind != QueueKind::Nexus);
+        let detail = queued::name(key);
+        let is_stored = key.kind != QueueKind::Nexus;
         let run = (is_stored && !task.key.task.is_standalone()).then_some(&task.key.run);
+
         self.problems.push(Proto(Problem {
             namespace: key.namespace_id.to_string(),
             cause: cause.into(),
@@ -113,7 +120,8 @@ impl Found {
 
     /// Joins equal groups, and keeps the largest of each cause.
     pub fn merge(parts: impl IntoIterator<Item = Found>) -> Found {
-        let (mut groups, mut is_truncated) = (BTreeMap::new(), false);
+        let mut groups = BTreeMap::new();
+        let mut is_truncated = false;
         for part in parts {
             is_truncated |= part.is_truncated;
             for Proto(new) in part.problems {
@@ -121,10 +129,14 @@ impl Found {
                     new.cause,
                     [&new.namespace, &new.workflow_type, &new.activity, &new.detail].map(String::clone),
                 );
-                let joined = groups.remove(&key).into_iter().fold(new, join);
+                let joined = match groups.remove(&key) {
+                    Some(known) => join(new, known),
+                    None => new,
+                };
                 groups.insert(key, joined);
             }
         }
+
         let mut problems: Vec<_> = groups.into_values().map(Proto).collect();
         is_truncated |= keep_largest(&mut problems, |it| (it.cause, it.count, &it.namespace));
         Found { problems, is_truncated }
@@ -160,13 +172,17 @@ fn since(problem: &Problem) -> Time {
 /// the cause, count and namespace of a group. Returns whether any was dropped.
 fn keep_largest<T>(groups: &mut Vec<T>, describe: impl Fn(&T) -> (i32, u64, &String)) -> bool {
     let order = |group: &T| (describe(group).0, Reverse(describe(group).1));
-    let (all, mut turns, mut kept) = (groups.len(), BTreeMap::new(), BTreeMap::new());
+    let all = groups.len();
     groups.sort_by_key(order);
+
+    let mut turns = BTreeMap::new();
     let with_turn =
         |group: T| (increment(&mut turns, (describe(&group).0, describe(&group).2.clone())), group);
     let mut in_turn: Vec<_> = groups.drain(..).map(with_turn).collect();
     in_turn.sort_by_key(|(turn, _)| *turn);
     groups.extend(in_turn.into_iter().map(|(_, group)| group));
+
+    let mut kept = BTreeMap::new();
     groups.retain(|group| increment(&mut kept, describe(group).0) <= GROUPS_PER_CAUSE_MAX);
     groups.sort_by_key(order);
     groups.len() < all
@@ -192,12 +208,14 @@ fn with_oldest(
         .filter_map(first_of)
         .min()
         .and_then(|rest| rows::parse_ranked_run(&namespace_id, &rest));
+
     // The run may have gone on since its row was read.
     let wait = oldest.as_ref().and_then(|run| {
-        let run = super::execution(stored, run)?;
+        let run = read::execution(stored, run)?;
         let version = Progress::read(run.key().workflow.slot(), |key| stored.get(key)).ok()?.version;
         super::of_problem(&run, group.cause, problem::of(&run, version).get(&group)?.event_id)
     });
+
     Problem {
         namespace: namespace_id,
         filter: group.filter(),

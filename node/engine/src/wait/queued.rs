@@ -15,7 +15,7 @@ use crate::{
         rows::{BacklogId, Position, count_of, counts_start},
     },
     visibility::{Row, Rows, Stored, scan},
-    workflow::pending,
+    workflow::{pending, read},
 };
 
 /// Maximum number of a block's rows that are counted for a task's position.
@@ -41,12 +41,14 @@ pub fn name(key: &QueueKey) -> String {
 /// Counts the tasks of some blocks that have a higher priority than `offer`, or its priority and fairness key and a
 /// greater age. Also returns whether counting stopped early.
 pub fn tasks_ahead(stored: &dyn Stored, blocks: &[u16], offer: &Offer) -> (u64, bool) {
-    let (mut ahead, mut is_partial) = (0, false);
+    let mut ahead = 0;
+    let mut is_partial = false;
     for &block in blocks {
         for priority in PRIORITY_MIN..fairness::priority(offer.priority) {
             let backlog = Position::in_block(&Offer { priority, ..offer.clone() }, block).backlog;
             ahead += count_of(stored.get(&backlog.count_key()).as_deref());
         }
+
         let own = Position::in_block(offer, block);
         let older = stored.scan(Position { rank: Default::default(), ..own }.key(), own.key());
         let older = older.take(COUNTED_ROWS_MAX).count();
@@ -74,8 +76,12 @@ impl Stored for WithQueuedTasks<'_> {
     }
 
     fn queued_tasks(&self, row: &Row) -> BTreeSet<String> {
+        if row.close_time.is_some() {
+            return BTreeSet::new();
+        }
+
         let run = WorkflowKey::new(&row.namespace_id, &row.workflow_id).run(&row.run_id);
-        let run = row.close_time.is_none().then(|| super::execution(self.stored, &run)).flatten();
+        let run = read::execution(self.stored, &run);
         let tasks = run.iter().flat_map(|run| pending::stored_tasks(run));
         tasks.map(|offer| name(&(self.queue_of)(&offer))).collect()
     }
@@ -87,10 +93,12 @@ impl Stored for WithQueuedTasks<'_> {
         names: &[String],
         tasks_max: usize,
     ) -> Option<Vec<Vec<u8>>> {
-        let (mut runs, mut left) = (BTreeSet::new(), tasks_max);
+        let mut runs = BTreeSet::new();
+        let mut left = tasks_max;
         for (key, count) in scan::with_prefix(self.stored, &counts_start(block, namespace_id)) {
             let tasks = scan::with_prefix(self.stored, &BacklogId::parse(&key)?.0.start());
             let mut tasks = tasks.filter_map(|(_, row)| Offer::decode(&row).ok()).peekable();
+
             // The tasks of one backlog may be routed to different versions.
             let queue = tasks.peek().map(|first| name(&(self.queue_of)(first).of_version(None)));
             left = left.checked_sub(1)?;
@@ -99,11 +107,8 @@ impl Stored for WithQueuedTasks<'_> {
                 runs.extend(tasks.map(|offer| offer.run));
             }
         }
-        Some(
-            runs.iter()
-                .filter_map(|run| super::execution(self.stored, run))
-                .map(|it| Row::of(&it, Version::LATEST).sort_key())
-                .collect(),
-        )
+
+        let states = runs.iter().filter_map(|run| read::execution(self.stored, run));
+        Some(states.map(|state| Row::of(&state, Version::LATEST).sort_key()).collect())
     }
 }

@@ -28,7 +28,8 @@ impl Narrator<'_> {
     /// Sorts and describes the waits of a run, and takes its summary from the first. Its children must be summarized.
     pub fn summarize(&self, run: &mut Explanation) {
         run.waits.sort_by_key(super::order);
-        let (mut children, mut has_unexamined) = (0, false);
+        let mut children = 0;
+        let mut has_unexamined = false;
         run.waits.retain(|wait| {
             let is_child = wait.cause() == Cause::Child;
             children += usize::from(is_child);
@@ -36,20 +37,26 @@ impl Narrator<'_> {
             !is_child || children <= WAITS_PER_CAUSE_MAX
         });
         run.omitted_waits += children.saturating_sub(WAITS_PER_CAUSE_MAX) as u32;
-        run.waits.iter_mut().for_each(|wait| self.describe(wait));
+
+        for wait in &mut run.waits {
+            self.describe(wait);
+        }
+
         let Some(first) = run.waits.first() else {
             run.summary = format!("It waits for nothing: its status is {:?}.", run.status());
             return;
         };
-        (run.cause, run.summary, run.advice) =
-            match first.child.as_ref().filter(|child| !child.waits.is_empty()) {
-                Some(child) => {
-                    let last = last_descendant(child);
-                    let summary = format!("{} In {:?}: {}", first.summary, last.workflow_id, last.summary);
-                    (child.cause, summary, child.advice.clone())
-                }
-                None => (first.cause, first.summary.clone(), first.advice.clone()),
-            };
+        if let Some(child) = first.child.as_ref().filter(|child| !child.waits.is_empty()) {
+            let last = last_descendant(child);
+            run.cause = child.cause;
+            run.summary = format!("{} In {:?}: {}", first.summary, last.workflow_id, last.summary);
+            run.advice = child.advice.clone();
+        } else {
+            run.cause = first.cause;
+            run.summary = first.summary.clone();
+            run.advice = first.advice.clone();
+        }
+
         if has_unexamined && run.cause() > Cause::Backlog && children > 1 {
             let namespace = shell_word(self.namespace);
             run.advice = format!(
@@ -60,7 +67,8 @@ impl Narrator<'_> {
 
     /// Sets the summary and the advice of a wait.
     pub fn describe(&self, wait: &mut Wait) {
-        (wait.summary, wait.advice) = (self.summary(wait), self.advice(wait));
+        wait.summary = self.summary(wait);
+        wait.advice = self.advice(wait);
     }
 
     fn age(&self, time: Option<prost_types::Timestamp>) -> String {
@@ -74,16 +82,17 @@ impl Narrator<'_> {
             Some(until) => format!("{verb} in {}", duration(until.since(self.now))),
             None => String::new(),
         };
-        let error = |label: &str| match wait.error.is_empty() {
-            true => String::new(),
-            false => format!(" {label}: {}", wait.error),
+        let error = |label: &str| {
+            if wait.error.is_empty() { String::new() } else { format!(" {label}: {}", wait.error) }
         };
         let by = if identity.is_empty() { String::new() } else { format!(" by {identity:?}") };
-        let (last_error, timeout) = (error("Last error"), until(", and times out"));
+        let last_error = error("Last error");
+        let timeout = until(", and times out");
         let retry = format!(
             "has been failing for {age} and is in attempt {attempt}{}.{last_error}",
             until(", which starts")
         );
+
         match wait.cause() {
             Cause::Unspecified => String::new(),
             Cause::Quarantined => {
@@ -152,6 +161,7 @@ impl Narrator<'_> {
             None => "polls".to_owned(),
         };
         let place = position(wait, queue.backlog);
+
         let reason = match (wait.cause(), queue.rate_limit, queue.fairness_key_rate_limit) {
             (Cause::NoPollers, ..) if queue.other_polled_versions.is_empty() => {
                 format!(", which no worker {polls}")
@@ -176,8 +186,10 @@ impl Narrator<'_> {
     }
 
     fn advice(&self, wait: &Wait) -> String {
-        let (namespace, id) = (shell_word(self.namespace), shell_word(&wait.id));
+        let namespace = shell_word(self.namespace);
+        let id = shell_word(&wait.id);
         let workflow = format!("-n {namespace} -w {}", shell_word(self.workflow_id));
+
         match wait.cause() {
             Cause::Paused if wait.name == HISTORY_LIMIT => "Raise the limit, and the workflow continues automatically. Then make its code continue as new.".into(),
             Cause::Quarantined if wait.name == "workflow" => format!(
@@ -212,6 +224,7 @@ impl Narrator<'_> {
             queue.other_polled_versions.iter().map(|it| if it.is_empty() { "unversioned" } else { it });
         let others = others.collect::<Vec<_>>().join(", ");
         let configure = self.configure_queue(name, queue.r#type());
+
         match cause {
             Cause::NoPollers if others.is_empty() => format!(
                 "Start a worker for {} tasks of {name:?} in namespace {:?}, or check the queue's name.",
@@ -243,6 +256,7 @@ impl Narrator<'_> {
         let namespace = shell_word(self.namespace);
         let holders = format!("`everlog limits -n {namespace} {}`", shell_word(&limit.name));
         let is_ancestor = |holder: &SlotRequest| self.ancestors.contains(&holder.workflow_id);
+
         match (queue_of_limit(&limit.name), limit.holders.first()) {
             (Some(queue), _) => format!(
                 "See the holders with {holders}, or raise the limit with `{} --fairness-key-weight {QUEUE_LIMIT_KEY}=SLOTS`.",
@@ -262,7 +276,9 @@ impl Narrator<'_> {
     }
 
     fn configure_queue(&self, queue: &str, kind: TaskQueueType) -> String {
-        let (namespace, queue, kind) = (shell_word(self.namespace), shell_word(queue), type_name(kind));
+        let namespace = shell_word(self.namespace);
+        let queue = shell_word(queue);
+        let kind = type_name(kind);
         format!("temporal task-queue config set -n {namespace} -t {queue} --task-queue-type {kind}")
     }
 }
@@ -306,6 +322,7 @@ fn at_limit(wait: &Wait, limit: &ConcurrencyLimit) -> String {
             if limit.slots == 1 { "one slot is".to_owned() } else { format!("{} slots are", limit.slots) };
         text += &format!("; its {slots} held by {}", holders.join(", "));
     }
+
     match limit.holder_count.saturating_sub(holders.len() as u64) {
         0 => text,
         more => format!("{text} and {} more", count(more)),

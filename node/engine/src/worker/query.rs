@@ -24,11 +24,13 @@ impl WorkerQuery {
         if query.is_empty() {
             return Ok(WorkerQuery { condition: None });
         }
+
         let first = query.split_whitespace().next().unwrap_or_default();
         let is_statement = ["where", "select"].iter().any(|word| first.eq_ignore_ascii_case(word));
         if is_statement && query.trim().len() > first.len() {
             return Err(Reject::InvalidArgument(format!("invalid filter: {query}")));
         }
+
         let statement = syntax::parse_condition(query)
             .map_err(|error| Reject::InvalidArgument(format!("malformed query: {}", error.reason())))?;
         if statement.limit.is_some() {
@@ -60,7 +62,8 @@ fn holds(expr: &Expr, worker: &WorkerHeartbeat) -> Option<bool> {
         Expr::Between { not, left, from, to } => match Field::of(left)?.value(worker) {
             Value::Text(_) => None,
             Value::Timestamp(found) => {
-                let (from, to) = (timestamp(from)?, timestamp(to)?);
+                let from = timestamp(from)?;
+                let to = timestamp(to)?;
                 Some(found.is_some_and(|found| (from <= found && found <= to) != *not))
             }
         },
@@ -118,6 +121,7 @@ impl Field {
         let timestamp = |time: &Option<prost_types::Timestamp>| {
             Value::Timestamp(time.as_ref().map(|time| Time::from_proto(time).0))
         };
+
         Value::Text(match self {
             Field::InstanceKey => worker.worker_instance_key.clone(),
             Field::Identity => worker.worker_identity.clone(),

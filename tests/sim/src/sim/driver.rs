@@ -17,9 +17,8 @@ use everlog_engine::{
 use everlog_proto::api::history::v1::HistoryEvent;
 
 use crate::{
-    event_queue::{Answer, Caller, Event, Message, PollBy},
+    event_queue::{Answer, Caller, Event, Message, PollBy, PolledTask},
     sim::Sim,
-    worker::PolledTask,
 };
 
 /// Timeout for a shard's reply to a request that starts a matched task.
@@ -62,6 +61,8 @@ impl Sim {
             driver.shard.handle(clock, input, &driver.tables);
         }
         driver.shard.end_tick(clock, &driver.tables);
+        driver.shard.check_invariants();
+
         let mut outputs = Vec::new();
         while let Some(output) = driver.shard.poll() {
             outputs.push(output);
@@ -394,6 +395,8 @@ impl Sim {
     }
 
     fn drain_queues(&mut self, node: usize) {
+        self.nodes[node].queues.check_invariants();
+
         while let Some(output) = self.nodes[node].queues.poll_output() {
             match output {
                 queue::Output::Match(matched) => self.start_matched(node, matched),
@@ -493,6 +496,7 @@ impl Sim {
                 self.coverage.hit("a task was dispatched to a cancelled poll");
                 let clock = self.nodes[node].clock(self.now);
                 self.nodes[node].queues.match_failed(clock, &matched.queue, &matched.task);
+                self.nodes[node].queues.check_invariants();
                 let token = match &task {
                     PolledTask::Workflow(task, _) => &task.task_token,
                     PolledTask::Activity(task) => &task.task_token,

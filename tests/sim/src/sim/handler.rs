@@ -26,25 +26,9 @@ use everlog_proto::api::{
 use crate::{
     event_queue::{Answer, Caller, Event, Message},
     machine::{Input, QUEUE},
+    program::{AT_ONCE, ENDPOINT},
     sim::{NAMESPACE, Sim},
 };
-
-/// The Nexus endpoint that programs call.
-pub const ENDPOINT: &str = "handlers";
-/// The result of a synchronous operation.
-pub const AT_ONCE: &str = "now";
-
-/// Encodes an operation name: the step, the handler workflow's program (if any), and the number of calls that fail
-/// first.
-pub fn operation_name(step: usize, program: Option<usize>, failures: i32) -> String {
-    let program = program.map_or_else(|| AT_ONCE.to_owned(), |program| program.to_string());
-    format!("{step}.{program}.{failures}")
-}
-
-/// The step that an operation belongs to.
-pub fn step_of(operation: &str) -> Option<usize> {
-    operation.split('.').next()?.parse().ok()
-}
 
 /// The id of an operation's handler workflow.
 pub fn workflow_of(request_id: &str) -> String {

@@ -11,11 +11,10 @@ use everlog_engine::{
     shard::Input,
     testing::MemoryTables,
 };
-use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     event_queue::Event,
-    log::{Pending, ProposalStatus, Proposed, Proposer, Record},
+    log::{Pending, ProposalStatus, Proposed, Proposer, Record, digest},
     random::Random,
     sim::Sim,
 };
@@ -181,7 +180,7 @@ impl Sim {
             let log = &mut self.logs[shard];
             let outcome = log.reference.apply_bytes(&change.bytes, Some(&change.entry));
             match outcome {
-                Ok(changes) => crate::check::online(self, shard, &changes),
+                Ok(changes) => crate::sim::check::online(self, shard, &changes),
                 Err(why) => self.fail(
                     "every committed entry applies, and gives the state that its leader prepared",
                     None,
@@ -340,16 +339,4 @@ fn apply_prepared(tables: &mut MemoryTables, entry: &Entry) -> Result<(), String
         .iter()
         .try_for_each(|part| quarantine::apply_part(tables, part, None).map(drop))
         .map_err(|error| error.to_string())
-}
-
-/// A hash of all rows, which must be equal on all replicas.
-pub fn digest(tables: &MemoryTables) -> u64 {
-    let mut hasher = Xxh3::new();
-    for (key, value) in tables.rows() {
-        hasher.update(&(key.len() as u32).to_le_bytes());
-        hasher.update(key);
-        hasher.update(&(value.len() as u32).to_le_bytes());
-        hasher.update(value);
-    }
-    hasher.digest()
 }

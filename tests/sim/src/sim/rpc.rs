@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use everlog_engine::{
     base::{key::WorkflowKey, reject::Reject},
-    workflow::{reply::Reply, request::Request},
+    workflow::request::Request,
 };
-use everlog_proto::api::history::v1::HistoryEvent;
 
 use crate::{
     event_queue::{Answer, Caller, Event, Message},
+    record::Outcome,
     sim::Sim,
 };
 
@@ -31,20 +31,6 @@ pub struct Rpc {
 pub enum Owner {
     Session { session: usize, op: usize },
     Worker { worker: usize, incarnation: u64, job: u64 },
-}
-
-#[derive(Clone, Debug)]
-pub enum Outcome {
-    Done {
-        reply: Reply,
-        events: Vec<HistoryEvent>,
-    },
-    /// `certain` means that no attempt can have taken effect.
-    Rejected {
-        reject: Reject,
-        certain: bool,
-    },
-    Unknown,
 }
 
 impl Sim {

@@ -33,10 +33,9 @@ use crate::{
     machine::{Input, QUEUE, payloads},
     program::Program,
     random::Random,
-    record::{Op, OpKind},
-    rpc::{Outcome, Owner},
+    record::{Op, OpKind, Outcome},
     settings::Settings,
-    sim::{NAMESPACE, Sim},
+    sim::{NAMESPACE, Sim, rpc::Owner},
     updates::update_body,
 };
 
@@ -415,7 +414,7 @@ impl Sim {
                 ended.ended.map(|(_, how)| how)
             )
         });
-        crate::check::op_ended(self, op);
+        crate::sim::check::op_ended(self, op);
         let planned = self.sessions[session].current.take();
         let asked = planned.clone();
         if let Outcome::Done { reply: Reply::QueryRejected(_), .. } = &outcome {

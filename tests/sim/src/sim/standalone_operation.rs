@@ -26,7 +26,7 @@ use everlog_proto::api::{
 
 use crate::{
     event_queue::{CallKind, Caller, Event, Message},
-    handler::ENDPOINT,
+    program::ENDPOINT,
     random::Random,
     sim::{NAMESPACE, Sim},
 };

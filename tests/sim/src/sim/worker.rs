@@ -30,12 +30,11 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    event_queue::{Event, Message, PollBy},
+    event_queue::{Event, Message, PollBy, PolledTask},
     machine::{self, Advance, QUEUE, failure, payloads, text_of},
     program::{ActivitySpec, Step},
-    record::{ActivityResult, CallStatus, Completion, Execution, ObservedHistory},
-    rpc::{Outcome, Owner},
-    sim::{NAMESPACE, Sim},
+    record::{ActivityResult, CallStatus, Completion, Execution, ObservedHistory, Outcome},
+    sim::{NAMESPACE, Sim, rpc::Owner},
     updates::{self, UpdateMessages},
 };
 
@@ -47,13 +46,6 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(4);
 const HEARTBEATS_MAX: u32 = 60;
 /// Number of used task tokens that a worker keeps in order to reuse them.
 const SPENT_TOKENS_MAX: usize = 8;
-
-/// The task that a poll returns.
-#[derive(Clone, Debug)]
-pub enum PolledTask {
-    Workflow(PollWorkflowTaskQueueResponse, Vec<HistoryEvent>),
-    Activity(PollActivityTaskQueueResponse),
-}
 
 #[derive(Debug)]
 pub struct Worker {
@@ -482,7 +474,7 @@ impl Sim {
             ended: None,
         });
         let observed = ObservedHistory::new(token.run.clone(), events);
-        let endpoints = crate::handler::endpoints();
+        let endpoints = crate::sim::handler::endpoints();
         let namespaces = Namespaces { own: NAMESPACE.into(), endpoints, ..Namespaces::default() };
         let request =
             Request::CompleteWorkflowTask { token: token.clone(), request: Box::new(request), namespaces };

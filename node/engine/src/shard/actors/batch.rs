@@ -35,19 +35,25 @@ impl<C> Batch<C> {
         had: usize,
     ) -> Option<AuditEvent> {
         let has_changed = self.weight.records() > had;
+        if !has_changed && audited.is_routine {
+            return None;
+        }
+
         let answer = self.replies.iter().chain(&self.immediate).rfind(|(caller, _)| Some(*caller) == call);
         let reject = match answer {
             Some((_, Err(reject) | Ok(Reply::Rejected(reject)))) => Some(reject),
             _ => None,
         };
-        let event = (has_changed || !audited.is_routine).then(|| audited.event.decided(has_changed, reject));
-        self.weight.add(event.as_slice());
-        event
+
+        let event = audited.event.decided(has_changed, reject);
+        self.weight.add(std::slice::from_ref(&event));
+        Some(event)
     }
 
     /// Counts the rows of a run. They are written once, however many requests in the batch change it.
     pub(in super::super) fn weigh_run(&mut self, run_id: &Arc<str>, output_bytes: usize) {
         let weighed = self.outputs.entry(run_id.clone()).or_default();
+        // A run can shrink within a batch. Its largest size counts.
         self.weight.add_output(output_bytes.saturating_sub(*weighed));
         *weighed = output_bytes.max(*weighed);
     }

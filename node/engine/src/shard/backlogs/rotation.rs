@@ -21,7 +21,10 @@ impl<K: Copy + Default + Ord> Rotation<K> {
 
     /// Moves to a key, or with `None` past the last one.
     pub(super) fn advance(&mut self, to: Option<K>) {
-        self.laps -= u8::from(to.is_none());
+        debug_assert!(self.laps > 0, "a finished scan does not advance");
+        if to.is_none() {
+            self.laps -= 1;
+        }
         self.next = to.unwrap_or_default();
     }
 

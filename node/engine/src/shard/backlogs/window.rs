@@ -70,6 +70,7 @@ impl Flow {
     fn insert(&mut self, index: usize, rank: Rank, offer: Offer, cx: &mut Context<'_>) {
         *cx.bytes += bytes_of(&offer);
         cx.proposer.emit(Output::Offer(offer.clone()));
+
         let offered = Offered::new(offer, cx.now);
         *cx.repeat_at = offered.again_at().min(*cx.repeat_at);
         self.offered.insert(index, (rank, offered));
@@ -79,6 +80,7 @@ impl Flow {
     fn truncate(&mut self, limit: usize, cx: &mut Context<'_>) -> usize {
         let Some((first, _)) = self.offered.get(limit) else { return 0 };
         self.unread = Some(*first);
+
         let withdrawn = self.offered.len() - limit;
         for (_, offered) in self.offered.drain(limit..) {
             *cx.bytes -= bytes_of(&offered.offer);
@@ -136,6 +138,7 @@ impl Window {
                 }
             }
         }
+
         let limit = self.flow_limit(cx.capacity);
         let flow =
             self.flows.entry(id).or_insert_with(|| Flow { loaded_at: self.dispatched, ..Flow::default() });
@@ -153,12 +156,16 @@ impl Window {
 
     /// Removes a task. Returns whether it was offered.
     pub(super) fn remove(&mut self, Position { flow: id, rank, .. }: Position, cx: &mut Context<'_>) -> bool {
-        let (limit, is_full) = (self.flow_limit(cx.capacity), self.flows.len() >= cx.capacity);
+        let limit = self.flow_limit(cx.capacity);
+        let is_full = self.flows.len() >= cx.capacity;
         let Some(flow) = self.flows.get_mut(&id) else { return false };
         let Ok(index) = flow.search(rank) else { return false };
+
         *cx.bytes -= bytes_of(&flow.offered.remove(index).1.offer);
-        (self.len, self.dispatched) = (self.len - 1, self.dispatched + 1);
+        self.len -= 1;
+        self.dispatched += 1;
         self.credit = (self.credit + 1).min(cx.capacity * TASKS_PER_SEEK);
+
         let is_turn_over = self.dispatched - flow.loaded_at >= TURN_TASKS * cx.capacity;
         if flow.offered.is_empty() && flow.unread.is_none() {
             self.flows.remove(&id);
@@ -171,12 +178,14 @@ impl Window {
     }
 
     fn load(&mut self, id: u64, from: Rank) {
+        debug_assert!(!self.flows.contains_key(&id), "loading a flow replaces no offered tasks");
         self.flows.insert(id, Flow { offered: Vec::new(), unread: Some(from), loaded_at: self.dispatched });
         self.low.insert(id);
     }
 
     fn unload(&mut self, id: u64, cx: &mut Context<'_>) {
-        self.len -= self.flows.remove(&id).map_or(0, |mut flow| flow.truncate(0, cx));
+        let mut flow = self.flows.remove(&id).expect("only a loaded flow is unloaded");
+        self.len -= flow.truncate(0, cx);
         self.low.remove(&id);
         self.rotation.include(id);
     }
@@ -195,16 +204,19 @@ impl Window {
         {
             self.unload(last, cx);
         }
+
         if self.len > capacity {
             let limit = self.flow_limit(capacity);
-            self.len -= self.flows.values_mut().map(|flow| flow.truncate(limit, cx)).sum::<usize>();
+            for flow in self.flows.values_mut() {
+                self.len -= flow.truncate(limit, cx);
+            }
         }
     }
 
     /// The flow from which to look for another one, if the window needs it or dispatches have paid for the seek.
     fn next_seek(&self, capacity: usize) -> Option<u64> {
         let flows_max = if self.credit >= TASKS_PER_SEEK { capacity } else { capacity.div_ceil(2) };
-        self.rotation.next().filter(|_| self.flows.len() < flows_max)
+        if self.flows.len() < flows_max { self.rotation.next() } else { None }
     }
 
     pub(super) fn needs_rows(&self, capacity: usize) -> bool {
@@ -220,9 +232,12 @@ impl Window {
         if self.flows.contains_key(&flow) || is_full && long.is_none() {
             return 0;
         }
+
         let [first, arrival] = [Rank::default(), rank].map(|rank| Position { backlog, flow, rank }.key());
         if source.reader.first_rows(first, arrival, 1).is_empty() {
-            long.filter(|_| is_full).into_iter().for_each(|long| self.unload(long, cx));
+            if is_full && let Some(long) = long {
+                self.unload(long, cx);
+            }
             self.load(flow, rank);
         }
         SEEK_ROWS
@@ -244,36 +259,43 @@ impl Window {
     ) -> usize {
         // Flows are found before they are filled, because their number decides how many tasks each gets.
         if let Some(flow) = self.next_seek(cx.capacity) {
+            // A window with few flows seeks without credit.
             self.credit = self.credit.saturating_sub(TASKS_PER_SEEK);
             let from = Position { backlog, flow, rank: Rank::default() };
             let found = source.reader.first_rows(from.key(), backlog.end(), 1);
             let found = found.first().and_then(|(key, _)| Position::parse(key));
+
             self.rotation.advance(found.and_then(|found| found.flow.checked_add(1)));
             if let Some(found) = found.filter(|found| !self.flows.contains_key(&found.flow)) {
                 self.load(found.flow, found.rank);
             }
             return SEEK_ROWS;
         }
+
         let limit = self.flow_limit(cx.capacity);
         let Some(id) = self.low.pop_first() else { return self.admit(backlog, source, cx) };
         let Some(flow) = self.flows.get_mut(&id) else { return 0 };
         let Some(rank) = flow.unread.take() else { return 0 };
+
         // One more row shows where to resume.
         let wanted = limit.saturating_sub(flow.offered.len()).max(SEEK_ROWS - 1);
         let from = Position { backlog, flow: id, rank };
         let rows = source.reader.first_rows(from.key(), backlog.end_of_flow(id), wanted + 1);
+
         for (index, (key, row)) in rows.iter().enumerate() {
             let Some(position) = Position::parse(key) else { continue };
             if index == wanted || flow.offered.len() >= limit {
                 flow.unread = Some(position.rank);
                 break;
             }
+
             let offer = Offer::decode(row).inspect_err(|error| source.reader.unreadable(&position, error));
             if let Some(offer) = offer.ok().filter(|offer| is_own(offer) && (source.is_waiting)(offer)) {
                 flow.insert(flow.offered.len(), position.rank, offer, cx);
                 self.len += 1;
             }
         }
+
         match flow.unread {
             None if flow.offered.is_empty() => drop(self.flows.remove(&id)),
             Some(_) if flow.offered.len() <= limit / 2 => drop(self.low.insert(id)),
@@ -281,5 +303,23 @@ impl Window {
         }
         self.rebalance(cx);
         SEEK_ROWS + rows.len()
+    }
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl Window {
+    pub(super) fn check_invariants(&self) {
+        let len: usize = self.flows.values().map(|flow| flow.offered.len()).sum();
+        assert_eq!(self.len, len, "a window counts its offered tasks");
+
+        for flow in self.flows.values() {
+            let ranks = flow.offered.iter().map(|(rank, _)| *rank).chain(flow.unread);
+            assert!(ranks.is_sorted_by(|a, b| a < b), "offered tasks are in order, before the unread ones");
+        }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        let offered = self.flows.values().flat_map(|flow| &flow.offered);
+        offered.map(|(_, offered)| bytes_of(&offered.offer)).sum()
     }
 }

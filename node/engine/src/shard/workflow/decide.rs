@@ -1,5 +1,8 @@
 //! Routes each request to a run of the workflow, and collects the decisions of one tick into a batch.
 
+mod import;
+mod reset;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, LazyLock},
@@ -9,7 +12,7 @@ use everlog_proto::api::{taskqueue::v1::TaskQueue, workflow::v1::VersioningOverr
 
 use super::{
     super::{Call, CallReply, StateReader, actors::Batch, proposer::validate},
-    Run, Watcher, Workflow, dedup, reset,
+    Run, Watcher, Workflow, dedup,
 };
 use crate::derived::size;
 use crate::{
@@ -54,7 +57,7 @@ pub(in super::super) struct RunChanges {
 }
 
 impl RunChanges {
-    pub(super) fn get(&self, run_id: &str) -> Option<&Change> {
+    fn get(&self, run_id: &str) -> Option<&Change> {
         self.list.iter().find(|change| *change.run.run_id == *run_id)
     }
 
@@ -108,6 +111,7 @@ impl Batch<RunChanges> {
         if request.is_waited_for() && self.weight.records() > had {
             self.kinds.push(request.kind());
         }
+
         let (Some(call), Some(outcome)) = (call, outcome) else { return };
         let answer: CallReply = (call, for_caller(outcome));
         let is_immediate = self.changes.list.is_empty() && answer.1.as_ref().is_ok_and(needs_no_read_index);
@@ -123,6 +127,7 @@ impl Batch<RunChanges> {
         reader: &dyn StateReader,
     ) -> Result<Option<Reply>, Reject> {
         self.recover(workflow, ctx);
+
         if let Request::Batched { request, since, since_run_id } = request {
             let run_id = find_run(workflow, named_run(request), reader)?;
             if dedup::is_done_by_batch(workflow, &run_id, request, (*since, since_run_id), reader)? {
@@ -133,6 +138,7 @@ impl Batch<RunChanges> {
         if let Some(reply) = dedup::answer(workflow, request, named_run(request), ctx.now, reader) {
             return Ok(Some(reply));
         }
+
         check_overrides(workflow, request, reader)?;
         match request {
             Request::Start(start) => {
@@ -146,7 +152,8 @@ impl Batch<RunChanges> {
                 self.take_start(workflow, decided).map(Some)
             }
             Request::UpdateWithStart { start, update, timeout_ms } => {
-                let (current, call) = (current_transaction(workflow, ctx), call.unwrap_or_default());
+                let current = current_transaction(workflow, ctx);
+                let call = call.unwrap_or_default();
                 let key = &workflow.key;
                 match update::with_start(ctx, key, current, call, start, update, *timeout_ms)? {
                     WithStart::Done(reply) => return Ok(Some(Reply::Update(Box::new(reply)))),
@@ -205,10 +212,12 @@ impl Batch<RunChanges> {
         let Some(run) = workflow.runs.get_mut(run_id) else { return Err(Reject::execution_not_found()) };
         let may_be_soft = is_soft(request, &run.execution);
         let before = Before::capture(&run.execution, &run.leader_state);
+
         let mut tx = self.transaction(run_id, run, ctx);
         tx.is_watched = tx.execution.is_running() && !workflow.watchers.is_empty();
         match decide::decide(&mut tx, call, request) {
             Ok(_) if let Some(reason) = decide::exceeded_limit(&tx, &before) => {
+                // The decision is discarded, and the run is terminated instead.
                 run.execution = if tx.records.is_empty() { tx.execution } else { self.replay(run_id, run) };
                 let mut tx = self.transaction(run_id, run, ctx);
                 let reply = decide::terminate_over_limit(&mut tx, reason);
@@ -221,6 +230,7 @@ impl Batch<RunChanges> {
                     run.execution = self.replay(run_id, run);
                     return Err(reject);
                 }
+
                 let soft = tx.best_effort
                     || (may_be_soft
                         && matches!(reply, Some(Reply::ActivityTask(..) | Reply::OutcomeRecorded(_))));
@@ -253,6 +263,7 @@ impl Batch<RunChanges> {
             let applied = self.changes.get(run_id).map_or(0, |change| change.records.len()) + run.soft.len();
             self.changes.bases.insert(run_id.clone(), Base { execution: run.execution.clone(), applied });
         }
+
         let scratch = std::mem::replace(&mut run.execution, PLACEHOLDER.clone());
         Transaction::new(ctx, scratch, run.leader_state.clone())
     }
@@ -263,7 +274,10 @@ impl Batch<RunChanges> {
         let mut execution = base.execution.clone();
         let change = self.changes.get(run_id);
         let kept = change.map_or(&[][..], |change| &change.records);
-        kept.iter().chain(&run.soft).skip(base.applied).for_each(|record| apply(&mut execution, record));
+        for record in kept.iter().chain(&run.soft).skip(base.applied) {
+            apply(&mut execution, record);
+        }
+
         if change.is_some_and(|change| change.version == execution.version) {
             execution.version += 1;
             execution.state_transitions += 1;
@@ -278,17 +292,19 @@ impl Batch<RunChanges> {
     /// Finishes the batch: appends the soft records to each change and attaches the resulting state.
     pub(super) fn seal(&mut self, workflow: &mut Workflow) -> Option<Part> {
         for change in &mut self.changes.list {
-            let Some(run) = workflow.runs.get_mut(&change.run.run_id) else { continue };
+            let run = workflow.runs.get_mut(&change.run.run_id).expect("a changed run stays in memory");
             self.weight.add(&run.soft);
             change.records.append(&mut run.soft);
             run.soft_since = None;
             change.prepared = Some(run.execution.arc());
         }
+
         if mutant::is(Mutant::ReplyBeforeCommit)
             || (mutant::is(Mutant::ReadWithoutBarrier) && self.changes.list.is_empty())
         {
             self.immediate.append(&mut self.replies);
         }
+
         let changes = std::mem::take(&mut self.changes.list);
         (!changes.is_empty()).then_some(Part::Workflow(changes))
     }
@@ -313,19 +329,23 @@ impl Batch<RunChanges> {
             {
                 return outcome(Outcome::Failed { cause: child::INVALID_OVERRIDE });
             }
+
             let current = current_transaction(workflow, ctx);
             return match start::start_child(ctx, &workflow.key, current, message, start) {
                 Ok(decided) => self.take_start(workflow, decided).map(Some),
                 Err(reject) => deliver::permanent_outcome(message, &reject).map_or(Err(reject), outcome),
             };
         }
+
         if let Body::HasChildClosed { first_run_id } = &message.body {
             return outcome(reset::end_of_chain(workflow, first_run_id, &self.changes.prefetched, reader));
         }
+
         let is_external = matches!(message.body, Body::Signal { .. } | Body::Cancel { .. });
         if is_external && message.from.workflow == workflow.key {
             return outcome(deliver::unreachable(message));
         }
+
         let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
         let is_for_current = current.is_some_and(|run| has_taken_over(&run.execution, message));
         let run_id = match find_run(workflow, if is_for_current { "" } else { &message.to_run }, reader) {
@@ -338,6 +358,7 @@ impl Batch<RunChanges> {
             Err(Reject::NotFound(_)) => return outcome(deliver::unreachable(message)),
             Err(reject) => return Err(reject),
         };
+
         if dedup::is_duplicate(workflow, &run_id, message, reader) {
             return outcome(Outcome::Done);
         }
@@ -350,7 +371,8 @@ impl Batch<RunChanges> {
         let Some(run) = workflow.runs.get_mut(run_id) else { return };
         let late = run.soft_until().is_some_and(|until| until <= now);
         if late {
-            let (execution, leader_state) = (run.execution.clone(), run.leader_state.clone());
+            let execution = run.execution.clone();
+            let leader_state = run.leader_state.clone();
             self.keep(workflow, execution, leader_state, Vec::new());
         }
     }
@@ -359,13 +381,14 @@ impl Batch<RunChanges> {
     /// that is no longer running, which are flushed.
     fn recover(&mut self, workflow: &mut Workflow, ctx: &DecisionContext<'_>) {
         let current = workflow.current.as_ref().and_then(|current| workflow.runs.get(current));
-        if current.is_some_and(|run| {
+        let is_ahead = current.is_some_and(|run| {
             clock_rollback::is_ahead(run.execution.wall_time(run.execution.latest), ctx.now)
-        }) && let Some(mut tx) = current_transaction(workflow, ctx)
-        {
+        });
+        if is_ahead && let Some(mut tx) = current_transaction(workflow, ctx) {
             tx.record(InternalRecord::ClockRolledBack(tx.now()));
             self.accept(workflow, tx, false);
         }
+
         let Some(run) = workflow.current.as_ref().and_then(|current| workflow.runs.get(current)) else {
             return;
         };
@@ -379,11 +402,14 @@ impl Batch<RunChanges> {
 
     fn take_start(&mut self, workflow: &mut Workflow, decided: StartDecided<'_>) -> Result<Reply, Reject> {
         let StartDecided { mut current, new, reply } = decided;
+
+        // Both runs are validated before either is accepted, so that a rejection changes nothing.
         if let Some(tx) = &mut current {
             decide::finish_transaction(tx);
             validate_decision(tx)?;
         }
         validate(new.as_ref().map_or(&[][..], |new| &new.records[..]))?;
+
         if let Some(tx) = current {
             self.accept(workflow, tx, false);
         }
@@ -394,11 +420,13 @@ impl Batch<RunChanges> {
     }
 
     /// Accepts a decision: keeps its state, records and replies.
-    pub(super) fn accept(&mut self, workflow: &mut Workflow, tx: Transaction<'_>, soft: bool) {
+    fn accept(&mut self, workflow: &mut Workflow, tx: Transaction<'_>, soft: bool) {
         let Transaction { execution, leader_state, records, answers, successor, ctx, .. } = tx;
         self.replies.extend(answers);
+
         if records.is_empty() || soft {
             let run_id = execution.key().run_id.clone();
+            debug_assert!(workflow.runs.contains_key(&run_id), "a deciding run is in memory");
             if let Some(run) = workflow.runs.get_mut(&run_id) {
                 run.leader_state = leader_state;
                 run.execution = execution;
@@ -410,12 +438,13 @@ impl Batch<RunChanges> {
         } else {
             self.keep(workflow, execution, leader_state, records);
         }
+
         if let Some(new) = successor {
             self.begin(workflow, *new);
         }
     }
 
-    pub(super) fn begin(&mut self, workflow: &mut Workflow, mut new: NewRun) {
+    fn begin(&mut self, workflow: &mut Workflow, mut new: NewRun) {
         let run_id = new.execution.key().run_id.clone();
         // The old run closes in this entry, and then need not stay in memory.
         if let Some(previous) = workflow.current.replace(run_id.clone()) {
@@ -423,12 +452,13 @@ impl Batch<RunChanges> {
             apply(&mut new.execution, &follows);
             new.records.push(follows);
         }
+
         workflow.runs.insert(run_id, Run::new(PLACEHOLDER.clone(), LeaderState::default()));
         self.keep(workflow, new.execution, new.leader_state, new.records);
     }
 
     /// Adds records to the run's change in this batch, and makes `execution` the state for the next decision.
-    pub(super) fn keep(
+    fn keep(
         &mut self,
         workflow: &mut Workflow,
         mut execution: Shared<Execution>,
@@ -436,15 +466,19 @@ impl Batch<RunChanges> {
         records: Vec<Record>,
     ) {
         let key = execution.key().clone();
+        debug_assert!(workflow.runs.contains_key(&key.run_id), "a deciding run is in memory");
         let Some(run) = workflow.runs.get_mut(&key.run_id) else { return };
         let before = self.changes.bases.get(&key.run_id).map_or(&run.execution, |base| &base.execution);
         self.weigh_run(&key.run_id, size::output_bytes(before, &execution));
+
         let change = self.changes.entry(&key, execution.version);
         let added = change.records.len();
         change.records.append(&mut run.soft);
         run.soft_since = None;
         change.records.extend(records);
         self.weight.add(&change.records[added..]);
+
+        // The version advances once for each batch.
         if execution.version == change.version {
             execution.version += 1;
             execution.state_transitions += 1;
@@ -464,9 +498,11 @@ fn has_taken_over(execution: &Execution, message: &Message) -> bool {
             .as_ref()
             .is_some_and(|of| has(of.scheduled_event_id, of.request_id.as_str()));
     }
+
     let is_parent = |(id, first_run_id): (i64, &str)| {
-        let child = execution.children.get(&id).filter(|_| execution.is_running());
-        child.is_some_and(|child| message::first_run_id(execution, id, child) == first_run_id)
+        let child = execution.children.get(&id);
+        execution.is_running()
+            && child.is_some_and(|child| message::first_run_id(execution, id, child) == first_run_id)
     };
     message.is_for_chain_of(execution) || message.sending_child().is_some_and(is_parent)
 }
@@ -493,6 +529,7 @@ fn check_overrides(
             // A child's override is checked once its start is known not to be a duplicate.
             _ => return Ok(()),
         };
+
         check_fields(given).map_err(Reject::InvalidArgument)?;
         let run_id = find_run(workflow, execution.as_ref().map_or("", |it| &it.run_id), reader)?;
         if let Some(run) = workflow.runs.get(&run_id).filter(|run| is_reset || run.execution.is_running()) {
@@ -522,10 +559,7 @@ fn validate_decision(tx: &Transaction<'_>) -> Result<(), Reject> {
     validate(tx.successor.as_ref().map_or(&[][..], |new| &new.records[..]))
 }
 
-pub(super) fn current_transaction<'a>(
-    workflow: &Workflow,
-    ctx: &'a DecisionContext<'a>,
-) -> Option<Transaction<'a>> {
+fn current_transaction<'a>(workflow: &Workflow, ctx: &'a DecisionContext<'a>) -> Option<Transaction<'a>> {
     let run = workflow.runs.get(workflow.current.as_ref()?)?;
     if run.execution.deleted {
         return None;
@@ -549,17 +583,14 @@ fn is_soft(request: &Request, execution: &Execution) -> bool {
 }
 
 /// Loads the run that a request names. An empty id means the current run.
-pub(super) fn find_run(
-    workflow: &mut Workflow,
-    run_id: &str,
-    reader: &dyn StateReader,
-) -> Result<Arc<str>, Reject> {
+fn find_run(workflow: &mut Workflow, run_id: &str, reader: &dyn StateReader) -> Result<Arc<str>, Reject> {
     let workflow_id = workflow.key.workflow_id.clone();
     let wanted: Arc<str> = match &workflow.current {
         Some(current) if run_id.is_empty() || **current == *run_id => current.clone(),
         None if run_id.is_empty() => return Err(Reject::workflow_not_found(&workflow_id)),
         _ => run_id.into(),
     };
+
     match workflow.load(&wanted, reader) {
         Some(run) if !run.execution.deleted => Ok(wanted),
         _ if run_id.is_empty() => Err(Reject::workflow_not_found(&workflow_id)),
@@ -571,12 +602,14 @@ fn named_run(request: &Request) -> &str {
     fn run_of(execution: &Option<everlog_proto::api::common::v1::WorkflowExecution>) -> &str {
         execution.as_ref().map_or("", |execution| &execution.run_id)
     }
+
     fn activity(reference: &ActivityRef) -> &str {
         match reference {
             ActivityRef::Token(token) => &token.run.run_id,
             ActivityRef::Id { run_id, .. } => run_id,
         }
     }
+
     match request {
         Request::Signal(request) => run_of(&request.workflow_execution),
         Request::Update { request, .. } => run_of(&request.workflow_execution),

@@ -43,6 +43,7 @@ pub(super) fn is_duplicate(
     if message.to_run == run_id || mutant::is(Mutant::MessageDedupeLost) {
         return false;
     }
+
     earlier_runs(workflow, run_id, since, request_id, reader)
         .any(|run| run.requests.signal_ids.contains_key(request_id) || run.requests.cancel_id == *request_id)
 }
@@ -59,6 +60,7 @@ pub(super) fn answer(
     if mutant::is(Mutant::RequestDedupeLost) {
         return None;
     }
+
     let means_current = |execution: &Option<everlog_proto::api::common::v1::WorkflowExecution>| {
         execution.as_ref().is_none_or(|execution| execution.run_id.is_empty())
     };
@@ -74,6 +76,7 @@ pub(super) fn answer(
         }
         _ => {}
     }
+
     if workflow.runs.get(current).is_some_and(|run| knows(&run.execution, request)) {
         return None;
     }
@@ -260,6 +263,7 @@ fn earlier_runs<'a>(
         if run.start_time + CLOCK_SKEW_MAX < since || run.origin.previous_run_id.is_empty() {
             return None;
         }
+
         let previous = &run.origin.previous_run_id;
         next = loaded(workflow, previous)
             .or_else(|| reader.execution_for_request(&workflow.key.run(previous), request_id));

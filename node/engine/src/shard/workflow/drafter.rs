@@ -40,12 +40,14 @@ pub fn draft_step(
         if bytes <= step_bytes {
             return Ok(None);
         }
+
         let Some((base, point)) = base_of_reset(key, request, to.as_ref(), reader) else { return Ok(None) };
         let point = match to {
             Some(ResetTo::FirstTask) => reset::point_of_task(&history.events, false).ok(),
             Some(ResetTo::LastTask) => reset::point_of_task(&history.events, true).ok(),
             Some(ResetTo::Build { .. }) | None => Some(point),
         };
+
         // The shard reports what is wrong with the request.
         let point =
             point.filter(|point| *base.key() == history.run && reset::may_be_point(&history.events, *point));

@@ -101,6 +101,7 @@ pub fn prefetch(request: EntityRequest, reader: &dyn StateReader) -> EntityReque
         },
         _ => Vec::new(),
     };
+
     if histories.is_empty() {
         return (key, request).into();
     }
@@ -129,6 +130,7 @@ fn read(
             events.push(event.encoded().into_owned());
         }
     }
+
     let is_whole = events.len() == found;
     let prefix = HistoryPrefix { run: run.key().clone(), from, to, hash: run.history_hash, events, is_whole };
     (found as i64 == to - from + 1).then_some(prefix)
@@ -149,6 +151,7 @@ pub(super) fn base_of_reset(
         "" => run(&reader.current(key)?)?,
         named => run(named)?,
     };
+
     let Some(ResetTo::Build { id, current_run_only }) = to else {
         return Some((named, request.workflow_task_finish_event_id));
     };
@@ -178,6 +181,7 @@ fn histories_of_reset(
     let (base, _) = base_of_reset(key, request, to, reader)?;
     let excluded = reset::exclusions(request);
     let mut histories = vec![read(&base, 1, |_| true, buffer, reader)?];
+
     let mut events = 0;
     let mut bytes = 0;
     for later in later_runs(&base, request, reader) {
@@ -247,6 +251,7 @@ pub(super) fn last_of_chain(
         "" => read(&run.new_run_id),
         made => read(made),
     };
+
     let back =
         successors(workflow.current.as_deref().and_then(read), |run| read(&run.origin.previous_run_id));
     let last = back.take(HOPS_MAX).find(|run| run.start.first_execution_run_id == first_run_id);

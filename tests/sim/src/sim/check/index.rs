@@ -1,11 +1,22 @@
 //! Invariant (I8, I17): the index rows are exactly those derived from the state. A pending timer has a wake-up row, a
 //! waiting task has its row, visibility rows are current, and no other row exists.
 
-use everlog_engine::{base::{overflow, rows::{self, Kind, StoredState}}, deployment, schedule, shard::StateReader, standalone, task::rows::Position, testing::MemoryTables, workflow::{execution::Execution, pending}};
+use everlog_engine::{
+    base::{
+        overflow,
+        rows::{self, Kind, StoredState},
+    },
+    deployment, schedule,
+    shard::StateReader,
+    standalone,
+    task::rows::Position,
+    testing::MemoryTables,
+    workflow::{execution::Execution, pending},
+};
 use std::collections::BTreeMap;
 
 use super::{Checked, Evidence};
-use crate::{sim::Violation, standalone::SimActivity};
+use crate::sim::{Violation, standalone::SimActivity};
 use everlog_engine::derived::{self, Source};
 
 const INVARIANT: &str = "the index rows are exactly those derived from the state (I8, I17)";
@@ -14,8 +25,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for (shard, log) in evidence.sim.logs.iter().enumerate() {
         let mut expected: BTreeMap<Vec<u8>, Option<Vec<u8>>> = BTreeMap::new();
         let mut tasks = Vec::new();
-// Derives each row from the final state alone, while the shard has updated it with every change.
-let mut fresh = MemoryTables::default();
+        // Derives each row from the final state alone, while the shard has updated it with every change.
+        let mut fresh = MemoryTables::default();
         for run in evidence.runs.iter().filter(|run| run.shard == shard) {
             let (key, execution) = (run.execution.key(), &run.execution);
             expected.extend(state_rows::<Execution>(rows::execution_key(key), execution));
@@ -27,8 +38,8 @@ let mut fresh = MemoryTables::default();
                 expected.insert(pending_key(key), Some(Vec::new()));
             }
             tasks.extend(pending::stored_tasks(execution));
-derive::<Execution>(&mut fresh, execution);
-}
+            derive::<Execution>(&mut fresh, execution);
+        }
         for wanted in &evidence.sim.schedules {
             if let Some(state) = StateReader::schedule(&log.reference, &wanted.key) {
                 derive(&mut fresh, &*state);
@@ -90,7 +101,7 @@ derive::<Execution>(&mut fresh, execution);
 }
 
 fn derive<S: Source>(tables: &mut MemoryTables, state: &S) {
-derived::update(tables, None, state).expect("its own rows decode");
+    derived::update(tables, None, state).expect("its own rows decode");
 }
 
 /// The rows of a state that is written for the first time.

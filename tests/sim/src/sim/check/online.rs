@@ -3,7 +3,10 @@
 
 use everlog_engine::base::event::event_type;
 use everlog_engine::workflow::record::{Change, InternalRecord, Record};
-use everlog_proto::api::{enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause}, history::v1::{HistoryEvent, history_event::Attributes}};
+use everlog_proto::api::{
+    enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause},
+    history::v1::{HistoryEvent, history_event::Attributes},
+};
 
 use crate::{record::CallStatus, sim::Sim};
 use everlog_state::activity::ActivityRecord;

@@ -8,7 +8,7 @@ use everlog_proto::api::{
 };
 
 use super::{Checked, Evidence, Run, violated};
-use crate::{handler::workflow_of, machine::text_of};
+use crate::{machine::text_of, sim::handler::workflow_of};
 
 const ONCE: &str = "an operation starts and closes once, with its handler's outcome (I1, I12)";
 

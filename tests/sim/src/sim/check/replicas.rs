@@ -2,7 +2,7 @@
 //! the same bytes as every member's tables, after any crashes and replays.
 
 use super::{Checked, Evidence};
-use crate::{raft, sim::Violation};
+use crate::{log::digest, sim::Violation};
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for (shard, log) in evidence.sim.logs.iter().enumerate() {
@@ -10,8 +10,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         for change in log.committed.iter().filter_map(|record| record.change.as_ref()) {
             scratch.apply_bytes(&change.bytes, Some(&change.entry)).map_err(|why| wrong(shard, why))?;
         }
-        let reference = raft::digest(&log.reference);
-        if raft::digest(&scratch) != reference {
+        let reference = digest(&log.reference);
+        if digest(&scratch) != reference {
             return Err(wrong(shard, "a replay from scratch differs".into()));
         }
         for node in &evidence.sim.nodes {
@@ -21,7 +21,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                     format!("node {} has applied {} of {}", node.id, driver.applied, log.committed.len());
                 return Err(wrong(shard, text));
             }
-            if raft::digest(&driver.tables) != reference {
+            if digest(&driver.tables) != reference {
                 return Err(wrong(shard, format!("the rows of node {} differ", node.id)));
             }
         }

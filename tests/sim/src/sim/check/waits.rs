@@ -1,6 +1,10 @@
 //! Invariant: after every commit, `everlog why` has a reason for each open run that agrees with its pending work.
 
-use everlog_engine::{wait::{self, Lookup}, workflow::{pending, record::Change, reply::StateReply}, derived::problem};
+use everlog_engine::{
+    derived::problem,
+    wait::{self, Lookup},
+    workflow::{pending, record::Change, reply::StateReply},
+};
 use everlog_proto::inspect::v1::Cause;
 
 use crate::sim::Sim;

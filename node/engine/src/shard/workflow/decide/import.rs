@@ -1,12 +1,14 @@
 //! Imports a run, and determines its position among the runs of its workflow id.
 
-use super::{
-    super::{StateReader, actors::Batch, proposer::validate},
-    Run, Workflow,
-    decide::{RunChanges, current_transaction, find_run},
-};
+use super::{RunChanges, current_transaction, find_run};
 use crate::{
     base::{context::DecisionContext, reject::Reject},
+    shard::{
+        StateReader,
+        actors::Batch,
+        proposer::validate,
+        workflow::{Run, Workflow},
+    },
     workflow::{
         apply::apply,
         decide::{
@@ -31,6 +33,7 @@ impl Batch<RunChanges> {
         let key = workflow.key.run(&import.run_id);
         let mut new = import::begin(ctx, key.clone(), import)?;
         validate(&new.records)?;
+
         if let Some(run) = workflow.load(&key.run_id, reader) {
             if run.execution.deleted {
                 return Err(Reject::Unavailable("the run is being deleted, please retry".into()));
@@ -38,11 +41,13 @@ impl Batch<RunChanges> {
             import::check_repeated(&self.events(&key, reader), import)?;
             return Ok(Reply::Imported { is_new: false });
         }
+
         let run = &new.execution;
         let current = current_transaction(workflow, ctx).map(|tx| tx.execution);
         if let Some(current) = current.as_ref().filter(|current| current.is_running() && run.is_running()) {
             return Err(Reject::AlreadyExists(format!("the run {} has this workflow id", current.run_id())));
         }
+
         // The source cluster continues without workers: after a timeout it starts its own retries and cron runs.
         let chain = &run.start.first_execution_run_id;
         let of_chain =
@@ -56,27 +61,36 @@ impl Batch<RunChanges> {
                 "the workflow has closed in this cluster but is still running in the source cluster".into(),
             ));
         }
+
         let is_superseded = !run.is_running()
             && (has_ended_here
                 || current
                     .is_some_and(|current| current.is_running() || current.start_time > run.start_time));
+
         // Children report to the run that started them, so that run must exist and point to its reset successor.
-        for (initiated_event_id, _) in run.children.iter().filter(|_| run.is_running()) {
-            let starter = run.writer_of(*initiated_event_id);
-            if starter != run.run_id() && find_run(workflow, starter, reader).is_err() {
-                return Err(Reject::FailedPrecondition(format!(
-                    "import {starter} first: it has started a child"
-                )));
+        if run.is_running() {
+            for (initiated_event_id, _) in run.children.iter() {
+                let starter = run.writer_of(*initiated_event_id);
+                if starter != run.run_id() && find_run(workflow, starter, reader).is_err() {
+                    return Err(Reject::FailedPrecondition(format!(
+                        "import {starter} first: it has started a child"
+                    )));
+                }
             }
         }
-        for copied in run.resets.copied.iter().filter(|_| !is_superseded) {
-            let base = find_run(workflow, &copied.run_id, reader).ok().and_then(|id| workflow.runs.get(&id));
-            if let Some(base) = base {
-                let mut tx = Transaction::new(ctx, base.execution.clone(), base.leader_state.clone());
-                reset::record_in_base(&mut tx, &import.run_id, &import.run_id);
-                self.accept(workflow, tx, false);
+
+        if !is_superseded {
+            for copied in &run.resets.copied {
+                let base =
+                    find_run(workflow, &copied.run_id, reader).ok().and_then(|id| workflow.runs.get(&id));
+                if let Some(base) = base {
+                    let mut tx = Transaction::new(ctx, base.execution.clone(), base.leader_state.clone());
+                    reset::record_in_base(&mut tx, &import.run_id, &import.run_id);
+                    self.accept(workflow, tx, false);
+                }
             }
         }
+
         if is_superseded && is_chain_here {
             // The parent is notified by the run that is already here.
             let notified = Record::Internal(InternalRecord::ParentNotified);

@@ -4,14 +4,18 @@ use std::sync::Arc;
 
 use everlog_proto::api::workflowservice::v1::ResetWorkflowExecutionRequest;
 
-use super::{
-    super::{StateReader, actors::Batch, proposer::validate},
-    Workflow,
-    decide::{RunChanges, current_transaction, find_run},
-    prefetch::{self, HOPS_MAX, LATER_BYTES_MAX, LATER_EVENTS_MAX, continued_by, last_of_chain},
-};
+use super::{RunChanges, current_transaction, find_run};
 use crate::{
     base::{codec::Proto, context::DecisionContext, key::RunKey, reject::Reject},
+    shard::{
+        StateReader,
+        actors::Batch,
+        proposer::validate,
+        workflow::{
+            Workflow,
+            prefetch::{self, HOPS_MAX, LATER_BYTES_MAX, LATER_EVENTS_MAX, continued_by, last_of_chain},
+        },
+    },
     workflow::{
         decide::{
             self,
@@ -52,18 +56,22 @@ impl Batch<RunChanges> {
             }
             None => (base_id, request),
         };
+
         let Some(base_run) = workflow.runs.get(&base_id) else { return Err(Reject::execution_not_found()) };
-        let (base_state, base_leader_state) = (base_run.execution.clone(), base_run.leader_state.clone());
+        let base_state = base_run.execution.clone();
+        let base_leader_state = base_run.leader_state.clone();
         // The Started event of a running workflow task is not written yet, but its id is counted.
         let is_due = base_run.leader_state.started.is_some()
             && base_state.tasks.pending.as_ref().is_some_and(|task| task.written);
         if let Some(run_id) = reset::repeated(&base_state, request) {
             return Ok(Some(Reply::Reset { run_id }));
         }
+
         // There is none if the latest run was deleted.
         let mut current = current_transaction(workflow, ctx);
         let is_current = current.as_ref().is_some_and(|current| current.execution.key() == base_state.key());
         let was_running = current.as_ref().is_some_and(|current| current.execution.is_running());
+
         let point = request.workflow_task_finish_event_id;
         let draft = match self.changes.draft.take() {
             None => ResetDraft::new(base_state.arc(), point, &ctx.run_id()),
@@ -71,26 +79,30 @@ impl Batch<RunChanges> {
             Some(_) => return Err(reset::outdated_draft()),
         };
         let new_run_id = draft.execution.run_id().to_owned();
+
         // This precedes the termination, which triggers the callbacks of any run but the base.
-        if let Some(current) = current.as_mut().filter(|_| is_current) {
+        if is_current && let Some(current) = &mut current {
             reset::record_in_base(current, &request.request_id, &new_run_id);
         }
-        if let Some(current) = current.as_mut().filter(|_| was_running) {
+        if was_running && let Some(current) = &mut current {
             reset::end_current(current, &request.reason);
         }
+
         let mut events = self.events(base_state.key(), reader);
         let before_termination = events.len();
-        if let Some(current) = current.as_ref().filter(|_| is_current) {
+        if is_current && let Some(current) = &current {
             events.extend(events_of(&current.records));
         }
         let next_event_id = base_state.next_event_id + i64::from(is_due);
         let base = Base { execution: &base_state, next_event_id, events: &events };
+
         reset::check(&base, request)?;
         if let Some(current) =
             current.as_ref().filter(|it| it.execution.origin.request_id == request.request_id)
         {
             return Ok(Some(Reply::Reset { run_id: current.execution.run_id().to_owned() }));
         }
+
         let excluded = reset::exclusions(request);
         let chain = self.later_events(workflow, &base, current.as_ref(), &excluded, reader)?;
         let mut later_events: Vec<&EncodedEvent> = Vec::new();
@@ -101,10 +113,15 @@ impl Batch<RunChanges> {
             // Events that were buffered when the run was terminated are always considered.
             later_events.extend(&base.events[before_termination..]);
         }
+
         let later_events = Reapplied { events: later_events, excluded: &excluded };
         let new = reset::begin(ctx, &base, request, draft, &later_events)?;
         validate(&new.records)?;
-        if let Some(mut current) = current.filter(|_| was_running || is_current) {
+
+        // Nothing below can fail, so either all of the runs change or none.
+        if (was_running || is_current)
+            && let Some(mut current) = current
+        {
             if was_running {
                 decide::update::fail_not_reapplied(&mut current, &new.execution);
             }
@@ -141,6 +158,7 @@ impl Batch<RunChanges> {
                 (run_id.to_string(), reset::point_of_task(&events, *to == ResetTo::LastTask)?)
             }
         };
+
         let mut request = request.clone();
         request.workflow_execution.get_or_insert_default().run_id = base.clone();
         request.workflow_task_finish_event_id = point;
@@ -160,7 +178,10 @@ impl Batch<RunChanges> {
         if reset::excludes_all(excluded) {
             return Ok(later_events);
         }
-        let (mut next, mut examined, mut bytes) = (continued_by(base.execution).map(str::to_owned), 0, 0);
+
+        let mut next = continued_by(base.execution).map(str::to_owned);
+        let mut examined = 0;
+        let mut bytes = 0;
         for _ in 0..HOPS_MAX {
             // As in Temporal, the chain ends at a run that was deleted.
             let Some(run_id) = next.and_then(|next| find_run(workflow, &next, reader).ok()) else { break };
@@ -170,6 +191,7 @@ impl Batch<RunChanges> {
             if let Some(current) = current.filter(|current| current.execution.key().run_id == run_id) {
                 events.extend(events_of(&current.records));
             }
+
             examined += run.history_length() as usize;
             bytes += events.iter().map(|event| event.bytes.len()).sum::<usize>();
             if examined > LATER_EVENTS_MAX || bytes > LATER_BYTES_MAX {
@@ -178,6 +200,7 @@ impl Batch<RunChanges> {
                      bytes to reapply: reset a later one, or exclude signals and updates"
                 )));
             }
+
             later_events.extend(events);
             next = continued_by(run).map(str::to_owned);
         }
@@ -208,6 +231,7 @@ pub(super) fn end_of_chain(
     if last.is_running() {
         return Outcome::Done;
     }
+
     let event = last.parent.report.as_ref().map(|report| report.0.clone()).or_else(|| {
         let mut events = prefetch::history(prefetched, last.key(), last.close_event_id, reader);
         events.pop().map(|event| *event.decode().event)
