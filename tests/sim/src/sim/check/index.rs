@@ -16,7 +16,7 @@ use everlog_engine::{
 use std::collections::BTreeMap;
 
 use super::{Checked, Evidence};
-use crate::{sim::Violation, standalone::SimActivity};
+use crate::sim::{Violation, standalone::SimActivity};
 use everlog_engine::derived::{self, Source};
 
 const INVARIANT: &str = "the index rows are exactly those derived from the state (I8, I17)";
