@@ -121,30 +121,27 @@ impl Authenticator {
         let granted = |table: &BTreeMap<String, Vec<String>>, names: &[String]| {
             names.iter().filter_map(|name| table.get(name)).flatten().cloned().collect::<Vec<_>>()
         };
+
         let Some(header) = headers.get(header::AUTHORIZATION) else {
             let listed = remote.names.iter().find(|name| self.config.certificates.contains_key(*name));
             let name =
                 listed.or(remote.names.first()).ok_or_else(|| Status::unauthenticated("no credential"))?;
-            return Ok((
-                principal("certificate", name),
-                granted(&self.config.certificates, &remote.names),
-                None,
-            ));
+            let permissions = granted(&self.config.certificates, &remote.names);
+            return Ok((principal("certificate", name), permissions, None));
         };
-        let bearer = header
-            .to_str()
-            .ok()
-            .and_then(|it| it.split_once(' '))
-            .filter(|it| it.0.eq_ignore_ascii_case("bearer"));
-        let (_, token) = bearer.ok_or_else(|| Status::unauthenticated("no bearer token"))?;
+
+        let credentials = header.to_str().ok().and_then(|text| text.split_once(' '));
+        let token = match credentials {
+            Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token,
+            _ => return Err(Status::unauthenticated("no bearer token")),
+        };
+
         match &self.jwt {
             Some(jwt) if !token.starts_with(api_key::PREFIX) => {
                 let claims = jwt.verify(token).await?;
-                Ok((
-                    principal("jwt", &claims.name),
-                    [claims.permissions, granted(&self.config.groups, &claims.groups)].concat(),
-                    Some(Credential::Token(SignedToken { text: token.into(), keys: claims.keys })),
-                ))
+                let permissions = [claims.permissions, granted(&self.config.groups, &claims.groups)].concat();
+                let credential = Credential::Token(SignedToken { text: token.into(), keys: claims.keys });
+                Ok((principal("jwt", &claims.name), permissions, Some(credential)))
             }
             _ => {
                 let key = api_key::verify(backend, token).await?;
@@ -167,17 +164,22 @@ impl Caller {
         let Some(authenticator) = authenticator else {
             return Ok(Caller::Trusted(None));
         };
+
         let is_enforced = authenticator.config.mode == Mode::Required;
         let mut event = Box::new(AuditEvent {
             from: remote.address_text(),
             operation: operation.to_owned(),
             ..AuditEvent::default()
         });
-        let (mut permissions, mut credential) = (Vec::new(), None);
+
+        let mut permissions = Vec::new();
+        let mut credential = None;
         match Box::pin(authenticator.identify(backend, headers, remote)).await {
             Ok((principal, granted, used)) => {
                 credential = used;
-                (event.principal, event.outcome) = (principal, "no such role".to_owned());
+                event.principal = principal;
+                // The reason that `check` gives if it denies the call.
+                event.outcome = "no such role".to_owned();
                 permissions
                     .extend(granted.iter().filter_map(|permission| permission.parse::<Permission>().ok()));
             }
@@ -185,6 +187,7 @@ impl Caller {
             Err(status) if is_enforced && status.code() == tonic::Code::Unavailable => return Err(status),
             Err(status) => event.outcome = status.message().to_owned(),
         }
+
         let caller = Caller::Checked { event, permissions, is_enforced, credential };
         if is_enforced && requirement != Requirement::Nothing {
             caller.check(backend, Requirement::AnyRole, None)?;
@@ -194,10 +197,10 @@ impl Caller {
 
     pub fn forwarded(headers: &HeaderMap) -> Caller {
         let audited = headers.get(AUDIT_HEADER).and_then(|value| {
-            let metadata = MetadataMap::from_headers(
-                [(header::HeaderName::from_static(AUDIT_HEADER), value.clone())].into_iter().collect(),
-            );
-            codec::decode(AUDIT_KIND, AUDIT_VERSION, &metadata.get_bin(AUDIT_HEADER)?.to_bytes().ok()?).ok()
+            let entry = (header::HeaderName::from_static(AUDIT_HEADER), value.clone());
+            let metadata = MetadataMap::from_headers([entry].into_iter().collect());
+            let bytes = metadata.get_bin(AUDIT_HEADER)?.to_bytes().ok()?;
+            codec::decode(AUDIT_KIND, AUDIT_VERSION, &bytes).ok()
         });
         Caller::Trusted(audited)
     }
@@ -208,6 +211,8 @@ impl Caller {
         if permissions.iter().any(|permission| permission.allows(Role::Admin, None)) {
             return Some(Tenant::Administrator);
         }
+
+        // `None` if any of the roles is cluster-wide.
         let names: Option<Vec<&str>> = permissions.iter().map(|it| it.namespace.as_deref()).collect();
         Some(match names {
             None => Tenant::Unnamed,
@@ -259,6 +264,8 @@ impl Caller {
                 (event, permissions, *is_enforced, credential)
             }
         };
+
+        // A key can be changed or revoked while its call waits.
         let changed = match credential {
             Some(Credential::Key(key)) => api_key::changed_permissions(backend, key),
             _ => None,
@@ -267,10 +274,12 @@ impl Caller {
             Some((permissions, reason)) => (permissions, *reason),
             None => (permissions, event.outcome.as_str()),
         };
+
         let namespaced_event = || {
             AuditEvent { namespace: namespace.unwrap_or_default().to_owned(), ..(**event).clone() }
                 .shortened()
         };
+
         let is_allowed = match requirement {
             Requirement::Nothing => true,
             Requirement::AnyRole => !permissions.is_empty(),
@@ -285,22 +294,20 @@ impl Caller {
                 return Err(status::unauthorized());
             }
         }
-        let changes = matches!(requirement, Requirement::Role(role) if role > Role::Read);
-        Ok(changes.then(|| {
-            Box::new(AuditedCall {
-                event: namespaced_event(),
-                is_routine: requirement == Requirement::Role(Role::Worker),
-            })
-        }))
+
+        let can_change = matches!(requirement, Requirement::Role(role) if role > Role::Read);
+        if !can_change {
+            return Ok(None);
+        }
+        let is_routine = requirement == Requirement::Role(Role::Worker);
+        Ok(Some(Box::new(AuditedCall { event: namespaced_event(), is_routine })))
     }
 }
 
 /// Adds the current audit record to the metadata of a call that is being forwarded.
 pub fn propagate(metadata: &mut MetadataMap) {
     if let Some(audited) = audit::current_call() {
-        metadata.insert_bin(
-            AUDIT_HEADER,
-            MetadataValue::from_bytes(&codec::encode(AUDIT_KIND, AUDIT_VERSION, &audited)),
-        );
+        let bytes = codec::encode(AUDIT_KIND, AUDIT_VERSION, &audited);
+        metadata.insert_bin(AUDIT_HEADER, MetadataValue::from_bytes(&bytes));
     }
 }

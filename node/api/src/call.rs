@@ -128,6 +128,7 @@ pub(super) fn forwarded_metadata(headers: &HeaderMap) -> MetadataMap {
 /// Parses the `grpc-timeout` header: up to eight digits and a unit.
 pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     const DIGITS_MAX: usize = 8;
+
     let Some(value) = headers.get(GRPC_TIMEOUT) else { return Ok(None) };
     let malformed = || Status::internal("malformed grpc-timeout");
     let text = value.to_str().map_err(|_| malformed())?;
@@ -135,6 +136,7 @@ pub fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
     if digits.is_empty() || digits.len() > DIGITS_MAX || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(malformed());
     }
+
     let amount: u64 = digits.parse().map_err(|_| malformed())?;
     Ok(Some(match unit {
         "H" => Duration::from_secs(amount * 60 * 60),

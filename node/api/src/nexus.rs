@@ -89,10 +89,10 @@ pub fn written_link(link: &Link) -> String {
 }
 
 pub fn add_links(headers: &mut HeaderMap, links: &[Link]) {
-    for value in
-        links.iter().take(LINKS_MAX).filter_map(|link| HeaderValue::try_from(written_link(link)).ok())
-    {
-        headers.append(LINK, value);
+    for link in links.iter().take(LINKS_MAX) {
+        if let Ok(value) = HeaderValue::try_from(written_link(link)) {
+            headers.append(LINK, value);
+        }
     }
 }
 

@@ -58,9 +58,13 @@ impl Technique {
     /// Turns a task whose history ends with `last_event_id` into a replay, and returns its [`Technique::suffix`].
     pub fn prepare(self, task: &mut PollWorkflowTaskQueueResponse, last_event_id: i64) -> Vec<HistoryEvent> {
         let suffix = self.suffix(last_event_id);
-        if let (Technique::FailingTask, Some(end)) = (self, suffix.last()) {
-            (task.previous_started_event_id, task.started_event_id) = (end.event_id, end.event_id);
+        if self == Technique::FailingTask
+            && let Some(end) = suffix.last()
+        {
+            task.previous_started_event_id = end.event_id;
+            task.started_event_id = end.event_id;
         }
+
         let is_query = matches!(self, Technique::Query | Technique::FailingQuery);
         task.query = is_query.then(|| WorkflowQuery { query_type: QUERY.to_owned(), ..Default::default() });
         suffix
@@ -76,6 +80,7 @@ impl Technique {
             attributes,
             ..Default::default()
         };
+
         match self {
             Technique::Query => Vec::new(),
             Technique::FailingQuery | Technique::FailingCoreTask => vec![after(1, None)],
@@ -107,6 +112,7 @@ impl Verdict {
             Some((_, command)) if is_at_end => &format!("the history lacks the workflow's command {command}"),
             _ => message,
         };
+
         // Drops the Java SDK's stack trace.
         let lines: Vec<_> = message.lines().filter(|line| !line.starts_with('\t')).map(str::trim).collect();
         let mut message = lines.join(" ");
@@ -121,6 +127,7 @@ impl Verdict {
                        run the candidate without EncodeCommonAttributes";
             return Verdict::Inconclusive(why.to_owned());
         }
+
         let causes = std::iter::successors(Some(failure), |failure| failure.cause.as_deref());
         Verdict::of_error(&causes.map(|failure| failure.message.as_str()).collect::<Vec<_>>().join(": "))
     }
@@ -167,7 +174,9 @@ impl Outline {
                     completed_event_id: id,
                     last_event_id: id,
                 });
-            } else if let Some(task) = self.tasks.last_mut().filter(|_| is_command(event.event_type())) {
+            } else if is_command(event.event_type())
+                && let Some(task) = self.tasks.last_mut()
+            {
                 task.last_event_id = id;
             }
         }

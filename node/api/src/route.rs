@@ -49,7 +49,7 @@ pub enum Retry {
 /// Serves a call on the leader of the shard that owns `key`, a workflow id or task queue name.
 ///
 /// If this node is the leader, it runs `here` with the shard's id, possibly more than once. Otherwise it forwards the
-/// call.
+/// call. Since `here` cannot consume what it captures, handlers first rebind their values as references.
 pub async fn to_leader<F: Future<Output = Result<Bytes, RouteError>> + Send>(
     call: &Call,
     namespace_id: &str,
@@ -87,6 +87,7 @@ async fn retry_loop(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Re
     let backend = &call.shared.backend;
     let mut failing_since = Instant::now();
     let mut backoff = BACKOFF_MIN;
+
     loop {
         let tried = Instant::now();
         let failure = match backend.shards.locate(slot) {
@@ -102,6 +103,7 @@ async fn retry_loop(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Re
             },
             Place::Unknown => RouteError::NotHere,
         };
+
         match failure {
             RouteError::Status(status) => return Err(status),
             // The node that the client called does the retrying.
@@ -109,6 +111,7 @@ async fn retry_loop(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Re
             RouteError::Lost if call.forwarded || retry == Retry::Unsafe => return Err(lost()),
             RouteError::NotHere | RouteError::Lost => {}
         }
+
         if tried.elapsed() >= BACKOFF_RESET_AFTER {
             // The attempt was at the leader for a while, as a long poll is, so this is a new failure.
             failing_since = Instant::now();
@@ -118,6 +121,7 @@ async fn retry_loop(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Re
         if Instant::now() + backoff >= call.deadline.unwrap_or(give_up).min(give_up) {
             return Err(lost());
         }
+
         sleep(backoff).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
     }
@@ -131,6 +135,7 @@ async fn forward(call: &Call, slot: u16, retry: Retry, node: u64) -> Result<Byte
     let mut metadata = call.metadata.clone();
     everlog_common::traces::propagate(&mut metadata);
     crate::auth::propagate(&mut metadata);
+
     let mut response = backend.shards.forward(node, call.path, call.message.clone(), metadata, timeout);
     let response = loop {
         tokio::select! {
@@ -144,6 +149,7 @@ async fn forward(call: &Call, slot: u16, retry: Retry, node: u64) -> Result<Byte
             }
         }
     };
+
     response.map_err(|status| {
         if status.metadata().contains_key(NOT_APPLIED) {
             RouteError::NotHere

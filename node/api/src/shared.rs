@@ -108,6 +108,7 @@ impl Shared {
             remote,
         )
         .await?;
+
         // A stream is authenticated again for each page.
         if remote.account.tenant().is_none() {
             let tenant = caller.tenant();
@@ -132,10 +133,12 @@ impl Shared {
     ) -> Result<Tenant, Status> {
         let charged = client.and_then(|client| client.account.tenant());
         let tenant = charged.or_else(|| caller.tenant()).unwrap_or(Tenant::Unnamed);
+
         let stays = tenant == Tenant::Administrator || namespace.is_empty() || !caller.may_read(namespace);
         if stays || self.cluster().namespace(namespace).is_err() {
             return Ok(tenant);
         }
+
         let tenant = Tenant::Named(namespace.into());
         if let Some(client) = client {
             client.account.charge(&tenant, &self.calls)?;
@@ -181,6 +184,7 @@ impl Shared {
         {
             return Ok(namespace.clone());
         }
+
         self.refresh().await?;
         if self.is_test_server() && name != DEFAULT_NAMESPACE && self.cluster().namespace(name).is_err() {
             Box::pin(self.register_like_default(name)).await?;
@@ -206,6 +210,7 @@ impl Shared {
             Ok(_) | Err(CallError::Reject(Reject::NamespaceAlreadyExists(_))) => {}
             Err(error) => return Err(error.into()),
         }
+
         let attributes =
             custom_attributes(default).into_iter().map(|(name, kind)| (name, kind.api())).collect();
         self.backend
@@ -217,10 +222,12 @@ impl Shared {
 
     /// Counts a call against the rate limits of its namespace and of the node.
     pub fn check_rates(&self, namespace: &Namespace, class: Class) -> Result<(), Status> {
-        let (api, now) = (self.api(&namespace.name), self.backend.node.now());
+        let api = self.api(&namespace.name);
+        let now = self.backend.node.now();
         let admits = |id: &str, class, limit: &RateLimit| {
             self.rates.admit(id, class, limit.of_node(|| self.cluster().active_members().count()), now)
         };
+
         let limit = match class {
             Class::Execution => &api.rate,
             Class::Visibility => &api.visibility_rate,
@@ -228,11 +235,12 @@ impl Shared {
         if !admits(&namespace.id, class, limit) {
             return Err(status::rate_limited());
         }
-        if admits("", Class::Execution, &self.api("").total_rate) {
-            Ok(())
-        } else {
-            Err(status::node_rate_limited())
+
+        // The empty name stands for the whole node.
+        if !admits("", Class::Execution, &self.api("").total_rate) {
+            return Err(status::node_rate_limited());
         }
+        Ok(())
     }
 
     pub async fn namespace_by_id(&self, id: &str) -> Result<Arc<Namespace>, Status> {
@@ -241,6 +249,7 @@ impl Shared {
         {
             return Ok(namespace.clone());
         }
+
         self.refresh().await?;
         self.cluster().namespace_by_id(id).cloned().map_err(status::of_reject)
     }

@@ -121,6 +121,7 @@ pub enum Operation {
 
 /// Returns the error of an update-with-start. Its code is that of the first rejected operation.
 pub fn operations(operations: [Operation; 2]) -> Status {
+    // In reverse, so that the first rejected operation sets the code last.
     let mut code = Code::Aborted;
     let statuses = operations.into_iter().rev().map(|operation| match operation {
         Operation::Done => OperationStatus::default(),
@@ -135,6 +136,7 @@ pub fn operations(operations: [Operation; 2]) -> Status {
     });
     let mut statuses: Vec<OperationStatus> = statuses.collect();
     statuses.reverse();
+
     let detail = MultiOperationExecutionFailure { statuses };
     detailed(code, "Update-with-Start could not be executed.", &detail)
 }
@@ -282,6 +284,7 @@ pub fn shortened(status: &Status, text_bytes_max: usize, detail_bytes_max: usize
         message.truncate(message.floor_char_boundary(text_bytes_max.saturating_sub(TRUNCATION_MARK.len())));
         message.push_str(TRUNCATION_MARK);
     }
+
     let details = match RpcStatus::decode(status.details()) {
         Ok(mut rpc) if !status.details().is_empty() => {
             rpc.message.clone_from(&message);

@@ -43,6 +43,7 @@ impl SystemEndpoint {
             Some(shared) => Box::pin(signal_with_start(shared, namespace, operation, input)).await,
             None => Err(Status::unavailable("the node is stopping")),
         };
+
         match response {
             Ok(response) => {
                 let links = response.signal_link.iter().cloned().map(Proto).collect();
@@ -71,7 +72,9 @@ async fn signal_with_start(
         links: links::from_nexus(&links::to_caller(namespace, operation)).into_iter().collect(),
         ..request_of(input)?
     };
-    let (path, headers) = (format!("/{WORKFLOW_SERVICE}/{OPERATION}"), HeaderMap::new());
+
+    let path = format!("/{WORKFLOW_SERVICE}/{OPERATION}");
+    let headers = HeaderMap::new();
     let message = request.encode_to_vec().into();
     let call = service::invoke(shared, Caller::Trusted(None), Remote::default(), &path, &headers, message);
     let response = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
@@ -94,6 +97,7 @@ fn failed(status: &Status) -> Outcome {
         Code::AlreadyExists => "WorkflowExecutionAlreadyStarted".to_owned(),
         code => format!("{code:?}"),
     };
+
     let failure = Failure {
         message: format!("{kind}: {}", status.message()),
         failure_info: Some(FailureInfo::ServerFailureInfo(ServerFailureInfo {

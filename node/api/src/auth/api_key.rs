@@ -36,6 +36,7 @@ pub(super) async fn verify(backend: &Backend, key: &str) -> Result<Arc<ApiKey>, 
     let unknown = || Status::unauthenticated("unknown key");
     let (name, _) = key.strip_prefix(PREFIX).and_then(|rest| rest.split_once('.')).ok_or_else(unknown)?;
     let hash = hash(key);
+
     let find = || backend.metadata.state().api_keys.get(name).filter(|known| known.hash == hash).cloned();
     if find().is_none() {
         // The key may be new, or this node may have just started.
@@ -43,6 +44,7 @@ pub(super) async fn verify(backend: &Backend, key: &str) -> Result<Arc<ApiKey>, 
             Status::unavailable("cannot verify the API key: the cluster state is unavailable; retry later")
         })?;
     }
+
     let known = find().ok_or_else(unknown)?;
     if backend.node.now() < known.expires {
         Ok(known)

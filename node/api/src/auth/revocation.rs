@@ -18,7 +18,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 impl Authenticator {
     /// Returns a task that wakes the waiting calls when the keys change. Other changes of the cluster wake no call.
     pub fn watch_keys(&self, mut cluster: watch::Receiver<Arc<Cluster>>) -> impl Future<Output = ()> + use<> {
-        let (keys_changed, mut seen) = (self.keys_changed.clone(), cluster.borrow().api_keys.clone());
+        let keys_changed = self.keys_changed.clone();
+        let mut seen = cluster.borrow().api_keys.clone();
+
         async move {
             while cluster.changed().await.is_ok() {
                 let keys = cluster.borrow_and_update().api_keys.clone();
@@ -56,13 +58,17 @@ impl Caller {
             }
             _ => return pending().await,
         };
+
         loop {
             // Created before the check, so that no change is missed.
             let changed = authenticator.keys_changed.notified();
             if let Err(denial) = self.check(backend, requirement, Some(namespace)) {
                 return denial;
             }
-            let _ = timeout(key.expires.since(backend.node.now()).min(RECHECK_INTERVAL), changed).await;
+
+            // Both a change and the timeout lead to another check.
+            let recheck_after = key.expires.since(backend.node.now()).min(RECHECK_INTERVAL);
+            let _ = timeout(recheck_after, changed).await;
         }
     }
 }

@@ -41,12 +41,14 @@ impl Signer {
 
     pub fn refresh_token(&self, session_cookie: &str) -> Option<String> {
         let signed = URL_SAFE_NO_PAD.decode(session_cookie).ok()?;
-        String::from_utf8(self.verified(&signed)?.strip_prefix(SESSION_TAG)?.to_vec()).ok()
+        let token = self.verified(&signed)?.strip_prefix(SESSION_TAG)?;
+        String::from_utf8(token.to_vec()).ok()
     }
 
     fn verified<'a>(&self, signed: &'a [u8]) -> Option<&'a [u8]> {
         let (token, signature) = signed.split_last_chunk::<SIGNATURE_BYTES>()?;
-        hmac::verify(&self.0, token, signature).is_ok().then_some(token)
+        hmac::verify(&self.0, token, signature).ok()?;
+        Some(token)
     }
 
     /// Returns the signed token with which a Nexus handler completes `operation`.

@@ -31,6 +31,7 @@ pub fn allowed(value: &Value) -> Result<Vec<AllowedAddress>, &'static str> {
         let allows_insecure = field("AllowInsecure").map_or(Some(false), |value| value.as_bool())?;
         Some(AllowedAddress { pattern: field("Pattern")?.as_str()?.to_ascii_lowercase(), allows_insecure })
     };
+
     let all = value.as_array().and_then(|rules| rules.iter().map(one).collect());
     all.ok_or(r#"a list such as [{"Pattern": "*.example.com", "AllowInsecure": false}]"#)
 }

@@ -54,8 +54,9 @@ impl DynamicConfig {
     pub fn read<K: AsRef<str>, V: AsRef<str>>(
         pairs: impl IntoIterator<Item = (K, V)>,
     ) -> Result<(DynamicConfig, Vec<String>), Error> {
-        let (document, config, mut stored) =
-            (Document::read(pairs)?, DynamicConfig::default(), StoredSettings::default());
+        let document = Document::read(pairs)?;
+        let config = DynamicConfig::default();
+        let mut stored = StoredSettings::default();
         stored.of_file = document.values;
         config.install(&Arc::new(stored));
         Ok((config, document.warnings))
@@ -70,6 +71,7 @@ impl DynamicConfig {
 
     /// Lets a starting node serve, once it has caught up with the cluster's settings.
     pub fn set_loaded(&self) {
+        // Fails only if it is set already.
         let _ = self.loaded.set(());
     }
 
@@ -117,8 +119,8 @@ impl DynamicConfig {
                 task_queue: queue.into(),
                 task_type,
             };
-            if let Some((name, value)) =
-                current.stored.resolve(&name).filter(|(it, _)| !it.task_queue.is_empty())
+            if let Some((name, value)) = current.stored.resolve(&name)
+                && !name.task_queue.is_empty()
             {
                 set(&mut settings, &name, value);
             }
@@ -135,6 +137,7 @@ impl DynamicConfig {
         {
             return limits.clone();
         }
+
         let retention = namespace.retention;
         let limits = Arc::new(Limits { retention, ..current.of(&namespace.name).limits.clone() });
         cached.insert(namespace.name.clone(), limits.clone());
@@ -154,12 +157,12 @@ impl Parsed {
             }
         }
         parsed.queue_keys.dedup();
+
+        // A namespace starts from the global settings, so those must be complete first.
         for (name, value) in of_namespaces {
-            set(
-                parsed.namespaces.entry(name.namespace.clone()).or_insert_with(|| parsed.global.clone()),
-                name,
-                value,
-            );
+            let settings =
+                parsed.namespaces.entry(name.namespace.clone()).or_insert_with(|| parsed.global.clone());
+            set(settings, name, value);
         }
         parsed
     }

@@ -78,22 +78,32 @@ impl Layout {
             let layout = text(message, ANY_TYPE_URL).rsplit('/').next().and_then(|name| LAYOUTS.get(name));
             return layout.map_or(0, |layout| layout.measure(last(message, ANY_VALUE), levels));
         }
-        let (mut bytes, mut previous, mut rest) = (0, 0, message);
+
+        let mut bytes = 0;
+        let mut previous = 0;
+        let mut rest = message;
         let mut has_any = false;
         while let Some((number, value)) = next_field(&mut rest) {
             let Ok(at) = self.fields.binary_search_by_key(&number, |field| field.number) else { continue };
             let field = &self.fields[at];
             let elements = if field.is_repeated && number != previous { CAPACITY_MIN } else { 1 };
             bytes += field.bytes * (elements + if field.is_packed { value.len() } else { 0 });
-            if let Some(inner) = field.message.filter(|_| !value.is_empty()) {
+
+            if let Some(inner) = field.message
+                && !value.is_empty()
+            {
                 // The decoder merges repetitions, so the type of one could apply to the value of another.
-                if LAYOUTS.all[inner].is_any && !field.is_repeated && std::mem::replace(&mut has_any, true) {
-                    return UNKNOWN_BYTES;
+                if LAYOUTS.all[inner].is_any && !field.is_repeated {
+                    if has_any {
+                        return UNKNOWN_BYTES;
+                    }
+                    has_any = true;
                 }
                 bytes += LAYOUTS.all[inner].measure(value, levels);
             }
             previous = number;
         }
+
         // The decoder reads all of a field before it notices that the field overruns the message around it.
         if rest.is_empty() || levels + 1 == LEVELS_MAX { bytes } else { UNKNOWN_BYTES }
     }
@@ -101,7 +111,12 @@ impl Layout {
 
 /// Takes the next field unless it is malformed, with its value if that is length-delimited.
 fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
-    let mut field = Some(*message).filter(|rest| !rest.is_empty())?;
+    if message.is_empty() {
+        return None;
+    }
+
+    // A copy, so that `message` advances only past a well-formed field.
+    let mut field = *message;
     let (number, wire_type) = decode_key(&mut field).ok()?;
     let length = match wire_type {
         WireType::LengthDelimited => decode_varint(&mut field),
@@ -114,11 +129,13 @@ fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
 
 /// Returns the last value of a field, which is the one that the decoder keeps.
 fn last(mut message: &[u8], number: u32) -> &[u8] {
-    std::iter::from_fn(|| next_field(&mut message))
-        .filter(|field| field.0 == number)
-        .last()
-        .unwrap_or_default()
-        .1
+    let mut last: &[u8] = &[];
+    while let Some((found, value)) = next_field(&mut message) {
+        if found == number {
+            last = value;
+        }
+    }
+    last
 }
 
 fn text(message: &[u8], number: u32) -> &str {
@@ -128,7 +145,9 @@ fn text(message: &[u8], number: u32) -> &str {
 impl Layouts {
     fn new() -> Layouts {
         let names = POOL.all_messages().map(|kind| kind.full_name().to_owned());
-        let (mut by_name, mut sizes) = (names.zip(0..).collect::<HashMap<_, usize>>(), Sizes::default());
+        let mut by_name = names.zip(0..).collect::<HashMap<_, usize>>();
+        let mut sizes = Sizes::default();
+
         let layout = |kind: MessageDescriptor| {
             let field = |field: FieldDescriptor| {
                 let is_repeated = field.is_list() || field.is_map();
@@ -146,6 +165,7 @@ impl Layouts {
             Layout { fields, namespace, is_any: kind.full_name() == "google.protobuf.Any" }
         };
         let all = POOL.all_messages().map(layout).collect();
+
         for service in POOL.services() {
             for method in service.methods() {
                 let request = by_name[method.input().full_name()];
@@ -178,6 +198,7 @@ impl Sizes {
         if let Some(bytes) = self.0.get(kind.full_name()) {
             return *bytes;
         }
+
         // A message that contains itself does so through a pointer.
         self.0.insert(kind.full_name().to_owned(), WORD_BYTES);
         // Some messages have a vector for unknown fields. In the others, this covers the tags of options.
@@ -192,6 +213,7 @@ impl Sizes {
         for oneof in kind.oneofs() {
             bytes += oneof.fields().map(|field| self.of(&field.kind())).max().unwrap_or(0);
         }
+
         self.0.insert(kind.full_name().to_owned(), bytes);
         bytes
     }

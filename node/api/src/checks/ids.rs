@@ -50,6 +50,7 @@ pub(crate) fn check(path: &str, message: &[u8], id_bytes_max: usize) -> Result<(
     if message.len() <= bytes_max {
         return Ok(());
     }
+
     let Some((field, bytes)) = request_type(path).and_then(|kind| too_long(message, &kind, bytes_max, false))
     else {
         return Ok(());
@@ -76,7 +77,11 @@ fn too_long(
         }
         let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
         let value = message.split_off(..length)?;
-        let Some(field) = (length > bytes_max).then(|| kind.get_field(number)).flatten() else { continue };
+        if length <= bytes_max {
+            continue;
+        }
+
+        let Some(field) = kind.get_field(number) else { continue };
         let found = match field.kind() {
             Kind::String if is_id(&field, in_command) => Some((field, length)),
             Kind::Message(inner) if !DATA.contains(&inner.name()) => {
@@ -94,7 +99,8 @@ fn too_long(
 fn is_id(field: &FieldDescriptor, in_command: bool) -> bool {
     // The keys and values of memos, headers and the like are data.
     let is_data = field.parent_message().is_map_entry() || TEXTS.contains(&field.name());
-    !(is_data || in_command && CHECKED_IN_COMMANDS.contains(&field.name()))
+    let is_left_to_engine = in_command && CHECKED_IN_COMMANDS.contains(&field.name());
+    !(is_data || is_left_to_engine)
 }
 
 #[cfg(test)]

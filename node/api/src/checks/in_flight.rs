@@ -127,12 +127,14 @@ impl RoundRobin {
 
     fn queue(&self, tenant: &Tenant) -> Arc<Semaphore> {
         let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
-        queues.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let queue = Arc::new(Semaphore::new(1));
-            queues.retain(|_, queue| queue.strong_count() > 0);
-            queues.insert(tenant.clone(), Arc::downgrade(&queue));
-            queue
-        })
+        if let Some(queue) = queues.get(tenant).and_then(Weak::upgrade) {
+            return queue;
+        }
+
+        let queue = Arc::new(Semaphore::new(1));
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        queues.insert(tenant.clone(), Arc::downgrade(&queue));
+        queue
     }
 }
 
@@ -174,6 +176,7 @@ impl LargeRequestLimiter {
         if bytes <= SMALL_JSON_BYTES_MAX {
             return parse();
         }
+
         let Ok(Some(permit)) = timeout(PARSE_WAIT_MAX, self.parsing.acquire(tenant, 1)).await else {
             let text = "too many large JSON requests are queued on this node; retry later";
             return Err(status::of_reject(Reject::Overloaded(text.into())));
@@ -191,10 +194,13 @@ impl Reservation {
     /// Reserves more bytes. If that exceeds the tenant's share, it releases all and fails with `RESOURCE_EXHAUSTED`.
     pub fn add(&mut self, bytes: usize) -> Result<(), Status> {
         self.bytes += bytes;
-        let (InFlightBytes { capacity, any, small }, bytes) = (&self.all, self.bytes);
+        let InFlightBytes { capacity, any, small } = &self.all;
+        let bytes = self.bytes;
         if bytes <= INCLUDED_BYTES {
             return Ok(());
         }
+
+        // The new permit covers the total, so the old one must not count against it.
         self.permit = None;
         if !is_within_share(bytes, bytes, *capacity) {
             // SDKs do not retry an error that begins like this.
@@ -202,8 +208,11 @@ impl Reservation {
                 "grpc: received message larger than max: its elements take {bytes} bytes when decoded; send fewer"
             )));
         }
-        let mut budgets = std::iter::once(any).chain((bytes <= SMALL_BYTES_MAX).then_some(small));
-        self.permit = budgets.find_map(|budget| budget.try_acquire(&self.tenant, bytes));
+
+        self.permit = any.try_acquire(&self.tenant, bytes);
+        if self.permit.is_none() && bytes <= SMALL_BYTES_MAX {
+            self.permit = small.try_acquire(&self.tenant, bytes);
+        }
         if self.permit.is_none() {
             let text = "too many request bytes are in flight on this node; retry later";
             return Err(status::of_reject(Reject::Overloaded(text.into())));

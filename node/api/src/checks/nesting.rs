@@ -19,8 +19,10 @@ const LEVELS_MAX: usize = nesting::LEVELS_MAX - ADDED_LEVELS_MAX;
 
 /// Rejects a request for the method at `path` if it is nested too deeply.
 pub(crate) fn check(path: &str, message: &[u8]) -> Result<(), Status> {
-    depth_error(message, || request_type(path))
-        .map_or(Ok(()), |error| Err(Status::invalid_argument(format!("the request {error}"))))
+    match depth_error(message, || request_type(path)) {
+        Some(error) => Err(Status::invalid_argument(format!("the request {error}"))),
+        None => Ok(()),
+    }
 }
 
 /// Applies the same limit to an API message that is not part of a request. Returns the reason if it is too deep.
@@ -42,9 +44,10 @@ impl Schema for Known {
     fn fields(&self, message: &[u8]) -> impl Fn(u32) -> Option<Known> {
         // An `Any` names its type. If that type is known, the value will be decoded later, so it counts.
         let is_any = self.0.full_name() == "google.protobuf.Any";
-        let any = is_any.then(|| prost_types::Any::decode(message).ok()).flatten();
+        let any = if is_any { prost_types::Any::decode(message).ok() } else { None };
         let name = any.as_ref().and_then(|any| any.type_url.rsplit('/').next());
         let inside = name.and_then(|name| POOL.get_message_by_name(name));
+
         move |field| match self.0.get_field(field)?.kind() {
             Kind::Message(kind) => Some(Known(kind)),
             Kind::Bytes if is_any => inside.clone().map(Known),

@@ -97,7 +97,9 @@ impl PageBuffers {
     ) -> Result<(), Overflow> {
         let page: Vec<Vec<u8>> = commands.iter().map(Message::encode_to_vec).collect();
         let decoded_bytes: usize = page.iter().map(|command| footprint::of_encoded::<Command>(command)).sum();
+
         let mut buffers = lock(&self.buffers);
+        // The buffer is taken out of the map, so that an overflow drops the earlier pages too.
         let existing = buffers.remove(&token.run).filter(|buffer| buffer.token == *token);
         let mut buffer = existing.unwrap_or_else(|| self.create(token, timeout));
         if !buffer.pages.contains_key(&number) {
@@ -114,11 +116,13 @@ impl PageBuffers {
     }
 
     fn create(&self, token: &TaskToken, timeout: Duration) -> Buffer {
-        let (buffers, run) = (self.buffers.clone(), token.run.clone());
+        let buffers = self.buffers.clone();
+        let run = token.run.clone();
         let expiry = tokio::spawn(async move {
             tokio::time::sleep(timeout).await;
             lock(&buffers).remove(&run);
         });
+
         Buffer {
             token: token.clone(),
             pages: BTreeMap::new(),
@@ -149,13 +153,16 @@ impl Buffer {
         {
             return Err(Overflow::Task);
         }
+
         let charge = bytes + PAGE_OVERHEAD_BYTES + page.len() * COMMAND_OVERHEAD_BYTES;
         let share = capped((budget as f64 * limits.completions_namespace_ratio) as usize, budget);
-        let (mut usage, namespace) = (lock(&self.usage), &self.token.workflow().namespace_id);
+        let mut usage = lock(&self.usage);
+        let namespace = &self.token.workflow().namespace_id;
         let is_within_settings = usage.total() + charge <= budget && usage.held(namespace) + charge <= share;
         if !(is_within_settings && usage.try_acquire(namespace, charge)) {
             return Err(Overflow::Budget);
         }
+
         self.charged_bytes += charge;
         self.pages.insert(number, page);
         Ok(())

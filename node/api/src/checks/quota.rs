@@ -91,10 +91,14 @@ pub struct Charge {
 
 impl Usage {
     fn charge(&mut self, bytes: usize) -> Charge {
-        let held = (bytes > FINISH_BYTES_MAX).then(|| Arc::new(bytes));
         self.admitted += bytes;
-        self.in_flight.extend(held.as_ref().map(Arc::downgrade));
-        Charge { _bytes: held }
+        if bytes <= FINISH_BYTES_MAX {
+            return Charge::default();
+        }
+
+        let held = Arc::new(bytes);
+        self.in_flight.push(Arc::downgrade(&held));
+        Charge { _bytes: Some(held) }
     }
 
     /// Returns the admitted bytes that a measurement which begins now will see.
@@ -110,8 +114,13 @@ fn hard_limit(quota: usize) -> usize {
 
 impl Quotas {
     pub fn new(dynamic: Arc<DynamicConfig>) -> Quotas {
-        let (usage, due, is_due, connections) = Default::default();
-        Quotas { dynamic, usage, due, is_due, connections }
+        Quotas {
+            dynamic,
+            usage: Mutex::default(),
+            due: Mutex::default(),
+            is_due: Notify::new(),
+            connections: Mutex::default(),
+        }
     }
 
     /// Rejects a start if the namespace has reached `quota.openWorkflows`.
@@ -126,7 +135,12 @@ impl Quotas {
     /// Charges a request of this size to `quota.storedBytes`, or rejects it.
     pub fn admit_bytes(&self, namespace: &Namespace, growth: Growth, bytes: usize) -> Result<Charge, Status> {
         let quota = self.dynamic.api(&namespace.name).stored_bytes_max;
-        let (mut charged, mut used) = (Charge::default(), 0);
+        if quota == 0 || growth == Growth::None {
+            return Ok(Charge::default());
+        }
+
+        let mut charged = Charge::default();
+        let mut used = 0;
         let charge = |usage: &mut Usage| {
             used = usage.measured + usage.admitted;
             let fits = used + bytes <= hard_limit(quota);
@@ -140,9 +154,10 @@ impl Quotas {
             }
             is_admitted
         };
-        if quota == 0 || growth == Growth::None || self.check(namespace, Resource::StoredBytes, charge) {
+        if self.check(namespace, Resource::StoredBytes, charge) {
             return Ok(charged);
         }
+
         let text = format!(
             "namespace storage limit exceeded: {used} bytes are used, the request has {bytes}, and quota.storedBytes \
              is {quota}; delete workflows or raise the quota"
@@ -173,7 +188,8 @@ impl Quotas {
         let mut all = lock(&self.usage);
         let usage = all.entry((namespace.id.clone(), resource)).or_default();
         usage.is_active = true;
-        if !std::mem::replace(&mut usage.is_tracked, true) {
+        if !usage.is_tracked {
+            usage.is_tracked = true;
             usage.is_current = false;
             lock(&self.due).push((namespace.id.clone(), resource));
             self.is_due.notify_one();
@@ -208,18 +224,21 @@ impl Quotas {
                 was_active = std::mem::take(&mut usage.is_active);
                 usage.covered()
             };
+
             let began = Instant::now();
             match amount(&*visibility, &key).await {
                 Ok(amount) => {
                     let mut all = lock(&self.usage);
                     let usage = all.entry(key.clone()).or_default();
-                    (usage.measured, usage.admitted) = (amount as usize, usage.admitted - covered);
+                    usage.measured = amount as usize;
+                    usage.admitted -= covered;
                     usage.is_current = true;
                 }
                 Err(error) => {
                     tracing::warn!(?key, ?error, "cannot measure quota usage; using the previous measurement")
                 }
             }
+
             sleep((began.elapsed() * INTERVAL_FACTOR).clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
         }
     }
@@ -229,8 +248,10 @@ impl Quotas {
         if max == 0 || connection.strong_count() == 0 {
             return Ok(());
         }
+
         let mut all = lock(&self.connections);
-        let (known, address) = (all.entry(namespace_id.to_owned()).or_default(), connection.as_ptr().addr());
+        let known = all.entry(namespace_id.to_owned()).or_default();
+        let address = connection.as_ptr().addr();
         if !known.contains_key(&address) {
             known.retain(|_, connection| connection.strong_count() > 0);
             if known.len() >= max {
@@ -246,12 +267,8 @@ async fn amount(visibility: &dyn Visibility, (namespace_id, resource): &Key) -> 
     match resource {
         Resource::OpenWorkflows => {
             let open = format!("ExecutionStatus IN ('Running', 'Paused') AND ({ALL_DIVISIONS})");
-            Ok(visibility
-                .count(ListKind::Workflows, namespace_id, &open)
-                .await?
-                .response()
-                .count
-                .unsigned_abs())
+            let counts = visibility.count(ListKind::Workflows, namespace_id, &open).await?;
+            Ok(counts.response().count.unsigned_abs())
         }
         Resource::StoredBytes => visibility.stored_bytes(namespace_id).await,
     }

@@ -70,16 +70,19 @@ impl RateLimits {
         if rate.calls_per_second <= 0.0 {
             return true;
         }
+
         let full = (rate.calls_per_second * rate.burst_seconds).max(1.0);
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         if buckets.len() >= ENTRIES_MAX {
             // A full bucket is equivalent to a new one.
             buckets.retain(|_, bucket| bucket.level(rate, full, now) < full);
         }
+
         let bucket =
             buckets.entry((namespace_id.to_owned(), class)).or_insert(Bucket { tokens: full, at: now });
         bucket.tokens = bucket.level(rate, full, now);
         bucket.at = bucket.at.max(now);
+
         if bucket.tokens < 1.0 {
             return false;
         }
@@ -93,6 +96,7 @@ impl RateLimits {
         if waiting.len() >= ENTRIES_MAX {
             waiting.retain(|_, count| count.load(Ordering::Relaxed) > 0);
         }
+
         let count = waiting.entry((namespace_id.to_owned(), operation)).or_default();
         // Increments happen only under the lock; a concurrently dropped guard can only decrement.
         if count.load(Ordering::Relaxed) >= max {

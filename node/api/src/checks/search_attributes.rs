@@ -35,6 +35,7 @@ pub(crate) fn check_names(
             ));
         }
     }
+
     match fields.keys().find(|name| is_read_only(name)) {
         Some(name) => invalid(format!("{name} attribute can't be set in SearchAttributes")),
         None => Ok(()),

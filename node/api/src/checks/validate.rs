@@ -71,7 +71,8 @@ pub(crate) fn new_workflow_id(id: &str, limits: &Limits) -> Check {
 
 /// Checks a length, with the text that Temporal uses for new workflow ids and for the fields of signal-with-start.
 pub(crate) fn allowed_length(what: &str, text: &str, limits: &Limits) -> Check {
-    let (bytes, limit) = (text.len(), limits.id_bytes_max);
+    let bytes = text.len();
+    let limit = limits.id_bytes_max;
     if bytes > limit {
         return invalid(format!("{what} exceeds maximum allowed length ({bytes}/{limit})"));
     }
@@ -120,6 +121,7 @@ fn named_queue<'a>(queue: &'a mut Option<TaskQueue>, limits: &Limits) -> Check<&
     if queue.kind == TaskQueueKind::Unspecified as i32 {
         queue.kind = TaskQueueKind::Normal as i32;
     }
+
     if queue.name.is_empty() {
         return invalid("missing task queue name");
     }
@@ -261,11 +263,13 @@ pub(crate) fn links(links: &[Link], api: &ApiLimits) -> Check {
             links.len()
         ));
     }
+
     for link in links {
         let bytes = link.encoded_len();
         if bytes > api.link_bytes_max {
             return invalid(format!("link exceeds allowed size of {}, got {bytes}", api.link_bytes_max));
         }
+
         match &link.variant {
             Some(link::Variant::WorkflowEvent(event)) => workflow_event_link(event)?,
             Some(link::Variant::BatchJob(job)) if job.job_id.is_empty() => {
@@ -273,12 +277,8 @@ pub(crate) fn links(links: &[Link], api: &ApiLimits) -> Check {
             }
             Some(link::Variant::BatchJob(_)) => {}
             Some(link::Variant::Activity(target)) => {
-                complete_link(
-                    "activity",
-                    &target.namespace,
-                    ("activity ID", &target.activity_id),
-                    &target.run_id,
-                )?;
+                let id = ("activity ID", target.activity_id.as_str());
+                complete_link("activity", &target.namespace, id, &target.run_id)?;
             }
             Some(link::Variant::NexusOperation(target)) => {
                 let id = ("operation ID", target.operation_id.as_str());

@@ -46,6 +46,7 @@ impl Client {
         if self.supported_servers.is_empty() {
             return Ok(());
         }
+
         let is_supported = includes(&self.supported_servers, SERVER_VERSION).map_err(|reason| {
             Status::invalid_argument(format!("Unable to parse supported server versions: {reason}"))
         })?;
@@ -64,6 +65,7 @@ impl Client {
         let version = Version::parse(&self.version).map_err(|reason| {
             Status::invalid_argument(format!("Unable to parse client version: {reason}"))
         })?;
+
         // A pre-release of the first unsupported version sorts before it, and so is still supported.
         if version.major < *end || version.is_first_before(*end) {
             return Ok(());
@@ -104,6 +106,7 @@ fn includes(range: &str, version: &str) -> Result<bool, String> {
             let bound = Version::parse(bound)
                 .map_err(|_| format!("Could not parse Range {comparison:?}: {bound:?} is not a version"))?
                 .order();
+
             holds &= match operator {
                 "<" => version < bound,
                 "<=" => version <= bound,
@@ -137,6 +140,7 @@ impl Version {
         let (Some(major), Some(minor), Some(patch)) = (parts.next(), parts.next(), parts.next()) else {
             return Err("No Major.Minor.Patch elements found".into());
         };
+
         let number = |name: &str, text: &str| {
             if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
                 return Err(format!("Invalid character(s) found in {name} number \"{text}\""));
@@ -146,6 +150,7 @@ impl Version {
             }
             text.parse().map_err(|_| format!("Invalid {name} number \"{text}\""))
         };
+
         Ok(Version {
             major: number("major", major)?,
             minor: number("minor", minor)?,

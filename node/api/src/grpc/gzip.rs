@@ -50,6 +50,7 @@ pub fn decompress(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, GzipError> 
     let expected = announced_length(deflated).min(deflated.len().saturating_mul(EXPANSION_EXPECTED_MAX));
     // One byte of spare capacity lets the first pass reach the end of the stream.
     let mut message = Vec::with_capacity(expected.max(CAPACITY_BYTES_MIN).min(bytes_max) + 1);
+
     let used = INFLATE.with_borrow_mut(|inflate| {
         inflate.reset(false);
         loop {
@@ -60,12 +61,15 @@ pub fn decompress(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, GzipError> 
             if status == Status::StreamEnd || message.len() > bytes_max {
                 return Ok(inflate.total_in() as usize);
             }
+
+            // The output had free capacity, so it was the input that ran out.
             if message.len() < message.capacity() {
                 return Err(GzipError::Short);
             }
             message.reserve(message.len());
         }
     })?;
+
     if message.len() <= bytes_max {
         check_trailer(&message, &deflated[used..])?;
     }
@@ -75,6 +79,7 @@ pub fn decompress(frame: &[u8], bytes_max: usize) -> Result<Vec<u8>, GzipError> 
 /// Compresses `message` and appends the gzip frame to `frame`.
 pub fn compress(message: &[u8], frame: &mut Vec<u8>) {
     frame.extend(HEADER);
+
     DEFLATE.with_borrow_mut(|deflate| {
         deflate.reset();
         loop {
@@ -86,6 +91,7 @@ pub fn compress(message: &[u8], frame: &mut Vec<u8>) {
             }
         }
     });
+
     frame.extend(checksum(message).to_le_bytes());
     frame.extend((message.len() as u32).to_le_bytes());
 }
@@ -95,6 +101,7 @@ fn after_header(frame: &[u8]) -> Result<&[u8], GzipError> {
     if header[..2] != MAGIC || header[2] != DEFLATED {
         return Err(GzipError::Header);
     }
+
     let flags = header[3];
     if flags & EXTRA != 0 {
         let length = rest.first_chunk::<2>().ok_or(GzipError::Short)?;
@@ -109,6 +116,7 @@ fn after_header(frame: &[u8]) -> Result<&[u8], GzipError> {
     if flags & HEADER_CHECKSUM != 0 {
         rest = rest.get(2..).ok_or(GzipError::Short)?;
     }
+
     Ok(rest)
 }
 

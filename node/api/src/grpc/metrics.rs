@@ -93,6 +93,7 @@ impl ApiMetrics {
 
     fn add_to_sample(&self, operation: &'static str, took: Duration, error: Option<&'static str>) {
         let may_wait = operation.starts_with("Poll") || WAITING.contains(&operation);
+
         let mut sample = self.sample();
         sample.requests += 1;
         match error {
@@ -100,6 +101,7 @@ impl ApiMetrics {
             Some("resource_exhausted") => sample.requests_throttled += 1,
             Some(code) => sample.request_errors += u64::from(ERRORS[0].1.contains(&code)),
         }
+
         if !may_wait {
             sample.latencies.observe(took);
         }
@@ -125,14 +127,8 @@ impl ApiMetrics {
             ),
             sample: Mutex::default(),
             errors: ERRORS.map(|(name, codes)| {
-                (
-                    metrics.add(
-                        name,
-                        &format!("Calls that failed with {}", codes.join(", ")),
-                        LimitedFamily::default(),
-                    ),
-                    codes,
-                )
+                let help = format!("Calls that failed with {}", codes.join(", "));
+                (metrics.add(name, &help, LimitedFamily::default()), codes)
             }),
         }
     }
@@ -144,15 +140,19 @@ impl Observer for ApiMetrics {
     }
 
     fn ended(&self, call: CallLabels<'_>, took: Duration, error: Option<&'static str>) {
-        let (namespace, labels) = (call.namespace.unwrap_or(UNKNOWN), labels(call.operation));
+        let namespace = call.namespace.unwrap_or(UNKNOWN);
+        let labels = labels(call.operation);
+
         if error.is_none() && ACTIONS.contains(&call.operation) {
             self.count_actions(namespace, call.operation, 1);
         }
+
         // The console's own calls must not appear in its charts.
         if call.path.trim_start_matches('/').starts_with(WORKFLOW_SERVICE) {
             self.add_to_sample(call.operation, took, error);
         }
         self.latency.with(namespace, &labels, |it| it.observe(took.as_secs_f64()));
+
         let Some(code) = error else { return };
         let with_type = [labels[0], labels[1], labels[2], ("error_type", Value::Fixed(code))];
         self.errors_by_type.with(namespace, &with_type, Counter::inc);

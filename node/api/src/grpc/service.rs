@@ -92,10 +92,12 @@ impl Api {
         let Some(method) = methods::find(request.uri().path()) else {
             return wire::rejection(&unknown_method(request.uri().path()));
         };
+
         if method.path == stream::PATH {
             let pages = Box::pin(self.pages(request, encoding)).await;
             return pages.map_or_else(|status| wire::rejection(&status), wire::stream);
         }
+
         // Only the node that the client called records metrics.
         let shared = self.shared.clone();
         let observer = if self.origin == Origin::Client { &*shared.observer } else { &NoObserver };
@@ -113,20 +115,28 @@ impl Api {
     ) -> Result<BoxStream<'static, CallResult>, Status> {
         let (head, body) = request.into_parts();
         let remote = Remote::of(&head.extensions);
+
         // Authenticate before reading the body.
         let caller = caller(&self.shared, stream::PATH, &head.headers, &remote).await?;
         let mut reservation = self.shared.in_flight.begin(self.shared.tenant(&caller, Some(&remote), "")?);
-        let message =
-            timeout(MESSAGE_WAIT_MAX, wire::read(body, encoding, REQUEST_BYTES_MAX, &mut reservation)).await;
-        stream::pages(self.shared, remote, &head.headers, message.map_err(|_| deadline_exceeded())??).await
+
+        let read = wire::read(body, encoding, REQUEST_BYTES_MAX, &mut reservation);
+        let message = timeout(MESSAGE_WAIT_MAX, read).await.map_err(|_| deadline_exceeded())??;
+        stream::pages(self.shared, remote, &head.headers, message).await
     }
 
     async fn run(self, observed: &Observed<'_>, request: Request<Body>, encoding: Encoding) -> CallResult {
-        let (method, (head, body)) = (observed.method, request.into_parts());
+        let method = observed.method;
+        let (head, body) = request.into_parts();
         let arrived = Instant::now();
         let timeout = call::timeout(&head.headers)?;
         let deadline = timeout.map(|timeout| arrived + timeout);
-        let remote = (self.origin == Origin::Client).then(|| Remote::of(&head.extensions));
+
+        // Authenticate before reading the body. The namespace is not known yet.
+        let remote = match self.origin {
+            Origin::Client => Some(Remote::of(&head.extensions)),
+            Origin::Node => None,
+        };
         let caller = match &remote {
             Some(remote) => {
                 self.shared.authenticate(method.operation, method.requirement, &head.headers, remote).await?
@@ -134,6 +144,7 @@ impl Api {
             None => Caller::forwarded(&head.headers),
         };
         let tenant = self.shared.tenant(&caller, remote.as_ref(), "")?;
+
         let bytes_max = match self.origin {
             Origin::Client if tenant == Tenant::Unauthenticated => OPEN_REQUEST_BYTES_MAX,
             Origin::Client => REQUEST_BYTES_MAX,
@@ -148,6 +159,7 @@ impl Api {
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(deadline_exceeded());
         }
+
         // From here on, the message is charged to its namespace.
         drop(reservation);
         dispatch(self.shared, observed, caller, &head.headers, message, deadline, remote).await
@@ -213,13 +225,15 @@ impl<'a> Observed<'a> {
 
 /// Records the metrics of a call, and turns a panic into `INTERNAL`.
 async fn observe(observed: &Observed<'_>, call: impl Future<Output = CallResult>) -> CallResult {
-    let (began, method) = (Instant::now(), observed.method);
+    let began = Instant::now();
+    let method = observed.method;
     let response = AssertUnwindSafe(call).catch_unwind().await;
     let response = response.unwrap_or_else(|panic| {
         let reason = panic_text(panic.as_ref());
         tracing::error!(operation = method.operation, reason, "a handler panicked");
         Err(Status::internal("internal error: the request handler panicked; retry the request"))
     });
+
     let response = response.map_err(status::with_short_text);
     let error = response.as_ref().err().map(|status| code_name(status.code()));
     observed.begin(None);
@@ -238,20 +252,26 @@ async fn dispatch(
     client: Option<Remote>,
 ) -> CallResult {
     let method = observed.method;
+    // Both work on the encoded message, before decoding spends stack and memory on it.
     nesting::check(method.path, &message)?;
     let (namespace, decoded_bytes) = footprint::of_request(method.path, &message);
+
+    // Only existing namespaces become labels, so that a caller cannot create time series at will.
     let is_labeled = client.is_some() && !namespace.is_empty() && caller.may_read(namespace);
     observed.begin(if is_labeled { shared.cluster().namespace(namespace).ok().cloned() } else { None });
-    let (tenant, bytes) =
-        (shared.tenant(&caller, client.as_ref(), namespace)?, message.len() + decoded_bytes);
+
+    let tenant = shared.tenant(&caller, client.as_ref(), namespace)?;
+    let bytes = message.len() + decoded_bytes;
     let mut reservation = shared.in_flight.begin(tenant.clone());
     reservation.add(bytes)?;
+
     // The forwarding node applies the limits on large requests and on unread responses.
     let bytes = if client.is_some() { bytes } else { 0 };
     let is_read = client.is_some() && method.is_read();
     if client.is_some() && method.is_task_poll() {
         shared.calls.check_unread(&tenant)?;
     }
+
     let call = Call {
         shared: shared.clone(),
         operation: method.operation,
@@ -265,6 +285,7 @@ async fn dispatch(
         forwarded: client.is_none(),
         connection: client.map(|client| client.connection),
     };
+
     let run = async {
         shared.wait_for_settings().await?;
         let response = (method.run)(call)?.await?;
@@ -274,6 +295,7 @@ async fn dispatch(
         CallResult::Ok(response)
     };
     let response = traces::call(method.path, headers, shared.large_requests.handle(&tenant, bytes, run));
+
     match deadline {
         Some(deadline) => match timeout_at(deadline, response).await {
             // A wait within the handler has ended at the same deadline, which says nothing about the cluster.

@@ -68,15 +68,21 @@ pub async fn read(
     reservation: &mut Reservation,
 ) -> Result<Bytes, Status> {
     let mut body = body;
-    let (mut receiving, mut received_bytes) = (Receiving::default(), 0);
-    let (mut prefix, mut length) = ([0; PREFIX_BYTES], None);
+    let mut receiving = Receiving::default();
+    let mut received_bytes = 0;
+    let mut prefix = [0; PREFIX_BYTES];
+    let mut length = None;
+
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|status| Status::cancelled(status.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
+
+        // The prefix itself may be split across frames.
         for (into, byte) in prefix.iter_mut().skip(received_bytes).zip(data.iter()) {
             *into = *byte;
         }
         received_bytes += data.len();
+
         if length.is_none() && received_bytes >= PREFIX_BYTES {
             length = Some(announced_length(&prefix, bytes_max)?);
         }
@@ -85,10 +91,12 @@ pub async fn read(
         }
         receiving.push(&data, reservation);
     }
+
     if length.is_none_or(|length| received_bytes != PREFIX_BYTES + length) {
         return Err(Status::internal("unexpected EOF"));
     }
     let message = receiving.finish()?.slice(PREFIX_BYTES..);
+
     match (prefix[0], encoding) {
         (0, _) => Ok(message),
         (1, Encoding::Gzip) => decompress(&message, bytes_max),
@@ -122,6 +130,7 @@ fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
 /// Builds the response of a successful unary call.
 pub fn response(message: &Bytes, encoding: Encoding) -> Response<Body> {
     let mut framed = Vec::with_capacity(PREFIX_BYTES + message.len());
+    // The prefix is filled in below, when the length is known.
     framed.extend([0; PREFIX_BYTES]);
     let compress = encoding == Encoding::Gzip && message.len() >= COMPRESSED_BYTES_MIN;
     if compress {
@@ -131,6 +140,7 @@ pub fn response(message: &Bytes, encoding: Encoding) -> Response<Body> {
     } else {
         framed.extend_from_slice(message);
     }
+
     let length = framed.len() - PREFIX_BYTES;
     let Ok(announced) = u32::try_from(length) else {
         return rejection(&Status::resource_exhausted(format!("grpc: message too large: {length} bytes")));
@@ -168,6 +178,7 @@ pub fn stream(messages: BoxStream<'static, Result<Bytes, Status>>) -> Response<B
             }
         })
     });
+
     let mut response = Response::new(Body::new(StreamBody::new(frames)));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(GRPC_CONTENT_TYPE));
     response

@@ -131,7 +131,10 @@ async fn record_heartbeat(
 ) -> CallResult {
     let heartbeat =
         AttemptReport::Heartbeat { details: details.map(|details| Box::new(Proto(details))), identity };
-    let (target, heartbeat, respond) = (&target, &heartbeat, &respond);
+
+    let target = &target;
+    let heartbeat = &heartbeat;
+    let respond = &respond;
     to_leader(&scope.call, scope.namespace_id(), target.id(), Retry::Unsafe, |shard| async move {
         match target.report(scope, shard, heartbeat.clone()).await? {
             Reply::Heartbeat { cancel_requested, paused, reset } => {
@@ -160,6 +163,7 @@ pub(crate) async fn completed_by_id(
 ) -> CallResult {
     let identity = Some(request.identity.as_str());
     let target = by_id(&scope, &request.workflow_id, &request.run_id, &request.activity_id, identity)?;
+
     let request = RespondActivityTaskCompletedRequest {
         result: request.result,
         identity: request.identity,
@@ -179,6 +183,7 @@ pub(crate) async fn failed(scope: Scope, request: RespondActivityTaskFailedReque
         return Err(Status::invalid_argument("Failure must have ApplicationFailureInfo."));
     }
     validate::identity(&request.identity, &scope.limits)?;
+
     let failures = oversize(&request, &scope.limits);
     let failed = AttemptReport::Failed(Box::new(request));
     finish_attempt(&scope, target, failed, encode(&RespondActivityTaskFailedResponse { failures })).await
@@ -187,6 +192,7 @@ pub(crate) async fn failed(scope: Scope, request: RespondActivityTaskFailedReque
 pub(crate) async fn failed_by_id(scope: Scope, request: RespondActivityTaskFailedByIdRequest) -> CallResult {
     let identity = Some(request.identity.as_str());
     let target = by_id(&scope, &request.workflow_id, &request.run_id, &request.activity_id, identity)?;
+
     let request = RespondActivityTaskFailedRequest {
         failure: request.failure,
         identity: request.identity,
@@ -211,6 +217,7 @@ pub(crate) async fn canceled_by_id(
 ) -> CallResult {
     let identity = Some(request.identity.as_str());
     let target = by_id(&scope, &request.workflow_id, &request.run_id, &request.activity_id, identity)?;
+
     let request = RespondActivityTaskCanceledRequest {
         details: request.details,
         identity: request.identity,
@@ -227,7 +234,9 @@ async fn finish_attempt(
     report: AttemptReport,
     response: bytes::Bytes,
 ) -> CallResult {
-    let (target, report, response) = (&target, &report, &response);
+    let target = &target;
+    let report = &report;
+    let response = &response;
     to_leader(&scope.call, scope.namespace_id(), target.id(), Retry::Unsafe, |shard| async move {
         target.report(scope, shard, report.clone()).await?;
         Ok(response.clone())
@@ -267,6 +276,7 @@ fn by_id(
     if !run_id.is_empty() && Uuid::parse_str(run_id).is_err() {
         return Err(Status::invalid_argument("RunId is not valid UUID."));
     }
+
     if workflow_id.is_empty() {
         let key = StandaloneKey::new(Kind::Activity, scope.namespace_id(), activity_id);
         return Ok(Target::Standalone { key, reference: AttemptRef::Id { run_id: run_id.to_owned() } });

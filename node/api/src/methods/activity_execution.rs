@@ -49,12 +49,14 @@ pub(crate) fn key(scope: &Scope, activity_id: &str) -> StandaloneKey {
 }
 
 pub(crate) async fn start(mut scope: Scope, mut request: StartActivityExecutionRequest) -> CallResult {
-    let has_request_id = !ensure_request_id(&mut request.request_id);
+    let is_id_generated = ensure_request_id(&mut request.request_id);
     prepare_start(&scope, &mut request)?;
-    if !has_request_id {
+    if is_id_generated {
         scope.call.rewrite(&request);
     }
-    let (namespace, activity_id) = (scope.namespace.name.clone(), request.activity_id.clone());
+
+    let namespace = scope.namespace.name.clone();
+    let activity_id = request.activity_id.clone();
     let key = key(&scope, &activity_id);
     let start = StandaloneRequest::StartActivity(Box::new(request));
     call_leader(&scope, &key, Retry::Safe, start, &|reply| match reply {
@@ -82,16 +84,19 @@ fn prepare_start(scope: &Scope, request: &mut StartActivityExecutionRequest) -> 
     }
     check_length(scope, "request ID", &request.request_id)?;
     check_length(scope, "identity", &request.identity)?;
+
     if request.id_reuse_policy == ActivityIdReusePolicy::Unspecified as i32 {
         request.id_reuse_policy = ActivityIdReusePolicy::AllowDuplicate as i32;
     }
     if request.id_conflict_policy == ActivityIdConflictPolicy::Unspecified as i32 {
         request.id_conflict_policy = ActivityIdConflictPolicy::Fail as i32;
     }
+
     if validate::is_too_large(request.input.as_ref(), &scope.limits) {
         return Err(Status::invalid_argument("input exceeds length limit"));
     }
     check_metadata(request.user_metadata.as_ref(), &scope.limits)?;
+
     let on_conflict = request.on_conflict_options.as_ref();
     let attaches_request = on_conflict.is_some_and(|options| options.attach_request_id);
     if on_conflict.is_some_and(|options| options.attach_completion_callbacks) && !attaches_request {
@@ -104,9 +109,11 @@ fn prepare_start(scope: &Scope, request: &mut StartActivityExecutionRequest) -> 
             "on_conflict_options: attach_request_id requires at least one completion callback or link",
         ));
     }
+
     search_attributes::check_new(scope, &mut request.search_attributes)?;
     let api = &scope.call.shared.api(&scope.namespace.name);
     callbacks::prepare(scope, &mut request.completion_callbacks, api.activity_callbacks)?;
+
     if ActivityIdReusePolicy::try_from(request.id_reuse_policy).is_err() {
         return Err(invalid(format!("unsupported ID reuse policy: {}", request.id_reuse_policy)));
     }
@@ -122,6 +129,7 @@ pub(crate) async fn describe(scope: Scope, request: DescribeActivityExecutionReq
         return Err(Status::invalid_argument("run id is required when long poll token is provided"));
     }
     check_run_id(&request.run_id)?;
+
     let key = key(&scope, &request.activity_id);
     let run_id = request.run_id.clone();
     let read = if request.long_poll_token.is_empty() {
@@ -134,6 +142,7 @@ pub(crate) async fn describe(scope: Scope, request: DescribeActivityExecutionReq
             timeout_ms: timeout_ms(&scope, Kind::Activity),
         }
     };
+
     let now = || scope.call.shared.backend.node.now();
     call_leader(&scope, &key, Retry::Safe, read, &|reply| match reply {
         Reply::Standalone(Some(state)) => Some(encode(&description(&state, &request, now()))),
@@ -152,12 +161,13 @@ fn description(
         heartbeat_details: request.include_heartbeat_details,
         last_failure: request.include_last_failure,
     };
-    let input = state.args.input.clone().filter(|_| request.include_input);
+    let input = if request.include_input { state.args.input.clone() } else { None };
+
     DescribeActivityExecutionResponse {
         run_id: state.run_id().to_owned(),
         info: Some(activity::info(state, shown, now)),
         input: input.map(|input| input.0),
-        outcome: activity::outcome(state).filter(|_| request.include_outcome),
+        outcome: if request.include_outcome { activity::outcome(state) } else { None },
         long_poll_token: SeenToken::of(state, now).encode(),
         callbacks: callback::infos(state, now),
     }
@@ -167,10 +177,12 @@ pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) ->
     check_named(&scope, "activity", &request.activity_id)?;
     check_run_id(&request.run_id)?;
     let key = key(&scope, &request.activity_id);
+
     // A test server may skip time while a client awaits a result.
     let time = scope.call.shared.backend.node.time_skipping();
     let _awaited =
         time.map(|time| time.await_result(&WorkflowKey::new(scope.namespace_id(), &request.activity_id)));
+
     let run_id = request.run_id;
     let watch = StandaloneRequest::Watch {
         run_id,
@@ -221,6 +233,7 @@ pub(crate) async fn cancel(
     if ensure_request_id(&mut request.request_id) {
         scope.call.rewrite(&request);
     }
+
     let details = StopRequest {
         run_id: request.run_id,
         request_id: request.request_id,
@@ -228,6 +241,7 @@ pub(crate) async fn cancel(
         reason: request.reason,
     };
     check_stop_request(&scope, "activity", &request.activity_id, &details)?;
+
     let response = encode(&RequestCancelActivityExecutionResponse {});
     let key = key(&scope, &request.activity_id);
     submit(&scope, &key, Retry::Safe, StandaloneRequest::Cancel(details), response).await
@@ -240,6 +254,7 @@ pub(crate) async fn terminate(
     if ensure_request_id(&mut request.request_id) {
         scope.call.rewrite(&request);
     }
+
     let details = StopRequest {
         run_id: request.run_id,
         request_id: request.request_id,
@@ -247,6 +262,7 @@ pub(crate) async fn terminate(
         reason: request.reason,
     };
     check_stop_request(&scope, "activity", &request.activity_id, &details)?;
+
     let response = encode(&TerminateActivityExecutionResponse {});
     let key = key(&scope, &request.activity_id);
     submit(&scope, &key, Retry::Safe, StandaloneRequest::Terminate(details), response).await
@@ -255,6 +271,7 @@ pub(crate) async fn terminate(
 pub(crate) async fn delete(scope: Scope, request: DeleteActivityExecutionRequest) -> CallResult {
     check_named(&scope, "activity", &request.activity_id)?;
     check_run_id(&request.run_id)?;
+
     let key = key(&scope, &request.activity_id);
     let deletion = StandaloneRequest::Delete { run_id: request.run_id };
     submit(&scope, &key, Retry::Unsafe, deletion, encode(&DeleteActivityExecutionResponse {})).await

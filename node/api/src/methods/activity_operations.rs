@@ -50,6 +50,7 @@ pub(crate) async fn pause(scope: Scope, request: PauseActivityRequest) -> CallRe
         }
         None => String::new(),
     };
+
     let request_id = request.request_id.clone();
     let command = Request::PauseActivity(Box::new(request)).once(&target, &request_id);
     submit(&scope, workflow_id, command, encode(&PauseActivityResponse {})).await
@@ -63,8 +64,8 @@ pub(crate) async fn unpause(scope: Scope, request: UnpauseActivityRequest) -> Ca
 
 pub(crate) async fn reset(scope: Scope, request: ResetActivityRequest) -> CallResult {
     let workflow_id = named(request.execution.as_ref(), request.activity.is_some())?;
-    submit(&scope, workflow_id, Request::ResetActivity(Box::new(request)), encode(&ResetActivityResponse {}))
-        .await
+    let command = Request::ResetActivity(Box::new(request));
+    submit(&scope, workflow_id, command, encode(&ResetActivityResponse {})).await
 }
 
 pub(crate) async fn update_options(scope: Scope, request: UpdateActivityOptionsRequest) -> CallResult {
@@ -86,11 +87,13 @@ pub(crate) async fn pause_execution(
         let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_reason(&scope, &request.reason)?;
+
         let key = key(&scope, &request.activity_id);
         let pause = StandaloneRequest::PauseActivity(Box::new(request));
         let response = encode(&PauseActivityExecutionResponse {});
         return standalone::submit(&scope, &key, Retry::Safe, pause, response).await;
     }
+
     let execution = of_workflow(&request.workflow_id, &request.run_id, &request.activity_id)?;
     let pause = PauseActivityRequest {
         namespace: request.namespace,
@@ -101,6 +104,7 @@ pub(crate) async fn pause_execution(
         request_id: or_generated(request.request_id.clone()),
         activity: Some(pause_activity_request::Activity::Id(request.activity_id.clone())),
     };
+
     let response = encode(&PauseActivityExecutionResponse {});
     let command = Request::PauseActivity(Box::new(pause)).once(&request.activity_id, &request.request_id);
     submit(&scope, request.workflow_id, command, response).await
@@ -111,11 +115,13 @@ pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExec
         let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_jitter(request.jitter.as_ref())?;
+
         let key = key(&scope, &request.activity_id);
         let unpause = StandaloneRequest::UnpauseActivity(Box::new(request));
         let response = encode(&UnpauseActivityExecutionResponse {});
         return standalone::submit(&scope, &key, Retry::Unsafe, unpause, response).await;
     }
+
     let execution = of_workflow(&request.workflow_id, &request.run_id, &request.activity_id)?;
     let unpause = UnpauseActivityRequest {
         namespace: request.namespace,
@@ -125,6 +131,7 @@ pub(crate) async fn unpause_execution(scope: Scope, request: UnpauseActivityExec
         activity: Some(unpause_activity_request::Activity::Id(request.activity_id.clone())),
         ..Default::default()
     };
+
     let response = encode(&UnpauseActivityExecutionResponse {});
     let command = Request::UnpauseActivity(Box::new(unpause)).once(&request.activity_id, &request.request_id);
     submit(&scope, request.workflow_id, command, response).await
@@ -135,11 +142,13 @@ pub(crate) async fn reset_execution(scope: Scope, request: ResetActivityExecutio
         let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_jitter(request.jitter.as_ref())?;
+
         let key = key(&scope, &request.activity_id);
         let reset = StandaloneRequest::ResetActivity(Box::new(request));
         let response = encode(&ResetActivityExecutionResponse {});
         return standalone::submit(&scope, &key, Retry::Unsafe, reset, response).await;
     }
+
     let execution = of_workflow(&request.workflow_id, &request.run_id, &request.activity_id)?;
     let reset = ResetActivityRequest {
         namespace: request.namespace,
@@ -151,6 +160,7 @@ pub(crate) async fn reset_execution(scope: Scope, request: ResetActivityExecutio
         restore_original_options: request.restore_original_options,
         activity: Some(reset_activity_request::Activity::Id(request.activity_id.clone())),
     };
+
     let response = encode(&ResetActivityExecutionResponse {});
     let command = Request::ResetActivity(Box::new(reset)).once(&request.activity_id, &request.request_id);
     submit(&scope, request.workflow_id, command, response).await
@@ -164,6 +174,7 @@ pub(crate) async fn update_execution_options(
         let names = Names::new(&request.request_id, &request.activity_id, &request.identity, &request.run_id);
         names.check(&scope)?;
         check_update(&scope, &mut request)?;
+
         let key = key(&scope, &request.activity_id);
         let update = StandaloneRequest::UpdateActivityOptions(Box::new(request));
         return standalone::call_leader(&scope, &key, Retry::Safe, update, &|reply| match reply {
@@ -174,6 +185,7 @@ pub(crate) async fn update_execution_options(
         })
         .await;
     }
+
     let execution = of_workflow(&request.workflow_id, &request.run_id, &request.activity_id)?;
     let update = UpdateActivityOptionsRequest {
         namespace: request.namespace,
@@ -184,6 +196,7 @@ pub(crate) async fn update_execution_options(
         restore_original: request.restore_original,
         activity: Some(update_activity_options_request::Activity::Id(request.activity_id.clone())),
     };
+
     let command =
         Request::UpdateActivityOptions(Box::new(update)).once(&request.activity_id, &request.request_id);
     change(&scope, request.workflow_id, command, |activity_options| {
@@ -246,6 +259,7 @@ fn check_update(scope: &Scope, request: &mut UpdateActivityExecutionOptionsReque
         let both = "Both UpdateMask and RestoreOriginal are provided";
         return if paths.is_empty() { Ok(()) } else { invalid(both) };
     }
+
     let Some(options) = &mut request.activity_options else {
         return invalid("ActivityOptions are not provided");
     };
@@ -258,6 +272,7 @@ fn check_update(scope: &Scope, request: &mut UpdateActivityExecutionOptionsReque
     if let Some(path) = paths.iter().find(|path| !CHANGEABLE.contains(&camel_case(path).as_str())) {
         return invalid(&format!("unsupported update_mask path: {path:?}"));
     }
+
     let fields: BTreeSet<String> = paths.iter().map(|path| camel_case(path)).collect();
     check_options(options, &fields, &scope.limits).map_err(Status::invalid_argument)
 }
@@ -295,18 +310,14 @@ fn of_workflow(workflow_id: &str, run_id: &str, activity_id: &str) -> Result<Wor
 
 /// Sends a command whose reply carries no data.
 async fn submit(scope: &Scope, workflow_id: String, request: Request, response: bytes::Bytes) -> CallResult {
-    let (key, request, response) =
-        (&WorkflowKey::new(scope.namespace_id(), &workflow_id), &request, &response);
-    to_leader(
-        &scope.call,
-        scope.namespace_id(),
-        &workflow_id,
-        retry_of_command(request),
-        |shard| async move {
-            call_local(scope, shard, key, request.clone()).await?;
-            Ok(response.clone())
-        },
-    )
+    let key = &WorkflowKey::new(scope.namespace_id(), &workflow_id);
+    let request = &request;
+    let response = &response;
+    let retry = retry_of_command(request);
+    to_leader(&scope.call, scope.namespace_id(), &workflow_id, retry, |shard| async move {
+        call_local(scope, shard, key, request.clone()).await?;
+        Ok(response.clone())
+    })
     .await
 }
 
@@ -317,7 +328,8 @@ async fn change(
     respond: impl Fn(ActivityOptions) -> bytes::Bytes + Sync,
 ) -> CallResult {
     let key = &WorkflowKey::new(scope.namespace_id(), &workflow_id);
-    let (request, respond) = (&request, &respond);
+    let request = &request;
+    let respond = &respond;
     to_leader(&scope.call, scope.namespace_id(), &workflow_id, Retry::Safe, |shard| async move {
         match call_local(scope, shard, key, request.clone()).await? {
             Reply::ActivityOptions(options) => Ok(respond(*options)),

@@ -40,11 +40,13 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
         }
         _ => {}
     }
+
     if let Some(Operation::UpdateWorkflowOptionsOperation(operation)) = &mut request.operation
         && let Some(options) = &mut operation.workflow_execution_options
     {
         time_skipping::check(&scope, &mut options.time_skipping_config)?;
     }
+
     if !request.visibility_query.is_empty() {
         // Only a syntax check. The query is resolved when the batch runs.
         visibility::check_batch(&request.visibility_query)
@@ -54,6 +56,7 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
         // In Temporal, the job id is a workflow id.
         return Err(invalid("WorkflowId exceeds length limit."));
     }
+
     let start = Request::StartBatch {
         namespace_id: scope.namespace_id().to_owned(),
         request_bytes: footprint::of_decoded(&request).try_into().unwrap_or(u32::MAX),
@@ -69,6 +72,7 @@ pub(crate) async fn stop(scope: Scope, request: StopBatchOperationRequest) -> Ca
     if request.reason.is_empty() {
         return Err(invalid("Reason is not set on request."));
     }
+
     let stop = Request::StopBatch { namespace_id: scope.namespace_id().to_owned(), job_id: request.job_id };
     change(&scope, stop).await?;
     Ok(encode(&StopBatchOperationResponse {}))
@@ -90,13 +94,15 @@ pub(crate) async fn list(scope: Scope, request: ListBatchOperationsRequest) -> C
             token.try_into().map(u64::from_be_bytes).map_err(|_| invalid("Invalid NextPageToken."))? as usize
         }
     };
+
     let all = batches::listed(&cluster, scope.namespace_id());
     let limit =
         usize::try_from(request.page_size).ok().filter(|size| *size > 0).unwrap_or(batches::BATCHES_MAX);
     let operation_info: Vec<_> = all.iter().skip(first).take(limit).map(|batch| batch.info()).collect();
+
     let next = first + operation_info.len();
-    let next_page_token =
-        if operation_info.len() == limit { (next as u64).to_be_bytes().to_vec() } else { Vec::new() };
+    let is_full = operation_info.len() == limit;
+    let next_page_token = if is_full { (next as u64).to_be_bytes().to_vec() } else { Vec::new() };
     Ok(encode(&ListBatchOperationsResponse { operation_info, next_page_token }))
 }
 
@@ -125,6 +131,7 @@ fn check(request: &StartBatchOperationRequest) -> Result<(), Status> {
         !request.target_executions.is_empty(),
     ];
     let named = selectors.into_iter().filter(|is_set| *is_set).count();
+
     if named == 0 || request.reason.is_empty() || request.operation.is_none() {
         return Err(invalid(
             "must provide required parameters: BatchType,Reason,Namespace, AND one of (Query OR Executions OR \
@@ -139,7 +146,8 @@ fn check(request: &StartBatchOperationRequest) -> Result<(), Status> {
 
 /// Checks that all targets have the type that the operation needs.
 fn check_targets(request: &StartBatchOperationRequest) -> Result<(), Status> {
-    let (kind, required) = (kind_of(request.operation.as_ref()), batches::target_type(request));
+    let kind = kind_of(request.operation.as_ref());
+    let required = batches::target_type(request);
     for (index, target) in request.target_executions.iter().enumerate() {
         let found = target.r#type();
         if found != required {
@@ -164,6 +172,7 @@ fn check_standalone(scope: &Scope, request: &StartBatchOperationRequest) -> Resu
         ExecutionType::NexusOperation => nexus_operation::check_enabled(scope)?,
         _ => {}
     }
+
     let Some((identity, reason)) = batches::standalone_stop(request) else { return Ok(()) };
     standalone::check_length(scope, "identity", identity)?;
     standalone::check_reason(scope, reason)
@@ -194,6 +203,7 @@ fn check_operation(request: &StartBatchOperationRequest) -> Result<(), Status> {
     use batch_operation_reset_activities::Activity as Reset;
     use batch_operation_unpause_activities::Activity as Unpause;
     use batch_operation_update_activity_options::Activity as Update;
+
     match request.operation.as_ref() {
         Some(Operation::SignalOperation(operation)) if operation.signal.is_empty() => {
             Err(invalid("must provide signal name"))

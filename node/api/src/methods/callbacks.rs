@@ -37,22 +37,21 @@ fn prepare_with(
 /// can construct its token. So an unsigned token requires `write` in the operation's namespace. Other servers verify
 /// their own tokens.
 fn authorize(scope: &Scope, callbacks: &[Callback]) -> Result<(), Status> {
-    let (caller, shared) = (&scope.call.caller, &scope.call.shared);
+    let caller = &scope.call.caller;
+    let shared = &scope.call.shared;
     for callback in callbacks {
         let Some(callback::Variant::Nexus(nexus)) = &callback.variant else { continue };
         if nexus.url != SYSTEM_URL {
             continue;
         }
+
         let tokens = nexus.header.iter().filter(|(name, _)| name.eq_ignore_ascii_case(TOKEN_HEADER));
         let unsigned = tokens.filter(|(_, token)| !shared.signer().has_signed(token));
         for operation in unsigned.filter_map(|(_, token)| OperationRef::decode(token)) {
             let namespace =
                 shared.cluster().namespace_by_id(&operation.run.workflow.namespace_id).ok().cloned();
-            caller.check(
-                &shared.backend,
-                Requirement::Role(Role::Write),
-                namespace.as_ref().map(|it| it.name.as_str()),
-            )?;
+            let name = namespace.as_ref().map(|it| it.name.as_str());
+            caller.check(&shared.backend, Requirement::Role(Role::Write), name)?;
         }
     }
     Ok(())
@@ -65,11 +64,13 @@ fn check(
     allowed: Option<&[AllowedAddress]>,
 ) -> Result<(), Status> {
     let api = scope.call.shared.api(&scope.namespace.name);
-    let (url_bytes_max, header_bytes_max) = (api.callback_url_bytes_max, api.callback_header_bytes_max);
+    let url_bytes_max = api.callback_url_bytes_max;
+    let header_bytes_max = api.callback_header_bytes_max;
     let limit = scope.limits.callbacks_max;
     if callbacks.len() > limit {
         return rejected(format!("cannot attach more than {limit} callbacks to an execution"));
     }
+
     for callback in callbacks {
         let nexus = match &mut callback.variant {
             Some(callback::Variant::Nexus(nexus)) => nexus,
@@ -81,14 +82,18 @@ fn check(
             }
             None => return Err(Status::unimplemented("unknown callback variant: <nil>")),
         };
+
         if nexus.url.len() > url_bytes_max {
             let message =
                 format!("invalid url: url length longer than max length allowed of {url_bytes_max}");
             return rejected(message);
         }
-        if let Some(allowed) = allowed.filter(|_| nexus.url != SYSTEM_URL) {
+        if let Some(allowed) = allowed
+            && nexus.url != SYSTEM_URL
+        {
             check_url(scope, allowed, &nexus.url).map_err(Status::invalid_argument)?;
         }
+
         let bytes: usize = nexus.header.iter().map(|(name, value)| name.len() + value.len()).sum();
         if bytes > header_bytes_max {
             return rejected(format!(

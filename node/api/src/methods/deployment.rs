@@ -45,10 +45,12 @@ const ID_OVERHEAD_BYTES: usize = 39;
 pub(crate) async fn create(mut scope: Scope, mut request: CreateWorkerDeploymentRequest) -> CallResult {
     check_named(&request.deployment_name)?;
     check_name("WorkerDeploymentName", &request.deployment_name, &scope)?;
+
     if request.request_id.is_empty() {
         request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
+
     let entity_request = DeploymentRequest::Create {
         request_id: request.request_id,
         identity: request.identity,
@@ -74,6 +76,7 @@ pub(crate) async fn create_version(
     }
     check_name("WorkerDeploymentName", &version.deployment, &scope)?;
     check_name("BuildID", &version.build_id, &scope)?;
+
     if let Some(config) = &request.compute_config {
         let first = config.scaling_groups.iter().min_by_key(|(name, _)| name.as_str());
         if let Some((name, group)) = first {
@@ -81,10 +84,12 @@ pub(crate) async fn create_version(
             return Err(no_provider(name, provider));
         }
     }
+
     if request.request_id.is_empty() {
         request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
+
     let entity_request = DeploymentRequest::CreateVersion {
         build_id: version.build_id,
         request_id: request.request_id,
@@ -130,9 +135,11 @@ pub(crate) async fn describe_version(
     check_reserved("BuildID", &version.build_id)?;
     check_length("WorkerDeploymentName", &version.deployment, &scope)?;
     check_length("BuildID", &version.build_id, &scope)?;
+
     let report_stats = request.report_task_queue_stats;
     let key = &DeploymentKey::new(scope.namespace_id(), &version.deployment);
-    let (scope, version) = (&scope, &version);
+    let scope = &scope;
+    let version = &version;
     to_slot_leader(&scope.call, DeploymentKey::SLOT, Retry::Safe, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
@@ -147,6 +154,7 @@ pub(crate) async fn describe_version(
             Err(error) => return Err(error.into()),
         };
         let info = describe::version(&state, &version.build_id).ok_or_else(no_version)?;
+
         let mut queues = Vec::new();
         for queue in state.versions.get(&version.build_id).into_iter().flat_map(|version| &version.queues) {
             let mut shown = VersionTaskQueue {
@@ -161,6 +169,7 @@ pub(crate) async fn describe_version(
             }
             queues.push(shown);
         }
+
         Ok(encode(&DescribeWorkerDeploymentVersionResponse {
             worker_deployment_version_info: Some(info),
             version_task_queues: queues,
@@ -174,15 +183,19 @@ pub(crate) async fn list(scope: Scope, request: ListWorkerDeploymentsRequest) ->
     let rows =
         usize::try_from(request.page_size).ok().filter(|rows| (1..=limit).contains(rows)).unwrap_or(limit);
     let states = scope.call.shared.backend.versioning.list_deployments(scope.namespace_id()).await?;
+
+    // The page token is the name of the last deployment on the previous page.
     let after = std::str::from_utf8(&request.next_page_token).unwrap_or_default();
     let from = match after {
         "" => 0,
         after => states.iter().position(|state| state.key.name() == after).map_or(states.len(), |at| at + 1),
     };
     let page: Vec<_> = states.iter().skip(from).take(rows).collect();
-    let is_full = page.len() == rows;
-    let next_page_token =
-        page.last().filter(|_| is_full).map(|state| state.key.name().as_bytes().to_vec()).unwrap_or_default();
+
+    let next_page_token = match page.last() {
+        Some(last) if page.len() == rows => last.key.name().as_bytes().to_vec(),
+        _ => Vec::new(),
+    };
     Ok(encode(&ListWorkerDeploymentsResponse {
         next_page_token,
         worker_deployments: page.into_iter().map(|state| describe::in_list(state)).collect(),
@@ -197,6 +210,7 @@ pub(crate) async fn set_current(
     check_named(&request.deployment_name)?;
     check_name_only("WorkerDeploymentName", &request.deployment_name, &scope)?;
     let build_id = build_id_of(&scope, &request.deployment_name, &request.version, &request.build_id)?;
+
     let ignores_missing = request.ignore_missing_task_queues;
     let busy = busy(&scope, &request.deployment_name, build_id.as_deref(), ignores_missing).await?;
     let entity_request = DeploymentRequest::SetCurrent(SetCurrent {
@@ -207,6 +221,7 @@ pub(crate) async fn set_current(
         busy,
         others: count_deployments(&scope),
     });
+
     let name = request.deployment_name.as_str();
     call_leader(&scope, name, Retry::Unsafe, entity_request, &|reply| match reply {
         DeploymentReply::Current { conflict_token, previous } => {
@@ -232,17 +247,19 @@ pub(crate) async fn set_ramping(
         return Err(Status::invalid_argument("Percentage must be between 0 and 100 (inclusive)"));
     }
     let build_id = build_id_of(&scope, &request.deployment_name, &request.version, &request.build_id)?;
+
     let ignores_missing = request.ignore_missing_task_queues;
     let busy = busy(&scope, &request.deployment_name, build_id.as_deref(), ignores_missing).await?;
     let is_unset = build_id.is_none() && request.percentage == 0.0;
     let entity_request = DeploymentRequest::SetRamping(SetRamping {
         busy,
-        ramp: (!is_unset).then_some(Ramp { build_id, percentage: request.percentage }),
+        ramp: if is_unset { None } else { Some(Ramp { build_id, percentage: request.percentage }) },
         identity: request.identity.clone(),
         conflict_token: request.conflict_token.clone(),
         allow_no_pollers: request.allow_no_pollers,
         others: count_deployments(&scope),
     });
+
     let name = request.deployment_name.as_str();
     call_leader(&scope, name, Retry::Unsafe, entity_request, &|reply| match reply {
         DeploymentReply::Ramping { conflict_token, previous } => {
@@ -272,6 +289,7 @@ pub(crate) async fn set_manager(scope: Scope, request: SetWorkerDeploymentManage
         Some(NewManagerIdentity::Self_(true)) => request.identity.clone(),
         Some(NewManagerIdentity::Self_(false)) | None => String::new(),
     };
+
     let entity_request = DeploymentRequest::SetManager {
         manager,
         identity: request.identity.clone(),
@@ -306,6 +324,7 @@ pub(crate) async fn update_metadata(
     }
     let version = named(request.deployment_version.as_ref(), &request.version, EMPTY_VERSION)?;
     validate::blob(Some(&request), &scope.limits)?;
+
     let upsert = request.upsert_entries.iter();
     let entity_request = DeploymentRequest::UpdateMetadata {
         build_id: version.build_id,
@@ -313,6 +332,7 @@ pub(crate) async fn update_metadata(
         remove: request.remove_entries.clone(),
         identity: request.identity.clone(),
     };
+
     call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|reply| match reply {
         DeploymentReply::Metadata(metadata) => {
             let entries: HashMap<String, Payload> = metadata
@@ -334,17 +354,19 @@ pub(crate) async fn delete_version(
 ) -> CallResult {
     let version = named(request.deployment_version.as_ref(), &request.version, EMPTY_VERSION)?;
     check_length("WorkerDeploymentName", &version.deployment, &scope)?;
+
     let backend = &scope.call.shared.backend;
     let mut is_polled = false;
     let key = DeploymentKey::new(scope.namespace_id(), &version.deployment);
-    if let Some(known) =
-        backend.versioning.deployment(&key).and_then(|state| state.versions.get(&version.build_id).cloned())
-    {
+    let known =
+        backend.versioning.deployment(&key).and_then(|state| state.versions.get(&version.build_id).cloned());
+    if let Some(known) = known {
         for queue in &known.queues {
             is_polled |=
                 backend.versioning.queue_stats(scope.namespace_id(), &version, queue).await?.is_polled;
         }
     }
+
     let entity_request = DeploymentRequest::DeleteVersion {
         build_id: version.build_id,
         skip_drainage: request.skip_drainage,
@@ -368,22 +390,25 @@ pub(crate) async fn update_compute(
 ) -> CallResult {
     let version = WorkerVersion::from_api(&request.deployment_version.clone().unwrap_or_default());
     check_named(&version.deployment)?;
+
     let done = encode(&UpdateWorkerDeploymentVersionComputeConfigResponse {});
     let first = request.compute_config_scaling_groups.iter().min_by_key(|(name, _)| name.as_str());
     let rejected = first.map(|(name, update)| {
         let group = update.scaling_group.as_ref();
-        no_provider(
-            name,
-            group.and_then(|group| group.provider.as_ref()).map_or("", |provider| &provider.r#type),
-        )
+        let provider = group.and_then(|group| group.provider.as_ref());
+        no_provider(name, provider.map_or("", |provider| &provider.r#type))
     });
-    let (build_id, rejected) = (&version.build_id, &rejected);
+    let build_id = &version.build_id;
+    let rejected = &rejected;
     let missing = Reject::NotFound(format!(
         "build ID '{build_id}' not found in Worker Deployment '{}'",
         version.deployment
     ));
+
     let key = &DeploymentKey::new(scope.namespace_id(), &version.deployment);
-    let (scope, missing, done) = (&scope, &missing, &done);
+    let scope = &scope;
+    let missing = &missing;
+    let done = &done;
     to_slot_leader(&scope.call, DeploymentKey::SLOT, Retry::Safe, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
@@ -393,6 +418,7 @@ pub(crate) async fn update_compute(
             Ok(_) | Err(crate::backend::CallError::Reject(_)) => return Err(missing.clone().into()),
             Err(error) => return Err(error.into()),
         }
+
         match rejected {
             Some(rejected) => Err(rejected.clone().into()),
             None => Ok(done.clone()),
@@ -436,6 +462,7 @@ async fn call_leader(
         if matches!(request, DeploymentRequest::SetCurrent(_) | DeploymentRequest::SetRamping(_)) {
             backend.versioning.await_routing(key).await;
         }
+
         let response = if let Reply::Deployment(reply) = reply { respond(reply) } else { None };
         response.ok_or_else(|| workflow::unexpected(request.kind()).into())
     })
@@ -454,10 +481,16 @@ async fn busy(
     build_id: Option<&str>,
     ignore: bool,
 ) -> Result<Vec<PolledQueue>, Status> {
+    if ignore {
+        return Ok(Vec::new());
+    }
+    let Some(build_id) = build_id else { return Ok(Vec::new()) };
+
     let backend = &scope.call.shared.backend;
     let state = backend.versioning.deployment(&DeploymentKey::new(scope.namespace_id(), name));
-    let (Some(state), Some(build_id), false) = (state, build_id, ignore) else { return Ok(Vec::new()) };
+    let Some(state) = state else { return Ok(Vec::new()) };
     let Some(current) = state.head.routing.current.clone() else { return Ok(Vec::new()) };
+
     let version = state.named(&current);
     let mut busy = Vec::new();
     for queue in missing_queues(&state, &current, build_id) {
@@ -491,8 +524,10 @@ fn named(
         None if text.is_empty() => return Err(Status::invalid_argument(if_empty)),
         None => text.to_owned(),
     };
-    if let Some(version) =
-        version.filter(|version| !version.deployment_name.is_empty() && !version.build_id.is_empty())
+
+    if let Some(version) = version
+        && !version.deployment_name.is_empty()
+        && !version.build_id.is_empty()
     {
         return Ok(WorkerVersion::from_api(version));
     }
@@ -504,6 +539,7 @@ fn build_id_of(scope: &Scope, name: &str, text: &str, build_id: &str) -> Result<
     if text == UNVERSIONED || (text.is_empty() && build_id.is_empty()) {
         return Ok(None);
     }
+
     let build_id = if text.is_empty() {
         if name.contains(['.', ':']) {
             let text = format!("{name}.{build_id}");
@@ -521,6 +557,7 @@ fn build_id_of(scope: &Scope, name: &str, text: &str, build_id: &str) -> Result<
         }
         build_id.to_owned()
     };
+
     check_reserved("BuildID", &build_id)?;
     check_length("BuildID", &build_id, scope)?;
     Ok(Some(build_id))

@@ -43,7 +43,8 @@ const GO_ZERO_TIME: prost_types::Timestamp = prost_types::Timestamp { seconds: -
 
 pub(crate) async fn describe(scope: Scope, request: DescribeWorkflowExecutionRequest) -> CallResult {
     let execution = validate::execution(request.execution.as_ref())?;
-    let (scope, key) = (&scope, &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id));
+    let scope = &scope;
+    let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let read = Request::Read { run_id: execution.run_id.clone() };
         match call_local(scope, shard, key, read).await? {
@@ -62,26 +63,19 @@ fn description(state: &StateReply, now: Time, with_signals: bool) -> DescribeWor
     let execution = &state.execution;
     let now = execution.run_time(now);
     let workflow_task = state.workflow_task();
+
+    let activities = execution.activities.values().map(|activity| pending_info(activity, now));
+    let nexus = &execution.nexus;
+    let callbacks =
+        nexus.callbacks.iter().map(|callback| callback.info(is_triggered(execution, callback), now));
+    let operations = nexus.operations.iter().map(|(id, operation)| operation.info(*id, now));
+
     DescribeWorkflowExecutionResponse {
         execution_config: Some(config(execution)),
         workflow_execution_info: Some(info(state)),
-        pending_activities: execution
-            .activities
-            .values()
-            .map(|activity| pending_info(activity, now))
-            .collect(),
-        callbacks: execution
-            .nexus
-            .callbacks
-            .iter()
-            .map(|callback| callback.info(is_triggered(execution, callback), now))
-            .collect(),
-        pending_nexus_operations: execution
-            .nexus
-            .operations
-            .iter()
-            .map(|(id, operation)| operation.info(*id, now))
-            .collect(),
+        pending_activities: activities.collect(),
+        callbacks: callbacks.collect(),
+        pending_nexus_operations: operations.collect(),
         pending_children: execution.children.iter().map(|(id, child)| pending_child(*id, child)).collect(),
         pending_workflow_task: workflow_task.map(|task| pending_task(state, task)),
         workflow_extended_info: Some(extended(execution, now, with_signals)),
@@ -89,15 +83,11 @@ fn description(state: &StateReply, now: Time, with_signals: bool) -> DescribeWor
 }
 
 fn pending_child(initiated_id: i64, child: &Child) -> PendingChildExecutionInfo {
+    let workflow_type = child.initiated.workflow_type.as_ref();
     PendingChildExecutionInfo {
         workflow_id: child.initiated.workflow_id.clone(),
         run_id: child.run_id.clone(),
-        workflow_type_name: child
-            .initiated
-            .workflow_type
-            .as_ref()
-            .map(|t| t.name.clone())
-            .unwrap_or_default(),
+        workflow_type_name: workflow_type.map(|it| it.name.clone()).unwrap_or_default(),
         initiated_id,
         parent_close_policy: child.initiated.parent_close_policy,
     }
@@ -125,6 +115,7 @@ fn info(state: &StateReply) -> WorkflowExecutionInfo {
         workflow_id: execution.workflow_id().to_owned(),
         run_id: execution.run_id().to_owned(),
     };
+
     WorkflowExecutionInfo {
         root_execution: Some(start.root_workflow_execution.clone().unwrap_or_else(|| me.clone())),
         execution: Some(me),
@@ -154,8 +145,11 @@ fn info(state: &StateReply) -> WorkflowExecutionInfo {
         first_run_id: start.first_execution_run_id.clone(),
         priority: start.priority.clone(),
         #[allow(deprecated, reason = "unversioned workers report only this field")]
-        most_recent_worker_version_stamp: (!execution.builds.latest.is_empty())
-            .then(|| WorkerVersionStamp { build_id: execution.builds.latest.clone(), use_versioning: false }),
+        most_recent_worker_version_stamp: if execution.builds.latest.is_empty() {
+            None
+        } else {
+            Some(WorkerVersionStamp { build_id: execution.builds.latest.clone(), use_versioning: false })
+        },
         ..WorkflowExecutionInfo::default()
     }
 }
@@ -202,11 +196,18 @@ fn extended(execution: &Execution, now: Time, with_signals: bool) -> WorkflowExe
         };
         (id.clone(), info)
     });
-    let signals =
-        execution.requests.signal_ids.iter().take_while(|_| with_signals).filter_map(|(id, event_id)| {
-            let (event_type, event_id) = (EventType::WorkflowExecutionSignaled as i32, (*event_id)?);
+
+    let mut request_id_infos: HashMap<_, _> = attached.collect();
+    request_id_infos.insert(execution.origin.request_id.clone(), started);
+    if with_signals {
+        let signals = execution.requests.signal_ids.iter().filter_map(|(id, event_id)| {
+            let event_id = (*event_id)?;
+            let event_type = EventType::WorkflowExecutionSignaled as i32;
             Some((id.clone(), RequestIdInfo { event_type, event_id, buffered: event_id == 0 }))
         });
+        request_id_infos.extend(signals);
+    }
+
     let original_start_time = execution.resets.original_start_time;
     WorkflowExecutionExtendedInfo {
         execution_expiration_time: execution.expiration().map(Time::proto),
@@ -215,10 +216,7 @@ fn extended(execution: &Execution, now: Time, with_signals: bool) -> WorkflowExe
         last_reset_time: original_start_time.map(|_| execution.start_time.proto()),
         original_start_time: Some(original_start_time.unwrap_or(execution.start_time).proto()),
         reset_run_id: execution.reset_run_id().to_owned(),
-        request_id_infos: attached
-            .chain([(execution.origin.request_id.clone(), started)])
-            .chain(signals)
-            .collect(),
+        request_id_infos,
         pause_info: execution.pauses.workflow.as_ref().map(pause_info),
         time_skipping_info: time_skipping_info(execution, now),
         propagated_nexus_serialization_context: execution
@@ -231,8 +229,10 @@ fn extended(execution: &Execution, now: Time, with_signals: bool) -> WorkflowExe
 /// Returns `None` if the run never used time skipping.
 fn time_skipping_info(execution: &Execution, now: Time) -> Option<TimeSkippingInfo> {
     let skipping = &execution.skipping;
-    let is_used = skipping.config.is_some() || !skipping.skipped.is_zero();
-    is_used.then(|| TimeSkippingInfo {
+    if skipping.config.is_none() && skipping.skipped.is_zero() {
+        return None;
+    }
+    Some(TimeSkippingInfo {
         current_time: Some(now.proto()),
         effective_config: skipping.config.as_ref().map(|config| config.0.clone()),
         ..TimeSkippingInfo::default()

@@ -19,8 +19,10 @@ use crate::{
 
 /// Rejects a call to a feature that is enabled by default but disabled for this namespace.
 pub(crate) fn check_enabled(scope: &Scope) -> Result<(), Status> {
-    let (api, method) = (scope.call.shared.api(&scope.namespace.name), scope.call.operation);
+    let api = scope.call.shared.api(&scope.namespace.name);
+    let method = scope.call.operation;
     let of_updates = ["UpdateWorkflowExecution", "PollWorkflowExecutionUpdate", "ExecuteMultiOperation"];
+
     let feature = if !api.standalone_activities && method.contains("ActivityExecution") {
         return Err(Status::unimplemented("Standalone activity is disabled"));
     } else if !api.schedules && method.contains("Schedule") {

@@ -41,9 +41,13 @@ const CURSOR_PREFIX: [u8; 2] = [b'c', 1];
 
 pub(crate) async fn update(scope: Scope, request: UpdateEventLogRequest) -> CallResult {
     let retention = request.retention.as_ref();
-    if let Some(fault) = fault(retention).or(retention.is_none().then_some("it is not set")) {
+    if retention.is_none() {
+        return Err(Status::invalid_argument("invalid retention: it is not set"));
+    }
+    if let Some(fault) = fault(retention) {
         return Err(Status::invalid_argument(format!("invalid retention: {fault}")));
     }
+
     scope.call.shared.backend.event_log.set_retention(scope.namespace_id(), duration(retention)).await?;
     Ok(encode(&UpdateEventLogResponse {}))
 }
@@ -51,6 +55,7 @@ pub(crate) async fn update(scope: Scope, request: UpdateEventLogRequest) -> Call
 pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult {
     let backend = &scope.call.shared.backend;
     let log = LogId::new(&backend.metadata.info().cluster_id, scope.namespace_id());
+
     let mut event_types = request.event_types;
     event_types.sort_unstable();
     event_types.dedup();
@@ -64,6 +69,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
     if !request.filter.is_empty() {
         super::visibility::check_filter_allowed(&scope)?;
     }
+
     let events_max = usize::try_from(request.page_size).ok().filter(|size| *size > 0);
     let mut query = Query {
         namespace_id: scope.namespace_id().to_owned(),
@@ -72,6 +78,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
         event_types,
         events_max: events_max.unwrap_or(PAGE_EVENTS_MAX).min(PAGE_EVENTS_MAX),
     };
+
     let timeout = scope.call.remaining().map_or(WAIT_MAX, |left| left.saturating_sub(DEADLINE_MARGIN));
     let until = Instant::now() + timeout.min(WAIT_MAX);
     loop {
@@ -79,6 +86,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
         if !request.wait || !page.events.is_empty() || Instant::now() >= until {
             return Ok(encode(&log.response(&scope.namespace.name, page)?));
         }
+
         if page.is_caught_up {
             sleep(POLL_INTERVAL).await;
         }
@@ -97,7 +105,9 @@ impl LogId {
 
     fn cursor(self, cursor: &Cursor) -> String {
         let mut bytes = [&CURSOR_PREFIX[..], &self.0.to_be_bytes(), &cursor.epochs.to_be_bytes()].concat();
-        cursor.numbers.values().for_each(|number| encode_varint(*number, &mut bytes));
+        for number in cursor.numbers.values() {
+            encode_varint(*number, &mut bytes);
+        }
         bytes.extend(checksum(&bytes));
         URL_SAFE_NO_PAD.encode(bytes)
     }
@@ -117,7 +127,8 @@ impl LogId {
     }
 
     fn response(self, namespace: &str, page: Page) -> Result<ReadEventsResponse, Status> {
-        let (mut positions, mut events) = (page.from, Vec::new());
+        let mut positions = page.from;
+        let mut events = Vec::new();
         for found in page.events {
             positions.insert(found.block, found.after());
             let Found { block, number, epoch, at, run, event, .. } = found;
@@ -129,6 +140,7 @@ impl LogId {
                 cursor: self.cursor(&Cursor::of(&positions)),
                 ..Event::default()
             };
+
             match event {
                 Logged::History { bytes, .. } => {
                     let event = HistoryEvent::decode(&bytes[..]);
@@ -142,6 +154,7 @@ impl LogId {
             }
             events.push(shown);
         }
+
         Ok(ReadEventsResponse {
             events,
             cursor: self.cursor(&Cursor::of(&page.to)),
@@ -152,9 +165,14 @@ impl LogId {
 
 fn parse(cursor: &str) -> Option<(u64, Cursor)> {
     let bytes = URL_SAFE_NO_PAD.decode(cursor).ok()?;
-    let (bytes, _) = bytes.split_last_chunk::<4>().filter(|(bytes, sum)| checksum(bytes) == **sum)?;
+    let (bytes, sum) = bytes.split_last_chunk::<4>()?;
+    if checksum(bytes) != *sum {
+        return None;
+    }
+
     let (log, rest) = bytes.strip_prefix(&CURSOR_PREFIX)?.split_first_chunk()?;
     let (epochs, mut rest) = rest.split_first_chunk()?;
+
     let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
     let numbers = blocks.map(|block| Some((block, decode_varint(&mut rest).ok()?))).collect::<Option<_>>()?;
     Some((u64::from_be_bytes(*log), Cursor { numbers, epochs: u64::from_be_bytes(*epochs) }))

@@ -88,13 +88,17 @@ pub(crate) fn first_page(from: i64, to: i64) -> HistoryRead {
 pub(crate) async fn read_page(shared: &Shared, run: &RunKey, read: HistoryRead) -> Result<Page, RouteError> {
     let HistoryRead { from, to, order, .. } = read;
     let rows = shared.backend.shards.history(run, read).await?;
+
     let mut page = Page { history: Vec::with_capacity(rows.iter().map(Bytes::len).sum()), span: None };
     for row in &rows {
-        let events = RawEvent::all(row).map_err(|error| corrupt(run, &error))?;
-        let wanted = |event: &&RawEvent<'_>| (from..=to).contains(&event.id);
-        match order {
-            Order::Forward => events.iter().filter(wanted).for_each(|event| page.push_raw(event)),
-            Order::Backward => events.iter().rev().filter(wanted).for_each(|event| page.push_raw(event)),
+        let mut events = RawEvent::all(row).map_err(|error| corrupt(run, &error))?;
+        if matches!(order, Order::Backward) {
+            events.reverse();
+        }
+
+        // The first and the last row may reach beyond the range.
+        for event in events.iter().filter(|event| (from..=to).contains(&event.id)) {
+            page.push_raw(event);
         }
     }
     Ok(page)
@@ -118,8 +122,10 @@ pub(crate) async fn workflow_task(
     if is_replay {
         span.suffix = Technique::of(&call.client.name).prepare(response, span.to);
     }
+
     let shared = &call.shared;
     shared.signer().sign(&mut response.task_token);
+
     let mut page = Page::default();
     let mut next = span.from;
     if span.from <= span.to {
@@ -130,8 +136,11 @@ pub(crate) async fn workflow_task(
         };
         next = last + 1;
     }
+
     if next > span.to {
-        span.suffix.iter().for_each(|event| page.push(event));
+        for event in &span.suffix {
+            page.push(event);
+        }
     } else {
         let token = Token::forward(&span.run.run_id, next).of_task(!is_replay);
         response.next_page_token = token.of_replay(is_replay.then_some(span.to)).encode();
@@ -169,6 +178,7 @@ impl RawEvent<'_> {
                 skip_field(wire_type, field, &mut rest, Default::default())?;
                 continue;
             }
+
             let length = usize::try_from(decode_varint(&mut rest)?).unwrap_or(usize::MAX);
             let Some((event, after)) = rest.split_at_checked(length) else {
                 return Err(CorruptRow::Truncated);

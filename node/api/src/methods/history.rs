@@ -56,6 +56,7 @@ pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRe
     let token = Token::from_request(&request.next_page_token, &execution.run_id, FORWARD)?;
     let run_id = token.as_ref().map_or(execution.run_id.as_str(), |token| &token.run_id).to_owned();
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
+
     let read = &Read {
         scope: &scope,
         key: &key,
@@ -65,9 +66,12 @@ pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRe
         waits: request.wait_new_event,
     };
     let close_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
+
     // A test server may skip time while a client awaits a result.
-    let time = scope.call.shared.backend.node.time_skipping().filter(|_| close_only && read.waits);
+    let awaits_result = close_only && read.waits;
+    let time = if awaits_result { scope.call.shared.backend.node.time_skipping() } else { None };
     let _awaited = time.map(|time| time.await_result(&key));
+
     let is_raw = scope.call.shared.api(&scope.namespace.name).raw_histories;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let page = if close_only { read.close_event(shard).await } else { read.events(shard).await }?;
@@ -80,10 +84,11 @@ pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRe
 fn with_raw_history(response: Bytes) -> Result<Bytes, Status> {
     let mut response = GetWorkflowExecutionHistoryResponse::decode(response)
         .map_err(|error| Status::data_loss(format!("cannot decode the history: {error}")))?;
-    if let Some(history) = response.history.replace(History::default()).filter(|it| !it.events.is_empty()) {
-        response
-            .raw_history
-            .push(DataBlob { encoding_type: EncodingType::Proto3.into(), data: history.encode_to_vec() });
+    if let Some(history) = response.history.replace(History::default())
+        && !history.events.is_empty()
+    {
+        let blob = DataBlob { encoding_type: EncodingType::Proto3.into(), data: history.encode_to_vec() };
+        response.raw_history.push(blob);
     }
     Ok(response.encode_to_vec().into())
 }
@@ -93,6 +98,7 @@ pub(crate) async fn reverse(scope: Scope, request: GetWorkflowExecutionHistoryRe
     let token = Token::from_request(&request.next_page_token, &execution.run_id, BACKWARD)?;
     let run_id = token.as_ref().map_or(execution.run_id.as_str(), |token| &token.run_id).to_owned();
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
+
     let read = &Read {
         scope: &scope,
         key: &key,
@@ -129,21 +135,25 @@ impl Read<'_> {
     /// Returns the run's close event, or its last event if it is paused. For an active run the page is empty, and a
     /// long poll gets a token to poll again.
     async fn close_event(&self, shard: u64) -> Result<Bytes, RouteError> {
-        let state = match self.waits {
-            true => self.watch(shard, Until::ClosedOrPaused).await?,
-            false => self.state(shard).await?,
+        let state = if self.waits {
+            self.watch(shard, Until::ClosedOrPaused).await?
+        } else {
+            self.state(shard).await?
         };
         let execution = &state.execution;
+
         if is_active(execution) {
             let next = self.token.as_ref().map_or(1, |token| token.next);
             let token = self.waits.then(|| Token::forward(execution.run_id(), next));
             return Ok(self.response(execution, token, Page::default()));
         }
+
         if let Some(event) = self.written_when_started(&state).last() {
             let mut page = Page::default();
             page.push(event);
             return Ok(self.response(execution, None, page));
         }
+
         let last = execution.history_length();
         let mut page = self.page(&state, last, last, Order::Forward).await?;
         if !execution.new_run_id.is_empty() && !self.scope.call.client.follows_next_run_id {
@@ -164,10 +174,12 @@ impl Read<'_> {
         if let Some(end) = self.token.as_ref().and_then(|token| token.replay_end) {
             return self.replayed_events(&state, from, end).await;
         }
+
         let at_end = |state: &StateReply| from > state.execution.history_length();
         if self.waits && at_end(&state) && is_active(&state.execution) {
             state = self.watch(shard, Until::Events(from - 1)).await?;
         }
+
         let execution = &state.execution;
         let follows = self.waits && is_active(execution);
         let mut page = Page::default();
@@ -176,12 +188,16 @@ impl Read<'_> {
             page = self.page(&state, from, execution.history_length(), Order::Forward).await?;
             next = page.span.map_or(from, |(_, last)| last + 1);
         }
+
         let complete = next > execution.history_length();
-        if complete && !follows {
-            self.unwritten(&state).iter().for_each(|event| page.push(event));
-        }
-        let token = (!complete || follows)
-            .then(|| Token::forward(execution.run_id(), next).of_task(self.is_of_task()));
+        let token = if complete && !follows {
+            for event in &self.unwritten(&state) {
+                page.push(event);
+            }
+            None
+        } else {
+            Some(Token::forward(execution.run_id(), next).of_task(self.is_of_task()))
+        };
         Ok(self.response(execution, token, page))
     }
 
@@ -191,30 +207,41 @@ impl Read<'_> {
         if !(from..=execution.history_length()).contains(&end) {
             return Err(Status::invalid_argument("Invalid NextPageToken.").into());
         }
+
         let mut page = self.page(state, from, end, Order::Forward).await?;
         let next = page.span.map_or(from, |(_, last)| last + 1);
-        if next > end {
-            Technique::of(&self.scope.call.client.name).suffix(end).iter().for_each(|event| page.push(event));
-        }
-        let token = (next <= end).then(|| Token::forward(execution.run_id(), next).of_replay(Some(end)));
+
+        let token = if next > end {
+            for event in &Technique::of(&self.scope.call.client.name).suffix(end) {
+                page.push(event);
+            }
+            None
+        } else {
+            Some(Token::forward(execution.run_id(), next).of_replay(Some(end)))
+        };
         Ok(self.response(execution, token, page))
     }
 
     async fn events_reversed(&self, shard: u64) -> Result<Bytes, RouteError> {
         let state = self.state(shard).await?;
         let execution = &state.execution;
+
         let mut history = Page::default();
         let newest = match &self.token {
             Some(token) => token.next.min(execution.history_length()),
             None => {
                 let events = self.written_when_started(&state);
-                events.iter().rev().for_each(|event| history.push(event));
+                for event in events.iter().rev() {
+                    history.push(event);
+                }
                 execution.history_length()
             }
         };
+
         let page = self.page(&state, 1, newest, Order::Backward).await?;
         let next = page.span.map_or(0, |(_, last)| last - 1);
         history.history.extend(page.history);
+
         let next_page_token =
             if next > 0 { Token::backward(execution.run_id(), next).encode() } else { Vec::new() };
         let response = GetWorkflowExecutionHistoryReverseResponse { next_page_token, history: None };
@@ -280,6 +307,7 @@ impl Read<'_> {
         // SDKs poll again with the time that is left, so even the last second must be spent waiting.
         let margin = if remaining > LONG_POLL_MARGIN { LONG_POLL_MARGIN } else { remaining / 10 };
         let timeout = (remaining - margin).min(timeout_max);
+
         let watch = Request::Watch {
             run_id: self.run_id.clone(),
             until,
@@ -309,6 +337,7 @@ fn as_continued(event: HistoryEvent) -> Option<HistoryEvent> {
         }
         _ => return None,
     };
+
     let attributes = WorkflowExecutionContinuedAsNewEventAttributes {
         new_execution_run_id,
         last_completion_result,
@@ -327,7 +356,11 @@ fn anonymous(state: &StateReply) -> Vec<HistoryEvent> {
     let speculative = state.speculative.as_ref();
     let mut events = unwritten_events(&state.execution, speculative, state.started.as_ref());
     let is_transient = state.workflow_task().is_some_and(|task| !task.written);
-    for event in events.iter_mut().filter(|_| is_transient) {
+    if !is_transient {
+        return events;
+    }
+
+    for event in &mut events {
         if let Some(Attributes::WorkflowTaskStartedEventAttributes(started)) = &mut event.attributes {
             started.identity.clear();
         }

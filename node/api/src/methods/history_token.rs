@@ -47,6 +47,7 @@ impl Token {
         if bytes.is_empty() {
             return Ok(None);
         }
+
         let token: Option<Token> = codec::decode(TOKEN_KIND, TOKEN_VERSION, bytes).ok();
         let Some(token) = token.filter(|token| token.order == order && token.next > 0) else {
             return Err(Status::invalid_argument("Invalid NextPageToken."));

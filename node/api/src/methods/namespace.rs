@@ -47,6 +47,7 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
         return Err(Status::invalid_argument("Cannot register global namespace when not enabled"));
     }
     let retention = retention(shared, request.workflow_execution_retention_period.as_ref())?;
+
     let name = request.namespace;
     let supported = RegisterNamespaceRequest {
         namespace: name.clone(),
@@ -58,12 +59,14 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
         workflow_execution_retention_period: Some(proto_duration(retention)),
         ..Default::default()
     };
+
     let taken = || Reject::NamespaceAlreadyExists(format!("Namespace \"{name}\" already exists"));
     if shared.cluster().namespace(&name).is_ok() {
         return Err(status::of_reject(taken()));
     }
     // A role in the namespace is not enough: its holder could undo a deletion.
     call.caller.check(&shared.backend, call.requirement, None)?;
+
     match shared.backend.metadata.change(cluster::Request::RegisterNamespace(Proto(supported))).await {
         Ok(_) => Ok(encode(&RegisterNamespaceResponse {})),
         // Another node registered the name concurrently; report it with the same text.
@@ -101,6 +104,7 @@ pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> CallResu
     // The token is the last name returned, so concurrent registrations and deletions do not shift pages.
     let seen = String::from_utf8(request.next_page_token)
         .map_err(|_| Status::invalid_argument("Invalid NextPageToken."))?;
+
     let mut namespaces = shared.cluster().namespaces.values().cloned().collect::<Vec<_>>();
     namespaces.sort_by(|a, b| a.name.cmp(&b.name));
     let shown: Vec<_> = namespaces
@@ -110,8 +114,11 @@ pub(crate) async fn list(call: Call, request: ListNamespacesRequest) -> CallResu
         .filter(|namespace| call.caller.may_read(&namespace.name))
         .take(page)
         .collect();
-    let last = shown.last().filter(|_| shown.len() == page);
-    let next_page_token = last.map(|last| last.name.clone().into_bytes()).unwrap_or_default();
+
+    let next_page_token = match shown.last() {
+        Some(last) if shown.len() == page => last.name.clone().into_bytes(),
+        _ => Vec::new(),
+    };
     let namespaces = shown.iter().map(|namespace| description(&call, namespace)).collect();
     Ok(encode(&ListNamespacesResponse { namespaces, next_page_token }))
 }
@@ -127,6 +134,7 @@ pub(crate) async fn update(call: Call, mut request: UpdateNamespaceRequest) -> C
             namespace.name
         )));
     }
+
     let info = request.update_info.get_or_insert_default();
     if info.state() == NamespaceState::Unspecified || info.state == namespace.state {
         info.set_state(NamespaceState::Unspecified);
@@ -137,9 +145,11 @@ pub(crate) async fn update(call: Call, mut request: UpdateNamespaceRequest) -> C
     if info.state() == NamespaceState::Deleted {
         check_unprotected(shared, &namespace.name)?;
     }
+
     if let Some(ttl) = request.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl) {
         retention(shared, Some(&ttl))?;
     }
+
     let updated = change_namespace(shared, &namespace, request).await?;
     let description = description(&call, &updated);
     Ok(encode(&UpdateNamespaceResponse {
@@ -159,6 +169,7 @@ pub(crate) async fn deprecate(call: Call, request: DeprecateNamespaceRequest) ->
     if !allowed.contains(&namespace_state(&namespace)) {
         return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), &allowed));
     }
+
     let info = UpdateNamespaceInfo { state: NamespaceState::Deprecated as i32, ..Default::default() };
     let update = UpdateNamespaceRequest {
         namespace: request.namespace,
@@ -172,11 +183,13 @@ pub(crate) async fn deprecate(call: Call, request: DeprecateNamespaceRequest) ->
 /// Deletes a namespace. Its name becomes available immediately; its contents are deleted in the background.
 pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> CallResult {
     let shared = &call.shared;
-    let name = match request.namespace.is_empty() && !request.namespace_id.is_empty() {
-        true => shared.namespace_by_id(&request.namespace_id).await?.name.clone(),
-        false => request.namespace.clone(),
+    let name = if request.namespace.is_empty() && !request.namespace_id.is_empty() {
+        shared.namespace_by_id(&request.namespace_id).await?.name.clone()
+    } else {
+        request.namespace.clone()
     };
     check_unprotected(shared, &name)?;
+
     let delay = set_duration(request.namespace_delete_delay.as_ref());
     let deletion =
         cluster::Request::DeleteNamespace { name: request.namespace, id: request.namespace_id, delay };
@@ -192,21 +205,16 @@ pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> CallR
 pub(crate) async fn soft_delete(call: Call, request: SoftDeleteNamespaceRequest) -> CallResult {
     let namespace = find(&call.shared, &request.namespace, &request.namespace_id).await?;
     check_unprotected(&call.shared, &namespace.name)?;
-    call.shared
-        .backend
-        .metadata
-        .change(cluster::Request::SoftDeleteNamespace { id: namespace.id.clone() })
-        .await?;
+
+    let deletion = cluster::Request::SoftDeleteNamespace { id: namespace.id.clone() };
+    call.shared.backend.metadata.change(deletion).await?;
     Ok(encode(&SoftDeleteNamespaceResponse {}))
 }
 
 pub(crate) async fn restore(call: Call, request: RestoreNamespaceRequest) -> CallResult {
     let namespace = find(&call.shared, &request.namespace, &request.namespace_id).await?;
-    call.shared
-        .backend
-        .metadata
-        .change(cluster::Request::RestoreNamespace { id: namespace.id.clone() })
-        .await?;
+    let restoration = cluster::Request::RestoreNamespace { id: namespace.id.clone() };
+    call.shared.backend.metadata.change(restoration).await?;
     Ok(encode(&RestoreNamespaceResponse {}))
 }
 
@@ -219,6 +227,7 @@ pub(crate) async fn describe_restore(call: Call, request: DescribeNamespaceResto
             namespace.name
         ))));
     };
+
     let at = Some(restore.at.proto());
     Ok(encode(&DescribeNamespaceRestoreResponse {
         state: NamespaceRestoreState::Completed as i32,
@@ -276,7 +285,9 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
     let shared = &call.shared;
     let settings = shared.dynamic.settings(&namespace.name);
     let shown = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
+    let completion_bytes_max = crate::checks::pages::task_bytes_max(&settings.api);
     let cluster_name = shared.backend.metadata.info().cluster_name;
+
     DescribeNamespaceResponse {
         namespace_info: Some(NamespaceInfo {
             name: namespace.name.clone(),
@@ -310,9 +321,7 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
             limits: Some(ShownLimits {
                 blob_size_limit_error: shown(settings.limits.blob_bytes_max),
                 memo_size_limit_error: shown(settings.limits.memo_bytes_max),
-                workflow_task_completion_size_limit_error: shown(crate::checks::pages::task_bytes_max(
-                    &settings.api,
-                )),
+                workflow_task_completion_size_limit_error: shown(completion_bytes_max),
             }),
             supports_schedules: settings.api.schedules,
         }),

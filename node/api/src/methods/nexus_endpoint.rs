@@ -48,7 +48,8 @@ pub(crate) async fn create(call: Call, request: CreateNexusEndpointRequest) -> C
 
 pub(crate) async fn update(call: Call, request: UpdateNexusEndpointRequest) -> CallResult {
     let spec = checked(&call, request.spec).await?;
-    let (id, version) = (request.id, request.version);
+    let id = request.id;
+    let version = request.version;
     let endpoint = change(&call, Request::UpdateEndpoint { id, version, spec }).await?;
     Ok(encode(&UpdateNexusEndpointResponse { endpoint }))
 }
@@ -59,6 +60,7 @@ pub(crate) async fn delete(call: Call, request: DeleteNexusEndpointRequest) -> C
         errors.push("endpoint version is non-positive".into());
     }
     reject(errors)?;
+
     change(&call, Request::DeleteEndpoint { id: request.id }).await?;
     Ok(encode(&DeleteNexusEndpointResponse {}))
 }
@@ -79,6 +81,7 @@ pub(crate) async fn list(call: Call, request: ListNexusEndpointsRequest) -> Call
         let named = known.into_iter().filter(|e| e.spec.as_ref().is_some_and(|s| s.name == request.name));
         return Ok(encode(&ListNexusEndpointsResponse { endpoints: named.collect(), ..Default::default() }));
     }
+
     let limit = match usize::try_from(request.page_size) {
         Err(_) => return Err(Status::invalid_argument("page_size is negative")),
         Ok(0) => PAGE_ENDPOINTS_DEFAULT,
@@ -98,11 +101,14 @@ pub(crate) async fn list(call: Call, request: ListNexusEndpointsRequest) -> Call
                 .ok_or_else(|| Status::internal("error listing Nexus endpoints"))?,
         ),
     };
+
     let known = all(&call).await?;
     let rest = known.into_iter().filter(|e| after.is_none_or(|after| e.id.as_str() > after));
     let endpoints: Vec<nexus::Endpoint> = rest.take(limit).collect();
-    let last = endpoints.last().filter(|_| endpoints.len() == limit);
-    let next_page_token = last.map(|last| last.id.clone().into_bytes()).unwrap_or_default();
+    let next_page_token = match endpoints.last() {
+        Some(last) if endpoints.len() == limit => last.id.clone().into_bytes(),
+        _ => Vec::new(),
+    };
     Ok(encode(&ListNexusEndpointsResponse { next_page_token, endpoints }))
 }
 
@@ -127,6 +133,7 @@ async fn checked(call: &Call, spec: Option<nexus::EndpointSpec>) -> Result<Endpo
         errors.push("empty target variant".into());
         return Err(rejection(&errors));
     };
+
     let target = match variant {
         Variant::Worker(worker) => {
             let mut namespace_id = String::new();
@@ -144,6 +151,7 @@ async fn checked(call: &Call, spec: Option<nexus::EndpointSpec>) -> Result<Endpo
                     Err(status) => return Err(status),
                 }
             }
+
             let limits = &call.shared.dynamic.settings(&worker.namespace).limits;
             if let Some(fault) = validate::queue_name_error(&worker.task_queue, limits) {
                 errors.push(format!("invalid target task queue: {fault:?}"));
@@ -155,6 +163,7 @@ async fn checked(call: &Call, spec: Option<nexus::EndpointSpec>) -> Result<Endpo
             EndpointTarget::External { url: external.url }
         }
     };
+
     if description.as_ref().is_some_and(|d| d.encoded_len() > DESCRIPTION_BYTES_MAX) {
         errors.push(format!("description size exceeds limit of {DESCRIPTION_BYTES_MAX}"));
     }
@@ -179,6 +188,7 @@ fn name_errors(name: &str) -> Vec<String> {
     if name.len() > NAME_BYTES_MAX {
         errors.push(format!("endpoint name exceeds length limit of {NAME_BYTES_MAX}"));
     }
+
     let bytes = name.as_bytes();
     let fits = bytes.len() > 1
         && bytes[0].is_ascii_alphabetic()
@@ -197,6 +207,7 @@ fn url_error(call: &Call, text: &str) -> Option<String> {
     if text.len() > URL_BYTES_MAX {
         return Some(format!("target URL length exceeds limit of {URL_BYTES_MAX}"));
     }
+
     match call.shared.url_checker().and_then(|checker| checker.scheme(text)) {
         Err(fault) => Some(format!("invalid target URL: {fault}")),
         Ok(scheme) if scheme != "http" && scheme != "https" => {

@@ -64,12 +64,13 @@ pub(crate) fn check_enabled(scope: &Scope) -> Result<(), Status> {
 
 pub(crate) async fn start(mut scope: Scope, mut request: StartNexusOperationExecutionRequest) -> CallResult {
     check_enabled(&scope)?;
-    let has_request_id = !ensure_request_id(&mut request.request_id);
+    let is_id_generated = ensure_request_id(&mut request.request_id);
     prepare_start(&scope, &mut request)?;
     let endpoint_id = endpoint_id(&scope, &request.endpoint).await?;
-    if !has_request_id {
+    if is_id_generated {
         scope.call.rewrite(&request);
     }
+
     let key = key(&scope, &request.operation_id);
     let request = Box::new(request);
     let start = StandaloneRequest::StartOperation { request, endpoint_id };
@@ -96,6 +97,7 @@ async fn endpoint_id(scope: &Scope, name: &str) -> Result<String, Status> {
 fn prepare_start(scope: &Scope, request: &mut StartNexusOperationExecutionRequest) -> Result<(), Status> {
     let invalid = |message: String| Err(Status::invalid_argument(message));
     let limits = &scope.limits;
+
     check_length(scope, "request_id", &request.request_id)?;
     check_id(scope, &request.operation_id)?;
     check_length(scope, "identity", &request.identity)?;
@@ -109,6 +111,7 @@ fn prepare_start(scope: &Scope, request: &mut StartNexusOperationExecutionReques
             check_length(scope, name, value)?;
         }
     }
+
     for (name, timeout) in [
         ("schedule_to_close_timeout", &request.schedule_to_close_timeout),
         ("schedule_to_start_timeout", &request.schedule_to_start_timeout),
@@ -118,14 +121,18 @@ fn prepare_start(scope: &Scope, request: &mut StartNexusOperationExecutionReques
             return invalid(format!("{name} is invalid: {fault}"));
         }
     }
+
+    // No part of the operation may take longer than the whole.
     let limit = duration(request.schedule_to_close_timeout.as_ref());
     for timeout in [&mut request.schedule_to_start_timeout, &mut request.start_to_close_timeout] {
         if !limit.is_zero() && duration(timeout.as_ref()) > limit {
             *timeout = request.schedule_to_close_timeout;
         }
     }
+
     check_size("input", request.input.as_ref(), limits.blob_bytes_max)?;
     check_metadata(request.user_metadata.as_ref(), limits)?;
+
     let mut header_bytes = 0;
     for (name, value) in &request.nexus_header {
         let lower = name.to_lowercase();
@@ -141,6 +148,7 @@ fn prepare_start(scope: &Scope, request: &mut StartNexusOperationExecutionReques
         .into_iter()
         .map(|(name, value)| (name.to_lowercase(), value))
         .collect();
+
     // Not annotated with types, because descriptions return them exactly as given.
     search_attributes::validate(scope, request.search_attributes.as_ref())
 }
@@ -182,6 +190,7 @@ pub(crate) async fn describe(scope: Scope, request: DescribeNexusOperationExecut
         return Err(Status::invalid_argument("run_id is required when long_poll_token is provided"));
     }
     check_run_id(&request.run_id)?;
+
     let key = key(&scope, &request.operation_id);
     let run_id = request.run_id.clone();
     let read = if token.is_empty() {
@@ -194,6 +203,7 @@ pub(crate) async fn describe(scope: Scope, request: DescribeNexusOperationExecut
             timeout_ms: timeout_ms(&scope, Kind::Operation),
         }
     };
+
     let now = || scope.call.shared.backend.node.now();
     call_leader(&scope, &key, Retry::Safe, read, &|reply| match reply {
         Reply::Standalone(Some(state)) => Some(encode(&description(&state, &request, now()))),
@@ -209,11 +219,12 @@ fn description(
     now: Time,
 ) -> DescribeNexusOperationExecutionResponse {
     let input = state.operation().and_then(|body| body.operation.scheduled.input.clone());
-    let outcome = operation::outcome(state).filter(|_| request.include_outcome);
+    let outcome = if request.include_outcome { operation::outcome(state) } else { None };
+
     DescribeNexusOperationExecutionResponse {
         run_id: state.run_id().to_owned(),
         info: Some(operation::info(state, now)),
-        input: input.filter(|_| request.include_input),
+        input: if request.include_input { input } else { None },
         outcome: outcome.map(|ended| match ended {
             Ended::Result(result) => Described::Result(result),
             Ended::Failure(failure) => Described::Failure(failure),
@@ -235,6 +246,7 @@ pub(crate) async fn poll(scope: Scope, request: PollNexusOperationExecutionReque
     };
     check_id(&scope, &request.operation_id)?;
     check_run_id(&request.run_id)?;
+
     let key = key(&scope, &request.operation_id);
     let watch = StandaloneRequest::Watch {
         run_id: request.run_id,
@@ -273,6 +285,7 @@ pub(crate) async fn list(scope: Scope, request: ListNexusOperationExecutionsRequ
         &request.next_page_token,
     )
     .await?;
+
     let mut operations: Vec<_> = page.rows.iter().map(operation_entry).collect();
     for operation in &mut operations {
         search_attributes::annotate_types(&scope, operation.search_attributes.as_mut());
@@ -299,6 +312,7 @@ pub(crate) async fn cancel(
     if ensure_request_id(&mut request.request_id) {
         scope.call.rewrite(&request);
     }
+
     let details = StopRequest {
         run_id: request.run_id,
         request_id: request.request_id,
@@ -306,6 +320,7 @@ pub(crate) async fn cancel(
         reason: request.reason,
     };
     check_stop_request(&scope, &request.operation_id, &details)?;
+
     let response = encode(&RequestCancelNexusOperationExecutionResponse {});
     let key = key(&scope, &request.operation_id);
     submit(&scope, &key, Retry::Safe, StandaloneRequest::Cancel(details), response).await
@@ -319,6 +334,7 @@ pub(crate) async fn terminate(
     if ensure_request_id(&mut request.request_id) {
         scope.call.rewrite(&request);
     }
+
     let details = StopRequest {
         run_id: request.run_id,
         request_id: request.request_id,
@@ -326,6 +342,7 @@ pub(crate) async fn terminate(
         reason: request.reason,
     };
     check_stop_request(&scope, &request.operation_id, &details)?;
+
     let response = encode(&TerminateNexusOperationExecutionResponse {});
     let key = key(&scope, &request.operation_id);
     submit(&scope, &key, Retry::Safe, StandaloneRequest::Terminate(details), response).await
@@ -335,6 +352,7 @@ pub(crate) async fn delete(scope: Scope, request: DeleteNexusOperationExecutionR
     check_enabled(&scope)?;
     check_id(&scope, &request.operation_id)?;
     check_run_id(&request.run_id)?;
+
     let key = key(&scope, &request.operation_id);
     let deletion = StandaloneRequest::Delete { run_id: request.run_id };
     submit(&scope, &key, Retry::Unsafe, deletion, encode(&DeleteNexusOperationExecutionResponse {})).await

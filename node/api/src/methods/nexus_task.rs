@@ -34,7 +34,8 @@ pub(crate) async fn completed(scope: Scope, request: RespondNexusTaskCompletedRe
 pub(crate) async fn failed(scope: Scope, request: RespondNexusTaskFailedRequest) -> CallResult {
     validate::identity(&request.identity, &scope.limits)?;
     #[allow(deprecated, reason = "older workers send this field")]
-    let (error, failure) = (request.error, request.failure);
+    let error = request.error;
+    let failure = request.failure;
     match (&error, &failure) {
         (None, None) => return Err(Status::invalid_argument("request must contain error or failure")),
         (None, Some(failure)) => {
@@ -46,6 +47,7 @@ pub(crate) async fn failed(scope: Scope, request: RespondNexusTaskFailedRequest)
         }
         (Some(error), _) => check_details(error.failure.as_ref())?,
     }
+
     let outcome = NexusTaskOutcome::Failed { error: error.map(Proto), failure: failure.map(Proto) };
     respond(&scope, outcome, encode(&RespondNexusTaskFailedResponse {})).await
 }
@@ -54,6 +56,7 @@ fn check_response(response: Option<&Response>) -> Result<(), Status> {
     let Some(response::Variant::StartOperation(start)) = response.and_then(|r| r.variant.as_ref()) else {
         return Ok(());
     };
+
     match &start.variant {
         Some(start_operation_response::Variant::AsyncSuccess(started)) => {
             #[allow(deprecated, reason = "older workers send the token as an id")]
@@ -92,8 +95,10 @@ async fn respond(scope: &Scope, outcome: NexusTaskOutcome, response: bytes::Byte
     let unknown = || status::not_found("Nexus task not found or already expired");
     let Some(token) = &scope.token else { return Err(unknown()) };
     let TokenTask::Nexus { id } = token.task else { return Err(unknown()) };
+
     let queue = &token.workflow().workflow_id;
-    let (outcome, response) = (&outcome, &response);
+    let outcome = &outcome;
+    let response = &response;
     to_leader(&scope.call, scope.namespace_id(), queue, Retry::Unsafe, |_| async move {
         let matching = &scope.call.shared.backend.matching;
         if matching.respond_nexus_task(scope.namespace_id(), id, outcome.clone()).await {

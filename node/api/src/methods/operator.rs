@@ -39,9 +39,9 @@ pub(crate) async fn list_search_attributes(call: Call, request: ListSearchAttrib
 
 /// Adds custom search attributes. Adding an existing attribute with the same type is a no-op.
 pub(crate) async fn add_search_attributes(call: Call, request: AddSearchAttributesRequest) -> CallResult {
-    for namespace in
-        changed_namespaces(&call, &request.namespace, request.search_attributes.is_empty()).await?
-    {
+    let namespaces =
+        changed_namespaces(&call, &request.namespace, request.search_attributes.is_empty()).await?;
+    for namespace in namespaces {
         let attributes = request.search_attributes.clone().into_iter().collect();
         call.shared.backend.metadata.change(Request::AddSearchAttributes { namespace, attributes }).await?;
     }
@@ -52,15 +52,12 @@ pub(crate) async fn remove_search_attributes(
     call: Call,
     request: RemoveSearchAttributesRequest,
 ) -> CallResult {
-    for namespace in
-        changed_namespaces(&call, &request.namespace, request.search_attributes.is_empty()).await?
-    {
+    let namespaces =
+        changed_namespaces(&call, &request.namespace, request.search_attributes.is_empty()).await?;
+    for namespace in namespaces {
         let attributes = request.search_attributes.clone();
-        call.shared
-            .backend
-            .metadata
-            .change(Request::RemoveSearchAttributes { namespace, attributes })
-            .await?;
+        let removal = Request::RemoveSearchAttributes { namespace, attributes };
+        call.shared.backend.metadata.change(removal).await?;
     }
     Ok(encode(&RemoveSearchAttributesResponse {}))
 }
@@ -82,14 +79,9 @@ async fn changed_namespaces(call: &Call, name: &str, is_empty: bool) -> Result<V
     if !name.is_empty() {
         return Ok(vec![named.name.clone()]);
     }
-    Ok(call
-        .shared
-        .cluster()
-        .namespaces
-        .values()
-        .filter(|it| !it.is_deleted())
-        .map(|it| it.name.clone())
-        .collect())
+
+    let cluster = call.shared.cluster();
+    Ok(cluster.namespaces.values().filter(|it| !it.is_deleted()).map(|it| it.name.clone()).collect())
 }
 
 /// Returns only this cluster, since there is no multi-cluster replication.

@@ -20,7 +20,9 @@ pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) 
     }
     check_lengths(&request.reason, &request.request_id, &request.identity, &scope.limits)?;
     validate::loaded(&request.workflow_id, &request.run_id)?;
-    let (workflow_id, request_id) = (request.workflow_id.clone(), request.request_id.clone());
+
+    let workflow_id = request.workflow_id.clone();
+    let request_id = request.request_id.clone();
     let command = Request::PauseWorkflow(Box::new(request)).once("", &request_id);
     submit(&scope, &workflow_id, retry_of_command(&command), command).await?;
     Ok(encode(&PauseWorkflowExecutionResponse {}))
@@ -30,7 +32,9 @@ pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) 
 pub(crate) async fn unpause(scope: Scope, request: UnpauseWorkflowExecutionRequest) -> CallResult {
     check_lengths(&request.reason, &request.request_id, &request.identity, &scope.limits)?;
     validate::loaded(&request.workflow_id, &request.run_id)?;
-    let (workflow_id, request_id) = (request.workflow_id.clone(), request.request_id.clone());
+
+    let workflow_id = request.workflow_id.clone();
+    let request_id = request.request_id.clone();
     let command = Request::UnpauseWorkflow(Box::new(request)).once("", &request_id);
     submit(&scope, &workflow_id, retry_of_command(&command), command).await?;
     Ok(encode(&UnpauseWorkflowExecutionResponse {}))

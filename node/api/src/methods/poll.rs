@@ -37,11 +37,13 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
     worker_version(&scope, stamp.as_ref(), request.deployment_options.as_ref(), request.task_queue.as_ref())?;
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?;
+
     #[allow(deprecated)]
     let binary = &request.binary_checksum;
     if scope.namespace.bad_binaries.contains_key(binary) {
         return Err(Status::invalid_argument(format!("Binary {binary} already marked as bad deployment.")));
     }
+
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
     let deployment = request.deployment_options;
     let poll = Poll {
@@ -49,7 +51,9 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
         deployment,
         ..poll(&scope, queue, TaskQueueType::Workflow, &request.identity, &request.worker_instance_key)
     };
-    let (scope, poll) = (&scope, &poll);
+
+    let scope = &scope;
+    let poll = &poll;
     // The poll's request id makes a retry safe: a task is redelivered only to the same id.
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
         match scope.call.shared.backend.matching.poll_workflow_task(poll.clone()).await? {
@@ -73,6 +77,7 @@ pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQue
     #[allow(deprecated)]
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
     worker_version(&scope, stamp.as_ref(), request.deployment_options.as_ref(), Some(&queue))?;
+
     let tasks_per_second = request.task_queue_metadata.as_ref().and_then(|m| m.max_tasks_per_second);
     let poll = Poll {
         build_id: stamp.map(|stamp| stamp.build_id).unwrap_or_default(),
@@ -81,7 +86,9 @@ pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQue
         control_queue: control_queue(&scope, &request.worker_control_task_queue),
         ..poll(&scope, &queue, TaskQueueType::Activity, &request.identity, &request.worker_instance_key)
     };
-    let (scope, poll) = (&scope, &poll);
+
+    let scope = &scope;
+    let poll = &poll;
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
         let task = scope.call.shared.backend.matching.poll_activity_task(poll.clone()).await?;
         let Some(mut task) = task else { return Ok(encode(&PollActivityTaskQueueResponse::default())) };
@@ -110,9 +117,11 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
     #[allow(deprecated)]
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
     worker_version(&scope, stamp.as_ref(), request.deployment_options.as_ref(), Some(&queue))?;
+
     if !scope.call.forwarded {
         super::worker::record_heartbeats(&scope, &request.worker_heartbeat);
     }
+
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
     let deployment = request.deployment_options.clone();
     let poll = Poll {
@@ -120,7 +129,9 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
         deployment,
         ..poll(&scope, &queue, TaskQueueType::Nexus, &request.identity, &request.worker_instance_key)
     };
-    let (scope, poll) = (&scope, &poll);
+
+    let scope = &scope;
+    let poll = &poll;
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
         let task = scope.call.shared.backend.matching.poll_nexus_task(poll.clone()).await?;
         let Some(mut task) = task else { return Ok(encode(&PollNexusTaskQueueResponse::default())) };
@@ -153,8 +164,14 @@ fn poll(
     let api = scope.call.shared.dynamic.of_queue(&scope.namespace.name, normal_name, kind);
     let timeout_max = api.poll_timeout + LONG_POLL_MARGIN;
     let deadline = scope.call.deadline_or(timeout_max).min(Instant::now() + timeout_max);
-    let named =
-        scope.call.metadata.get(POLL_ID).filter(|_| scope.call.forwarded).and_then(|id| id.to_str().ok());
+
+    // Only a forwarding node may choose the id, since a poll with the same id gets the same task.
+    let named = if scope.call.forwarded {
+        scope.call.metadata.get(POLL_ID).and_then(|id| id.to_str().ok())
+    } else {
+        None
+    };
+
     Poll {
         namespace_id: scope.namespace.id.clone(),
         namespace: scope.namespace.name.clone(),
@@ -200,6 +217,7 @@ pub(crate) fn worker_version(
             "NormalName must be set on sticky queue when UseVersioning is true or DeploymentOptions are set.",
         ));
     }
+
     if use_versioning && build_id.is_empty() {
         return Err(Status::invalid_argument("WorkerVersionStamp must be present if UseVersioning is true."));
     }
@@ -208,6 +226,7 @@ pub(crate) fn worker_version(
             "Build ID exceeds configured limit.workerBuildIdSize, use a shorter build ID.",
         ));
     }
+
     let Some(deployment) = deployment else { return Ok(()) };
     let versioned = deployment.worker_versioning_mode == WorkerVersioningMode::Versioned as i32;
     if versioned && (deployment.deployment_name.is_empty() || deployment.build_id.is_empty()) {

@@ -37,11 +37,14 @@ pub(crate) async fn query(scope: Scope, request: QueryWorkflowRequest) -> CallRe
         return Err(Status::invalid_argument("QueryType is not set on request."));
     }
     validate::blob(query.query_args.as_ref(), &scope.limits)?;
+
     let reject = match request.query_reject_condition() {
         QueryRejectCondition::Unspecified => QueryRejectCondition::None,
         reject => reject,
     };
-    let (scope, key) = (&scope, &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id));
+
+    let scope = &scope;
+    let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = scope.call.remaining().unwrap_or(QUERY_TIMEOUT).min(QUERY_TIMEOUT);
         let deadline = Instant::now() + timeout;
@@ -52,6 +55,7 @@ pub(crate) async fn query(scope: Scope, request: QueryWorkflowRequest) -> CallRe
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         };
         let result = call_local_within(scope, shard, key, entity_request, QUERY_TIMEOUT).await;
+
         // At the deadline, report a query timeout whether or not the shard's own timeout fired first.
         let result = match result {
             Err(RouteError::Lost) if Instant::now() >= deadline => Err(timed_out().into()),
@@ -83,7 +87,8 @@ pub(crate) fn is_of_replay(scope: &Scope) -> bool {
 /// Passes the failure of a replay to its caller, as a query failure without an error message. The run never sees it.
 /// The response is empty, and so valid for any method.
 pub(crate) async fn fail_replay(scope: Scope, failure: Failure) -> CallResult {
-    let (completed_type, failure) = (QueryResultType::Failed.into(), Some(failure));
+    let completed_type = QueryResultType::Failed.into();
+    let failure = Some(failure);
     respond(scope, RespondQueryTaskCompletedRequest { completed_type, failure, ..Default::default() }).await
 }
 
@@ -94,12 +99,16 @@ pub(crate) async fn respond(scope: Scope, mut request: RespondQueryTaskCompleted
     if !matches!(token.task, TokenTask::Query { .. } | TokenTask::Replay { .. }) {
         return Err(status::not_found("query task not found, or already expired"));
     }
+
     if validate::is_too_large(request.query_result.as_ref(), &scope.limits) {
         request.completed_type = QueryResultType::Failed as i32;
         request.query_result = None;
         request.error_message = "Blob data size exceeds limit.".to_owned();
     }
-    let (scope, token, request) = (&scope, &token, &request);
+
+    let scope = &scope;
+    let token = &token;
+    let request = &request;
     let key = token.workflow();
     to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Safe, |shard| async move {
         let entity_request =

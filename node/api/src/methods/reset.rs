@@ -31,6 +31,7 @@ pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionReque
     validate::request_id(&request.request_id, &scope.limits)?;
     let execution = validate::execution(request.workflow_execution.as_ref())?.clone();
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
+
     for operation in &mut request.post_reset_operations {
         if let Some(Variant::UpdateWorkflowOptions(update)) = &mut operation.variant
             && let Some(options) = &mut update.workflow_execution_options
@@ -39,8 +40,11 @@ pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionReque
         }
     }
     check_signals(&scope, &request.post_reset_operations)?;
+
     let entity_request = Request::Reset { request: Box::new(request), to: None };
-    let (scope, key, entity_request) = (&scope, &key, &entity_request);
+    let scope = &scope;
+    let key = &key;
+    let entity_request = &entity_request;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         match call_local(scope, shard, key, entity_request.clone()).await? {
             Reply::Reset { run_id } => Ok(encode(&ResetWorkflowExecutionResponse { run_id })),
@@ -73,6 +77,7 @@ pub(crate) async fn update_options(
     if !execution.run_id.is_empty() && Uuid::parse_str(&execution.run_id).is_err() {
         return Err(Status::invalid_argument("RunId is not valid UUID."));
     }
+
     let Some(options) = &mut request.workflow_execution_options else {
         return Err(Status::invalid_argument("WorkflowExecutionOptions is required"));
     };
@@ -83,13 +88,17 @@ pub(crate) async fn update_options(
     time_skipping::check(&scope, &mut options.time_skipping_config)?;
     let given = options.versioning_override.clone();
     validate::priority(options.priority.as_ref())?;
+
     // A retry sets the same options and writes nothing, except for an override in the deprecated format, and for a
     // fast-forward, which would restart.
     let is_same = given == normalized_override(given.as_ref()) && options.time_skipping_config.is_none();
     let retry = if is_same { Retry::Safe } else { Retry::Unsafe };
+
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let entity_request = Request::UpdateOptions(Box::new(request));
-    let (scope, key, entity_request) = (&scope, &key, &entity_request);
+    let scope = &scope;
+    let key = &key;
+    let entity_request = &entity_request;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, retry, |shard| async move {
         match call_local(scope, shard, key, entity_request.clone()).await? {
             Reply::WorkflowOptions(options) => Ok(encode(&UpdateWorkflowExecutionOptionsResponse {
@@ -123,6 +132,7 @@ pub(crate) fn check_mask(paths: &[String]) -> Result<(), Status> {
             rest.is_none_or(|rest| within.contains(&rest.split('.').next().unwrap_or_default()))
         })
     };
+
     match paths.iter().find(|path| !is_known(path)) {
         Some(path) => Err(Status::invalid_argument(format!(
             "error parsing UpdateMask: proto:\u{a0}invalid path {path:?} for message \

@@ -57,6 +57,7 @@ pub(crate) async fn create(mut scope: Scope, mut request: CreateScheduleRequest)
     }
     validate::request_id(&request.request_id, &scope.limits)?;
     check_id(&request.schedule_id)?;
+
     let mut schedule = request.schedule.take().unwrap_or_default();
     check_action(&scope, &mut schedule)?;
     validate::new_workflow_id(&format!("{ID_PREFIX}{}", request.schedule_id), &scope.limits)?;
@@ -65,6 +66,8 @@ pub(crate) async fn create(mut scope: Scope, mut request: CreateScheduleRequest)
     validate::memo(&mut request.memo, &scope.limits)?;
     request.schedule = Some(schedule);
     check_scheduler_args_size(create_args_size(&scope, &request, bytes), &scope)?;
+
+    // Forward the canonical form.
     scope.call.rewrite(&request);
     let id = request.schedule_id.clone();
     call_leader(&scope, &id, Retry::Safe, ScheduleRequest::Create(Box::new(request)), &|reply| match reply {
@@ -79,6 +82,7 @@ pub(crate) async fn create(mut scope: Scope, mut request: CreateScheduleRequest)
 pub(crate) async fn update(mut scope: Scope, mut request: UpdateScheduleRequest) -> CallResult {
     validate::request_id(&request.request_id, &scope.limits)?;
     check_id(&request.schedule_id)?;
+
     let mut schedule = request.schedule.take().unwrap_or_default();
     if start::action(&schedule).is_none() {
         return Err(Status::invalid_argument("Only StartWorkflow action is supported for schedules"));
@@ -93,12 +97,13 @@ pub(crate) async fn update(mut scope: Scope, mut request: UpdateScheduleRequest)
     }
     request.schedule = Some(schedule);
     check_scheduler_args_size(update_args_size(&request, bytes), &scope)?;
+
     ensure_request_id(&mut request.request_id);
     scope.call.rewrite(&request);
     let id = request.schedule_id.clone();
     let done = encode(&UpdateScheduleResponse {});
-    call_leader(&scope, &id, Retry::Safe, ScheduleRequest::Update(Box::new(request)), &|_| Some(done.clone()))
-        .await
+    let entity_request = ScheduleRequest::Update(Box::new(request));
+    call_leader(&scope, &id, Retry::Safe, entity_request, &|_| Some(done.clone())).await
 }
 
 pub(crate) async fn patch(mut scope: Scope, mut request: PatchScheduleRequest) -> CallResult {
@@ -109,6 +114,7 @@ pub(crate) async fn patch(mut scope: Scope, mut request: PatchScheduleRequest) -
     if patch.pause.len() > NOTES_BYTES_MAX || patch.unpause.len() > NOTES_BYTES_MAX {
         return Err(Status::invalid_argument("Schedule notes exceeds limit."));
     }
+
     if let Some(trigger) = &mut patch.trigger_immediately
         && trigger.scheduled_time.is_none()
     {
@@ -116,12 +122,13 @@ pub(crate) async fn patch(mut scope: Scope, mut request: PatchScheduleRequest) -
     }
     validate::blob(request.patch.as_ref(), &scope.limits)?;
     check_id(&request.schedule_id)?;
+
     ensure_request_id(&mut request.request_id);
     scope.call.rewrite(&request);
     let id = request.schedule_id.clone();
     let done = encode(&PatchScheduleResponse {});
-    call_leader(&scope, &id, Retry::Safe, ScheduleRequest::Patch(Box::new(request)), &|_| Some(done.clone()))
-        .await
+    let entity_request = ScheduleRequest::Patch(Box::new(request));
+    call_leader(&scope, &id, Retry::Safe, entity_request, &|_| Some(done.clone())).await
 }
 
 pub(crate) async fn delete(scope: Scope, request: DeleteScheduleRequest) -> CallResult {
@@ -142,25 +149,26 @@ pub(crate) async fn describe(scope: Scope, request: DescribeScheduleRequest) -> 
 
 pub(crate) async fn matching_times(scope: Scope, request: ListScheduleMatchingTimesRequest) -> CallResult {
     check_id(&request.schedule_id)?;
+
     let key = &ScheduleKey::new(scope.namespace_id(), &request.schedule_id);
     let time = |time: &Option<prost_types::Timestamp>| time.as_ref().map(Time::from_proto);
-    let (start, until) = (time(&request.start_time), time(&request.end_time));
+    let start = time(&request.start_time);
+    let until = time(&request.end_time);
     let call = &scope.call;
+
     to_leader(call, scope.namespace_id(), &request.schedule_id, Retry::Safe, |shard| async move {
         let deadline = call.deadline_or(ROUTE_TIMEOUT);
-        let (mut after, mut found) = (start, Vec::new());
+        let mut after = start;
+        let mut found = Vec::new();
         for _ in 0..SEARCHES_MAX {
             let entity_request = ScheduleRequest::MatchingTimes { after, until };
             let kind = entity_request.kind();
-            let reply = call
-                .shared
-                .backend
-                .shards
-                .call(shard, (key.clone(), entity_request).into(), deadline)
-                .await?;
+            let shards = &call.shared.backend.shards;
+            let reply = shards.call(shard, (key.clone(), entity_request).into(), deadline).await?;
             let Reply::Schedule(ScheduleReply::Times { times, searched }) = reply else {
                 return Err(workflow::unexpected(kind).into());
             };
+
             found.extend(times.into_iter().map(Time::proto));
             if searched.is_none() || found.len() >= MATCHING_TIMES_MAX {
                 found.truncate(MATCHING_TIMES_MAX);
@@ -168,10 +176,9 @@ pub(crate) async fn matching_times(scope: Scope, request: ListScheduleMatchingTi
             }
             after = searched;
         }
-        Err(Status::resource_exhausted(
-            "The schedule matches too rarely to search this time range. Use a shorter range.",
-        )
-        .into())
+
+        let message = "The schedule matches too rarely to search this time range. Use a shorter range.";
+        Err(Status::resource_exhausted(message).into())
     })
     .await
 }
@@ -242,6 +249,7 @@ fn check_action(scope: &Scope, schedule: &mut Schedule) -> Result<(), Status> {
     else {
         return Ok(());
     };
+
     let NewWorkflowExecutionInfo { workflow_id, workflow_type, task_queue, .. } = &mut *action;
     let limits = &scope.limits;
     validate::new_workflow_id(&format!("{workflow_id}{NOMINAL_TIME}"), limits)?;
@@ -250,6 +258,7 @@ fn check_action(scope: &Scope, schedule: &mut Schedule) -> Result<(), Status> {
     validate::timeout(&mut action.workflow_execution_timeout, "WorkflowExecutionTimeoutSeconds")?;
     validate::timeout(&mut action.workflow_run_timeout, "WorkflowRunTimeoutSeconds")?;
     validate::timeout(&mut action.workflow_task_timeout, "WorkflowTaskTimeoutSeconds")?;
+
     if !action.cron_schedule.is_empty() {
         return Err(Status::invalid_argument("Scheduled workflow must not contain CronSchedule"));
     }
@@ -269,6 +278,7 @@ fn canonicalize(scope: &Scope, schedule: &mut Schedule) -> Result<usize, Status>
         canonical.map_err(|error| Status::invalid_argument(format!("Invalid schedule spec: {error}")))?;
     schedule.spec = Some(spec);
     let bytes = schedule.encoded_len();
+
     schedule.action.get_or_insert_default();
     fill_in_policies(schedule.policies.get_or_insert_default(), &scope.limits.schedules);
     schedule.state.get_or_insert_default();

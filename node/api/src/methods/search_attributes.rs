@@ -96,6 +96,7 @@ fn check_fields(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<
     // Sorted, so that the reported error is deterministic.
     let fields: BTreeMap<&String, &Payload> = attributes.indexed_fields.iter().collect();
     check_names(&scope.namespace.name, &fields, &custom)?;
+
     let limits = &scope.limits;
     if fields.len() > limits.search_attribute_keys_max {
         return invalid(format!(
@@ -104,6 +105,7 @@ fn check_fields(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<
             limits.search_attribute_keys_max
         ));
     }
+
     for (name, payload) in fields {
         if let Some(kind) = kind_of(name, &custom) {
             check_value(name, kind, payload)?;

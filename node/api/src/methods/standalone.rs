@@ -123,7 +123,8 @@ pub(crate) fn check_named(scope: &Scope, what: &str, id: &str) -> Result<(), Sta
 }
 
 pub(crate) fn check_length(scope: &Scope, what: &str, value: &str) -> Result<(), Status> {
-    let (length, limit) = (value.len(), scope.limits.id_bytes_max);
+    let length = value.len();
+    let limit = scope.limits.id_bytes_max;
     if length > limit {
         let message = format!("{what} exceeds length limit. Length={length} Limit={limit}");
         return Err(Status::invalid_argument(message));

@@ -36,12 +36,15 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionR
         request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
-    let key = WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
-    let (scope, request, key) = (&scope, &request, &key);
+
+    let key = &WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
+    let scope = &scope;
+    let request = &request;
     to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
         let reply =
             workflow::call_local(scope, shard, key, Request::Start(Box::new(request.clone()))).await?;
         let Reply::Started(mut started) = reply else { return Err(workflow::unexpected("start").into()) };
+
         let eager = match started.eager_task.take() {
             Some(task) => Some(events::workflow_task(&scope.call, task).await?),
             None => None,
@@ -54,6 +57,8 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionR
             started: started.started,
             eager_workflow_task: None,
         };
+
+        // The task is already encoded, so it is appended under its field number.
         const EAGER_WORKFLOW_TASK: u32 = 2;
         Ok(events::with_message(&response, EAGER_WORKFLOW_TASK, eager.as_deref()))
     })
@@ -69,14 +74,17 @@ pub(crate) async fn signal_with_start(
         request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
-    let key = WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
-    let (scope, request, key) = (&scope, &request, &key);
+
+    let key = &WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
+    let scope = &scope;
+    let request = &request;
     to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
         let entity_request = Request::SignalWithStart(Box::new(request.clone()));
         let reply = workflow::call_local(scope, shard, key, entity_request).await?;
         let Reply::Started(started) = reply else {
             return Err(workflow::unexpected("signal with start").into());
         };
+
         let link = request_link(
             scope,
             &request.workflow_id,
@@ -101,6 +109,7 @@ pub(crate) fn prepare_start(
 ) -> Result<(), Status> {
     let limits = &scope.limits;
     let api = &scope.call.shared.api(&scope.namespace.name);
+
     validate::new_workflow_id(&request.workflow_id, limits)?;
     validate::retry_policy(&mut request.retry_policy, limits)?;
     validate::start_delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
@@ -112,6 +121,7 @@ pub(crate) fn prepare_start(
     validate::timeout(&mut request.workflow_run_timeout, "WorkflowRunTimeoutSeconds")?;
     validate::timeout(&mut request.workflow_task_timeout, "WorkflowTaskTimeoutSeconds")?;
     validate::request_id(&request.request_id, limits)?;
+
     validate::policies(request.workflow_id_reuse_policy(), request.workflow_id_conflict_policy())?;
     let (reuse, conflict) = default_policies(
         request.workflow_id_reuse_policy,
@@ -128,14 +138,17 @@ pub(crate) fn prepare_start(
             "attaching request ID is required for attaching completion callbacks",
         ));
     }
+
     search_attributes::check_new(scope, &mut request.search_attributes)?;
     validate::priority(request.priority.as_ref())?;
     callbacks::prepare(scope, &mut request.completion_callbacks, true)?;
     validate::links(&request.links, api)?;
+
     // Drop links that a callback already carries.
     let callback_links = request.completion_callbacks.iter().flat_map(|callback| &callback.links);
     let callback_links: Vec<_> = callback_links.cloned().collect();
     request.links.retain(|link| !callback_links.contains(link));
+
     validate::blob(request.input.as_ref(), limits)?;
     validate::memo(&mut request.memo, limits)?;
     time_skipping::check(scope, &mut request.time_skipping_config)
@@ -147,6 +160,7 @@ pub(crate) fn prepare_signal_with_start(
 ) -> Result<(), Status> {
     let limits = &scope.limits;
     let api = &scope.call.shared.api(&scope.namespace.name);
+
     validate::new_workflow_id(&request.workflow_id, limits)?;
     if request.signal_name.is_empty() {
         return Err(Status::invalid_argument("signal not set"));
@@ -157,6 +171,7 @@ pub(crate) fn prepare_signal_with_start(
         return Err(Status::invalid_argument("workflow type not set"));
     }
     validate::allowed_length("workflow type name", kind, limits)?;
+
     validate::start_queue(&mut request.task_queue, limits)?;
     validate::allowed_length("Request ID", &request.request_id, limits)?;
     validate::timeout(&mut request.workflow_execution_timeout, "WorkflowExecutionTimeoutSeconds")?;
@@ -164,6 +179,7 @@ pub(crate) fn prepare_signal_with_start(
     validate::timeout(&mut request.workflow_task_timeout, "WorkflowTaskTimeoutSeconds")?;
     validate::retry_policy(&mut request.retry_policy, limits)?;
     validate::start_delay(&request.cron_schedule, &mut request.workflow_start_delay)?;
+
     validate::policies(request.workflow_id_reuse_policy(), request.workflow_id_conflict_policy())?;
     if request.workflow_id_conflict_policy() == Conflict::Fail {
         return Err(Status::invalid_argument(
@@ -178,6 +194,7 @@ pub(crate) fn prepare_signal_with_start(
     );
     request.workflow_id_reuse_policy = reuse;
     request.workflow_id_conflict_policy = conflict;
+
     validate::cron(&request.cron_schedule)?;
     search_attributes::check_new(scope, &mut request.search_attributes)?;
     validate::priority(request.priority.as_ref())?;

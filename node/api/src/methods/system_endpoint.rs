@@ -35,10 +35,12 @@ pub(crate) fn check(scope: &Scope, command: &ScheduleNexusOperationCommandAttrib
     if command.operation != OPERATION {
         return invalid(&format!("operation {:?} not found", command.operation));
     }
+
     let own = &scope.namespace.name;
     if !scope.call.shared.api(own).signal_with_start_from_workflow {
         return Err(Status::unimplemented("SignalWithStart operation is disabled"));
     }
+
     let mut request = request_of(command.input.as_ref())?;
     let named = &request.namespace;
     if !named.is_empty() && named != own {
@@ -52,6 +54,7 @@ pub(crate) fn check(scope: &Scope, command: &ScheduleNexusOperationCommandAttrib
     if !request.links.is_empty() {
         return invalid("Links should not be set on the request");
     }
+
     prepare_signal_with_start(scope, &mut request).or_else(|status| invalid(status.message()))
 }
 

@@ -36,6 +36,7 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
     {
         queue.name = root.0.to_owned();
     }
+
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?.clone();
     if enhanced && queue.kind == TaskQueueKind::Sticky as i32 {
         return Err(Status::invalid_argument(
@@ -48,13 +49,16 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
             "DescribeTaskQueue stats are only supported for the root partition",
         ));
     }
+
     if enhanced || request.task_queue_type() == TaskQueueType::Unspecified {
         request.task_queue_type = TaskQueueType::Workflow as i32;
     }
     if request.task_queue_types.is_empty() {
         request.task_queue_types = vec![TaskQueueType::Workflow as i32, TaskQueueType::Activity as i32];
     }
-    let (scope, request) = (&scope, &request);
+
+    let scope = &scope;
+    let request = &request;
     to_leader(&scope.call, scope.namespace_id(), &queue.name, Retry::Safe, |_| async move {
         let described = if enhanced {
             enhanced::describe(scope, request).await?
@@ -69,10 +73,13 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
 
 /// Updates a queue's configuration, which is part of the cluster state and so is replicated to every node.
 pub(crate) async fn configure(scope: Scope, request: UpdateTaskQueueConfigRequest) -> CallResult {
-    let (namespace_id, request) = (scope.namespace.id.clone(), Proto(request));
-    let (queue, kind) = (&request.task_queue, request.task_queue_type());
+    let namespace_id = scope.namespace.id.clone();
+    let request = Proto(request);
+    let queue = &request.task_queue;
+    let kind = request.task_queue_type();
     let weights_max =
         scope.call.shared.dynamic.of_queue(&scope.namespace.name, queue, kind).fairness_weights_max;
+
     let change = cluster::Request::ConfigureTaskQueue { namespace_id, request, weights_max };
     let cluster::Reply::TaskQueue(settings) = scope.call.shared.backend.metadata.change(change).await? else {
         return Err(Status::internal("unexpected reply to a task queue configuration request"));
@@ -84,20 +91,16 @@ pub(crate) async fn configure(scope: Scope, request: UpdateTaskQueueConfigReques
 /// Lists the queue's single partition, with its owner.
 pub(crate) async fn partitions(scope: Scope, mut request: ListTaskQueuePartitionsRequest) -> CallResult {
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?;
+    let backend = &scope.call.shared.backend;
     let only = TaskQueuePartitionMetadata {
         key: queue.name.clone(),
-        owner_host_name: match scope
-            .call
-            .shared
-            .backend
-            .shards
-            .locate(slot(scope.namespace_id(), &queue.name))
-        {
-            Place::Here(_) => scope.call.shared.backend.metadata.info().address,
+        owner_host_name: match backend.shards.locate(slot(scope.namespace_id(), &queue.name)) {
+            Place::Here(_) => backend.metadata.info().address,
             Place::There(node) => format!("node {node}"),
             Place::Unknown => String::new(),
         },
     };
+
     Ok(encode(&ListTaskQueuePartitionsResponse {
         activity_task_queue_partitions: vec![only.clone()],
         workflow_task_queue_partitions: vec![only],
@@ -110,6 +113,7 @@ pub(crate) async fn shutdown_worker(scope: Scope, request: ShutdownWorkerRequest
     if let Some(last) = &request.worker_heartbeat {
         super::worker::record_heartbeats(&scope, std::slice::from_ref(last));
     }
+
     let cancels_polls = scope.call.client.has_polls_completed_on_shutdown(&shared.api(&scope.namespace.name));
     let worker = WorkerShutdown {
         namespace_id: scope.namespace.id.clone(),

@@ -34,6 +34,7 @@ const SKIPS_MAX: i32 = 200;
 pub(crate) fn check(scope: &Scope, config: &mut Option<TimeSkippingConfig>) -> Result<(), Status> {
     let Some(config) = config else { return Ok(()) };
     check_is_on(scope)?;
+
     if let Some(moment) = &config.fast_forward_config {
         if !config.enabled {
             let message = "time_skipping_config: cannot set fast_forward when enabled is false";
@@ -44,6 +45,7 @@ pub(crate) fn check(scope: &Scope, config: &mut Option<TimeSkippingConfig>) -> R
             return Err(invalid("fast_forward duration must be positive"));
         }
     }
+
     if config.max_session_skip_count <= 0 {
         config.max_session_skip_count = SKIPS_MAX;
     }
@@ -51,10 +53,10 @@ pub(crate) fn check(scope: &Scope, config: &mut Option<TimeSkippingConfig>) -> R
 }
 
 fn check_is_on(scope: &Scope) -> Result<(), Status> {
-    match scope.call.shared.api(&scope.namespace.name).time_skipping {
-        true => Ok(()),
-        false => Err(Status::unimplemented("The Time-Skipping feature is not enabled for namespace.")),
+    if !scope.call.shared.api(&scope.namespace.name).time_skipping {
+        return Err(Status::unimplemented("The Time-Skipping feature is not enabled for namespace."));
     }
+    Ok(())
 }
 
 fn check_id(id: &str) -> Result<(), Status> {
@@ -70,8 +72,11 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionTimeSkippin
     check_is_on(&scope)?;
     let execution = validate::execution(request.workflow_execution.as_ref())?;
     check_id(&request.fast_forward_id)?;
+
     let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
-    let (scope, id, run_id) = (&scope, &request.fast_forward_id, &execution.run_id);
+    let scope = &scope;
+    let id = &request.fast_forward_id;
+    let run_id = &execution.run_id;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         loop {
             let state = watch(scope, shard, key, run_id, id).await?;

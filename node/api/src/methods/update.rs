@@ -53,9 +53,11 @@ pub(crate) async fn update(mut scope: Scope, mut request: UpdateWorkflowExecutio
     prepare(&scope, &mut request)?;
     // `prepare` may have generated the update id, which makes retries idempotent.
     scope.call.rewrite(&request);
+
     let execution = request.workflow_execution.clone().unwrap_or_default();
-    let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
-    let (scope, request, key) = (&scope, &request, &key);
+    let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
+    let scope = &scope;
+    let request = &request;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = Timeout::of(scope);
         let entity_request =
@@ -72,12 +74,17 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
     };
     let execution = reference.workflow_execution.clone().unwrap_or_default();
     validate::loaded(&execution.workflow_id, &execution.run_id)?;
+
     let stage = request.wait_policy.as_ref().map_or(Stage::Unspecified, |policy| policy.lifecycle_stage());
-    let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
-    let (scope, key, run_id, update_id) = (&scope, &key, &execution.run_id, &reference.update_id);
+    let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
+    let scope = &scope;
+    let run_id = &execution.run_id;
+    let update_id = &reference.update_id;
+
     // A test server may skip time while a client awaits a result.
-    let time = scope.call.shared.backend.node.time_skipping().filter(|_| stage == Stage::Completed);
+    let time = if stage == Stage::Completed { scope.call.shared.backend.node.time_skipping() } else { None };
     let _awaited = time.map(|time| time.await_result(key));
+
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = Timeout::of(scope);
         let entity_request = Request::PollUpdate {
@@ -87,6 +94,7 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
             timeout_ms: timeout.timeout_ms(),
         };
         let reply = timeout.call_local(scope, shard, key, entity_request, stage).await?;
+
         let outcome = outcome(scope, key, &reply).await?;
         Ok(encode(&PollWorkflowExecutionUpdateResponse {
             outcome,
@@ -102,6 +110,7 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
 pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionRequest) -> Result<(), Status> {
     let invalid = |message: &str| Err(Status::invalid_argument(message));
     validate::execution(request.workflow_execution.as_ref())?;
+
     let Some(body) = &mut request.request else { return invalid("Update meta is not set on request.") };
     let Some(meta) = &mut body.meta else { return invalid("Update meta is not set on request.") };
     if meta.update_id.len() > scope.limits.id_bytes_max {
@@ -110,6 +119,7 @@ pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionReques
     if meta.update_id.is_empty() {
         meta.update_id = random::uuid().to_string();
     }
+
     match &body.input {
         None => return invalid("Update input is not set on request."),
         Some(input) if input.name.is_empty() => return invalid("Update name is not set on request."),
@@ -117,12 +127,14 @@ pub(crate) fn prepare(scope: &Scope, request: &mut UpdateWorkflowExecutionReques
     }
     validate::serialization_context(body.propagated_nexus_serialization_context.as_ref(), &scope.limits)?;
     validate::request_id(&body.request_id, &scope.limits)?;
+
     let api = &scope.call.shared.api(&scope.namespace.name);
     validate::links(&body.links, api)?;
     if body.request_id.is_empty() && !body.completion_callbacks.is_empty() {
         return invalid("invalid *update.Request: request_id is required when completion_callbacks are set");
     }
     callbacks::prepare_for_update(scope, &mut body.completion_callbacks)?;
+
     let policy = request.wait_policy.get_or_insert_default();
     match policy.lifecycle_stage() {
         Stage::Admitted => Err(status::permission_denied(
@@ -178,7 +190,8 @@ impl Timeout {
             // Every SDK repeats its request for as long as the update is only admitted.
             Reply::Update(mut reply) if is_deferred(&reply) => {
                 tokio::time::sleep(DEFERRAL_DELAY).await;
-                (reply.stage, reply.outcome) = (Stage::Admitted, None);
+                reply.stage = Stage::Admitted;
+                reply.outcome = None;
                 Ok(reply)
             }
             Reply::Update(reply) => Ok(reply),
@@ -204,8 +217,12 @@ pub(crate) async fn response(
     let body = request.request.as_ref();
     let update_id = body.and_then(|body| body.meta.as_ref()).map_or("", |meta| &meta.update_id);
     let request_id = body.map_or("", |body| &body.request_id);
-    let link = (reply.is_linked && reply.stage > Stage::Admitted)
-        .then(|| link(scope, key, &reply.run_id, request_id, outcome.as_ref()));
+    let link = if reply.is_linked && reply.stage > Stage::Admitted {
+        Some(link(scope, key, &reply.run_id, request_id, outcome.as_ref()))
+    } else {
+        None
+    };
+
     Ok(UpdateWorkflowExecutionResponse {
         update_ref: Some(reference_to(key, &reply.run_id, update_id)),
         outcome,
@@ -225,6 +242,7 @@ fn link(scope: &Scope, key: &WorkflowKey, run_id: &str, request_id: &str, outcom
         let accepted = EventType::WorkflowExecutionUpdateAccepted;
         return request_link(scope, &key.workflow_id, run_id, request_id, accepted);
     }
+
     Link {
         variant: Some(link::Variant::Workflow(link::Workflow {
             namespace: scope.namespace.name.clone(),

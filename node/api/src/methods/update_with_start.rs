@@ -33,6 +33,7 @@ pub(crate) async fn execute(mut scope: Scope, request: ExecuteMultiOperationRequ
         let outcome = |prepared: Result<(), Status>| prepared.err().map_or(Done::Aborted, Done::Rejected);
         return Err(status::operations([outcome(started), outcome(updated)]));
     }
+
     if start.request_id.is_empty() {
         start.request_id = random::uuid().to_string();
     }
@@ -44,8 +45,11 @@ pub(crate) async fn execute(mut scope: Scope, request: ExecuteMultiOperationRequ
         ],
         ..request
     });
-    let key = WorkflowKey::new(scope.namespace_id(), &start.workflow_id);
-    let (scope, key, start, update) = (&scope, &key, &start, &update);
+
+    let key = &WorkflowKey::new(scope.namespace_id(), &start.workflow_id);
+    let scope = &scope;
+    let start = &start;
+    let update = &update;
     to_leader(&scope.call, scope.namespace_id(), &start.workflow_id, Retry::Safe, |shard| async move {
         let reply = match call_local(scope, shard, key, start, update).await {
             // The workflow closed while the update was waiting. Retry once, which may start a new run.
@@ -75,6 +79,7 @@ fn parts(
 fn prepare(scope: &Scope, start: &mut StartWorkflowExecutionRequest) -> Result<(), Status> {
     check_namespace(scope, &start.namespace)?;
     prepare_start(scope, start)?;
+
     if !start.cron_schedule.is_empty() {
         return Err(Status::invalid_argument("CronSchedule is not allowed."));
     }
@@ -95,6 +100,7 @@ fn prepare_update(
 ) -> Result<(), Status> {
     check_namespace(scope, &update.namespace)?;
     update::prepare(scope, update)?;
+
     if !update.first_execution_run_id.is_empty() {
         return Err(Status::invalid_argument("FirstExecutionRunId is not allowed."));
     }
@@ -161,6 +167,7 @@ async fn response(
         status: started.status as i32,
         eager_workflow_task: None,
     };
+
     let updated = update::response(scope, key, update, reply).await?;
     let wrap = |response| Response { response: Some(response) };
     Ok(ExecuteMultiOperationResponse {

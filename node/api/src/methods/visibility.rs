@@ -39,6 +39,7 @@ pub(crate) async fn scan(scope: Scope, request: ScanWorkflowExecutionsRequest) -
 
 pub(crate) async fn list_open(scope: Scope, request: ListOpenWorkflowExecutionsRequest) -> CallResult {
     use list_open_workflow_executions_request::Filters;
+
     let mut terms = vec!["ExecutionStatus = 'Running'".to_owned()];
     terms.extend(time_terms("StartTime", request.start_time_filter.as_ref())?);
     if request.filters.is_some() {
@@ -49,6 +50,7 @@ pub(crate) async fn list_open(scope: Scope, request: ListOpenWorkflowExecutionsR
         Some(Filters::TypeFilter(filter)) => terms.push(equals("WorkflowType", &filter.name)),
         None => {}
     }
+
     let query = terms.join(" AND ");
     let (executions, next_page_token) =
         workflows(&scope, &query, request.maximum_page_size, &request.next_page_token).await?;
@@ -57,6 +59,7 @@ pub(crate) async fn list_open(scope: Scope, request: ListOpenWorkflowExecutionsR
 
 pub(crate) async fn list_closed(scope: Scope, request: ListClosedWorkflowExecutionsRequest) -> CallResult {
     use list_closed_workflow_executions_request::Filters;
+
     let mut terms = vec!["ExecutionStatus != 'Running'".to_owned()];
     terms.extend(time_terms("CloseTime", request.start_time_filter.as_ref())?);
     if request.filters.is_some() {
@@ -75,6 +78,7 @@ pub(crate) async fn list_closed(scope: Scope, request: ListClosedWorkflowExecuti
         },
         None => {}
     }
+
     let query = terms.join(" AND ");
     let (executions, next_page_token) =
         workflows(&scope, &query, request.maximum_page_size, &request.next_page_token).await?;
@@ -141,6 +145,7 @@ fn time_terms(field: &str, filter: Option<&StartTimeFilter>) -> Result<Vec<Strin
             "EarliestTime in StartTimeFilter should not be larger than LatestTime.",
         ));
     }
+
     let term = |operator: &str, moment: Option<Time>| {
         moment.map(|moment| format!("{field} {operator} '{}'", rfc3339(moment)))
     };

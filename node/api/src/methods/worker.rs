@@ -40,6 +40,7 @@ pub(crate) async fn list(scope: Scope, request: ListWorkersRequest) -> CallResul
                 .map_err(|_| Status::invalid_argument("invalid next_page_token"))?,
         ),
     };
+
     let size = usize::try_from(request.page_size).unwrap_or_default();
     let WorkerPage { workers, next } =
         scope.call.shared.backend.workers.list_workers(scope.namespace_id(), &filter, after, size).await;

@@ -36,15 +36,20 @@ pub(crate) async fn signal(scope: Scope, request: SignalWorkflowExecutionRequest
     validate::request_id(&request.request_id, limits)?;
     validate::links(&request.links, &scope.call.shared.api(&scope.namespace.name))?;
     validate::blob(request.input.as_ref(), limits)?;
+
     // Without a request id, a retried signal cannot be deduplicated.
     let retry = if request.request_id.is_empty() { Retry::Unsafe } else { Retry::Safe };
     let request_id = request.request_id.clone();
-    let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
+    let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let entity_request = Request::Signal(Box::new(request));
-    let (scope, key, entity_request, request_id) = (&scope, &key, &entity_request, &request_id);
+
+    let scope = &scope;
+    let entity_request = &entity_request;
+    let request_id = &request_id;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, retry, |shard| async move {
         let reply = call_local(scope, shard, key, entity_request.clone()).await?;
         let Reply::Signaled { run_id } = reply else { return Err(unexpected("signal").into()) };
+
         let signaled = EventType::WorkflowExecutionSignaled;
         let link = request_link(scope, &key.workflow_id, &run_id, request_id, signaled);
         Ok(encode(&SignalWorkflowExecutionResponse { link: Some(link) }))
@@ -63,12 +68,14 @@ pub(crate) async fn cancel(scope: Scope, request: RequestCancelWorkflowExecution
 pub(crate) async fn terminate(scope: Scope, mut request: TerminateWorkflowExecutionRequest) -> CallResult {
     let execution = validate::execution(request.workflow_execution.as_ref())?.clone();
     validate::links(&request.links, &scope.call.shared.api(&scope.namespace.name))?;
+
     if request.reason.is_empty() {
         request.reason = TERMINATE_REASON.to_owned();
     }
     if request.identity.is_empty() {
         request.identity = TERMINATE_IDENTITY.to_owned();
     }
+
     submit(&scope, &execution.workflow_id, Retry::Unsafe, Request::Terminate(Box::new(request))).await?;
     Ok(encode(&TerminateWorkflowExecutionResponse {}))
 }
@@ -95,7 +102,8 @@ pub(crate) async fn submit(
     retry: Retry,
     request: Request,
 ) -> Result<(), Status> {
-    let (key, request) = (&WorkflowKey::new(scope.namespace_id(), workflow_id), &request);
+    let key = &WorkflowKey::new(scope.namespace_id(), workflow_id);
+    let request = &request;
     to_leader(&scope.call, scope.namespace_id(), workflow_id, retry, |shard| async move {
         call_local(scope, shard, key, request.clone()).await.map(|_| bytes::Bytes::new())
     })

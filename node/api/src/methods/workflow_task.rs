@@ -47,14 +47,18 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
     if query::is_of_replay(&scope) {
         return Box::pin(query::fail_replay(scope, replay::failure_of_completion(request))).await;
     }
+
     #[allow(deprecated, reason = "older workers name their version only here")]
-    if let Some(older) = request.deployment.take().filter(|it| !it.series_name.is_empty()) {
+    if let Some(older) = request.deployment.take()
+        && !older.series_name.is_empty()
+    {
         request.deployment_options.get_or_insert(WorkerDeploymentOptions {
             deployment_name: older.series_name,
             build_id: older.build_id,
             worker_versioning_mode: WorkerVersioningMode::Versioned as i32,
         });
     }
+
     let sticky_queue =
         request.sticky_attributes.as_ref().and_then(|sticky| sticky.worker_task_queue.as_ref());
     #[allow(deprecated)]
@@ -66,13 +70,17 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
             "versioning behavior cannot be specified without deployment options being set with versioned mode",
         ));
     }
+
     request.worker_control_task_queue = poll::control_queue(&scope, &request.worker_control_task_queue);
     // At the hard limit of the quota, a worker gets no further task.
     request.return_new_workflow_task &= !scope.call.shared.quotas.is_full(&scope.namespace);
-    let (scope, token) = (&scope, &workflow_token(&scope)?);
+
+    let scope = &scope;
+    let token = &workflow_token(scope)?;
     if request.intermediate_page || request.page_number > 0 {
         return Box::pin(paged::completed(scope, token, &request)).await;
     }
+
     let namespaces = prepare_commands(scope, &mut request)?;
     // Not idempotent: a retry finds the task gone and gets `NOT_FOUND`, after which the worker moves on.
     to_leader(&scope.call, scope.namespace_id(), &token.workflow().workflow_id, Retry::Unsafe, |shard| {
@@ -114,6 +122,7 @@ async fn complete(
         }
         _ => return Err(unexpected("workflow task completion").into()),
     };
+
     for task in &mut completed.response.activity_tasks {
         poll::finalize_activity_task(scope, task);
     }
@@ -121,6 +130,8 @@ async fn complete(
         Some(task) => Some(events::workflow_task(&scope.call, task).await?),
         None => None,
     };
+
+    // The task is already encoded, so it is appended under its field number.
     const WORKFLOW_TASK: u32 = 1;
     Ok(events::with_message(&completed.response, WORKFLOW_TASK, next.as_deref()))
 }
@@ -133,8 +144,11 @@ pub(crate) async fn failed(scope: Scope, mut request: RespondWorkflowTaskFailedR
     if query::is_of_replay(&scope) {
         return Box::pin(query::fail_replay(scope, request.failure.unwrap_or_default())).await;
     }
+
     let token = workflow_token(&scope)?;
-    let (scope, token, request) = (&scope, &token, &request);
+    let scope = &scope;
+    let token = &token;
+    let request = &request;
     let key = token.workflow();
     to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Unsafe, |shard| async move {
         let failed = Request::FailWorkflowTask { token: token.clone(), request: Box::new(request.clone()) };
@@ -162,11 +176,13 @@ fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> R
         let id = scope.call.shared.cluster().namespace(name).map_err(status::of_reject)?.id.clone();
         ids.insert(name.clone(), id);
     }
+
     let endpoints = endpoints(scope, request);
     let queues = queues_of_worker(scope, request.deployment_options.as_ref());
     #[allow(deprecated, reason = "older workers set this field")]
     let binary = &request.binary_checksum;
     let bad_binary = scope.namespace.bad_binaries.contains_key(binary).then(|| binary.clone());
+
     Ok(Namespaces {
         own: scope.namespace.name.clone(),
         ids,
@@ -220,6 +236,7 @@ fn check_attributes(scope: &Scope, command: &mut Command) -> Result<(), Status> 
         }
         _ => return Ok(()),
     };
+
     validate::remove_nulls(memo);
     search_attributes::check_new_of_command(scope, attributes)
 }
@@ -258,6 +275,7 @@ fn truncated(failure: Failure) -> Failure {
         budget -= text.len();
         text
     };
+
     let message = keep(failure.message);
     let source = keep(failure.source);
     let failure_info = match failure.failure_info {
@@ -275,7 +293,6 @@ fn truncated(failure: Failure) -> Failure {
     Failure { message, source, stack_trace, failure_info, ..Failure::default() }
 }
 
-/// Validates the version information that a worker sends.
 #[allow(deprecated)]
 #[cfg(test)]
 mod tests {

@@ -37,7 +37,8 @@ pub fn write(payload: Payload, headers: &mut HeaderMap) -> Vec<u8> {
 /// Returns the content headers for a payload, or `None` if it would not survive a round trip through them.
 fn headers_of(payload: &Payload) -> Option<HeaderMap> {
     let text = |name: &str| std::str::from_utf8(payload.metadata.get(name)?).ok();
-    let (encoding, mut headers) = (text("encoding")?, HeaderMap::new());
+    let encoding = text("encoding")?;
+    let mut headers = HeaderMap::new();
     if encoding == FOREIGN {
         for name in payload.metadata.keys().filter(|name| *name != "encoding") {
             set(&mut headers, &format!("{PREFIX}{name}"), text(name)?);
@@ -48,8 +49,10 @@ fn headers_of(payload: &Payload) -> Option<HeaderMap> {
             text("messageType").map(|name| format!("; message-type=\"{name}\"")).unwrap_or_default();
         set(&mut headers, "content-type", &format!("{kind}{message}"));
     }
+
     let is_kept = metadata(&headers, payload.data.is_empty()).is_some_and(|read| read == payload.metadata);
-    (is_kept && payload.external_payloads.is_empty() && payload.unknown_fields.is_empty()).then_some(headers)
+    let has_only_data = payload.external_payloads.is_empty() && payload.unknown_fields.is_empty();
+    if is_kept && has_only_data { Some(headers) } else { None }
 }
 
 /// Undoes a `Content-Encoding` of gzip. Returns `None` if the body is corrupt. A result of more than `bytes_max` is
@@ -59,6 +62,7 @@ pub fn decompress<'a>(headers: &HeaderMap, body: &'a [u8], bytes_max: usize) -> 
     if body.is_empty() || !["gzip", "x-gzip"].iter().any(|name| encoding.eq_ignore_ascii_case(name)) {
         return Some(body.into());
     }
+
     let mut content = Vec::new();
     MultiGzDecoder::new(body).take((bytes_max as u64).saturating_add(1)).read_to_end(&mut content).ok()?;
     Some(content.into())
@@ -78,10 +82,12 @@ fn metadata(headers: &HeaderMap, is_empty: bool) -> Option<HashMap<String, Vec<u
     let own = own.filter(|(name, _)| !["length", "encoding"].contains(name));
     let mut metadata: HashMap<_, _> =
         own.map(|(name, value)| (name.to_owned(), value.as_bytes().to_vec())).collect();
+
     let written = super::header(headers, "content-type");
     if written == WHOLE {
         return None;
     }
+
     let (messages, others): (Vec<_>, Vec<_>) =
         written.split(';').map(str::trim).partition(|part| part.starts_with("message-type="));
     // Web frameworks add the default character set, and headers such as `Content-Security-Policy`.
@@ -90,10 +96,12 @@ fn metadata(headers: &HeaderMap, is_empty: bool) -> Option<HashMap<String, Vec<u
         .filter(|part| !["", "charset=utf-8", "charset=utf8"].contains(&part.as_str()))
         .collect::<Vec<_>>()
         .join("; ");
+
     let encoding = TYPES.iter().find(|(_, known)| *known == kind).map(|(encoding, _)| *encoding);
     let encoding = encoding.filter(|encoding| {
         (is_empty || !kind.is_empty()) && messages.len() <= usize::from(encoding.ends_with("protobuf"))
     });
+
     if encoding.is_some() {
         let names = messages.iter().filter_map(|part| part.split_once('='));
         metadata = names.map(|(_, name)| ("messageType".to_owned(), name.trim_matches('"').into())).collect();

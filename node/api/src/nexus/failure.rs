@@ -124,8 +124,10 @@ pub fn wrapped(state: &str, cause: NexusFailure) -> NexusFailure {
 
 /// Returns the state of an operation error, or `None` for other failures.
 pub fn state_of(failure: &NexusFailure) -> Option<String> {
-    let details: Value =
-        serde_json::from_slice(&failure.details).ok().filter(|_| type_of(failure) == OPERATION_ERROR)?;
+    if type_of(failure) != OPERATION_ERROR {
+        return None;
+    }
+    let details: Value = serde_json::from_slice(&failure.details).ok()?;
     Some(details["state"].as_str()?.to_owned())
 }
 
@@ -133,7 +135,11 @@ pub fn state_of(failure: &NexusFailure) -> Option<String> {
 pub fn of_operation(mut failure: NexusFailure, is_canceled: bool) -> Failure {
     let is_wrapper =
         type_of(&failure) == OPERATION_ERROR && failure.metadata.get(UNWRAP).is_some_and(|it| it == "true");
-    let mut failure = of_nexus(failure.cause.take_if(|_| is_wrapper).map_or(failure, |cause| *cause));
+    if is_wrapper && let Some(cause) = failure.cause.take() {
+        failure = *cause;
+    }
+
+    let mut failure = of_nexus(failure);
     if is_canceled && !matches!(failure.failure_info, Some(FailureInfo::CanceledFailureInfo(_))) {
         failure.failure_info = Some(FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default()));
     }
@@ -146,10 +152,11 @@ pub fn to_nexus(failure: Failure) -> NexusFailure {
 }
 
 fn with_causes(mut failure: Failure, is_first: bool) -> NexusFailure {
-    let (message, stack_trace) =
-        (std::mem::take(&mut failure.message), std::mem::take(&mut failure.stack_trace));
+    let message = std::mem::take(&mut failure.message);
+    let stack_trace = std::mem::take(&mut failure.stack_trace);
     let cause = if is_first { failure.cause.clone() } else { failure.cause.take() };
     let cause = cause.map(|cause| with_causes(*cause, false));
+
     let written = match &failure.failure_info {
         // A handler error cannot carry encoded attributes.
         Some(FailureInfo::NexusHandlerFailureInfo(info)) if failure.encoded_attributes.is_none() => {
@@ -161,7 +168,8 @@ fn with_causes(mut failure: Failure, is_first: bool) -> NexusFailure {
 }
 
 pub fn of_nexus(failure: NexusFailure) -> Failure {
-    truncated(with_details(failure, &mut { DETAILS_BYTES_MAX }))
+    let mut budget = DETAILS_BYTES_MAX;
+    truncated(with_details(failure, &mut budget))
 }
 
 /// Truncates the chain of causes, because JSON can be nested more deeply than a history event may be.
@@ -201,7 +209,11 @@ fn of_known_type(failure: &NexusFailure) -> Option<Failure> {
 }
 
 pub fn retry(is_retryable: Option<bool>) -> Retry {
-    is_retryable.map_or(Retry::Unspecified, |is| if is { Retry::Retryable } else { Retry::NonRetryable })
+    match is_retryable {
+        None => Retry::Unspecified,
+        Some(true) => Retry::Retryable,
+        Some(false) => Retry::NonRetryable,
+    }
 }
 
 fn with_details(failure: NexusFailure, budget: &mut usize) -> Failure {
@@ -215,6 +227,7 @@ fn with_details(failure: NexusFailure, budget: &mut usize) -> Failure {
             ..outer
         };
     }
+
     let info = details(&failure, budget).map(|details| {
         FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
             r#type: KIND.into(),
@@ -229,7 +242,8 @@ fn with_details(failure: NexusFailure, budget: &mut usize) -> Failure {
 /// trace.
 pub fn canceled(failure: NexusFailure) -> Failure {
     let info = FailureInfo::CanceledFailureInfo(CanceledFailureInfo::default());
-    truncated(with_info(failure, Some(info), &mut { DETAILS_BYTES_MAX }))
+    let mut budget = DETAILS_BYTES_MAX;
+    truncated(with_info(failure, Some(info), &mut budget))
 }
 
 fn with_info(failure: NexusFailure, failure_info: Option<FailureInfo>, budget: &mut usize) -> Failure {
@@ -246,11 +260,16 @@ fn details(failure: &NexusFailure, budget: &mut usize) -> Option<Payloads> {
     if (failure.metadata.is_empty() && failure.details.is_empty()) || *budget == 0 {
         return None;
     }
+
     let details = Details { message: "", stack_trace: "", ..Details::of(failure) };
     let data = serde_json::to_vec(&details).ok()?;
-    let left = budget.checked_sub(data.len());
-    *budget = left.unwrap_or_default();
-    left?;
+    if data.len() > *budget {
+        // The causes get no details either.
+        *budget = 0;
+        return None;
+    }
+
+    *budget -= data.len();
     Some(Payloads { payloads: vec![payload::json(data)], ..Default::default() })
 }
 

@@ -47,7 +47,8 @@ impl Document {
     ) -> Result<Document, Error> {
         let mut document = Document::default();
         for (key, value) in pairs {
-            let (key, value) = (key.as_ref(), json_or_text(value.as_ref()));
+            let key = key.as_ref();
+            let value = json_or_text(value.as_ref());
             let Some(setting) = find(key) else {
                 // TOML reads a dotted key without quotes as a table.
                 if value.is_object() && !key.contains('.') {
@@ -59,6 +60,7 @@ impl Document {
                 document.warnings.extend(warning(key, &value).map(|warning| warning.to_string()));
                 continue;
             };
+
             document.keys.insert(setting.key.to_owned());
             let entries = match value {
                 // Otherwise an empty allowlist would leave a wider one in force.
@@ -71,11 +73,11 @@ impl Document {
                 Value::Array(list) if list.iter().all(|item| item.get("value").is_some()) => list,
                 value => vec![json!({ "value": value })],
             };
+
             for entry in entries {
                 // Constraints that are misspelled or wrongly indented must not leave an unconstrained value.
-                if entry
-                    .as_object()
-                    .is_some_and(|it| it.keys().any(|field| field != "value" && field != "constraints"))
+                if let Some(fields) = entry.as_object()
+                    && fields.keys().any(|field| field != "value" && field != "constraints")
                 {
                     return Err(invalid(setting, &entry, "an entry with only `value` and `constraints`"));
                 }
@@ -144,10 +146,12 @@ fn constrained(setting: &Setting, constraints: &Value) -> Result<SettingName, Er
             }
         })
     };
+
     let mut name = unconstrained(setting);
     if constraints.is_null() {
         return Ok(name);
     }
+
     for (constraint, value) in constraints.as_object().ok_or_else(unsupported)? {
         let text = || {
             value
@@ -166,6 +170,7 @@ fn constrained(setting: &Setting, constraints: &Value) -> Result<SettingName, Er
             _ => return Err(unsupported()),
         }
     }
+
     if !name.task_type.is_empty() && (name.namespace.is_empty() || name.task_queue.is_empty()) {
         return Err(unsupported());
     }
@@ -197,9 +202,9 @@ fn warning(key: &str, value: &Value) -> Option<Error> {
             Value::Array(list) => list.iter().all(|constrained| boolean(&constrained["value"]) == Ok(true)),
             value => boolean(value) == Ok(true),
         };
-        return (!is_on).then(|| Error::AlwaysOn { key: key.to_owned() });
+        return if is_on { None } else { Some(Error::AlwaysOn { key: key.to_owned() }) };
     }
-    (!is_among(IGNORED)).then(|| Error::UnknownKey { key: key.to_owned() })
+    if is_among(IGNORED) { None } else { Some(Error::UnknownKey { key: key.to_owned() }) }
 }
 
 #[cfg(test)]

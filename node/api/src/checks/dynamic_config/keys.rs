@@ -105,7 +105,7 @@ pub(super) const NOT_ENFORCED: &[&str] = &[
 
 pub(super) fn is_unenforced_limit(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
-    key.starts_with("limit.") && key.ends_with(".error")
+    (key.starts_with("limit.") && key.ends_with(".error"))
         || NOT_ENFORCED.iter().any(|prefix| key.starts_with(&prefix.to_ascii_lowercase()))
 }
 

@@ -36,6 +36,7 @@ pub(super) fn count(value: &Value) -> Result<usize, &'static str> {
 pub(super) fn retry_defaults(value: &Value) -> Result<RetryDefaults, &'static str> {
     const EXPECTED: &str = "a map with any of InitialIntervalInSeconds (above 0), BackoffCoefficient (at least 1), \
                             MaximumIntervalCoefficient and MaximumAttempts";
+
     let mut defaults = RetryDefaults::default();
     for (key, value) in value.as_object().ok_or(EXPECTED)? {
         match key.to_ascii_lowercase().as_str() {
@@ -48,8 +49,9 @@ pub(super) fn retry_defaults(value: &Value) -> Result<RetryDefaults, &'static st
             _ => return Err(EXPECTED),
         }
     }
+
     let is_valid = !defaults.initial_interval.is_zero() && defaults.backoff_coefficient >= 1.0;
-    is_valid.then_some(defaults).ok_or(EXPECTED)
+    if is_valid { Ok(defaults) } else { Err(EXPECTED) }
 }
 
 pub(super) fn url_template(value: &Value) -> Result<Arc<str>, &'static str> {
@@ -101,6 +103,7 @@ pub fn duration(value: &Value) -> Result<Duration, &'static str> {
         Value::String(text) => text.trim(),
         _ => return Err(EXPECTED),
     };
+
     let mut total = Duration::ZERO;
     let mut rest = text;
     while !rest.is_empty() {
@@ -108,6 +111,7 @@ pub fn duration(value: &Value) -> Result<Duration, &'static str> {
         let (amount, tail) = rest.split_at(digits);
         let letters = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(letters);
+
         let amount: f64 = amount.parse().map_err(|_| EXPECTED)?;
         let seconds = match unit {
             "d" => 24.0 * 60.0 * 60.0,
@@ -123,6 +127,7 @@ pub fn duration(value: &Value) -> Result<Duration, &'static str> {
         total = total.checked_add(part).ok_or(EXPECTED)?;
         rest = tail;
     }
+
     if text.is_empty() { Err(EXPECTED) } else { Ok(total) }
 }
 
@@ -132,13 +137,17 @@ pub(super) fn interval(value: &Value) -> Result<Duration, &'static str> {
 }
 
 pub(super) fn timeout(value: &Value) -> Result<Duration, &'static str> {
-    Some(interval(value)?).filter(|timeout| !timeout.is_zero()).ok_or("a positive duration")
+    let timeout = interval(value)?;
+    if timeout.is_zero() { Err("a positive duration") } else { Ok(timeout) }
 }
 
 /// Parses a limit that zero disables.
 pub(super) fn optional_limit<T: TryFrom<i64>>(value: &Value) -> Result<T, &'static str> {
-    let limit = Some(signed_count(value)?).filter(|limit| *limit > 0);
-    T::try_from(limit.unwrap_or(i32::MAX.into())).map_err(|_| "a smaller number")
+    let limit = match signed_count(value)? {
+        0 => i64::from(i32::MAX),
+        limit => limit,
+    };
+    T::try_from(limit).map_err(|_| "a smaller number")
 }
 
 /// Parses a limit beyond which workflows are terminated. Zero is an error, because it is easily meant as "unlimited".
@@ -151,7 +160,8 @@ pub(super) fn fatal_limit<T: TryFrom<i64>>(value: &Value) -> Result<T, &'static 
 
 /// Parses the size of a page, which a node holds in memory.
 pub(super) fn page_rows(value: &Value) -> Result<usize, &'static str> {
-    Some(count(value)?).filter(|rows| *rows <= 100_000).ok_or("at most 100000")
+    let rows = count(value)?;
+    if rows <= 100_000 { Ok(rows) } else { Err("at most 100000") }
 }
 
 pub(super) fn addresses(value: &Value) -> Result<Arc<[AllowedAddress]>, &'static str> {
@@ -167,6 +177,7 @@ pub(super) fn log_filter(value: &Value) -> Result<Arc<str>, &'static str> {
         Some((target, level)) => target.split("::").all(is_word) && is_level(level),
         None => is_level(directive),
     };
+
     let filter = value.as_str().filter(|text| text.is_empty() || text.split(',').all(is_directive));
     filter
         .map(Arc::from)

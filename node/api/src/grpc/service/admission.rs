@@ -116,10 +116,14 @@ pub(super) async fn authorize(
         // A node that has just joined does not have the signing key yet.
         call.shared.refresh().await?;
     }
-    let bytes = request.task_token().filter(|_| matches!(call.caller, Caller::Checked { .. }));
-    let token = bytes.and_then(|bytes| call.shared.signer().task_token(bytes));
-    authorize_in(call, request.namespace(), token.as_ref().map_or("", |token| &token.workflow().namespace_id))
-        .await
+
+    // Only a caller whose roles are checked here needs the token's namespace.
+    let token = match (&call.caller, request.task_token()) {
+        (Caller::Checked { .. }, Some(bytes)) => call.shared.signer().task_token(bytes),
+        _ => None,
+    };
+    let namespace_id = token.as_ref().map_or("", |token| &token.workflow().namespace_id);
+    authorize_in(call, request.namespace(), namespace_id).await
 }
 
 /// Requires the method's role in each namespace that a request names, or cluster-wide if it names none.
@@ -129,16 +133,21 @@ pub(super) async fn authorize_in(
     id: &str,
 ) -> Result<Option<Box<AuditedCall>>, Status> {
     let check = |name: &str| {
-        call.caller.check(&call.shared.backend, call.requirement, Some(name).filter(|name| !name.is_empty()))
+        let namespace = if name.is_empty() { None } else { Some(name) };
+        call.caller.check(&call.shared.backend, call.requirement, namespace)
     };
+
     if id.is_empty() || matches!(call.caller, Caller::Trusted(_)) {
         return check(name);
     }
+
     let of_id = match call.shared.namespace_by_id(id).await {
         Ok(namespace) => namespace.name.clone(),
+        // Only a caller with a cluster-wide role learns that the id does not exist.
         Err(status) if status.code() == tonic::Code::NotFound => String::new(),
         Err(status) => return Err(status),
     };
+
     if !name.is_empty() && name != of_id {
         check(name)?;
     }
@@ -159,6 +168,7 @@ pub(super) async fn admit(
     if !allowed.contains(&namespace_state(&namespace)) {
         return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), allowed));
     }
+
     let limits = shared.dynamic.limits(&namespace);
     let growth = if matches!(call.requirement, Requirement::Role(Role::Read)) {
         Growth::None
@@ -170,19 +180,23 @@ pub(super) async fn admit(
     if is_new_work && shared.backend.node.is_low_on_memory() {
         return Err(status::low_memory());
     }
-    let (mut waiting, mut charge) = (None, Charge::default());
+
+    // The remaining limits apply once, on the node that the client called.
+    let mut waiting = None;
+    let mut charge = Charge::default();
     if !call.forwarded {
         let api = shared.api(&namespace.name);
         if request.waits() {
-            shared
-                .calls
-                .check_waiting(&namespace.name, call.requirement == Requirement::Role(Role::Worker))?;
+            let is_worker = call.requirement == Requirement::Role(Role::Worker);
+            shared.calls.check_waiting(&namespace.name, is_worker)?;
             let counted = shared.rates.wait(&namespace.id, call.operation, api.waiting_calls_max);
             waiting = Some(counted.ok_or_else(status::too_many_polls)?);
         }
+
         shared.check_rates(&namespace, request.class())?;
         call.client.check()?;
         ids::check(call.path, &call.message, limits.id_bytes_max)?;
+
         if is_new_work && shared.backend.node.is_low_on_disk() {
             return Err(status::low_disk_space());
         }
@@ -193,12 +207,10 @@ pub(super) async fn admit(
         if allowed == STARTABLE {
             shared.quotas.admit_start(&namespace)?;
         }
-        charge = shared.quotas.admit_bytes(
-            &namespace,
-            growth,
-            call.message.len() + request.children() * RUN_BYTES,
-        )?;
+        let stored_bytes = call.message.len() + request.children() * RUN_BYTES;
+        charge = shared.quotas.admit_bytes(&namespace, growth, stored_bytes)?;
     }
+
     Ok((Scope { call, namespace, limits, token }, waiting, charge))
 }
 
@@ -207,7 +219,8 @@ pub(super) async fn admit(
 /// It counts against the rate limit for lists, unless the caller has a cluster-wide role: an operator must be able to
 /// inspect a namespace that is being throttled.
 pub(super) async fn admit_across(call: Call, name: &str) -> Result<Across, Status> {
-    let (shared, is_cluster_wide) = (&call.shared, call.caller.may_read_cluster());
+    let shared = &call.shared;
+    let is_cluster_wide = call.caller.may_read_cluster();
     let namespaces: Vec<_> = if name.is_empty() {
         call.caller.check(&shared.backend, Requirement::AnyRole, None)?;
         shared.cluster().namespaces.values().filter(|it| call.caller.may_read(&it.name)).cloned().collect()
@@ -215,8 +228,9 @@ pub(super) async fn admit_across(call: Call, name: &str) -> Result<Across, Statu
         call.caller.check(&shared.backend, Requirement::Role(Role::Read), Some(name))?;
         vec![namespace_of_name(shared, name).await?]
     };
+
     ids::check(call.path, &call.message, shared.dynamic.settings(name).limits.id_bytes_max)?;
-    if let Some(namespace) = namespaces.first().filter(|_| !is_cluster_wide) {
+    if !is_cluster_wide && let Some(namespace) = namespaces.first() {
         shared.check_rates(namespace, Class::Visibility)?;
     }
     Ok(Across { call, namespaces, is_cluster_wide })
@@ -239,12 +253,14 @@ async fn namespace_of_token(
     bytes: &[u8],
 ) -> Result<(Arc<Namespace>, Option<TaskToken>), Status> {
     let named = if name.is_empty() { None } else { Some(namespace_of_name(shared, name).await?) };
+
     if bytes.is_empty() {
         return Err(Status::invalid_argument("Task token not set on request."));
     }
     let Some(token) = shared.signer().task_token(bytes) else {
         return Err(super::foreign_token::rejection(shared, bytes).await);
     };
+
     let namespace = shared.namespace_by_id(&token.workflow().namespace_id).await?;
     let differs = named.is_some_and(|named| named.id != namespace.id);
     if differs && shared.api(&namespace.name).token_namespace_enforced {

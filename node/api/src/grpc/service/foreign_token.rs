@@ -27,9 +27,11 @@ pub(super) async fn rejection(shared: &Shared, bytes: &[u8]) -> Status {
     if namespace_id.is_empty() {
         return Status::invalid_argument("Namespace not set on request.");
     }
-    shared.namespace_by_id(&namespace_id).await.err().unwrap_or_else(|| {
-        status::not_found(format!(
-            "workflow execution not found for workflow ID {workflow_id:?} and run ID {run_id:?}"
-        ))
-    })
+
+    if let Err(error) = shared.namespace_by_id(&namespace_id).await {
+        return error;
+    }
+    status::not_found(format!(
+        "workflow execution not found for workflow ID {workflow_id:?} and run ID {run_id:?}"
+    ))
 }

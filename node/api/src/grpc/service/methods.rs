@@ -127,8 +127,11 @@ fn run_until_revoked(scope: Scope, handler: Box<dyn ScopedHandler>) -> BoxFuture
     if !(scope.call.caller.is_revocable() && handler.request().waits()) {
         return handler.run(scope);
     }
-    let (shared, caller) = (scope.call.shared.clone(), scope.call.caller.clone());
-    let (requirement, namespace) = (scope.call.requirement, scope.namespace.clone());
+
+    let shared = scope.call.shared.clone();
+    let caller = scope.call.caller.clone();
+    let requirement = scope.call.requirement;
+    let namespace = scope.namespace.clone();
     let wait = handler.run(scope);
     Box::pin(async move { shared.until_revoked(&caller, requirement, &namespace.name, wait).await? })
 }

@@ -44,10 +44,13 @@ pub async fn pages(
     if message.len() + credentials.as_ref().map_or(0, |value| value.len()) > KEPT_BYTES_MAX {
         return Err(Status::resource_exhausted(format!("the request has more than {KEPT_BYTES_MAX} bytes")));
     }
+
     let request = ReadEventsRequest::decode(message).map_err(|error| status::malformed(&error))?;
     let headers = credentials.into_iter().map(|value| (AUTHORIZATION, value)).collect();
     let mut reader =
         Reader { shared, remote, headers, request: ReadEventsRequest { wait: false, ..request } };
+
+    // Reading a page authorizes the caller, so only then does the stream count against the namespace.
     let first = reader.next().await?;
     let counted =
         reader.shared.rates.wait(&reader.request.namespace, PATH, STREAMS_MAX).ok_or_else(|| {
@@ -55,6 +58,7 @@ pub async fn pages(
                 "the namespace has {STREAMS_MAX} open streams on this node, which is the limit"
             ))
         })?;
+
     let rest = futures::stream::try_unfold((reader, counted), |(mut reader, counted)| async move {
         let node = reader.shared.backend.node.clone();
         let page = tokio::select! {
@@ -77,10 +81,13 @@ struct Reader {
 impl Reader {
     async fn next(&mut self) -> CallResult {
         let caller = caller(&self.shared, PATH, &self.headers, &self.remote).await?;
-        let (shared, remote) = (self.shared.clone(), self.remote.clone());
-        let page = invoke(shared, caller, remote, PATH, &self.headers, encode(&self.request)).await?;
+        let request = encode(&self.request);
+        let page =
+            invoke(self.shared.clone(), caller, self.remote.clone(), PATH, &self.headers, request).await?;
+
         let end = PageEnd::decode(page.clone()).map_err(|error| Status::internal(error.to_string()))?;
-        (self.request.cursor, self.request.wait) = (end.cursor, true);
+        self.request.cursor = end.cursor;
+        self.request.wait = true;
         Ok(page)
     }
 }

@@ -11,11 +11,9 @@ const ROWS_DEFAULT: u32 = 10;
 const ROWS_MAX: u32 = 100;
 
 pub(crate) async fn top(Across { call, namespaces, .. }: Across, request: GetTopRequest) -> CallResult {
-    ids::check(
-        call.path,
-        &call.message,
-        call.shared.dynamic.settings(&request.namespace).limits.id_bytes_max,
-    )?;
+    let id_bytes_max = call.shared.dynamic.settings(&request.namespace).limits.id_bytes_max;
+    ids::check(call.path, &call.message, id_bytes_max)?;
+
     let limit = if request.limit == 0 { ROWS_DEFAULT } else { request.limit.min(ROWS_MAX) };
     let task_queue = Some(request.task_queue).filter(|name| !name.is_empty());
     Ok(encode(&call.shared.backend.load.top(&namespaces, task_queue, limit as usize).await))

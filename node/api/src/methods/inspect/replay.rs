@@ -52,13 +52,17 @@ pub(crate) async fn replay(mut scope: Scope, request: ReplayWorkflowRequest) -> 
     let version = validated_version(&scope, &request)?;
     let deadline = scope.call.deadline_or(TIMEOUT_DEFAULT).min(Instant::now() + TIMEOUT_MAX);
     scope.call.deadline = Some(deadline);
-    let (scope, request, version) = (&scope, &request, &version);
+
+    let scope = &scope;
+    let request = &request;
+    let version = &version;
     let key = &WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
     to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
         let read = Request::Read { run_id: request.run_id.clone() };
         let Reply::State(state) = call_local(scope, shard, key, read).await? else {
             return Err(unexpected("read").into());
         };
+
         let execution = &state.execution;
         let queue = if request.task_queue.is_empty() { execution.task_queue() } else { &request.task_queue };
         let candidate = Candidate { queue: queue.to_owned(), version: version.clone() };
@@ -69,6 +73,7 @@ pub(crate) async fn replay(mut scope: Scope, request: ReplayWorkflowRequest) -> 
                 check.history(execution.history_length()).await?
             }
         };
+
         // Such a run gets no replay, but its real tasks show whether the build can execute it.
         let problems = &execution.tasks.problems;
         let response = match response.outcome() {
@@ -92,11 +97,12 @@ fn validated_version(
         workflow_id: workflow_id.clone(),
         run_id: run_id.clone(),
     }))?;
-    if let Some(why) =
-        validate::queue_name_error(task_queue, &scope.limits).filter(|_| !task_queue.is_empty())
+    if !task_queue.is_empty()
+        && let Some(why) = validate::queue_name_error(task_queue, &scope.limits)
     {
         return Err(Status::invalid_argument(why));
     }
+
     match (deployment_name.is_empty(), build_id.is_empty()) {
         (true, true) if !task_queue.is_empty() => Ok(None),
         (false, false) => {
@@ -110,7 +116,8 @@ fn validated_version(
 
 /// The reason why a run needs no replay, if there is one.
 fn exemption(state: &StateReply, candidate: &Candidate) -> Option<ReplayOutcome> {
-    let (execution, versioning) = (&state.execution, &state.execution.versioning);
+    let execution = &state.execution;
+    let versioning = &state.execution.versioning;
     let is_pinned_once = matches!(versioning.manual_override, Some(Override::Once(_)));
     if !execution.is_running() {
         Some(ReplayOutcome::Closed)
@@ -139,13 +146,15 @@ struct Check<'a> {
 
 impl Check<'_> {
     async fn history(&self, length: i64) -> Result<ReplayWorkflowResponse, RouteError> {
-        let (mut outline, mut next) = (Outline::default(), 1);
+        let mut outline = Outline::default();
+        let mut next = 1;
         while next <= length {
             let events = self.page(next, length).await?;
             next = events.last().ok_or_else(Reject::execution_not_found)?.event_id + 1;
             outline.extend(&events);
             tokio::task::yield_now().await;
         }
+
         let Some((mut failing, mut unknown)) = outline.tasks.split_last() else {
             return Ok(response(ReplayOutcome::NotStarted, ""));
         };
@@ -153,14 +162,21 @@ impl Check<'_> {
         if result.outcome() != ReplayOutcome::Incompatible {
             return Ok(result);
         }
+
+        // Binary search for the first task that fails to replay.
         while let (before, [middle, after @ ..]) = unknown.split_at(unknown.len() / 2) {
             let probed = self.replay_through(middle).await?;
             match probed.outcome() {
                 ReplayOutcome::Compatible => unknown = after,
-                ReplayOutcome::Incompatible => (unknown, failing, result) = (before, middle, probed),
+                ReplayOutcome::Incompatible => {
+                    unknown = before;
+                    failing = middle;
+                    result = probed;
+                }
                 _ => return Ok(result),
             }
         }
+
         Ok(ReplayWorkflowResponse { events: self.events_of(failing).await?, ..result })
     }
 
@@ -173,28 +189,29 @@ impl Check<'_> {
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         };
         let request = (self.run.workflow.clone(), request).into();
-        let verdict =
-            match self.scope.call.shared.backend.shards.call(self.shard, request, self.deadline).await {
-                Ok(Reply::QueryAnswer { .. }) => Verdict::Compatible,
-                Ok(Reply::TaskGone) => return Ok(response(ReplayOutcome::OnCandidate, "")),
-                Ok(Reply::Rejected(reject)) | Err(CallError::Reject(reject)) => match reject {
-                    Reject::QueryFailed { message, failure: Some(failure) } if message.is_empty() => {
-                        Verdict::of_failure(&failure.0)
-                    }
-                    Reject::QueryFailed { message, .. } => Verdict::of_error(&message),
-                    Reject::DeadlineExceeded(_) => {
-                        Verdict::Inconclusive("no worker responded in time".to_owned())
-                    }
-                    Reject::FailedPrecondition(why) if why == NO_POLLER => {
-                        let why =
-                            format!("no candidate worker polls the task queue {:?}", self.candidate.queue);
-                        return Ok(response(ReplayOutcome::NoWorker, why));
-                    }
-                    reject => return Err(reject.into()),
-                },
-                Ok(_) => return Err(unexpected("replay").into()),
-                Err(error) => return Err(error.into()),
-            };
+
+        let reply = self.scope.call.shared.backend.shards.call(self.shard, request, self.deadline).await;
+        let verdict = match reply {
+            Ok(Reply::QueryAnswer { .. }) => Verdict::Compatible,
+            Ok(Reply::TaskGone) => return Ok(response(ReplayOutcome::OnCandidate, "")),
+            Ok(Reply::Rejected(reject)) | Err(CallError::Reject(reject)) => match reject {
+                Reject::QueryFailed { message, failure: Some(failure) } if message.is_empty() => {
+                    Verdict::of_failure(&failure.0)
+                }
+                Reject::QueryFailed { message, .. } => Verdict::of_error(&message),
+                Reject::DeadlineExceeded(_) => {
+                    Verdict::Inconclusive("no worker responded in time".to_owned())
+                }
+                Reject::FailedPrecondition(why) if why == NO_POLLER => {
+                    let why = format!("no candidate worker polls the task queue {:?}", self.candidate.queue);
+                    return Ok(response(ReplayOutcome::NoWorker, why));
+                }
+                reject => return Err(reject.into()),
+            },
+            Ok(_) => return Err(unexpected("replay").into()),
+            Err(error) => return Err(error.into()),
+        };
+
         Ok(match verdict {
             Verdict::Compatible => response(ReplayOutcome::Compatible, ""),
             Verdict::Incompatible(why) => response(ReplayOutcome::Incompatible, why),

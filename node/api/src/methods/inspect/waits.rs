@@ -22,11 +22,13 @@ const MIN_AGE_DEFAULT: Duration = Duration::from_secs(10);
 const LIMIT_NAME_BYTES_MAX: usize = 16 << 10;
 
 pub(crate) async fn explain(across: Across, request: ExplainWorkflowRequest) -> CallResult {
-    let Some(namespace) = across.namespaces.first().filter(|_| !request.namespace.is_empty()) else {
-        return Err(Status::invalid_argument("Namespace is empty."));
+    let namespace = match across.namespaces.first() {
+        Some(namespace) if !request.namespace.is_empty() => namespace,
+        _ => return Err(Status::invalid_argument("Namespace is empty.")),
     };
     let run = WorkflowExecution { workflow_id: request.workflow_id, run_id: request.run_id };
     validate::execution(Some(&run))?;
+
     let shared = &across.call.shared;
     let mut explanation = shared.backend.waits.explain(namespace, &run.workflow_id, &run.run_id).await?;
     if let Some(note) = throttling(explanation.cause(), shared.api(&namespace.name).rate) {
@@ -43,9 +45,13 @@ fn throttling(cause: Cause, rate: RateLimit) -> Option<String> {
         cause,
         NoPollers | VersionWithoutWorkers | Backlog | WorkflowTaskRunning | ActivityRunning | Signal
     );
-    let (key, limit) = [("globalNamespaceRPS", rate.per_cluster), ("namespaceRPS", rate.per_node)]
-        .into_iter()
-        .find(|(_, limit)| waits_for_call && *limit > 0.0)?;
+
+    if !waits_for_call {
+        return None;
+    }
+
+    let limits = [("globalNamespaceRPS", rate.per_cluster), ("namespaceRPS", rate.per_node)];
+    let (key, limit) = limits.into_iter().find(|(_, limit)| *limit > 0.0)?;
     Some(format!(
         "The namespace is throttled (frontend.{key} is {limit}), so calls of its workers and clients may be rejected."
     ))
@@ -59,7 +65,7 @@ pub(crate) async fn problems(across: Across, request: ListProblemsRequest) -> Ca
 pub(crate) async fn limits(across: Across, request: ListConcurrencyLimitsRequest) -> CallResult {
     let name = &request.name;
     let has_kind = ["queue:", "key:", "type:"].iter().any(|kind| name.starts_with(kind));
-    if !name.is_empty() && !has_kind || name.len() > LIMIT_NAME_BYTES_MAX {
+    if (!name.is_empty() && !has_kind) || name.len() > LIMIT_NAME_BYTES_MAX {
         return Err(Status::invalid_argument(
             "invalid name of a limit: expected queue:TASK_QUEUE, key:CONCURRENCY_KEY or type:WORKFLOW_TYPE",
         ));

@@ -32,11 +32,10 @@ pub(super) async fn describe(
     let unversioned = TaskQueueVersionSelection { unversioned: true, ..Default::default() };
     let selection = request.versions.as_ref().unwrap_or(&unversioned);
     if selection.build_ids.len() > SELECTED_VERSIONS_MAX {
-        return Err(Status::invalid_argument(format!(
-            "cannot describe more than {SELECTED_VERSIONS_MAX} versions at once"
-        ))
-        .into());
+        let message = format!("cannot describe more than {SELECTED_VERSIONS_MAX} versions at once");
+        return Err(Status::invalid_argument(message).into());
     }
+
     let kinds: BTreeSet<TaskQueueType> = request.task_queue_types().collect();
     let mut versions_info = HashMap::<String, TaskQueueVersionInfo>::new();
     for kind in kinds {
@@ -50,6 +49,7 @@ pub(super) async fn describe(
             versions_info.entry(name).or_default().types_info.insert(kind as i32, info);
         }
     }
+
     if request.report_task_reachability {
         for (name, info) in &mut versions_info {
             info.task_reachability = reachability(scope, queue, name).await? as i32;
@@ -63,8 +63,12 @@ fn select(
     selection: &TaskQueueVersionSelection,
     active: BTreeMap<Option<WorkerVersion>, Description>,
 ) -> BTreeMap<String, Description> {
-    let names = selection.build_ids.iter().cloned().chain(selection.unversioned.then(String::new));
+    let names = selection.build_ids.iter().cloned();
     let mut selected: BTreeMap<_, _> = names.map(|name| (name, Description::empty())).collect();
+    if selection.unversioned {
+        selected.insert(String::new(), Description::empty());
+    }
+
     for (version, described) in active {
         let name = version.as_ref().map(WorkerVersion::colon).unwrap_or_default();
         let is_dotted = version.as_ref().is_some_and(|version| selected.remove(&version.dotted()).is_some());
@@ -85,13 +89,17 @@ async fn reachability(
     if build_id.is_empty() {
         return Ok(BuildIdTaskReachability::Reachable);
     }
-    let (queue, build) = (quoted(queue), quoted(&format!("versioned:{build_id}")));
+
+    let queue = quoted(queue);
+    let build = quoted(&format!("versioned:{build_id}"));
     let query = format!("TaskQueue = {queue} AND BuildIds = {build} AND ExecutionStatus != 'Running'");
     let visibility = &scope.call.shared.backend.visibility;
     let page = visibility.list(ListKind::Workflows, scope.namespace_id(), &query, 1, &[]).await?;
+
     // A search that has timed out may have missed a workflow.
-    Ok(match page.rows.is_empty() && page.next_page_token.is_empty() {
-        true => BuildIdTaskReachability::Unreachable,
-        false => BuildIdTaskReachability::ClosedWorkflowsOnly,
-    })
+    if page.rows.is_empty() && page.next_page_token.is_empty() {
+        Ok(BuildIdTaskReachability::Unreachable)
+    } else {
+        Ok(BuildIdTaskReachability::ClosedWorkflowsOnly)
+    }
 }

@@ -27,13 +27,15 @@ use crate::{
 pub(super) async fn completed(scope: &Scope, token: &TaskToken, page: &Page) -> CallResult {
     // The node that the worker called authorizes the commands.
     super::namespaces(scope, page)?;
+
     let retry = if page.intermediate_page { Retry::Safe } else { Retry::Unsafe };
     to_leader(&scope.call, scope.namespace_id(), &token.workflow().workflow_id, retry, |shard| async move {
         let task = started_task(scope, shard, token).await?;
         check(scope, page)?;
-        match page.intermediate_page {
-            true => buffer(scope, shard, token, &task, page).await,
-            false => finish(scope, shard, token, &task, page).await,
+        if page.intermediate_page {
+            buffer(scope, shard, token, &task, page).await
+        } else {
+            finish(scope, shard, token, &task, page).await
         }
     })
     .await
@@ -71,7 +73,8 @@ async fn buffer(
     task: &StartedTask,
     page: &Page,
 ) -> Result<Bytes, RouteError> {
-    let (shared, number) = (&scope.call.shared, page.page_number);
+    let shared = &scope.call.shared;
+    let number = page.page_number;
     let timeout = task.deadline.since(task.time);
     match shared.pages.add(token, timeout, number, &page.commands, &shared.api(&scope.namespace.name)) {
         Ok(()) => Ok(encode(&RespondWorkflowTaskCompletedResponse::default())),
@@ -92,17 +95,22 @@ async fn finish(
     task: &StartedTask,
     page: &Page,
 ) -> Result<Bytes, RouteError> {
-    let (count, event_id, attempt) = (page.page_number, task.scheduled_event_id, task.attempt);
+    let count = page.page_number;
+    let event_id = task.scheduled_event_id;
+    let attempt = task.attempt;
+
     // Held until the response, so that the budget also limits the completions in flight.
     let Some(mut buffer) = scope.call.shared.pages.take(token) else {
         return Err(lost(&format!("lost for scheduled event {event_id} attempt {attempt}")));
     };
+
     // Capped, so that the largest completion also fits on a small node, where it runs alone.
     let in_flight = &scope.call.shared.in_flight;
     let mut reservation = in_flight.begin(Tenant::Named(scope.namespace.name.as_str().into()));
     reservation
         .add(buffer.decoded_bytes.min(in_flight.capacity() / 2))
         .map_err(|_| lost("memory limit reached while decoding its pages"))?;
+
     let earlier =
         buffer.take_commands(count).map_err(|gap| lost(&format!("missing page {gap} of {count}")))?;
     let mut request = page.clone();
