@@ -352,6 +352,7 @@ impl Config {
             "memory_limit",
             "must be 0, or at least 268435456 bytes (256 MiB)",
         )?;
+
         require(raft.heartbeat_ms >= 20, "raft.heartbeat_ms", "must be at least 20")?;
         require(
             raft.election_min_ms >= 2 * raft.heartbeat_ms,
@@ -379,6 +380,7 @@ impl Config {
             "raft.snapshot_bytes_per_second",
             "must be at least 1 MiB",
         )?;
+
         require(self.store.segment_bytes >= 1 << 20, "store.segment_bytes", "must be at least 1 MiB")?;
         require(
             self.store.log_bytes_max / LOG_SEGMENTS_MIN >= self.store.segment_bytes,
@@ -397,8 +399,10 @@ impl Config {
             "store.erase_seconds",
             "must be between 10 seconds and a year",
         )?;
+
         require(self.backup.every_seconds > 0, "backup.every_seconds", "must not be 0")?;
         require(self.backup.keep > 0, "backup.keep", "must not be 0")?;
+
         require(
             self.peers.len() <= BOOTSTRAP_MEMBERS_MAX,
             "peers",
@@ -415,6 +419,7 @@ impl Config {
             "bootstrap_expect",
             "must be 0, or the number of peers (1 without peers)",
         )?;
+
         require(self.name.len() <= 253, "name", "must not have more than 253 bytes")?;
         require(
             self.join.is_empty()
@@ -446,13 +451,16 @@ impl Config {
     /// Returns the configuration of a node that got its id and shard count from the cluster that it joined.
     pub fn joined(mut self, node_id: u64, shards: u64) -> Config {
         let me = self.me();
-        (self.peer.advertise, self.api.advertise, self.raft.shards) = (me.peer, me.api, shards);
+        self.peer.advertise = me.peer;
+        self.api.advertise = me.api;
+        self.raft.shards = shards;
         Config { node_id, bootstrap_expect: 0, peers: Vec::new(), ..self }
     }
 
     /// Returns the store's options, with the memtable and the cache clamped to their shares of `memory_limit`.
     pub fn store_options(&self) -> Options {
-        let (budget, mut store) = (MemoryBudget::new(self.memory_limit), self.store.clone());
+        let budget = MemoryBudget::new(self.memory_limit);
+        let mut store = self.store.clone();
         store.checkpoint_bytes = store.checkpoint_bytes.min(budget.memtable_bytes());
         store.cache_bytes = store.cache_bytes.min(budget.cache_bytes());
         store.options()

@@ -49,6 +49,7 @@ impl Encryption {
             }
         };
         let text = Zeroizing::new(text);
+
         let lines = text.split(u8::is_ascii_whitespace).filter(|line| !line.is_empty());
         let mut keys = Zeroizing::new(vec![Key([0; 32]); lines.clone().count()]);
         let are_valid =
@@ -72,6 +73,7 @@ fn output_of(command: &str, within: Duration) -> Result<Vec<u8>> {
     let (sender, printed) = mpsc::channel();
     let stdout = child.stdout.take().context("the key command has no output")?;
     thread::spawn(move || sender.send(io::read_to_string(stdout.take(COMMAND_OUTPUT_BYTES_MAX))));
+
     let deadline = Instant::now() + within;
     while Instant::now() < deadline {
         if let Some(status) = child.try_wait()? {
@@ -83,6 +85,7 @@ fn output_of(command: &str, within: Duration) -> Result<Vec<u8>> {
         }
         thread::sleep(COMMAND_POLL_EVERY);
     }
+
     child.kill().and_then(|()| child.wait())?;
     bail!("the key command did not exit within {within:?}")
 }

@@ -13,7 +13,7 @@ impl MemoryBudget {
     /// is no limit on a system that reports neither.
     pub fn new(memory_limit: u64) -> MemoryBudget {
         let limit_bytes =
-            Some(memory_limit).filter(|limit| *limit > 0).or_else(platform::available_memory_bytes);
+            if memory_limit > 0 { Some(memory_limit) } else { platform::available_memory_bytes() };
         MemoryBudget { limit_bytes: limit_bytes.unwrap_or(i64::MAX as u64) }
     }
 

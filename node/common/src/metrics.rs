@@ -93,6 +93,7 @@ impl Metrics {
             log_entries: Counter::default(),
             list_rows_read: Counter::default(),
         };
+
         metrics.register(|registry| {
             metrics.raft.register(registry);
             registry.register(
@@ -144,6 +145,7 @@ impl Metrics {
         for reader in self.inner.readers.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             reader();
         }
+
         let mut text = String::new();
         let registry = self.inner.registry.lock().unwrap_or_else(PoisonError::into_inner);
         if let Err(error) = encode(&mut text, &registry.0) {
@@ -167,7 +169,8 @@ const OWN_PREFIX: &str = "everlog_";
 /// Converts OpenMetrics text to the classic Prometheus format, in which a counter may have any name.
 fn classic(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
-    let (mut help, mut counter) = ("", None);
+    let mut help = "";
+    let mut counter = None;
     for line in open_metrics.lines() {
         let split_after = |prefix| line.strip_prefix(prefix).and_then(|rest: &str| rest.split_once(' '));
         if let Some((_, text)) = split_after("# HELP ") {

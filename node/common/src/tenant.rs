@@ -102,7 +102,9 @@ impl Slot {
 
     /// Marks the connection as authenticated, and charges it to its first tenant. Until then the port may evict it.
     pub fn accept(&self, tenant: &Tenant) -> Result<(), Status> {
-        if let Some(budget) = self.budget.as_ref().filter(|_| !self.is_accepted()) {
+        if let Some(budget) = &self.budget
+            && !self.is_accepted()
+        {
             let permit = budget.try_acquire(tenant, 1).ok_or_else(|| {
                 Status::unavailable(
                     "the caller has used its share of this node's connection limit, try another node",
@@ -198,6 +200,7 @@ impl Account {
         if *tenant == Tenant::Unauthenticated || charge.as_ref().is_some_and(|it| it.tenant == *tenant) {
             return Ok(());
         }
+
         let responses = budgets.responses.clone();
         let charge = charge.insert(Charge { tenant: tenant.clone(), responses, permits: Default::default() });
         let bytes = self.metadata_bytes.saturating_sub(INCLUDED_BYTES);

@@ -237,7 +237,8 @@ impl TimeSkipping {
     /// Allows this many more jumps; `None` is unlimited. After them the clock halts until this is called again.
     pub fn halt_after(&self, jumps: Option<u64>) {
         let mut state = self.state();
-        (state.jumps_left, state.is_halted) = (jumps, false);
+        state.jumps_left = jumps;
+        state.is_halted = false;
         drop(state);
         self.changes.send_replace(());
     }
@@ -262,6 +263,7 @@ impl TimeSkipping {
             self.changes.send_replace(());
             return false;
         }
+
         state.jumps_left = state.jumps_left.map(|jumps| jumps - 1);
         // A sleeper may have arrived since `at` was chosen.
         self.clock.skip_to(state.sleepers.values().copied().fold(at, Time::min));

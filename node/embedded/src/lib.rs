@@ -141,16 +141,20 @@ impl Open {
         let prepare = move || Ok::<_, Error>((open.config()?, open.bind()?));
         let (config, tcp) = tokio::task::spawn_blocking(prepare).await.map_err(Error::of)??;
         let address = tcp.as_ref().map(TcpListener::local_addr).transpose().map_err(Error::of)?;
-        let (network, api) = (MemoryNetwork::default(), config.api.listen);
+
+        let network = MemoryNetwork::default();
+        let api = config.api.listen;
         let bridge = Bridge { host: network.host(IP), api, tcp: tcp.into() };
         let application = application::Everlog::default().with_only_own_workers(address.is_none());
         let node = Node::spawn(config, application.with_network(Arc::new(bridge)))?;
+
         // The log may know of a voter that the identity file does not list yet.
         node.until(|node| match node.groups.voters().len() {
             ..=1 => node.health.ready().0.then_some(Ok(())),
             _ => Some(Err(Error::Clustered(node.config.data_dir.clone()))),
         })
         .await??;
+
         let connect = network::connect(&network, &[api.port()], node.why_down());
         let client = match self.namespace {
             Some(name) => register(connect.namespace(name)).await.map_err(Error::Namespace)?,
@@ -165,10 +169,13 @@ impl Open {
         // The program may change its working directory later.
         let path = std::path::absolute(&self.dir).map_err(Error::of)?;
         let mut config = Config { data_dir: path.clone(), bootstrap_expect: 1, ..Config::default() };
-        (config.store.segment_bytes, config.store.log_bytes_max) = (SEGMENT_BYTES, LOG_BYTES_MAX);
+        config.store.segment_bytes = SEGMENT_BYTES;
+        config.store.log_bytes_max = LOG_BYTES_MAX;
         // These have a purpose only with several nodes.
         config.api.connection_age_seconds = 0;
-        (config.raft.balance_ms, config.raft.consistency_check_ms) = (0, 0);
+        config.raft.balance_ms = 0;
+        config.raft.consistency_check_ms = 0;
+
         let Some(dir) = DataDir::open_any(&path).map_err(Error::of)? else { return Ok(config) };
         if !dir.others(&config).is_empty() {
             return Err(Error::Clustered(path));
@@ -179,7 +186,9 @@ impl Open {
         if dir.is_restricted() && self.listen.is_some() && !self.is_insecure {
             return Err(Error::Restricted(path));
         }
-        (config.node_id, config.raft.shards) = (dir.node_id(), dir.shards());
+
+        config.node_id = dir.node_id();
+        config.raft.shards = dir.shards();
         Ok(config)
     }
 

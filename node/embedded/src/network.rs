@@ -26,7 +26,8 @@ pub(crate) fn connect(
     let shared = Arc::new((network.host(IP), why_down));
     let addresses: Vec<_> = ports.iter().map(|port| format!("embedded:{port}")).collect();
     Client::connect(addresses).transport(move |endpoint| {
-        let (shared, port) = (shared.clone(), endpoint.uri().port_u16().unwrap_or_default());
+        let shared = shared.clone();
+        let port = endpoint.uri().port_u16().unwrap_or_default();
         endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
             let shared = shared.clone();
             async move {
@@ -52,7 +53,11 @@ impl Network for Bridge {
 
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn BoundPort>> {
         let memory = self.host.bind(address)?;
-        match self.tcp.lock().unwrap_or_else(PoisonError::into_inner).take_if(|_| address == self.api) {
+        if address != self.api {
+            return Ok(memory);
+        }
+
+        match self.tcp.lock().unwrap_or_else(PoisonError::into_inner).take() {
             Some(tcp) => {
                 tcp.set_nonblocking(true)?;
                 Ok(Box::new(Both { memory, tcp: tcp.try_into()? }))

@@ -53,8 +53,10 @@ impl State {
 
 impl Node {
     pub(crate) fn spawn(config: Config, application: Everlog) -> Result<Node, Error> {
-        let ((stop, stopped), (abort, aborted)) = (oneshot::channel(), oneshot::channel());
+        let (stop, stopped) = oneshot::channel();
+        let (abort, aborted) = oneshot::channel();
         let (report, state) = watch::channel(State::Opening);
+
         let thread = thread::Builder::new().name("everlog".to_owned()).spawn(move || {
             let outcome = run(config, application, report.clone(), stopped, aborted);
             // This drops the last handle of the directory before a receiver can see the new state.
@@ -68,6 +70,7 @@ impl Node {
         let mut state = self.state.clone();
         // Crash recovery has no timeout.
         let _ = state.wait_for(|state| !matches!(state, State::Opening)).await;
+
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             match &*state.borrow() {
@@ -132,12 +135,14 @@ fn run(
     let threads = thread::available_parallelism().map_or(0, usize::from).clamp(THREADS_MIN, THREADS_MAX);
     let runtime =
         Builder::new_multi_thread().worker_threads(threads).thread_name("everlog").enable_all().build()?;
+
     let node = runtime.spawn(lifecycle::run(
         config,
         Arc::new(application),
         move |node, _| drop(report.send_replace(State::Open(node.clone()))),
         async { stopped.await.unwrap_or_default() },
     ));
+
     let outcome = runtime.block_on(async {
         tokio::select! {
             outcome = node => outcome?,

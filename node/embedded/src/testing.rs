@@ -32,7 +32,8 @@ impl TestCluster {
     /// Starts `count` nodes in subdirectories of `dir`, and waits until they are ready.
     pub async fn start(dir: &Path, count: usize) -> Result<TestCluster, Error> {
         let ids = 1..=count as u16;
-        let (api, peer) = (|id| SocketAddr::new(IP, id), |id| SocketAddr::new(IP, count as u16 + id));
+        let api = |id| SocketAddr::new(IP, id);
+        let peer = |id| SocketAddr::new(IP, count as u16 + id);
         let member = |id: u16| Member { id: id.into(), api: api(id).to_string(), peer: peer(id).to_string() };
         let cluster = TestCluster {
             network: MemoryNetwork::default(),
@@ -40,6 +41,7 @@ impl TestCluster {
             clock: TestClock::new(Skips::ForResults),
             nodes: Mutex::default(),
         };
+
         let mut nodes = Vec::new();
         for id in ids.clone() {
             let mut config = Config {
@@ -49,7 +51,8 @@ impl TestCluster {
                 peers: ids.clone().map(member).collect(),
                 ..Config::default()
             };
-            (config.api.listen, config.peer.listen) = (api(id), peer(id));
+            config.api.listen = api(id);
+            config.peer.listen = peer(id);
             config.metrics.listen.set_port(0);
             config.raft.shards = 1;
             // Disable leader balancing, so that only the test causes leader changes.
@@ -58,6 +61,7 @@ impl TestCluster {
             config.store.free_bytes_min = 0;
             nodes.push(cluster.spawn(config)?);
         }
+
         ready(&nodes).await?;
         Ok(TestCluster { nodes: Mutex::new(nodes), ..cluster })
     }

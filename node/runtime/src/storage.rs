@@ -35,7 +35,8 @@ pub async fn open_store(
     path: &Path,
     allow_tail_loss: bool,
 ) -> anyhow::Result<Store> {
-    let (directory, options) = (path.to_owned(), Options { allow_tail_loss, ..options(config, dir).await? });
+    let directory = path.to_owned();
+    let options = Options { allow_tail_loss, ..options(config, dir).await? };
     match spawn_blocking(move || Store::open(&directory, options)).await? {
         Err(error) if error.is_full() => Err(disk_full(&error.to_string(), path)),
         opened => Ok(opened.with_context(|| format!("cannot open the data directory {}", path.display()))?),

@@ -53,6 +53,7 @@ pub(crate) async fn is_unlimited(
     let Some(own) = runs.iter().find(|run| run.description.execution.run_id == run_id) else {
         return Ok(false);
     };
+
     // A timer may just have fired. A local activity is never listed, and always has a workflow task.
     let is_ending = own.description.raw.pending_activities.iter().any(|activity| {
         activity.activity_id == activity_id
@@ -86,6 +87,7 @@ pub(crate) async fn unpolled_task(client: &Client, soon: SystemTime) -> Result<O
             }
         }
     }
+
     for ((queue, kind), task) in waiting {
         let request = DescribeTaskQueueRequest {
             namespace: client.namespace().to_owned(),
@@ -157,6 +159,7 @@ impl OpenRun {
                 }
                 _ => continue,
             };
+
             let timeouts = timeouts.into_iter().filter_map(|timeout| Duration::try_from(timeout?).ok());
             if let Some(timeout) = timeouts.filter(|timeout| !timeout.is_zero()).min() {
                 deadlines.insert(event.event_id, SystemTime::try_from(event.event_time?).ok()? + timeout);
@@ -176,6 +179,7 @@ impl OpenRun {
                 let _ = write!(report, ", after: {}", failure.message);
             }
         }
+
         let mut unanswered = BTreeMap::new();
         for event in &self.events {
             match &event.attributes {
@@ -193,6 +197,7 @@ impl OpenRun {
         for name in unanswered.values().take(SHOWN_MAX) {
             let _ = write!(report, "\n    update {name:?} is accepted, but not answered");
         }
+
         for event in self.events.iter().rev().take(SHOWN_MAX).rev() {
             let name = event.event_type().as_str_name().trim_start_matches("EVENT_TYPE_");
             let _ = write!(report, "\n    {} {name}", event.event_id);

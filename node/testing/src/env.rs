@@ -99,11 +99,14 @@ impl Env {
 
     /// Registers an activity with its real implementation.
     pub fn activity<A: Activity>(&self, activity: impl FnOnce() -> A) {
-        let (calls, time) = (Arc::clone(&self.calls), Arc::clone(&self.server.time));
+        let calls = Arc::clone(&self.calls);
+        let time = Arc::clone(&self.server.time);
         self.run_worker();
+
         self.registry.mock(activity, move |acx: Acx, input| {
             calls.add::<A>(&input);
-            let (running, time) = (A::run(acx.clone(), input), Arc::clone(&time));
+            let running = A::run(acx.clone(), input);
+            let time = Arc::clone(&time);
             let left = async move {
                 acx.completes_async().await;
                 let attempt = i32::try_from(acx.attempt()).unwrap_or(i32::MAX);
@@ -197,6 +200,7 @@ impl Env {
         if running.is_some() {
             return;
         }
+
         let (stop, stopped) = oneshot::channel();
         let watchdog = Arc::clone(&self.watchdog);
         let worker = Worker::new(self.client(), self.client().queue())
@@ -205,6 +209,7 @@ impl Env {
             // The test harness captures this macro, and shows its output if the test fails.
             .on_error(|problem| eprintln!("{problem}"))
             .under_test(watchdog.clone());
+
         tokio::spawn(async move {
             if let Err(error) = worker.run_until(async { drop(stopped.await) }).await {
                 watchdog.fail(&error.to_string());
@@ -226,6 +231,7 @@ impl Env {
         let versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut runs = diagnosis::runs(self.client(), "").await.expect("the list of the test's workflows");
         runs.retain(|run| run.queue == self.client().queue());
+
         for run in runs {
             let history = self.client().handle_untyped(&run.id).run(&run.run_id).history().await;
             let history = history.expect("the history of a workflow");
@@ -237,6 +243,7 @@ impl Env {
                 panic!("{} {:?} is not deterministic: {error}", run.workflow_type, run.id);
             }
         }
+
         if let Some(error) = self.watchdog.error() {
             panic!("{error}");
         }

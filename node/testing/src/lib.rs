@@ -66,6 +66,7 @@ pub mod __private {
     pub fn run<T: Outcome>(nodes: usize, seed: u64, test: impl AsyncFnOnce(&Env) -> T) {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("threads for a test");
+
         let supervised = async {
             let env = Env::new(nodes).await;
             let faults = async {
@@ -83,6 +84,7 @@ pub mod __private {
             }
             env.end().await;
         };
+
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| runtime.block_on(supervised))) {
             // Dropping the runtime would wait for an activity that blocks its thread.
             runtime.shutdown_background();

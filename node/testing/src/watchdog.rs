@@ -82,6 +82,7 @@ impl Watchdog {
                 "the test is stalled: it waits for a result, but no timer or task is pending".to_owned()
             }
         };
+
         self.time.halt_after(Some(0));
         if let Some(warning) = &self.seen().last_warning {
             report.extend(["\n  last warning: ", warning.as_str()]);
@@ -102,6 +103,7 @@ impl Watchdog {
                 before = None;
                 continue;
             }
+
             let soon = SystemTime::UNIX_EPOCH + soon.since(Default::default());
             match diagnosis::unpolled_task(&self.client, soon).await.unwrap_or_default() {
                 Some(task) if before.as_ref() == Some(&task) => {
@@ -162,8 +164,10 @@ impl TestHooks for Watchdog {
         run_id: &'a str,
         activity_id: &'a str,
     ) -> BoxFuture<'a, ()> {
-        let (key, limit) = ((run_id.to_owned(), activity_id.to_owned()), self.limits.borrow().attempts);
+        let key = (run_id.to_owned(), activity_id.to_owned());
+        let limit = self.limits.borrow().attempts;
         let is_suspect = self.awaits_result() && exceeds(self.seen().attempts.entry(key).or_default(), limit);
+
         // The attempt waits for the verdict, and holds the clock meanwhile.
         Box::pin(async move {
             if is_suspect && diagnosis::is_unlimited(&self.client, run_id, activity_id).await.unwrap_or(false)

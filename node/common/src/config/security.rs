@@ -136,8 +136,9 @@ impl Config {
                 self.peer.listen
             ));
         }
-        let (dir, mode) =
-            (self.data_dir.display(), self.data_dir.metadata().map_or(0, |it| it.mode() & 0o777));
+
+        let dir = self.data_dir.display();
+        let mode = self.data_dir.metadata().map_or(0, |it| it.mode() & 0o777);
         if mode & 0o077 != 0 {
             warnings.push(format!(
                 "the data directory is open to other users (mode {mode:o}); run `chmod 700 {dir}`"
@@ -160,6 +161,7 @@ impl Config {
                 "needs an `authority` for its `names`",
             )?;
         }
+
         if let Some(auth) = &self.auth {
             for (key, table) in [("auth.groups", &auth.groups), ("auth.certificates", &auth.certificates)] {
                 let are_valid = table.values().flatten().all(|it| it.parse::<Permission>().is_ok());
@@ -170,6 +172,7 @@ impl Config {
                 "auth.certificates",
                 "needs `api.tls.authority`",
             )?;
+
             let is_filled = |all: &[String]| !all.is_empty() && !all.iter().any(String::is_empty);
             let is_complete =
                 |jwt: &Jwt| !jwt.keys.is_empty() && is_filled(&jwt.audience) && jwt.refresh_seconds > 0;
@@ -178,6 +181,7 @@ impl Config {
                 "auth.jwt",
                 "needs `keys`, an `audience`, and `refresh_seconds` above 0",
             )?;
+
             let issuers: BTreeSet<_> =
                 auth.jwt.iter().map(|jwt| &jwt.issuer).filter(|it| !it.is_empty()).collect();
             require(
@@ -186,9 +190,10 @@ impl Config {
                 "needs a different `issuer` in each of its sections",
             )?;
         }
+
         let is_trusted = |listen: SocketAddr| self.insecure || listen.ip().is_loopback();
-        let (peer, api) =
-            (self.peer.tls.as_ref().is_some_and(|tls| tls.mode == Mode::Required), self.is_api_protected());
+        let peer = self.peer.tls.as_ref().is_some_and(|tls| tls.mode == Mode::Required);
+        let api = self.is_api_protected();
         for (key, listen, is_protected) in [
             ("peer.listen", Some(self.peer.listen), peer),
             ("api.listen", Some(self.api.listen), api),

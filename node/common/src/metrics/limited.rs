@@ -145,7 +145,9 @@ impl<M: TypedMetric> LimitedFamily<M> {
         {
             let table = self.read();
             let (key, detail) = table.place(namespace, labels);
-            if let Some(series) = table.series.get(&key).filter(|_| !table.must_sweep(detail)) {
+            if let Some(series) = table.series.get(&key)
+                && !table.must_sweep(detail)
+            {
                 series.is_used.store(true, Ordering::Relaxed);
                 return update(&series.metric);
             }
@@ -176,7 +178,8 @@ impl<M: TypedMetric> Table<M> {
     /// Finds the most detailed series for these labels that exists or may be created.
     fn place(&self, namespace: &str, labels: &[(&'static str, Value<'_>)]) -> (u64, Detail) {
         let key_of = |detail| {
-            let (mut hasher, mut buffer) = (self.keys.build_hasher(), [0; NAME_BYTES_MAX]);
+            let mut hasher = self.keys.build_hasher();
+            let mut buffer = [0; NAME_BYTES_MAX];
             for (_, value) in labels {
                 hasher.write(value.text(namespace, detail, &mut buffer));
                 // UTF-8 never has this byte.
@@ -184,10 +187,12 @@ impl<M: TypedMetric> Table<M> {
             }
             hasher.finish()
         };
+
         let key = key_of(Detail::All);
         if self.series.contains_key(&key) || self.budget.allows(namespace, 1) {
             return (key, Detail::All);
         }
+
         // These series use the budget's reserve.
         let key = key_of(Detail::Namespace);
         if self.series.contains_key(&key) || self.budget.total() < Self::CAPACITY {
@@ -205,6 +210,7 @@ impl<M: TypedMetric> Table<M> {
         if self.must_sweep(self.place(namespace, labels).1) {
             self.sweep();
         }
+
         let (key, detail) = self.place(namespace, labels);
         let series = self.series.entry(key).or_insert_with(|| {
             let has_names =

@@ -9,12 +9,14 @@ pub fn report(metrics: &Metrics) {
     let build = metrics.add("everlog_build_info", "The version of this node", Family::<_, Gauge>::default());
     build.get_or_create(&[("version", env!("CARGO_PKG_VERSION"))]).set(1);
     metrics.add("restarts", "Starts of this process", <Counter>::default()).inc();
+
     let gauge = |name, help| metrics.add(name, help, <Gauge>::default());
-    let (tasks, runtime) =
-        (gauge("num_goroutines", "Tasks of the runtime"), tokio::runtime::Handle::current());
+    let tasks = gauge("num_goroutines", "Tasks of the runtime");
+    let runtime = tokio::runtime::Handle::current();
     let resident = gauge("process_resident_memory_bytes", "Bytes of memory in use");
     let allocated = gauge("memory_allocated", "Bytes of memory in use that no file backs");
     let heap = gauge("memory_heap", "Same as memory_allocated");
+
     metrics.on_scrape(move || {
         tasks.set(runtime.metrics().num_alive_tasks() as i64);
         let memory = platform::resident_memory().unwrap_or_default();

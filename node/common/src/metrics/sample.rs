@@ -43,7 +43,8 @@ impl Latencies {
 
     /// The latency in seconds that `percent` of the observations do not exceed, or `None` if there are none.
     pub fn percentile(&self, percent: u64) -> Option<f64> {
-        let (rank, mut seen) = ((self.0.values().sum::<u64>() * percent).div_ceil(100), 0);
+        let rank = (self.0.values().sum::<u64>() * percent).div_ceil(100);
+        let mut seen = 0;
         let (bucket, _) = self.0.iter().find(|(_, count)| {
             seen += **count;
             seen >= rank

@@ -52,6 +52,7 @@ pub fn report(metrics: &Metrics, store: Arc<Store>) {
     );
     let counters = COUNTERS.map(|(name, help, read)| (metrics.add(name, help, <Counter>::default()), read));
     let gauges = GAUGES.map(|(name, help, read)| (metrics.add(name, help, <Gauge>::default()), read));
+
     metrics.on_scrape(move || {
         let now = store.metrics();
         fault.set(i64::from(store.fault().is_some()));

@@ -65,16 +65,21 @@ impl Network for Host {
     fn connect<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
             let address = SocketAddr::new(host.parse().map_err(io::Error::other)?, port);
-            let binding = self.network.ports().get(&address).cloned().filter(|_| !*self.crashed.borrow());
+            let has_crashed = *self.crashed.borrow();
+            let binding = if has_crashed { None } else { self.network.ports().get(&address).cloned() };
             let Some(Binding { backlog: Some(backlog), crashed }) = binding else {
                 return Err(ErrorKind::ConnectionRefused.into());
             };
-            let ((client, mut near), (mut far, server)) = (duplex(BUFFER_BYTES), duplex(BUFFER_BYTES));
+
+            let (client, mut near) = duplex(BUFFER_BYTES);
+            let (mut far, server) = duplex(BUFFER_BYTES);
             let from = SocketAddr::new(self.ip, EPHEMERAL_PORT_MIN);
             backlog
                 .send((Box::new(BufReader::new(server)), from))
                 .map_err(|_| ErrorKind::ConnectionRefused)?;
-            let (mut client_crashed, mut server_crashed) = (self.crashed.subscribe(), crashed.subscribe());
+
+            let mut client_crashed = self.crashed.subscribe();
+            let mut server_crashed = crashed.subscribe();
             tokio::spawn(async move {
                 tokio::select! {
                     biased;
@@ -93,6 +98,7 @@ impl Network for Host {
             if address.port() == 0 { EPHEMERAL_PORT_MIN..=u16::MAX } else { address.port()..=address.port() };
         let mut candidates = candidates.map(|port| SocketAddr::new(address.ip(), port));
         let address = candidates.find(|address| !ports.contains_key(address)).ok_or(ErrorKind::AddrInUse)?;
+
         ports.insert(address, Binding { backlog: None, crashed: self.crashed.clone() });
         let (backlog, accepted) = mpsc::unbounded_channel();
         Ok(Box::new(Port { host: self.clone(), address, backlog, accepted }))

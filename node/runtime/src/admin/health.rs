@@ -24,6 +24,7 @@ pub fn check_replicas(groups: &Groups, peers: &Peers, wanted: usize) -> Result<(
             format!("{shards}. Add nodes; if a single node is intended, run `everlog cluster replicas 1`")
         },
     )?;
+
     let description =
         format!("under-replicated shards, with fewer than {wanted} replicas live and caught up");
     shards_where(groups, &description, |group| {

@@ -74,9 +74,10 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
         barrier::read_index(&context, shard).await?;
         let members = context.group(shard)?.membership();
         let has_left = members.is_stable() && !members.has(node);
-        has_left
-            .then_some(())
-            .ok_or_else(|| Reject::Unavailable(format!("node {node} is still in shard {shard}")))
+        if !has_left {
+            return Err(Reject::Unavailable(format!("node {node} is still in shard {shard}")));
+        }
+        Ok(())
     });
 }
 
@@ -159,7 +160,12 @@ async fn live_nodes(context: &NodeContext) -> Vec<NodeId> {
     let mut others = context.peers.statuses().await;
     others.retain(|_, status| !status.recovering && !status.draining);
     let is_recovering = context.groups.recovering().borrow().is_some();
-    others.into_keys().chain((!is_recovering).then_some(context.me())).collect()
+
+    let mut live: Vec<NodeId> = others.into_keys().collect();
+    if !is_recovering {
+        live.push(context.me());
+    }
+    live
 }
 
 /// The background task that reconciles this node with the member list.
@@ -181,15 +187,22 @@ impl Reconciler {
     }
 
     async fn track_members(&self) {
-        let (mut saved, mut is_failing) = (BTreeMap::new(), false);
+        let mut saved = BTreeMap::new();
+        let mut is_failing = false;
         loop {
             let cluster = self.context.cluster.borrow().clone();
             self.connect(&cluster);
             if cluster.members != saved {
                 match self.save(&cluster).await {
-                    Ok(()) => (saved, is_failing) = (cluster.members.clone(), false),
-                    Err(_) if std::mem::replace(&mut is_failing, true) => {}
-                    Err(error) => tracing::warn!("cannot save the members in the data directory: {error:#}"),
+                    Ok(()) => {
+                        saved = cluster.members.clone();
+                        is_failing = false;
+                    }
+                    Err(_) if is_failing => {}
+                    Err(error) => {
+                        is_failing = true;
+                        tracing::warn!("cannot save the members in the data directory: {error:#}");
+                    }
                 }
             }
             sleep(RECONCILE_EVERY).await;
@@ -208,6 +221,7 @@ impl Reconciler {
                 tracing::debug!(node = info.id, %error, "a member has no valid address");
             }
         }
+
         let why = match cluster.members.get(&self.context.me()).map(|me| me.state) {
             Some(MemberState::Draining) => {
                 Some("the node is drained; undo that with `everlog cluster resume`")
@@ -223,16 +237,19 @@ impl Reconciler {
         let voters = cluster.members.values().filter(|member| member.votes());
         let voters = voters.map(|member| (member.info.id, member.info.peer_address.clone())).collect();
         let removed = cluster.members.values().filter(|member| member.state == MemberState::Removed);
-        let (removed, dir) = (removed.map(|member| member.info.id).collect(), self.dir.clone());
+        let removed = removed.map(|member| member.info.id).collect();
+        let dir = self.dir.clone();
         Ok(spawn_blocking(move || dir.remember_members(voters, removed)).await??)
     }
 
     /// Keeps this node's entry in the list correct. It goes through all peers, because a leader cannot reach a node
     /// whose address has changed.
     async fn announce(&self) {
-        let (context, me) = (&self.context, describe(&self.config));
+        let context = &self.context;
+        let me = describe(&self.config);
         // After a crash, this node's copy of the list may be stale or empty until a leader reaches it.
         let mut is_confirmed = context.peers.known().is_empty();
+
         loop {
             sleep(RECONCILE_EVERY).await;
             // While this node is unreachable, its peers may have learned another address for it.
@@ -242,6 +259,7 @@ impl Reconciler {
             {
                 continue;
             }
+
             let announce = |node| context.rpc.call(node, AnnounceMember(me.clone()));
             for reply in join_all(context.peers.reached().into_iter().chain([me.id]).map(announce)).await {
                 if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) = reply {
@@ -257,7 +275,9 @@ impl Reconciler {
         loop {
             let result = self.step_groups().await.and(self.record_progress().await);
             failures = if result.is_ok() { 0 } else { failures + 1 };
-            if let (Err(error), WARN_AFTER_FAILURES) = (result, failures) {
+            if failures == WARN_AFTER_FAILURES
+                && let Err(error) = result
+            {
                 tracing::warn!(?error, "a membership change is stuck; see `everlog cluster status`");
             }
             sleep(RECONCILE_EVERY).await;
@@ -270,6 +290,7 @@ impl Reconciler {
         if self.steps(&BTreeSet::new()).is_empty() {
             return Ok(());
         }
+
         let statuses = context.peers.statuses().await;
         let is_healthy = |node: &NodeId| {
             statuses.get(node).is_some_and(|it| {
@@ -278,10 +299,12 @@ impl Reconciler {
                     && !(it.recovering || it.draining || it.low_disk_space)
             })
         };
+
         // A stale list could bring back a node that has left.
         cluster::refresh(context).await?;
         let unhealthy =
             context.cluster.borrow().members.keys().copied().filter(|node| !is_healthy(node)).collect();
+
         let changes = self.steps(&unhealthy).into_iter().map(|(group, step)| async move {
             group.change_members(step, &context.peers).await?;
             // A former member deletes its rows only when it learns of a later entry, and the shard may be idle.
@@ -311,6 +334,7 @@ impl Reconciler {
         if cluster.members.is_empty() {
             return self.enroll(&cluster).await;
         }
+
         let name = |node| cluster.members.get(&node).map(|member| &member.info.name);
         for transition in view(context, &cluster).transitions() {
             match transition {

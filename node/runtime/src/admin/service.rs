@@ -55,6 +55,7 @@ impl proto::admin_server::Admin for Admin {
         let (ready, checks) = self.health.ready();
         let not_ready = failing(&checks);
         let problem = |(check, message): (&str, String)| proto::Problem { check: check.to_owned(), message };
+
         let member = |(node_id, member): (u64, everlog_raft_store::Member)| proto::MemberStatus {
             node_id,
             peer_address: member.peer_address,
@@ -72,6 +73,7 @@ impl proto::admin_server::Admin for Admin {
         for (node, address) in self.peers.known() {
             members.entry(node).and_modify(|member| member.peer_address = address);
         }
+
         Ok(Response::new(proto::StatusReply {
             draining: self.draining.load(Ordering::Relaxed),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -105,6 +107,7 @@ impl proto::admin_server::Admin for Admin {
         if cluster_id.is_empty() || !cluster_id.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(Status::invalid_argument("the cluster id is empty, or not printable"));
         }
+
         self.dir
             .set_cluster_id(&cluster_id)
             .map_err(|error| Status::failed_precondition(format!("node {}: {error}", self.me.id)))?;
@@ -123,6 +126,7 @@ impl proto::admin_server::Admin for Admin {
                 self.identity.cluster_id().unwrap_or_default()
             )));
         }
+
         self.initialize.send_replace(true);
         let deadline = Instant::now() + INITIALIZE_TIMEOUT;
         while !self.dir.initialized() {
@@ -134,6 +138,7 @@ impl proto::admin_server::Admin for Admin {
             }
             tokio::time::sleep(INITIALIZE_POLL_INTERVAL).await;
         }
+
         let cluster_id = self.identity.cluster_id().unwrap_or_default().to_owned();
         Ok(Response::new(proto::InitializeReply { cluster_id }))
     }
@@ -154,6 +159,7 @@ impl proto::admin_server::Admin for Admin {
                 to
             }
         };
+
         group.transfer_leader(to).await.map_err(status)?;
         let leader = group.leadership().borrow().leader.unwrap_or_default();
         Ok(Response::new(proto::TransferLeaderReply { leader }))
@@ -175,6 +181,7 @@ impl proto::admin_server::Admin for Admin {
             let why = format!("the state of node {} has changed; see `everlog cluster status`", self.me.id);
             return Err(Status::failed_precondition(why));
         }
+
         let remote = Remote::of(request.extensions());
         tracing::warn!(from = remote.address_text(), names = ?remote.names, "an operator has vouched for the data of this node");
         Ok(Response::new(proto::VouchReply {}))

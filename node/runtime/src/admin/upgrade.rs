@@ -24,6 +24,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(5);
 pub async fn request(context: &NodeContext, uptime_min: Duration) -> Result<Request, Reject> {
     let statuses = context.peers.statuses().await;
     let cluster = context.cluster.borrow().clone();
+
     for node in cluster.active_members().map(|member| member.info.id).filter(|node| *node != context.me()) {
         // Use live status: the member list may not reflect a rollback yet.
         let why = match statuses.get(&node) {

@@ -55,11 +55,14 @@ impl AuditBuffer {
 
     pub fn add(&self, event: AuditEvent) {
         let event = event.shortened();
-        let (principal, mut waiting) = (event.principal.to_string(), self.lock());
-        let is_admitted = match waiting.used.held(&principal) < RESERVED_PER_PRINCIPAL {
-            true => waiting.used.try_acquire_reserved(&principal, 1),
-            false => waiting.used.try_acquire(&principal, 1),
+        let principal = event.principal.to_string();
+        let mut waiting = self.lock();
+        let is_admitted = if waiting.used.held(&principal) < RESERVED_PER_PRINCIPAL {
+            waiting.used.try_acquire_reserved(&principal, 1)
+        } else {
+            waiting.used.try_acquire(&principal, 1)
         };
+
         if is_admitted {
             waiting.holders.push_back(principal);
             waiting.events.push_back(event);
@@ -74,7 +77,9 @@ impl AuditBuffer {
             let Some(principal) = waiting.holders.pop_front() else { break };
             waiting.used.release(&principal, 1);
         }
-        let (dropped, count) = (std::mem::take(&mut waiting.dropped), waiting.events.len().min(PAGE_RECORDS));
+
+        let dropped = std::mem::take(&mut waiting.dropped);
+        let count = waiting.events.len().min(PAGE_RECORDS);
         let rest = (dropped > 0).then(|| AuditEvent {
             outcome: format!("{dropped} more calls have no record"),
             ..AuditEvent::default()
@@ -95,6 +100,7 @@ impl AuditBuffer {
         if page.is_empty() {
             return None;
         }
+
         let is_written = write(page.clone()).await;
         if is_written {
             page.clear();

@@ -73,6 +73,7 @@ impl FairLock {
             *known = Arc::downgrade(&queue);
             queue
         };
+
         let _head = queue.lock().await;
         self.common.clone().lock_owned().await
     }
@@ -120,6 +121,7 @@ async fn commit(
     if !known.is_me {
         return Err(unavailable());
     }
+
     // Apply everything that earlier leaders have committed before deciding.
     group.read_index().await.map_err(|_| unavailable())?;
     let limits = Limits::default();
@@ -127,15 +129,20 @@ async fn commit(
     let view = context.cluster.borrow().clone();
     let decided = cluster::decide(&view, &request, &ctx);
     let has_changed = decided.as_ref().is_ok_and(|(records, _)| !records.is_empty());
+
     let mut event = audited.map(|audited| {
         let operation =
-            Some(audited.event.operation).filter(|it| !it.is_empty()).unwrap_or_else(|| variant(&request));
+            if audited.event.operation.is_empty() { variant(&request) } else { audited.event.operation };
         AuditEvent { operation, entity: request.entity(), ..audited.event }
             .decided(has_changed, decided.as_ref().err())
             .shortened()
     });
-    event.take_if(|_| !has_changed).into_iter().for_each(|event| context.audit.add(event));
+    // Without a change, there is no entry that could carry the event.
+    if !has_changed && let Some(event) = event.take() {
+        context.audit.add(event);
+    }
     let (records, reply) = decided?;
+
     if has_changed {
         let mut bytes = cluster::encode_records(&records);
         if bytes.len() > ENTRY_BYTES_MAX || cluster::decode_records(&bytes).is_err() {
@@ -147,6 +154,7 @@ async fn commit(
             bytes = Envelope { at: ctx.now, events: audit_events(event, &reply), ..Envelope::default() }
                 .wrap(&bytes);
         }
+
         let payload = Payload::new(bytes);
         group.propose(known.term, payload).await.map_err(|_| unavailable())?;
     }
@@ -157,7 +165,8 @@ async fn commit(
 fn audit_events(event: AuditEvent, reply: &Reply) -> Vec<AuditEvent> {
     let Reply::Settings(changes) = reply else { return vec![event] };
     let events = changes.iter().map(|change| {
-        let (namespace, entity) = (change.name.namespace.clone(), format!("setting {change}"));
+        let namespace = change.name.namespace.clone();
+        let entity = format!("setting {change}");
         AuditEvent { namespace, entity, ..event.clone() }.shortened()
     });
     events.collect()
@@ -206,14 +215,20 @@ impl Bootstrap {
         if !cluster.signing_key.is_set() {
             return Some(Request::SetSigningKey(SigningKey(rand::random())));
         }
+
         self.namespaces.iter().find_map(|name| {
             let Ok(namespace) = cluster.namespace(name) else {
                 return Some(Request::RegisterNamespace(Proto(namespace_request(name))));
             };
             let known = custom_attributes(&namespace);
             let is_complete = self.search_attributes.keys().all(|name| known.contains_key(name));
-            let attributes = self.search_attributes.clone();
-            (!is_complete).then(|| Request::AddSearchAttributes { namespace: name.clone(), attributes })
+            if is_complete {
+                return None;
+            }
+            Some(Request::AddSearchAttributes {
+                namespace: name.clone(),
+                attributes: self.search_attributes.clone(),
+            })
         })
     }
 
@@ -240,11 +255,14 @@ pub async fn bootstrap(context: NodeContext, bootstrap: Bootstrap) {
     let mut leadership = group.leadership();
     let create_next = || async {
         let missing = bootstrap.next(&context.cluster.borrow());
-        match missing.filter(|_| context.router.is_leader(CLUSTER_SHARD)) {
-            Some(request) => decide_as_leader(&context, request).await.map(|_| true),
-            None => Ok(false),
+        match missing {
+            Some(request) if context.router.is_leader(CLUSTER_SHARD) => {
+                decide_as_leader(&context, request).await.map(|_| true)
+            }
+            _ => Ok(false),
         }
     };
+
     loop {
         leadership.mark_unchanged();
         match Retry::LEADER_CHANGE.run(create_next).await {

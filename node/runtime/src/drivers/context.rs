@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_api::checks::quota::Quotas;
+use everlog_api::checks::{dynamic_config::DynamicConfig, quota::Quotas};
 use everlog_common::{clock::Clock, metrics::Metrics};
 use everlog_engine::{
     base::{key::RunKey, reject::Reject},
@@ -48,6 +48,8 @@ pub struct Shared {
     /// The replicated state machine, with its in-memory copies of deployments and quarantined entities.
     pub machine: Arc<StateMachine>,
     pub cluster: ClusterView,
+    /// The parsed settings of `cluster`.
+    pub dynamic: Arc<DynamicConfig>,
     pub clock: Clock,
     pub metrics: Arc<WorkMetrics>,
     pub load: Load,
@@ -78,12 +80,14 @@ impl NodeContext {
         machine: Arc<StateMachine>,
         shards: Vec<ShardHandle>,
         clock: Clock,
+        dynamic: Arc<DynamicConfig>,
         quotas: Arc<Quotas>,
         metrics: &Metrics,
     ) -> NodeContext {
         let cluster = machine.cluster();
         let router = Router::new(peers.identity().node_id, groups.clone(), cluster.clone());
         let metrics = Arc::new(WorkMetrics::new(metrics, cluster.clone()));
+
         NodeContext(Arc::new(Shared {
             rpc: rpc::Client::new(router.clone(), peers.clone(), metrics.clone()),
             router,
@@ -93,6 +97,7 @@ impl NodeContext {
             tables,
             machine,
             cluster,
+            dynamic,
             clock,
             metrics,
             load: Load::new(shards.len()),
@@ -164,6 +169,7 @@ impl NodeContext {
         if !nodes.contains(&self.me()) {
             nodes.push(self.me());
         }
+
         let call = |node: u64| self.rpc.call_within(node, request.clone(), MEMBER_TIMEOUT);
         let replies = futures::future::join_all(nodes.clone().into_iter().map(call)).await;
         let failed = nodes.into_iter().zip(&replies).filter(|(_, reply)| reply.is_err());

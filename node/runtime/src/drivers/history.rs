@@ -46,6 +46,7 @@ pub async fn read(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Res
     if read.to < read.from {
         return Ok(Vec::new());
     }
+
     let attempt = || async move {
         let reject = match read_local(context, run, read).await {
             Ok(rows) => return Ok(rows),
@@ -79,7 +80,10 @@ async fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> R
 
     // This node's replica may have been removed during the scan.
     let is_observer = context.group(context.router.shard_of_slot(run.workflow.slot()))?.is_observer();
-    rows.filter(|_| !is_observer).ok_or_else(lagging)
+    if is_observer {
+        return Err(lagging());
+    }
+    rows.ok_or_else(lagging)
 }
 
 /// Reads events that fit into one page, if they are all in the memtables. Never blocks.
@@ -112,6 +116,7 @@ fn read_stored(tables: &Tables, run: &RunKey, read: HistoryRead, caller: &Caller
         Order::Forward => tables.scan_numbered(&start, number(first)..end),
         Order::Backward => tables.scan_numbered_back(&start, number(first)..end),
     };
+
     let mut found = Vec::new();
     let mut bytes = 0;
     for (_, value) in rows {

@@ -32,12 +32,15 @@ impl NamespaceLimits {
         let cluster = self.context.cluster.borrow().clone();
         let namespace = cluster.namespaces.get(namespace_id);
         let mut limits = namespace.map_or_else(Arc::default, |namespace| self.dynamic.limits(namespace));
+
+        // The limits are shared, so they are copied only if something differs.
         if namespace.is_some_and(|namespace| self.context.quotas.is_full(namespace)) {
             Arc::make_mut(&mut limits).is_storage_full = true;
         }
         if limits.feature_level != cluster.feature_level {
             Arc::make_mut(&mut limits).feature_level = cluster.feature_level;
         }
+
         if !cluster.task_queues.is_empty() {
             let mut concurrency = self.concurrency.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(of_queues) = concurrency.of(&cluster.task_queues, namespace_id) {
@@ -47,6 +50,7 @@ impl NamespaceLimits {
         if !has_caught_up {
             Arc::make_mut(&mut limits).knows_queue_concurrency = false;
         }
+
         if self.skips_time {
             Arc::make_mut(&mut limits).retention = DURATION_MAX;
         }

@@ -69,8 +69,9 @@ pub struct Starts {
 impl Amounts for Starts {
     fn add(&mut self, other: &Starts, factor: f64) {
         let sums = self.tasks.iter_mut().chain(&mut self.seconds_waited);
-        sums.zip(other.tasks.iter().chain(&other.seconds_waited))
-            .for_each(|(sum, more)| *sum += more * factor);
+        for (sum, more) in sums.zip(other.tasks.iter().chain(&other.seconds_waited)) {
+            *sum += more * factor;
+        }
     }
 
     fn weight(&self) -> f64 {
@@ -164,6 +165,7 @@ impl Sketches {
 
     fn add(&mut self, now: Duration, key: &WorkflowKey, workflow_type: Option<&str>, work: &Work) {
         self.add_to_namespace(now, &key.namespace_id, work);
+
         let weight = work.weight() as u64;
         let workflow = &mut self.workflows.add(now, &key.namespace_id, key.workflow_id.clone(), weight).value;
         workflow.amounts.add(work, 1.0);
@@ -197,19 +199,23 @@ impl Load {
         if requests.is_empty() || !shard.is_leader() {
             return;
         }
-        let (now, mut sketches) = (at - self.origin, self.lock(id.into()));
+
+        let now = at - self.origin;
+        let mut sketches = self.lock(id.into());
         for Requested { key, is_workflow, is_read } in requests {
             let work = Work { reads: f64::from(*is_read), writes: f64::from(!*is_read), ..Work::default() };
-            match is_workflow {
-                true => sketches.add(now, key, shard.workflow_type(key), &work),
-                false => sketches.add_to_namespace(now, &key.namespace_id, &work),
+            if *is_workflow {
+                sketches.add(now, key, shard.workflow_type(key), &work);
+            } else {
+                sketches.add_to_namespace(now, &key.namespace_id, &work);
             }
         }
     }
 
     /// Counts the events of an entry that was committed `at`.
     pub fn committed(&self, at: Instant, shard: u16, entry: &Entry) {
-        let (now, mut sketches) = (at - self.origin, self.lock(shard.into()));
+        let now = at - self.origin;
+        let mut sketches = self.lock(shard.into());
         for change in entry.of_runs() {
             let mut work = Work::default();
             for event in change.records.iter().flat_map(Record::counted_events) {
@@ -223,6 +229,7 @@ impl Load {
                     _ => {}
                 }
             }
+
             if work.events > 0.0 {
                 sketches.add(
                     now,
@@ -235,7 +242,8 @@ impl Load {
     }
 
     pub fn task_started(&self, matched: &Match, waited: Duration) {
-        let (namespace_id, name) = (&matched.queue.namespace_id, matched.task_queue());
+        let namespace_id = &matched.queue.namespace_id;
+        let name = matched.task_queue();
         let mut sketches = self.lock(slot(namespace_id, name).into());
         let starts = &mut sketches.starts.add(self.origin.elapsed(), namespace_id, name, 1).value.amounts;
         let kind = matched.queue.kind;
@@ -271,7 +279,8 @@ impl Load {
     ) -> Vec<Row<A>> {
         let mut sums = HashMap::<(Arc<str>, Arc<str>), Counted<A>>::new();
         for shard in 0..self.shards.len() {
-            let (mut sketches, now) = (self.lock(shard), self.origin.elapsed());
+            let mut sketches = self.lock(shard);
+            let now = self.origin.elapsed();
             for item in sketch(&mut sketches).items(now) {
                 if namespace_ids.contains(&*item.namespace_id) && name.is_none_or(|name| *name == *item.name)
                 {
@@ -281,6 +290,7 @@ impl Load {
                 }
             }
         }
+
         let mut sums = Vec::from_iter(sums);
         sums.sort_unstable_by(|(_, a), (_, b)| b.amounts.weight().total_cmp(&a.amounts.weight()));
         let rows = sums.into_iter().take(limit).map(|((namespace_id, name), sum)| Row {

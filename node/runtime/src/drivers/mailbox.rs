@@ -35,15 +35,13 @@ pub struct Inbox(pub(super) Receiver<Message>);
 
 pub fn channel(shard: u16) -> (ShardHandle, Inbox) {
     let (inbox, receiver) = shares::channel(CAPACITY);
-    (
-        ShardHandle {
-            id: shard,
-            inbox,
-            next_call: Arc::new(AtomicU64::new(1)),
-            held_until: watch::Sender::new(Instant::now()),
-        },
-        Inbox(receiver),
-    )
+    let handle = ShardHandle {
+        id: shard,
+        inbox,
+        next_call: Arc::new(AtomicU64::new(1)),
+        held_until: watch::Sender::new(Instant::now()),
+    };
+    (handle, Inbox(receiver))
 }
 
 /// A request, with the trace and the audit record of its call.
@@ -126,6 +124,7 @@ impl ShardHandle {
         if !needs_history(&submission.request) {
             return self.submit(submission).await;
         }
+
         let (reply, response) = oneshot::channel();
         self.enqueue(&entity, Message::Prefetch { submission: Box::new(submission), reply })?;
         response.await.unwrap_or_else(|_| Err(stopped()))
@@ -140,6 +139,7 @@ impl ShardHandle {
         let (reply, response) = oneshot::channel();
         let call = self.next_call.fetch_add(1, Ordering::Relaxed);
         self.enqueue(&entity, Message::Request { call, request, reply, span, audited })?;
+
         let mut guard = CancelOnDrop { inbox: &self.inbox, call, entity: Some(entity) };
         let result = response.await.unwrap_or_else(|_| Err(stopped()));
         guard.entity = None;

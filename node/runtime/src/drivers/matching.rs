@@ -199,6 +199,7 @@ pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers
         tokio::spawn(driver.run(receiver));
         inbox
     }));
+
     let remote_offers = SharedBudget::new(REMOTE_OFFERS_MAX);
     let nexus_bytes = SharedBudget::new(memory.message_bytes());
     let matching = Matching {
@@ -210,6 +211,7 @@ pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers
         remote_offers,
         nexus_bytes,
     };
+
     shard_rpc::register(handlers, &matching.context);
     queue_rpc::register(handlers, &matching);
     handlers.add(&matching, async |matching, dispatch| Ok(matching.dispatch_nexus(dispatch).await));
@@ -230,7 +232,8 @@ impl Matching {
     /// Passes an offer or a notice to a queue of this node. Returns false if the mailbox is full.
     fn try_offer(&self, OfferTask { shard, offer, notice }: OfferTask) -> bool {
         let (key, task) = Task::offered(shard, offer);
-        let (inbox, namespace_id) = (self.inbox(&key), key.namespace_id.clone());
+        let inbox = self.inbox(&key);
+        let namespace_id = key.namespace_id.clone();
         let message = match notice {
             None => Message::Offer { key, task },
             Some(notice) => Message::Notify { key, task, notice },
@@ -243,7 +246,12 @@ impl Matching {
         let owning_shard = self.context.router.shard_of(&offer.run.workflow.namespace_id, &offer.queue);
         // The effect of a lost notice ends with a lease.
         let run = notice.is_none().then(|| offer.run.clone());
-        let failed = move |context: &NodeContext| run.iter().for_each(|run| context.offer_again(run));
+        let failed = move |context: &NodeContext| {
+            if let Some(run) = &run {
+                context.offer_again(run);
+            }
+        };
+
         let namespace_id = offer.run.workflow.namespace_id.clone();
         let offer = OfferTask { shard, offer, notice };
         match self.context.rpc.leader(owning_shard) {
@@ -270,10 +278,13 @@ impl Matching {
     pub async fn poll(&self, key: QueueKey, mut poller: Poller) -> Polled {
         poller.id = self.next_poll.fetch_add(1, Ordering::Relaxed);
         let (reply, response) = oneshot::channel();
-        let (id, inbox, namespace_id) = (poller.id, self.inbox(&key), key.namespace_id.clone());
+        let id = poller.id;
+        let inbox = self.inbox(&key);
+        let namespace_id = key.namespace_id.clone();
         if inbox.try_send(&namespace_id, Message::Poll { key, poller, reply }).is_err() {
             return Polled::Rejected;
         }
+
         let guard = CancelOnDrop { id, namespace_id, inbox: inbox.clone(), armed: true };
         let polled = response.await.unwrap_or(Polled::Empty);
         guard.disarm();
@@ -310,11 +321,8 @@ impl Matching {
         let mut all = Vec::new();
         for inbox in self.inboxes.iter() {
             let is_wanted = is_wanted.clone();
-            all.extend(
-                read(inbox, namespace_id, |queues, now| queues.statuses(now, is_wanted))
-                    .await
-                    .unwrap_or_default(),
-            );
+            let statuses = read(inbox, namespace_id, |queues, now| queues.statuses(now, is_wanted)).await;
+            all.extend(statuses.unwrap_or_default());
         }
         all
     }
@@ -329,7 +337,8 @@ impl Matching {
 
     /// Waits for a worker's response to a Nexus request; see [`super::nexus::dispatch`].
     async fn dispatch_nexus(&self, dispatch: NexusDispatch) -> NexusTaskOutcome {
-        let (within, inbox) = (dispatch.within, self.inbox(&dispatch.key()));
+        let within = dispatch.within;
+        let inbox = self.inbox(&dispatch.key());
         let (reply, response) = oneshot::channel();
         let charge = self.nexus_bytes.try_charge(&dispatch.namespace_id, nexus::bytes_of(&dispatch));
         let dispatch = Arc::new(dispatch);
@@ -337,6 +346,7 @@ impl Matching {
         if charge.is_none() || inbox.try_send(&dispatch.namespace_id, message).is_err() {
             return NexusTaskOutcome::Moved;
         }
+
         match tokio::time::timeout(within, response).await {
             Ok(outcome) => outcome.unwrap_or(NexusTaskOutcome::Moved),
             Err(_) => NexusTaskOutcome::TimedOut,
@@ -385,7 +395,8 @@ impl Matching {
         namespace_ids: BTreeSet<String>,
         name: Option<String>,
     ) -> Vec<(QueueKey, Summary)> {
-        let (selection, mut summaries) = (Arc::new((namespace_ids, name)), Vec::new());
+        let selection = Arc::new((namespace_ids, name));
+        let mut summaries = Vec::new();
         for inbox in self.inboxes.iter() {
             let (reply, response) = oneshot::channel();
             inbox.send_reserved(Message::Summaries { selection: selection.clone(), reply }).await;
@@ -458,10 +469,14 @@ impl Driver {
         // A spurious wakeup is cheaper than resetting the timer for every message.
         let timer = tokio::time::sleep(IDLE_WAKE);
         tokio::pin!(timer);
+
         let mut deployments = self.context.machine.deployments().changes();
         let mut cluster = self.context.cluster.clone();
-        let (mut settings, mut soft_deleted) = (Arc::new(BTreeMap::new()), Arc::default());
-        let (mut is_watching, mut time_slice) = (true, TimeSlice::default());
+        let mut settings = Arc::new(BTreeMap::new());
+        let mut soft_deleted = Arc::default();
+        let mut is_watching = true;
+        let mut time_slice = TimeSlice::default();
+
         loop {
             let wake = match self.queues.wake_at() {
                 Time::NEVER => IDLE_WAKE,
@@ -471,6 +486,7 @@ impl Driver {
             if wake < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wake);
             }
+
             tokio::select! {
                 message = inbox.recv() => match message {
                     Some((message, _)) => self.handle(message),
@@ -480,6 +496,7 @@ impl Driver {
                 () = &mut timer => self.queues.expire(self.context.clock.time()),
                 changed = cluster.changed(), if is_watching => is_watching = changed.is_ok(),
             }
+
             let began = Instant::now();
             let latest = cluster.borrow_and_update().clone();
             if !Arc::ptr_eq(&soft_deleted, &latest.soft_deleted) {
@@ -491,6 +508,7 @@ impl Driver {
                 self.queues.configure(self.context.clock.time(), changed);
                 settings = latest.task_queues.clone();
             }
+
             for (message, _) in std::iter::from_fn(|| inbox.try_recv().ok()).take(BATCH_MESSAGES_MAX) {
                 self.handle(message);
             }
@@ -532,8 +550,10 @@ impl Driver {
                 let waited = now.since(matched.task.queued_at);
                 self.context.metrics.task_started(&matched, waited);
                 self.context.load.task_started(&matched, waited);
-                let (id, backlog, poll_delta) =
-                    (matched.poller.id, matched.backlog_count_hint, matched.poll_delta);
+
+                let id = matched.poller.id;
+                let backlog = matched.backlog_count_hint;
+                let poll_delta = matched.poll_delta;
                 // An SDK that is shutting down ignores all responses after the first empty one, which has been sent.
                 let has_stopped = self.queues.has_shut_down(&matched.queue, &matched.poller)
                     || self
@@ -641,12 +661,14 @@ impl Driver {
             self.dispatch_nexus_task(id, matched);
             return;
         }
+
         let context = self.context.clone();
         let mailbox = self.mailbox.clone();
         tokio::spawn(async move {
             let started = start_task(&context, &matched).await;
             // The task may still be pending, and its next periodic offer minutes away.
             let in_doubt = started.is_err().then(|| matched.task.key.run.clone());
+
             let namespace_id = matched.queue.namespace_id.clone();
             let message = match started {
                 Ok(Some(task)) => Message::Started { matched: Box::new(matched), task: Box::new(task) },
@@ -666,7 +688,9 @@ impl Driver {
             DispatchedTask::Activity(task) => task.task_token.clone(),
             DispatchedTask::Nexus(_) => Vec::new(),
         };
-        let (context, mailbox) = (self.context.clone(), self.mailbox.clone());
+
+        let context = self.context.clone();
+        let mailbox = self.mailbox.clone();
         Delivery::new(move || {
             // There is no runtime during shutdown.
             let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
@@ -718,6 +742,7 @@ fn changed_configs(
         let config = after.get(id).map_or_else(Config::default, |settings| Config::of(settings));
         Some((QueueKey::unversioned(namespace_id, name, kind), config))
     };
+
     let own = before.keys().chain(after.keys()).filter(|id| partition_of(&id.0, &id.1) == partition);
     own.filter(|id| before.get(*id).map(Arc::as_ptr) != after.get(*id).map(Arc::as_ptr))
         .filter_map(config)
@@ -732,6 +757,7 @@ async fn start_task(context: &NodeContext, matched: &Match) -> Result<Option<Dis
     let request = matched.start_request(routed(&context.machine.deployments().read(), matched));
     let shard = context.router.shard_of_slot(request.entity().slot());
     let Some(start) = StartTask::new(request) else { return Ok(None) };
+
     let leader = context.rpc.leader(shard)?;
     let is_reachable = || leader == context.me() || context.peers.up_for(leader, Duration::ZERO);
     let started = if matched.queue.kind == QueueKind::Activity && is_reachable() {
@@ -740,6 +766,7 @@ async fn start_task(context: &NodeContext, matched: &Match) -> Result<Option<Dis
         context.rpc.call(leader, start).await
     };
     let mut started = started?;
+
     if let Some(StartedTask::Activity(task, Some(event_id))) = &mut started {
         match history::event(context, &matched.task.key.run, *event_id).await {
             Ok(event) => attach_input(&mut task.0, event),
@@ -760,6 +787,7 @@ async fn report_rejected(context: &NodeContext, key: &TaskKey, reason: Rejection
     if matches!(reason, Rejection::Expired | Rejection::Full) {
         return;
     }
+
     let Some(Request::NoPoller { run_id, scheduled_event_id, query, sticky }) = key.rejected(reason) else {
         return request_offer(context, &key.run).await;
     };

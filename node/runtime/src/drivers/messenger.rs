@@ -112,6 +112,7 @@ impl Messenger {
         let budget = if message.key.is_call() { &self.call_bytes } else { &self.bytes };
         let bytes = codec::size(&message).saturating_add(MESSAGE_BYTES);
         let Some(charge) = budget.try_charge(&message.from.workflow.namespace_id, bytes) else { return };
+
         let messenger = self.clone();
         tokio::spawn(async move {
             let _charge = charge;
@@ -119,6 +120,7 @@ impl Messenger {
                 Some(permits) => Some(permits.acquire(&message.from.workflow.namespace_id).await),
                 None => None,
             };
+
             let mut next = Some(message);
             while let Some(message) = next {
                 // Boxed, so that a task is small while it waits for its permit.
@@ -154,16 +156,21 @@ impl Messenger {
                 _ => None,
             };
         }
+
         let known = self.context.cluster.borrow().clone();
         let from = known.namespace_by_id(&message.from.workflow.namespace_id).ok()?;
         message.from_namespace = from.name.clone();
         let to = known.namespace_by_id(&message.to.namespace_id).ok();
+
         let began = tokio::time::Instant::now();
         let outcome = if let Some(outcome) = self.call_handler(&message).await {
             Ok(outcome)
         } else if let Body::WorkerCommands(commands) = &message.body {
             let is_sent = Box::pin(self.worker_commands.send(&self.context, &from.id, commands)).await;
-            Ok(is_sent.then_some(Outcome::Done)?)
+            if !is_sent {
+                return None;
+            }
+            Ok(Outcome::Done)
         } else if to.is_some() {
             deliver(&self.context, &message).await
         } else {
@@ -173,6 +180,7 @@ impl Messenger {
             self.context.offer_again(&message.from);
             return None;
         };
+
         if let (Body::Post(_) | Body::NexusCompletion(_), Outcome::Nexus(called)) = (&message.body, &outcome)
         {
             let took = matches!(message.body, Body::Post(_)).then(|| began.elapsed());
@@ -181,6 +189,7 @@ impl Messenger {
         if matches!(message.body, Body::ReleaseChild) {
             return None;
         }
+
         // Reporting the response of another server needs a permit like any other message.
         let _permit = if has_permit { None } else { Some(self.permits.acquire(&from.id).await) };
         if let Some((kind, request)) = for_standalone(&message, &outcome) {
@@ -188,6 +197,7 @@ impl Messenger {
             let _ = self.context.call((StandaloneKey { kind, named: message.from.workflow }, request)).await;
             return None;
         }
+
         let delivered = Request::Delivered {
             run_id: message.from.run_id.to_string(),
             key: message.key,
@@ -254,6 +264,7 @@ fn for_standalone(message: &Message, outcome: &Outcome) -> Option<(Kind, Standal
         let run_id = message.from.run_id.to_string();
         return Some((Kind::Activity, StandaloneRequest::CancelCommandSent { run_id }));
     }
+
     let Outcome::Nexus(outcome) = outcome else { return None };
     let run_id = message.from.run_id.to_string();
     match message.key {
@@ -291,6 +302,7 @@ async fn receive(context: &NodeContext, message: Message) -> Result<Outcome, Rej
             Err(reject) => Err(reject),
         };
     }
+
     match overrides::call(context, message.into()).await? {
         Reply::Message(outcome) => Ok(outcome),
         _ => Err(Reject::Internal("unexpected reply to a message".into())),

@@ -117,15 +117,18 @@ impl WorkMetrics {
         let named = |name, help| metrics.add(name, help, LimitedFamily::<Counter>::default());
         let histogram = |name, help| metrics.add(name, help, LimitedFamily::new(waits_histogram));
         let single = |name, help| metrics.add(name, help, <Counter>::default());
-        let (api, history) = (Arc::new(ApiMetrics::new(metrics)), [("service_name", "history")]);
+        let api = Arc::new(ApiMetrics::new(metrics));
+        let history = [("service_name", "history")];
         let timer = [("operation", "TimerActiveTaskWorkflowTimeout")];
-        let (changes, view) =
-            (single("membership_changed_count", "Nodes that have joined or left"), cluster.clone());
+
+        let changes = single("membership_changed_count", "Nodes that have joined or left");
+        let view = cluster.clone();
         metrics.on_scrape(move || {
             let cluster = view.borrow();
             let all = 2 * cluster.members.len() - cluster.active_members().count();
             changes.inc_by((all as u64).saturating_sub(changes.get()));
         });
+
         WorkMetrics {
             cluster,
             commands: COMMANDS
@@ -208,7 +211,9 @@ impl WorkMetrics {
         for part in &entry.parts {
             match part {
                 Part::Workflow(changes) => {
-                    changes.iter().for_each(|change| self.run_changed(&cluster, change))
+                    for change in changes {
+                        self.run_changed(&cluster, change);
+                    }
                 }
                 Part::Schedule(change) => self.schedule_changed(&cluster, entry.at, change),
                 Part::Semaphore(change) => self.semaphore_changed(&cluster, entry.at, change),
@@ -221,6 +226,7 @@ impl WorkMetrics {
         let namespace = || namespace_name(cluster, &change.run.workflow.namespace_id);
         let mut actions = 0;
         self.transitions.inc();
+
         for record in &change.records {
             let Record::Event(Event { event, .. }) = record else { continue };
             let index_in =
@@ -237,6 +243,7 @@ impl WorkMetrics {
                 ];
                 self.closed[end].with(namespace(), &labels, Counter::inc);
             }
+
             if let Some(command) = index_in(&COMMANDS) {
                 self.commands[command].inc();
                 actions += 1;
@@ -246,6 +253,7 @@ impl WorkMetrics {
                 self.timeouts[timeout].inc();
             }
         }
+
         for event in change.records.iter().flat_map(Record::counted_events) {
             match event.event_type() {
                 EventType::WorkflowExecutionStarted => self.api.sample().workflows_started += 1,
@@ -256,6 +264,7 @@ impl WorkMetrics {
                 _ => {}
             }
         }
+
         if actions > 0 {
             self.api.count_actions(namespace(), "RespondWorkflowTaskCompleted", actions);
         }
@@ -279,6 +288,7 @@ impl WorkMetrics {
                 _ => {}
             }
         }
+
         // Also zeros, because Prometheus sees no increase in a series that starts at one.
         for (counters, count) in self.schedules.iter().zip(counts) {
             counters.with(namespace, &[NAMESPACE, NAMESPACE_NAME], |it| it.inc_by(count.unsigned_abs()));
@@ -295,7 +305,8 @@ impl WorkMetrics {
             if let SemaphoreRecord::Holds(slot) = record
                 && !slot.is_confirmed
             {
-                let (labels, waited) = ([NAMESPACE, limit_label(key.name())], now.since(slot.ticket.since));
+                let labels = [NAMESPACE, limit_label(key.name())];
+                let waited = now.since(slot.ticket.since);
                 let namespace = namespace_name(cluster, &key.0.namespace_id);
                 self.slot_waited.with(namespace, &labels, |it| it.observe(waited.as_secs_f64()));
             }
@@ -324,7 +335,8 @@ impl WorkMetrics {
     }
 
     pub fn leadership_changed(&self, is_leader: bool) {
-        for counter in if is_leader { std::slice::from_ref(&self.shards_gained) } else { &self.shards_lost } {
+        let counters = if is_leader { std::slice::from_ref(&self.shards_gained) } else { &self.shards_lost };
+        for counter in counters {
             counter.inc();
         }
     }
@@ -336,13 +348,19 @@ impl WorkMetrics {
     }
 
     pub fn task_offered(&self, kind: QueueKind) {
-        self.offered[usize::from(kind == QueueKind::Activity)].inc_by((kind != QueueKind::Nexus).into());
+        if kind != QueueKind::Nexus {
+            self.offered[usize::from(kind == QueueKind::Activity)].inc();
+        }
     }
 
     pub fn task_started(&self, matched: &Match, waited: Duration) {
-        let (kind, cluster) = (matched.queue.kind, self.cluster.borrow().clone());
-        self.started[usize::from(kind == QueueKind::Activity)].inc_by((kind != QueueKind::Nexus).into());
+        let kind = matched.queue.kind;
+        let cluster = self.cluster.borrow().clone();
+        if kind != QueueKind::Nexus {
+            self.started[usize::from(kind == QueueKind::Activity)].inc();
+        }
         self.api.sample().tasks_started += 1;
+
         let partition = Value::Fixed(if kind == QueueKind::Sticky { "__sticky__" } else { "__normal__" });
         let labels = [
             NAMESPACE,
@@ -376,6 +394,7 @@ impl WorkMetrics {
         backlogs.sort_unstable_by_key(|backlog| std::cmp::Reverse(backlog.age));
         let backlogs = interleave(backlogs, |backlog| backlog.queue.namespace_id.clone());
         let cluster = self.cluster.borrow().clone();
+
         let report = |gauges: &LimitedFamily<Gauge>, update: fn(&Gauge, &BacklogStats) -> i64| {
             gauges.replace(|gauges| {
                 for backlog @ BacklogStats { queue, .. } in &backlogs {
@@ -397,6 +416,7 @@ impl WorkMetrics {
         report(&self.backlog_unpolled, |gauge, it| {
             gauge.inc_by(if it.is_polled { 0 } else { it.tasks as i64 })
         });
+
         let tasks = backlogs.iter().map(|it| it.tasks as u64).sum();
         let mut sample = self.api.sample();
         sample.backlog = tasks;

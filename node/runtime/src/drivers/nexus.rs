@@ -36,13 +36,16 @@ rpcs! { NexusDispatch => NexusTaskOutcome; }
 
 /// Dispatches a request to a worker through the queue's owner, and waits for the response.
 pub async fn dispatch(context: &NodeContext, dispatch: NexusDispatch) -> NexusTaskOutcome {
-    let (deadline, queue) = (Instant::now() + dispatch.within, dispatch.key());
+    let deadline = Instant::now() + dispatch.within;
+    let queue = dispatch.key();
     let moved = || Reject::Unavailable("the task queue has moved".into());
+
     let attempt = || async {
         let within = deadline.saturating_duration_since(Instant::now());
         if within.is_zero() {
             return Ok(NexusTaskOutcome::TimedOut);
         }
+
         let owner = context.router.queue_owner(&queue).ok_or_else(moved)?;
         let request = NexusDispatch { within, ..dispatch.clone() };
         match context.rpc.call_within(owner, request, within + ROUND_TRIP_TIMEOUT).await? {

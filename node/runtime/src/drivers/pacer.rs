@@ -28,6 +28,7 @@ impl Pacer {
         if interval().is_none() {
             return;
         }
+
         let queue = {
             let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             queues.entry(namespace_id.to_owned()).or_default().clone()

@@ -40,11 +40,14 @@ impl<T> WeakMap<T> {
         if let Some(value) = values.get(key).and_then(Weak::upgrade) {
             return value;
         }
+
+        // Dead entries are removed only when the map would grow, which amortizes the cost.
         if values.len() == values.capacity() {
             values.retain(|_, value| value.strong_count() > 0);
             let in_use = values.len();
             values.reserve(in_use);
         }
+
         let value = Arc::new(create());
         values.insert(key.to_owned(), Arc::downgrade(&value));
         value

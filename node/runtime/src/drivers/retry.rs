@@ -51,8 +51,10 @@ impl Retry {
     where
         F: Future<Output = Result<T, Reject>>,
     {
-        let (mut started, mut backoff) = ((!self.is_timed_from_failure).then(Instant::now), FIRST_BACKOFF);
+        let mut started = (!self.is_timed_from_failure).then(Instant::now);
+        let mut backoff = FIRST_BACKOFF;
         let mut has_time = || started.get_or_insert_with(Instant::now).elapsed() < self.timeout;
+
         loop {
             match attempt().await {
                 Err(reject) if self.is_transient(&reject) && has_time() => {}

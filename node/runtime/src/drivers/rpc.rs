@@ -176,6 +176,7 @@ impl Client {
                 .ok_or_else(|| Reject::Unavailable("this node is starting or stopping".into()))?
                 .await;
         }
+
         let reply = self.exchange(node, encode_request(&request), R::IS_BATCHED, timeout).await?;
         decode_reply::<R>(&reply).unwrap_or_else(|error| {
             Err(Reject::Unavailable(format!(
@@ -198,6 +199,7 @@ impl Client {
             None if is_batched => self.peers.internal_brief(node, request).await,
             None => Box::pin(self.peers.internal(node, request)).await,
         };
+
         // Long polls would distort the latency histogram.
         if timeout.is_none() {
             self.metrics.rpc_sent(started.elapsed(), reply.is_err());

@@ -44,11 +44,12 @@ pub async fn send(context: &NodeContext, workflow: WorkflowKey, call: OutboundRe
             return OutboundReply::Rejected(Reject::Unavailable("namespace storage limit exceeded".into()));
         }
         let rate = || {
-            let limit = context.machine.dynamic().api(&start.namespace).schedule_start_rate;
+            let limit = context.dynamic.api(&start.namespace).schedule_start_rate;
             limit.of_node(|| context.cluster.borrow().active_members().count()).calls_per_second
         };
         context.schedule_starts.wait(&workflow.namespace_id, rate).await;
     }
+
     let timeout = match call {
         OutboundRequest::Watch { timeout_ms, .. } => Duration::from_millis(timeout_ms) + CALL_TIMEOUT,
         _ => CALL_TIMEOUT,
@@ -65,6 +66,7 @@ pub async fn send(context: &NodeContext, workflow: WorkflowKey, call: OutboundRe
 async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRequest) -> OutboundReply {
     let reply =
         overrides::call(context, (workflow.clone(), call.request(&workflow.workflow_id)).into()).await;
+
     let event = match &reply {
         Ok(Reply::State(state)) if !state.execution.is_running() => {
             match last_event(context, &state.execution).await {
@@ -74,6 +76,7 @@ async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRe
         }
         _ => None,
     };
+
     call.conclude(
         reply,
         |_| event,

@@ -111,7 +111,8 @@ struct Driver {
 impl Driver {
     async fn run(mut self, Inbox(mut inbox): Inbox) {
         // An outdated limit could terminate a workflow.
-        self.environment.context.machine.dynamic().loaded().await;
+        self.environment.context.dynamic.loaded().await;
+
         let mut leadership = self.environment.group.leadership();
         let quarantine = self.environment.context.machine.quarantine().clone();
         let Some(mut quarantine_changes) = quarantine.changes(self.environment.id) else { return };
@@ -120,15 +121,18 @@ impl Driver {
         let mut cluster = self.environment.context.cluster.clone();
         cluster.mark_changed();
         self.follow_leadership(*leadership.borrow_and_update());
+
         // A spurious wakeup is cheaper than resetting the timer in every iteration.
         let timer = tokio::time::sleep(IDLE_WAKE);
         tokio::pin!(timer);
         let mut time_slice = TimeSlice::default();
+
         loop {
             let wake = self.held_until.unwrap_or_else(|| Instant::now() + self.until_wake());
             if wake < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wake);
             }
+
             tokio::select! {
                 biased;
                 Ok(()) = cluster.changed() => {
@@ -170,6 +174,7 @@ impl Driver {
                 }
                 () = &mut timer => {}
             }
+
             let began = Instant::now();
             // Everything else that has arrived joins the same entry.
             while let Ok(message) = inbox.try_recv() {
@@ -178,18 +183,21 @@ impl Driver {
                     break;
                 }
             }
+
             let is_clean = quarantine.is_empty(self.environment.id);
             for (message, _) in messages.drain(..) {
                 let input = match message {
                     Message::Request { call, request, reply, span, audited } => {
-                        let quarantined = match is_clean {
-                            true => None,
-                            false => quarantine.get(self.environment.id, &request.entity()),
+                        let quarantined = if is_clean {
+                            None
+                        } else {
+                            quarantine.get(self.environment.id, &request.entity())
                         };
                         if let Some(quarantined) = quarantined {
                             let _ = reply.send(Err(quarantined.rejection()));
                             continue;
                         }
+
                         self.calls.insert(call, reply);
                         requested.extend(Requested::of(&request));
                         self.spans.extend(span.map(|span| (call, span)));
@@ -225,11 +233,13 @@ impl Driver {
                 };
                 self.shard.handle(self.environment.context.clock.time(), input, &self.environment.world);
             }
+
             self.held_until.take_if(|until| *until <= Instant::now());
             if self.held_until.is_none() {
                 self.scanning_if(self.shard.is_taking_over(), |shard, now, world| shard.end_tick(now, world));
             }
             self.perform_outputs();
+
             self.environment.context.load.requested(began, self.environment.id, &self.shard, &requested);
             requested.clear();
             let reported = std::mem::replace(&mut self.memory, self.shard.memory());
@@ -292,6 +302,7 @@ impl Driver {
         if self.shard.is_leader() || !known.is_me || self.recovering {
             return;
         }
+
         self.recovering = true;
         let group = self.environment.group.clone();
         let payload = Payload::new(Entry::default().encode());
@@ -353,15 +364,20 @@ impl Driver {
             self.environment.metrics.round_waited(kind);
         }
         self.environment.metrics.log_entries(1);
+
         self.environment.context.machine.deployments().note_pinned(&entry);
         entry.at = self.environment.context.clock.time();
-        let (context, shard, began) = (self.environment.context.clone(), self.environment.id, Instant::now());
-        let (mut bytes, events) = (entry.encode(), std::mem::take(&mut entry.audit_events));
+        let context = self.environment.context.clone();
+        let shard = self.environment.id;
+        let began = Instant::now();
+        let mut bytes = entry.encode();
+        let events = std::mem::take(&mut entry.audit_events);
         if !events.is_empty() {
             bytes = Envelope { at: entry.at, events, ..Envelope::default() }.wrap(&bytes);
         }
         let entry = Arc::new(entry);
         let payload = Payload { bytes: bytes.into(), prepared: Some(entry.clone()) };
+
         let traced = (!self.spans.is_empty()).then(|| (self.environment.group.clone(), SystemTime::now()));
         let outcome = self.environment.group.propose(term, payload);
         self.proposals.push_back(Box::pin(async move {
@@ -372,6 +388,7 @@ impl Driver {
                     outcome.map(|applied| Some(Commit { index: applied.index, proposed, durable }))
                 }
             };
+
             let now = Instant::now();
             context.metrics.proposed(now - began, outcome.is_ok());
             if outcome.is_ok() {

@@ -30,7 +30,8 @@ impl ShardSlots {
 
     /// The key ranges of a shard's rows, in order. Shard 0 also holds the cluster metadata.
     pub fn ranges(&self, shard: u16) -> Vec<KeyRange> {
-        let (slots, mut ranges) = (self.of(shard), Vec::new());
+        let slots = self.of(shard);
+        let mut ranges = Vec::new();
         if let (Some(first), Some(last)) = (slots.first(), slots.last()) {
             ranges.push(KeyRange { from: rows::slot_start(*first), to: rows::slot_start(last + 1) });
         }

@@ -14,7 +14,6 @@ mod written;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use everlog_api::checks::dynamic_config::DynamicConfig;
 use everlog_engine::{
     base::{
         audit::{ENVELOPE_KIND, Envelope},
@@ -55,8 +54,7 @@ pub type ClusterView = watch::Receiver<Arc<Cluster>>;
 pub struct StateMachine {
     shards: u16,
     cluster: watch::Sender<Arc<Cluster>>,
-    /// The parsed settings of `cluster`.
-    dynamic: Arc<DynamicConfig>,
+    on_cluster_change: Box<dyn Fn(&Cluster) + Send + Sync>,
     /// Whether `cluster` has been loaded from the tables.
     is_loaded: Mutex<bool>,
     tables: OnceLock<Tables>,
@@ -77,7 +75,7 @@ impl StateMachine {
         StateMachine {
             shards,
             cluster,
-            dynamic: Arc::default(),
+            on_cluster_change: Box::new(|_| {}),
             is_loaded: Mutex::default(),
             tables: OnceLock::new(),
             deployments: Deployments::default(),
@@ -90,13 +88,9 @@ impl StateMachine {
         }
     }
 
-    /// Keeps `dynamic` up to date with the cluster's settings.
-    pub fn with_dynamic(self, dynamic: Arc<DynamicConfig>) -> StateMachine {
-        StateMachine { dynamic, ..self }
-    }
-
-    pub fn dynamic(&self) -> &DynamicConfig {
-        &self.dynamic
+    /// Calls `listener` with each version of the cluster metadata, before any [`ClusterView`] shows it.
+    pub fn with_cluster_listener(self, listener: impl Fn(&Cluster) + Send + Sync + 'static) -> StateMachine {
+        StateMachine { on_cluster_change: Box::new(listener), ..self }
     }
 
     pub fn report(&self, metrics: &Metrics) {
@@ -128,7 +122,9 @@ impl StateMachine {
     pub fn load(&self, tables: &Tables) -> Result<(), CodecError> {
         let _ = self.tables.set(tables.clone());
         self.loaded(tables)?;
-        (0..self.shards).for_each(|shard| self.quarantine.load(shard, self.slots.of(shard), tables));
+        for shard in 0..self.shards {
+            self.quarantine.load(shard, self.slots.of(shard), tables);
+        }
         self.deployments.load(tables)
     }
 
@@ -144,9 +140,9 @@ impl StateMachine {
         Ok(self.cluster.borrow().clone())
     }
 
-    /// Installs the settings first, so that they are in force when their change becomes visible.
+    /// Calls the listener first, so that settings are in force when their change becomes visible.
     fn publish(&self, cluster: Arc<Cluster>) {
-        self.dynamic.install(&cluster.settings);
+        (self.on_cluster_change)(&cluster);
         self.cluster.send_replace(cluster);
     }
 
@@ -163,6 +159,8 @@ impl Machine for StateMachine {
         let event_logs = &self.event_logs[usize::from(shard)];
         let has_event_log = event_logs.get(batch.tables(), self.slots.blocks(shard));
         let position = LogPosition { slot, index, term, has_event_log };
+
+        // An envelope adds audit records to an entry, or carries them alone.
         let mut bytes = &payload.bytes[..];
         if bytes.first() == Some(&ENVELOPE_KIND)
             && let Ok((envelope, entry)) = Envelope::open(bytes)
@@ -173,6 +171,7 @@ impl Machine for StateMachine {
             }
             bytes = entry;
         }
+
         let outcome = match bytes.first() {
             Some(&ENTRY_KIND) => {
                 let prepared =
@@ -215,6 +214,7 @@ impl Machine for StateMachine {
             }),
             _ => self.unreadable(position, "an entry of an unknown kind".to_owned(), bytes, batch),
         };
+
         for state in &outcome.deployments {
             self.deployments.put(state);
         }
@@ -233,6 +233,7 @@ impl Machine for StateMachine {
         let shard = group as u16;
         self.quarantine.invalidate(shard);
         self.quarantine.load(shard, self.slots.of(shard), tables);
+
         if group != 0 {
             return;
         }
@@ -278,8 +279,10 @@ impl StateMachine {
             Ok(frames) => frames,
             Err(error) => return self.unreadable(position, error.to_string(), bytes, batch),
         };
+
         let mut outcome = Outcome::default();
         for frame in frames {
+            // On a copy, so that a record that fails halfway changes nothing.
             let mut cluster = (*known).clone();
             let applied = quarantine::catch_panic(|| {
                 codec::decode_body(frame).map(|record| cluster::rows::apply(&mut cluster, &record))
@@ -299,6 +302,7 @@ impl StateMachine {
                 }
             }
         }
+
         self.publish(known);
         outcome
     }

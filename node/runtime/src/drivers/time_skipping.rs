@@ -87,6 +87,7 @@ pub async fn skip(clock: TestClock, groups: Groups, shards: Vec<ShardHandle>) {
     let time = clock.time();
     let mut changes = time.changes();
     let mut pause = POLL_MIN;
+
     loop {
         changes.borrow_and_update();
         if time.is_locked() {
@@ -98,11 +99,14 @@ pub async fn skip(clock: TestClock, groups: Groups, shards: Vec<ShardHandle>) {
             tokio::time::sleep(POLL_MAX).await;
             continue;
         }
+
         let outlook = outlook(&clock, &shards).await;
         time.set_stalls(matches!(outlook, Outlook::Nothing));
         match outlook {
             Outlook::Due(at) if at > time.now() && time.skip_to(at) => {
-                shards.iter().for_each(ShardHandle::wake);
+                for shard in &shards {
+                    shard.wake();
+                }
                 pause = POLL_MIN;
             }
             _ => {
@@ -123,12 +127,15 @@ async fn outlook(clock: &TestClock, shards: &[ShardHandle]) -> Outlook {
             return Outlook::Work;
         }
     }
+
     // In this order, the time of a sleeper that ends meanwhile still limits the jump.
-    let (sleeper, sleeping) = (time.next_sleeper(), Cell::new(time.sleeping_activities()));
+    let sleeper = time.next_sleeper();
+    let sleeping = Cell::new(time.sleeping_activities());
     let is_idle = |run_id: &str, activity: &Activity| {
         time.completes_async((run_id, &activity.scheduled.activity_id, activity.attempt))
             || sleeping.replace(sleeping.get().saturating_sub(1)) > 0
     };
+
     let state = clock.state();
     let is_wanted =
         sleeper.is_some() || time.awaited().into_iter().any(|workflow| state.pending.is_open(workflow));

@@ -117,8 +117,12 @@ impl Everlog {
     }
 
     fn state_machine(&self, config: &Config) -> Arc<StateMachine> {
-        let machine = || StateMachine::new(config.raft.shards as u16, self.test_clock.clone());
-        self.machine.get_or_init(|| Arc::new(machine().with_dynamic(self.dynamic()))).clone()
+        let create = || {
+            let dynamic = self.dynamic();
+            let machine = StateMachine::new(config.raft.shards as u16, self.test_clock.clone());
+            Arc::new(machine.with_cluster_listener(move |cluster| dynamic.install(&cluster.settings)))
+        };
+        self.machine.get_or_init(create).clone()
     }
 
     /// Spawns the background tasks that need no state of a service.
@@ -210,32 +214,39 @@ impl Application for Everlog {
         let tables = node.store.tables();
         let machine = self.state_machine(&node.config);
         machine.load(&tables)?;
+
         let view = machine.cluster();
         let initialized = initialized(view.clone(), self.bootstrap.clone());
         node.health.check("namespaces", initialized.clone());
         node.health.check("joined", membership::has_joined(view.clone(), node.config.node_id));
         watch_health(&node, &view);
+
         let Document { values, warnings, .. } = dynamic_config(&node.config)?;
         for warning in [warnings, node.config.security_warnings()].concat() {
             tracing::warn!("{warning}");
         }
-        let (dynamic, checked) = (self.dynamic(), self.dynamic());
-        node.health.check("settings", move || match checked.is_loaded() {
-            true => Ok(()),
-            false => Err("the node has not caught up with the cluster's settings".to_owned()),
+        let dynamic = self.dynamic();
+        let checked = self.dynamic();
+        node.health.check("settings", move || {
+            if checked.is_loaded() {
+                Ok(())
+            } else {
+                Err("the node has not caught up with the cluster's settings".to_owned())
+            }
         });
+
         machine.report(&node.metrics);
         let (shards, inboxes): (Vec<_>, Vec<_>) =
             node.groups.iter().map(|it| mailbox::channel(it.id() as u16)).unzip();
-        let (groups, peers, clock) = (node.groups.clone(), node.peers.clone(), node.clock.clone());
         let quotas = Arc::new(Quotas::new(dynamic.clone()));
         let context = NodeContext::new(
-            groups,
-            peers,
+            node.groups.clone(),
+            node.peers.clone(),
             tables.clone(),
             machine,
             shards,
-            clock,
+            node.clock.clone(),
+            dynamic.clone(),
             quotas.clone(),
             &node.metrics,
         );
@@ -279,16 +290,19 @@ impl Application for Everlog {
 
         let limits =
             Arc::new(NamespaceLimits::new(context.clone(), dynamic.clone(), self.test_clock.is_some()));
-        let (budget, shards) = (node.memory.budget, context.shards.len());
+        let budget = node.memory.budget;
+        let shards = context.shards.len();
         let outbound = extension.map(|extension| extension.outbound_http(dynamic.clone()));
         let messenger = Messenger::new(context.clone(), limits.clone(), outbound, budget.message_bytes());
-        let (machine, router) = (context.machine.clone(), context.router.clone());
+        let machine = context.machine.clone();
+        let router = context.router.clone();
         let world = NodeWorld { tables, limits, machine, router, pinned_bytes: budget.pinned_bytes() };
         let prefetcher = Arc::new(Prefetcher::new(context.clone(), world.clone(), budget.prefetched_bytes()));
         let memory_limits = ShardMemory {
             offered_bytes: budget.offered_bytes() / shards,
             cached_bytes: budget.workflow_cache_bytes() / shards,
         };
+
         for (group, inbox) in node.groups.iter().zip(inboxes) {
             let environment = Environment {
                 id: group.id() as u16,
@@ -308,13 +322,15 @@ impl Application for Everlog {
         supervise_drivers(context.shards.clone(), matching.clone(), &mut tasks);
         self.spawn_tasks(&node, &context, &matching, &mut tasks);
         tasks.spawn("draft sweep", prefetcher.sweep());
+
         let eraser = Eraser::new(context.clone(), node.dir.clone(), &node.metrics);
         if self.test_clock.is_none() {
             let period = Duration::from_secs(node.config.store.erase_seconds);
             tasks.spawn("erasure", eraser.clone().run(period));
         }
         tasks.spawn("time series", samples.record(context.clone(), node.disk_space.clone()));
-        let (groups, peers) = (node.groups.clone(), node.peers.clone());
+        let groups = node.groups.clone();
+        let peers = node.peers.clone();
         let served = move || health::shards_served(&groups, &peers);
         tasks.spawn_finite("settings", settings::load(context.clone(), values, served));
 
@@ -374,7 +390,9 @@ impl Application for Everlog {
 
 /// Adds the cluster health checks that depend on the cluster metadata.
 fn watch_health(node: &Node, view: &ClusterView) {
-    let (groups, peers, cluster) = (node.groups.clone(), node.peers.clone(), view.clone());
+    let groups = node.groups.clone();
+    let peers = node.peers.clone();
+    let cluster = view.clone();
     node.cluster_health.check("replicas", move || {
         if groups.recovering().borrow().is_some() {
             return Err("a node is recovering, so its replicas do not count yet".to_owned());
@@ -382,8 +400,10 @@ fn watch_health(node: &Node, view: &ClusterView) {
         let wanted = cluster.borrow().replication_factor();
         health::check_replicas(&groups, &peers, wanted)
     });
+
     let cluster = view.clone();
     node.cluster_health.check("settings", move || settings::check_files(&cluster.borrow()));
+
     let cluster = view.clone();
     node.expiry.add(move || {
         let keys = cluster.borrow().api_keys.clone();
@@ -404,9 +424,10 @@ fn initialized(
         if !initialized.load(Ordering::Relaxed) && bootstrap.is_complete(&view.borrow()) {
             initialized.store(true, Ordering::Relaxed);
         }
-        match initialized.load(Ordering::Relaxed) {
-            true => Ok(()),
-            false => Err("the first namespace is not registered yet".to_owned()),
+        if initialized.load(Ordering::Relaxed) {
+            Ok(())
+        } else {
+            Err("the first namespace is not registered yet".to_owned())
         }
     }
 }

@@ -88,6 +88,7 @@ impl NodeBackend {
             deployments::register_poller(&self.context, &poll.namespace_id, version, queue).await?;
         }
         let key = key.of_version(version);
+
         let timeout = poll.deadline.saturating_duration_since(Instant::now());
         let poller = Poller {
             identity: poll.identity,
@@ -109,6 +110,7 @@ impl NodeBackend {
             }),
             ..Poller::default()
         };
+
         match self.queues.poll(key, poller).await {
             Polled::Task { mut task, backlog, poll_delta, delivery } => {
                 let decision = (poll_delta != 0)
@@ -205,6 +207,7 @@ impl Shards for NodeBackend {
             );
             poll = Some(self.context.machine.forwarded_polls().begin(request_id));
         }
+
         let response = self.node.peers.forward(node, path, request, metadata, timeout).await?;
         if let Some(poll) = poll {
             poll.succeeded();
@@ -217,17 +220,20 @@ impl Shards for NodeBackend {
         if matches!(request, EntityRequest::Workflow(_, RunRequest::CompleteWorkflowTask { .. })) {
             cluster::ensure_caught_up(&self.context).await.map_err(|_| CallError::NotHere)?;
         }
+
         // A leader that is stepping down, or not ready yet, applies nothing, so any call is safe to retry.
         let serves = self.context.router.is_leader(shard as u16)
             && self.node.groups.get(shard).is_ok_and(|group| !group.is_closed());
         if !serves {
             return Err(CallError::NotHere);
         }
+
         if let EntityRequest::Deployment(key, request) = &request {
             Box::pin(drainage::check_before(&self.context, key, request))
                 .await
                 .map_err(|_| CallError::NotHere)?;
         }
+
         match tokio::time::timeout_at(deadline, overrides::call(&self.context, request)).await {
             Ok(response) => response.map_err(CallError::from),
             Err(_) => Err(CallError::Lost),
@@ -320,7 +326,9 @@ impl Matching for NodeBackend {
         request: NexusRequest,
         within: Duration,
     ) -> NexusTaskOutcome {
-        let (namespace_id, queue, request) = (namespace_id.to_owned(), queue.to_owned(), Proto(request));
+        let namespace_id = namespace_id.to_owned();
+        let queue = queue.to_owned();
+        let request = Proto(request);
         nexus::dispatch(&self.context, NexusDispatch { namespace_id, queue, request, within }).await
     }
 
@@ -337,23 +345,29 @@ impl Matching for NodeBackend {
         let name = request.task_queue.as_ref().map_or("", |queue| &queue.name);
         let is_sticky =
             request.task_queue.as_ref().is_some_and(|queue| queue.kind == TaskQueueKind::Sticky as i32);
+
         if request.report_config {
             // Make a configuration that was just set through another node visible.
             cluster::refresh(&self.context).await?;
         }
         let settings =
             self.context.cluster.borrow().task_queue(namespace_id, name, request.task_queue_type()).cloned();
+
         let described = self.queues.describe(queue_key(namespace_id, name, kind), true).await;
         let described = described.unwrap_or_else(Description::empty);
         let versioning_info = deployments::versioning_info(&self.context, namespace_id, name, kind);
         let rate = effective_rate_limit(settings.as_deref(), described.worker_rate);
+
         let mut response = DescribeTaskQueueResponse {
             pollers: described.pollers,
-            config: settings.filter(|_| request.report_config).map(|settings| settings.config()),
+            config: None,
             effective_rate_limit: Some(rate),
             versioning_info: (!is_sticky).then_some(versioning_info),
             ..Default::default()
         };
+        if request.report_config {
+            response.config = settings.map(|settings| settings.config());
+        }
         if request.report_stats {
             response.stats_by_priority_key = described.stats_by_priority.into_iter().collect();
             response.stats = Some(described.stats);

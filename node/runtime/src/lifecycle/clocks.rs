@@ -66,6 +66,7 @@ pub async fn synchronize(
     let offsets = Family::<PeerLabel, Gauge<f64, AtomicU64>>::default();
     let help = "Seconds by which a peer's clock is ahead of this node's";
     metrics.register(|registry| registry.register("everlog_clock_offset_seconds", help, offsets.clone()));
+
     let me = peers.identity().node_id;
     let mut samples = BTreeMap::<u64, ClockSample>::new();
     let mut steering = Steering::new();
@@ -77,6 +78,7 @@ pub async fn synchronize(
             samples.entry(node).and_modify(|before| *before = before.or_later(now)).or_insert(now);
         }
         samples.retain(|node, sample| members.contains(node) && sample.at.elapsed() < SAMPLE_TTL);
+
         let ours = clock.machine_at_origin();
         let reading = |sample: &ClockSample| Reading { ahead: sample.at_origin - ours, error: sample.error };
         offsets.clear();
@@ -84,6 +86,7 @@ pub async fn synchronize(
             offsets.get_or_create(&PeerLabel { peer: *peer }).set(reading(sample).ahead as f64 / 1e9);
         }
         let others: Vec<Reading> = samples.values().map(reading).collect();
+
         // A member with an empty directory knows no voters yet, but must not trust its own clock alone.
         if members.is_empty() {
             members.extend(peers.known().into_iter().map(|(node, _)| node));
@@ -92,6 +95,7 @@ pub async fn synchronize(
         // If the other nodes do not respond, the quorum of one shard is enough to agree on the time.
         let replicas = groups.iter().map(|group| group.voters().len()).max().filter(|most| *most > 0);
         let counted = replicas.map_or(members.len(), |replicas| replicas.max(others.len() + 1));
+
         steering.update(&clock, ours, &others, counted, &node_health);
         tokio::time::sleep(if steering.is_stable { SAMPLE_INTERVAL } else { STARTUP_SAMPLE_INTERVAL }).await;
     }
@@ -135,12 +139,15 @@ impl Steering {
             Verdict::Wrong { behind } => ours + behind,
             Verdict::Disputed { earliest } => ours + earliest,
         };
+
         if std::mem::discriminant(&verdict) != std::mem::discriminant(&self.verdict) {
             report(verdict, was_wrong, node_health);
         }
         self.verdict = verdict;
+
         let since_last = std::mem::replace(&mut self.last_update, Instant::now()).elapsed();
-        if !std::mem::replace(&mut self.is_stable, true) {
+        if !self.is_stable {
+            self.is_stable = true;
             clock.set(wanted);
         } else {
             let moves = clock.offset_to(wanted);
@@ -156,6 +163,7 @@ impl Steering {
             }
             clock.slew(wanted, since_last);
         }
+
         self.jumped = self.jumped.filter(|jumped| jumped.elapsed() < CERTAIN_AFTER_JUMP);
         clock.set_certain(self.jumped.is_none() && !matches!(verdict, Verdict::Disputed { .. }));
     }

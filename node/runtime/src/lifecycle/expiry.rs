@@ -29,7 +29,8 @@ pub struct Expiring {
 
 impl std::fmt::Display for Expiring {
     fn fmt(&self, to: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (name, at) = (&self.name, self.at.proto());
+        let name = &self.name;
+        let at = self.at.proto();
         match self.kind {
             "api_key" => write!(to, "the API key {name} expires at {at}: replace and revoke it"),
             "authority" => write!(to, "a CA certificate of the {name} port expires at {at}: replace it"),
@@ -71,7 +72,9 @@ impl Expiry {
     pub(super) fn check(&self) -> Result<(), String> {
         let due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
         let mut named: Vec<String> = due.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-        named.extend((due.len() > NAMED_MAX).then(|| "and more".to_owned()));
+        if due.len() > NAMED_MAX {
+            named.push("and more".to_owned());
+        }
         if named.is_empty() { Ok(()) } else { Err(named.join("; ")) }
     }
 
@@ -80,6 +83,7 @@ impl Expiry {
         let help = "Expiry time of a certificate or an API key, in seconds since the Unix epoch";
         let times = metrics.add("everlog_expiry_timestamp_seconds", help, Family::<_, Gauge>::default());
         let labels = |it: &Expiring| [("kind", it.kind.to_owned()), ("name", it.name.clone())];
+
         let mut reported = BTreeSet::new();
         loop {
             let all = self.earliest();
@@ -89,6 +93,7 @@ impl Expiry {
             for new in all.difference(&reported) {
                 times.get_or_create(&labels(new)).set(new.at.proto().seconds);
             }
+
             let limit = self.clock.machine_time() + WARN_BEFORE;
             let due: BTreeSet<Expiring> = all.iter().filter(|it| it.at <= limit).cloned().collect();
             let warned =
@@ -96,6 +101,7 @@ impl Expiry {
             for new in due.difference(&warned) {
                 tracing::warn!("{new}");
             }
+
             reported = all;
             tokio::time::sleep(POLL_INTERVAL).await;
         }

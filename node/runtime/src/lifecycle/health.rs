@@ -27,15 +27,22 @@ const COMPARE_INTERVAL: Duration = Duration::from_millis(500);
 /// Adds the checks of `/clusterz`. Each one also fails `everlog cluster status`, and has a metric.
 pub(super) fn check_cluster(node: &Node) {
     let checks = &node.cluster_health;
-    let (groups, peers) = (node.groups.clone(), node.peers.clone());
+    let groups = node.groups.clone();
+    let peers = node.peers.clone();
     checks.check("leaders", move || check_leaders(&groups, &peers));
+
     let disk_space = node.disk_space.clone();
-    checks.check("admission", move || match disk_space.is_low() {
-        true => Err("new work is rejected: disks are nearly full. Free some space, or add nodes".to_owned()),
-        false => Ok(()),
+    checks.check("admission", move || {
+        if disk_space.is_low() {
+            Err("new work is rejected: disks are nearly full. Free some space, or add nodes".to_owned())
+        } else {
+            Ok(())
+        }
     });
+
     let expiry = node.expiry.clone();
     checks.check("expiry", move || expiry.check());
+
     let store = node.store.clone();
     checks.check("damage", move || match store.damage() {
         Some(why) => Err(format!(
@@ -49,23 +56,27 @@ pub(super) fn check_cluster(node: &Node) {
 /// Adds the checks of `/readyz`.
 pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<AtomicBool>) {
     let Node { health, dir, store, groups, peers, node_health, .. } = node;
-    health.check("not-stopping", move || match draining.load(Ordering::Relaxed) {
-        true => Err("the node is shutting down".to_owned()),
-        false => Ok(()),
+    health.check("not-stopping", move || {
+        if draining.load(Ordering::Relaxed) { Err("the node is shutting down".to_owned()) } else { Ok(()) }
     });
+
     let dir = dir.clone();
-    health.check("bootstrapped", move || match dir.initialized() {
-        true => Ok(()),
-        false => Err(
-            "the cluster is not bootstrapped yet. Start all nodes; `everlog cluster init` bootstraps a new \
-             cluster. If nodes have lost their data directories, restore them, or \
-             see `everlog cluster recover --help`"
-                .to_owned(),
-        ),
+    health.check("bootstrapped", move || {
+        if dir.initialized() {
+            return Ok(());
+        }
+        let why = "the cluster is not bootstrapped yet. Start all nodes; `everlog cluster init` bootstraps a new \
+                   cluster. If nodes have lost their data directories, restore them, or \
+                   see `everlog cluster recover --help`";
+        Err(why.to_owned())
     });
+
     let checked = groups.clone();
     health.check("recovered", move || checked.recovering().borrow().clone().map_or(Ok(()), Err));
-    let (checked, me, operator) = (groups.clone(), peers.identity().node_id, node_health.clone());
+
+    let checked = groups.clone();
+    let me = peers.identity().node_id;
+    let operator = node_health.clone();
     health.check("member", move || {
         operator.check(Cause::Operator).and(operator.check(Cause::Network))?;
         if checked.members().contains_key(&me) {
@@ -74,14 +85,19 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
             Err("the node is not a member yet".to_owned())
         }
     });
+
     let clock = node_health.clone();
     health.check("clock", move || clock.check(Cause::Clock));
-    let (store, node_health) = (store.clone(), node_health.clone());
+
+    let store = store.clone();
+    let node_health = node_health.clone();
     health.check("disk", move || match store.fault() {
         Some(fault) => Err(fault.why),
         None => node_health.check(Cause::Disk),
     });
-    let (checked, peers) = (groups.clone(), peers.clone());
+
+    let checked = groups.clone();
+    let peers = peers.clone();
     health.check("leaders", move || {
         let Err(why) = check_leaders(&checked, &peers) else {
             coverage.state().has_started = true;
@@ -89,6 +105,7 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
         };
         if coverage.state().suffices(shards_served(&checked, &peers).len()) { Ok(()) } else { Err(why) }
     });
+
     let checked = groups.clone();
     health.check("applied", move || {
         shards_where(&checked, "lagging shards", |group| {
@@ -125,15 +142,17 @@ impl CoverageState {
 impl Coverage {
     /// Keeps the comparison up to date. Never returns.
     pub(super) async fn compare(&self, groups: &Groups, peers: &Peers) {
-        let (all, mut serving_since) = (groups.iter().count(), None);
+        let all = groups.iter().count();
+        let mut serving_since = None;
         loop {
             let before = shards_served(groups, peers).len();
             let others = if before < all { peers.statuses().await } else { BTreeMap::new() };
             // Sampled before and after the requests, so that a leader change between them does not count as a
             // difference.
             let mine = shards_served(groups, peers);
-            let (served, most) =
-                (before.max(mine.len()), most_served(&others, peers.identity().node_id, &mine));
+            let served = before.max(mine.len());
+            let most = most_served(&others, peers.identity().node_id, &mine);
+
             serving_since = (served > 0).then(|| serving_since.unwrap_or_else(Instant::now));
             {
                 let mut state = self.state();
@@ -141,6 +160,7 @@ impl Coverage {
                 state.has_started |=
                     served == all || serving_since.is_some_and(|since| since.elapsed() >= START_TIMEOUT);
             }
+
             tokio::time::sleep(COMPARE_INTERVAL).await;
         }
     }

@@ -55,6 +55,7 @@ impl Memory {
         gauge("everlog_memory_limit_bytes", "The memory that this node may use")
             .set(i64::try_from(limit_bytes).unwrap_or(i64::MAX));
         let shedding = gauge("everlog_memory_shedding", "1 while new work is rejected, since memory is low");
+
         let mut breaker = Breaker::new(limit_bytes, Instant::now());
         loop {
             let resident_bytes = platform::resident_memory().unwrap_or_default().anonymous_bytes;
@@ -101,6 +102,7 @@ impl Breaker {
             *self = Breaker::new(self.limit_bytes, now);
             return false;
         }
+
         if now >= self.until + PAUSE_MAX {
             self.pause = PAUSE_MIN;
         }
@@ -108,6 +110,7 @@ impl Breaker {
             self.until = now + self.pause;
             self.pause = (2 * self.pause).min(PAUSE_MAX);
         }
+
         let is_open = now < self.until;
         let tolerated =
             (resident_bytes + self.limit_bytes / GROWTH_DIVISOR).max(self.limit_bytes / 100 * HIGH_PERCENT);

@@ -28,7 +28,9 @@ pub(super) async fn watch(
     node_health: &NodeHealth,
 ) -> Result<(), data_dir::Error> {
     let me = peers.identity().node_id;
-    let (mut unresponsive, mut unreached) = (BTreeMap::<u64, u64>::new(), 0);
+    let mut unresponsive = BTreeMap::<u64, u64>::new();
+    let mut unreached = 0;
+
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let statuses = peers.statuses().await;
@@ -39,7 +41,9 @@ pub(super) async fn watch(
             return dir.remember_members(BTreeMap::new(), [me].into());
         }
         groups::follow_timeline(dir, groups, peers, &statuses)?;
-        for (node, address) in peers.known().into_iter().filter(|_| dir.initialized()) {
+
+        let expected = if dir.initialized() { peers.known() } else { Vec::new() };
+        for (node, address) in expected {
             let failures = unresponsive.entry(node).or_default();
             *failures = if statuses.contains_key(&node) { 0 } else { *failures + 1 };
             if *failures == FAILURES_MIN {
@@ -50,6 +54,7 @@ pub(super) async fn watch(
                 );
             }
         }
+
         // An unreachable node could still win elections, and then no request would reach its shards.
         let is_unreached = peers.identity().has_claimed()
             && statuses.values().any(|status| !status.recovering)
@@ -69,16 +74,19 @@ pub(super) async fn watch(
 pub(super) async fn locate(join: &[String], peers: &Peers) {
     loop {
         tokio::time::sleep(DISCOVERY_INTERVAL).await;
-        let (mut missing, reached) = (BTreeMap::from_iter(peers.known()), peers.reached());
+        let mut missing = BTreeMap::from_iter(peers.known());
+        let reached = peers.reached();
         missing.retain(|node, _| !reached.contains(node));
         if missing.is_empty() {
             continue;
         }
+
         let found = identify(join, peers).await;
         let members = found.iter().flat_map(|status| &status.members);
         let hints = members.filter(|it| missing.get(&it.node_id).is_some_and(|old| *old != it.peer_address));
         let hints: BTreeSet<String> = hints.map(|it| it.peer_address.clone()).collect();
         let hinted = identify(&Vec::from_iter(hints), peers).await;
+
         // Use the advertised address: the dialed one may belong to a load balancer.
         for StatusReply { node_id: node, peer_address: address, .. } in found.into_iter().chain(hinted) {
             if missing.get(&node).is_some_and(|old| *old != address)

@@ -60,10 +60,12 @@ impl Opening<'_> {
     ///
     /// If the data of a single-node cluster is damaged, or if the store cannot be opened for another reason.
     pub(super) async fn open(&self, mut port: Port) -> anyhow::Result<(Arc<Store>, Groups, Port)> {
-        let (config, dir) = (self.config, self.dir);
+        let config = self.config;
+        let dir = self.dir;
         let others: Vec<u64> = dir.others(config).into_keys().collect();
         let may_truncate = !others.is_empty() || config.store.truncate_damaged_tail;
         let mut is_quarantined = dir.finish_quarantine()?.is_some();
+
         loop {
             let allow_tail_loss = may_truncate && dir.loss().is_some();
             let error = match self.try_open(&others, allow_tail_loss).await {
@@ -72,6 +74,8 @@ impl Opening<'_> {
                 Err(error) => return Err(error),
             };
             let why = format!("{error:#}");
+
+            // The loss is recorded before the next attempt truncates the log, so that a crash cannot hide it.
             if may_truncate
                 && !allow_tail_loss
                 && matches!(damage(&error), Some(StoreError::DamagedEnd { .. }))
@@ -79,15 +83,18 @@ impl Opening<'_> {
                 dir.begin_recovery(LossKind::Cut, &why)?;
                 continue;
             }
+
             if others.is_empty() {
                 let advice = advice(&error, dir.path());
                 return Err(error.context(advice));
             }
+
             if self.survey(&others).await.check_replaceable().is_err()
                 && !mutant::is(Mutant::DamagedStoreDiscarded)
             {
                 port = self.stand_by(port, &others, &why).await?;
             }
+
             let quarantine = dir.quarantine(&why)?;
             is_quarantined = true;
             tracing::error!(
@@ -105,6 +112,7 @@ impl Opening<'_> {
             let _ = disk::at(&config.data_dir).remove("sstables/damage");
         }
         let store = Arc::new(open_store(config, self.dir, &config.data_dir, allow_tail_loss).await?);
+
         let applied = |shard| store.position(shard).last_log_id.map_or(0, |last| last.index);
         let own = (0..self.dir.shards())
             .map(|shard| GroupStatus { commit_index: applied(shard), ..Default::default() });
@@ -116,6 +124,7 @@ impl Opening<'_> {
         {
             return Err(StoreError::Recorded(why).into());
         }
+
         let started = Groups::start(
             config.node_id,
             &config.raft,
@@ -140,10 +149,14 @@ impl Opening<'_> {
     async fn stand_by(&self, port: Port, others: &[u64], why: &str) -> anyhow::Result<Port> {
         let (state, reported) = watch::channel(Some(why.to_owned()));
         self.health.check("data", move || reported.borrow().clone().map_or(Ok(()), Err));
-        let (network, address, (close, closed)) = (port.network(), port.address(), watch::channel(false));
+
+        let network = port.network();
+        let address = port.address();
+        let (close, closed) = watch::channel(false);
         let connections =
             port.listen(self.peer_connections_max, self.connection_metrics)?.with_tls(self.peer_tls.clone());
         let mut server = tokio::spawn(grpc::serve_peers(connections, self.standby_routes(why), closed));
+
         for surveys in 1.. {
             let Err(obstacle) = self.survey(others).await.check_replaceable() else { break };
             let waiting = format!("{why}; the data stays in place: {obstacle}");
@@ -156,6 +169,7 @@ impl Opening<'_> {
             state.send_replace(Some(waiting));
             tokio::time::sleep(SURVEY_INTERVAL).await;
         }
+
         state.send_replace(None);
         close.send_replace(true);
         if tokio::time::timeout(CLOSE_TIMEOUT, &mut server).await.is_err() {
@@ -190,6 +204,7 @@ impl Opening<'_> {
             damage: why.to_owned(),
             ..StatusReply::default()
         };
+
         let health = self.health.clone();
         let handler = tower::service_fn(move |_: tonic::Request<StatusRequest>| {
             let reply = StatusReply {
@@ -224,10 +239,11 @@ pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
     let super::Node { config, dir, store, groups, peers, .. } = node;
     loop {
         tokio::time::sleep(SURVEY_INTERVAL).await;
-        let (damage, others) = (store.damage(), dir.others(config).into_keys().collect::<Vec<_>>());
-        let damage = damage.filter(|_| !others.is_empty());
+        let others: Vec<u64> = dir.others(config).into_keys().collect();
+        let damage = if others.is_empty() { None } else { store.damage() };
         node.node_health.set(Cause::Damage, damage.clone().map(|why| (Grade::Unhealthy, why)));
         let Some(why) = damage else { continue };
+
         let survey = Survey::take(dir, peers, &others, groups.statuses()).await;
         // One node is repaired at a time, the lowest id first.
         let is_ahead =

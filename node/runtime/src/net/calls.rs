@@ -51,11 +51,14 @@ where
         + uri.authority().map_or(0, |authority| authority.as_str().len())
         + uri.path_and_query().map_or(0, |path| path.as_str().len());
     let is_health_check = HEALTH_CHECKS.contains(&uri.path());
+
     let account = Arc::new(Account::new(metadata_bytes));
     request.extensions_mut().get_or_insert_default::<Remote>().account = account.clone();
     let usage: Arc<Usage> = request.extensions_mut().remove().expect("the connection adds its usage");
     let in_flight = usage.arrive(request.version() >= Version::HTTP_2);
-    let (call, payer) = (handler(request), Payer { usage, account });
+    let call = handler(request);
+    let payer = Payer { usage, account };
+
     async move {
         let call = match in_flight {
             Some(in_flight) => Either::Left(Box::pin(payer.usage.throttle(in_flight, is_health_check, call))),
@@ -83,7 +86,8 @@ enum Charge {
 impl Payer {
     /// Runs a call, and charges `bytes` for as long as it waits without being authenticated.
     async fn unless_evicted<F: Future>(&self, bytes: usize, call: F) -> Option<F::Output> {
-        let (mut call, mut eviction) = (pin!(call), None);
+        let mut call = pin!(call);
+        let mut eviction = None;
         poll_fn(|context| {
             let polled = call.as_mut().poll(context);
             if polled.is_ready() || self.account.tenant().is_some() {
@@ -110,6 +114,7 @@ impl Payer {
         if response.body().is_end_stream() {
             return Some(response.map(Charged::free));
         }
+
         let prepaid = match response.body().size_hint().lower() as usize {
             0 => None,
             bytes => Some((bytes, self.charge_bytes(bytes)?)),
@@ -171,6 +176,7 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for Charged<B> {
             let (Some(payer), Some(bytes)) = (payer, frame.data_ref().map(Bytes::len)) else {
                 return Ok(frame);
             };
+
             let prepaid = prepaid.take().filter(|(paid, _)| *paid >= bytes).map(|(_, charge)| charge);
             let charge =
                 prepaid.or_else(|| payer.charge_bytes(bytes)).ok_or_else(|| axum::Error::new(UNREAD))?;

@@ -132,7 +132,9 @@ struct Pending {
 impl ConnectionMetrics {
     pub(crate) fn new(metrics: &Metrics) -> Self {
         let metrics = metrics.clone();
-        let (open, max, rejected) = (Family::default(), Family::default(), Family::default());
+        let open = Family::default();
+        let max = Family::default();
+        let rejected = Family::default();
         metrics.register(|registry| {
             registry.register("everlog_connections", "Open connections, by port", open.clone());
             registry.register("everlog_connections_max", "Connection limit, by port", max.clone());
@@ -220,6 +222,7 @@ impl Connections {
             stop: stop.clone(),
         };
         let serving = ConnectionServer { http, handler, age, tls, slots: slots.clone(), stop: stop.clone() };
+
         for number in 0.. {
             let accepted = tokio::select! {
                 accepted = listener.accept() => accepted,
@@ -232,6 +235,7 @@ impl Connections {
                     continue;
                 }
             };
+
             if let Some(evicted_signal) = slots.acquire(number) {
                 tokio::spawn(serving.clone().handshake_and_run(number, evicted_signal, socket, from));
             } else {
@@ -251,6 +255,7 @@ impl Connections {
                 }
             }
         }
+
         // New connections now fail immediately, so clients fail over to another node.
         drop(listener);
         let _ = slots.free.acquire_many(u32::try_from(slots.max).unwrap_or(u32::MAX)).await;
@@ -271,13 +276,14 @@ where
         socket: Box<dyn Socket>,
         from: SocketAddr,
     ) {
-        let (mut stop, handshake) =
-            (self.stop.clone(), self.slots.throttle(Box::pin(self.handshake(socket, from))));
+        let mut stop = self.stop.clone();
+        let handshake = self.slots.throttle(Box::pin(self.handshake(socket, from)));
         let established = tokio::select! {
             _ = evicted_signal => None,
             () = wait_until_set(&mut stop) => None,
             established = timeout(PREAMBLE_TIMEOUT, handshake) => established.ok().and_then(Result::ok),
         };
+
         // `None` if the connection has just been evicted.
         let slot = self.slots.pending_connections().remove(&number);
         if let (Some((stream, remote)), Some(Pending { slot, .. })) = (established, slot) {
@@ -297,10 +303,9 @@ where
     ) -> io::Result<(Box<dyn Stream>, Remote)> {
         let is_complete =
             if self.http.is_http1_available() { is_complete_header } else { is_complete_preface };
-        let (first, remote) = (
-            peek_preamble(&mut *socket, is_complete).await?,
-            Remote { address: Some(from), ..Remote::default() },
-        );
+        let first = peek_preamble(&mut *socket, is_complete).await?;
+        let remote = Remote { address: Some(from), ..Remote::default() };
+
         let accepted = match &self.tls {
             Some(tls) if first == TLS_HANDSHAKE => tls.accept(socket).await,
             Some(tls) if tls.is_required() => Err(io::Error::other("the client does not use TLS")),
@@ -311,7 +316,9 @@ where
                 tracing::warn!(port = self.slots.port, %from, %why, suppressed, "TLS handshake failed");
             }
         })?;
-        let ((mut reader, writer), mut received) = (tokio::io::split(stream), Vec::new());
+
+        let (mut reader, writer) = tokio::io::split(stream);
+        let mut received = Vec::new();
         while received.is_empty() || !is_complete(&received) {
             if reader.read_buf(&mut received).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
@@ -338,6 +345,7 @@ where
             request.extensions_mut().insert(watches.clone());
             handler(request)
         };
+
         // Jitter, so that clients that connected together do not reconnect together.
         let age = age + age * u32::from(from.port() % 20) / 100;
         let should_close = async {
@@ -346,6 +354,7 @@ where
                 () = sleep(age), if !age.is_zero() => {}
             }
         };
+
         let mut connection = pin!(http.serve_connection(TokioIo::new(socket), service_fn(handler)));
         let result = tokio::select! {
             result = connection.as_mut() => result,
@@ -426,6 +435,7 @@ impl Slots {
         if chain().any(is_disconnect) {
             return;
         }
+
         if let Some(suppressed) = self.protocol_error_log.permit() {
             let why = chain().last().map(ToString::to_string).unwrap_or_default();
             tracing::warn!(port = self.port, %from, why, suppressed, "connection closed: protocol error");
@@ -475,6 +485,7 @@ impl LogLimiter {
             *suppressed += 1;
             return None;
         }
+
         *logged_at = Some(Instant::now());
         Some(std::mem::take(suppressed))
     }

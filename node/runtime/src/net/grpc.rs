@@ -84,6 +84,7 @@ pub(crate) async fn serve(
     let service =
         service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip);
     let routes = api.add_service(service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX));
+
     let reporting = tokio::spawn(async move {
         let mut reported = None;
         loop {
@@ -97,11 +98,13 @@ pub(crate) async fn serve(
             tokio::time::sleep(HEALTH_INTERVAL).await;
         }
     });
+
     let service = StripPeerHeaders.layer(Guard::new(stopping).layer(routes.prepare()));
     let handler = move |request: http::Request<_>| {
         let mut service = service.clone();
         calls::serve(request.map(tonic::body::Body::new), unavailable, move |request| service.call(request))
     };
+
     let mut http = grpc(KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT);
     http.http2()
         .max_concurrent_streams(CONNECTION_CALLS_MAX)
@@ -120,6 +123,7 @@ pub(crate) async fn serve_peers(connections: Connections, routes: Routes, stop: 
         .max_concurrent_streams(None)
         .max_pending_accept_reset_streams(usize::MAX)
         .max_local_error_reset_streams(None);
+
     let routes = routes.prepare();
     let handler = move |request: http::Request<_>| {
         // The TLS handshake has already authenticated the caller.

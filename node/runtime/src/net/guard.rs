@@ -80,7 +80,11 @@ fn admit<B>(request: &http::Request<B>) -> Result<Option<OwnedSemaphorePermit>, 
             "the call has {bytes} bytes of metadata, more than the limit of {METADATA_BYTES_MAX}"
         )));
     }
-    let watches = request.extensions().get::<WatchPermits>().filter(|_| request.uri().path() == WATCH);
+
+    if request.uri().path() != WATCH {
+        return Ok(None);
+    }
+    let watches = request.extensions().get::<WatchPermits>();
     watches.map(|it| it.0.clone().try_acquire_owned().map_err(|_| too_many("health watches"))).transpose()
 }
 
@@ -111,6 +115,7 @@ where
             Ok(permit) => permit,
             Err(why) => return Box::pin(ready(Ok(why.into_http()))),
         };
+
         let mut stopping = self.guard.stopping.clone();
         // A poll that arrives during shutdown gets an error; after an empty response it would return immediately.
         let is_late = *stopping.borrow();

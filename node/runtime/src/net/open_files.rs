@@ -38,6 +38,7 @@ impl Shares {
             0 => tenths(tenths_of_files),
             configured => configured,
         };
+
         let shares = Self {
             api: configured(config.api.connections_max, 5),
             http: configured(config.api.connections_max, 2),
@@ -45,6 +46,7 @@ impl Shares {
             peer: configured(config.peer.connections_max, 1),
             metrics: configured(config.metrics.connections_max, 1),
         };
+
         let all =
             [shares.api, shares.http, shares.ui, shares.peer, shares.metrics].into_iter().sum::<usize>();
         if all as u64 > free && files < FILES_MAX {
@@ -68,6 +70,7 @@ pub fn raise_open_files_limit() {
     {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
+
     let files = limit();
     if files < FILES_RECOMMENDED {
         tracing::warn!(
@@ -88,7 +91,8 @@ pub(crate) fn limit() -> u64 {
 
 /// Registers the standard Prometheus process metrics for file descriptors.
 pub(crate) fn report(metrics: &Metrics) {
-    let (open, max) = (Gauge::<i64>::default(), Gauge::<i64>::default());
+    let open = Gauge::<i64>::default();
+    let max = Gauge::<i64>::default();
     metrics.register(|registry| {
         registry.register("process_open_fds", "Number of open file descriptors", open.clone());
         registry.register("process_max_fds", "Maximum number of open file descriptors", max.clone());

@@ -133,7 +133,8 @@ impl Usage {
 
     /// Resolves when the connection must give up its permit. Never resolves once it is authenticated.
     async fn limit_reads(&self) {
-        let (registration, port) = (self.register(), &self.port);
+        let registration = self.register();
+        let port = &self.port;
         let permit_revoked = async {
             self.allowance.used_up.notified().await;
             let waits = port.waiting.clone();
@@ -150,11 +151,13 @@ impl Usage {
                 () = self.keep_renewing() => {}
             }
         };
+
         tokio::select! {
             biased;
             () = self.slot.accepted() => {}
             () = permit_revoked => return,
         }
+
         drop(registration);
         self.allowance.lift();
         std::future::pending().await
@@ -196,7 +199,8 @@ impl Usage {
         is_health_check: bool,
         call: F,
     ) -> F::Output {
-        let (mut call, mut first) = (pin!(self.timed(call)), Poll::Pending);
+        let mut call = pin!(self.timed(call));
+        let mut first = Poll::Pending;
         if self.is_throttled() {
             let mut begun = self.begun.lock().await;
             let (count, last) = *begun;
@@ -209,10 +213,12 @@ impl Usage {
             first = futures::poll!(&mut call);
             self.charge(CALL_COST);
         }
+
         let response = match first {
             Poll::Ready(response) => response,
             Poll::Pending => call.await,
         };
+
         drop(in_flight);
         // No request is buffered any more. So a health checker can keep its connection, and never needs a permit.
         if Arc::strong_count(&self.in_flight) == 1 {

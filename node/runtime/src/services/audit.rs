@@ -148,6 +148,7 @@ async fn expire_in(context: &NodeContext, shard: u16, before: Time) -> Result<()
         if expired.is_empty() {
             break;
         }
+
         cursor.read.extend(expired.clone());
         write(context, shard, Vec::new(), expired).await?;
     }

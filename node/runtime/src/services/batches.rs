@@ -62,8 +62,10 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 /// Keeps one task per running batch while this node is the leader of shard 0, and none otherwise.
 pub async fn supervise(context: NodeContext) {
     let Ok(group) = context.group(CLUSTER_SHARD) else { return };
-    let (mut leadership, mut cluster) = (group.leadership(), context.cluster.clone());
+    let mut leadership = group.leadership();
+    let mut cluster = context.cluster.clone();
     let mut tasks: BTreeMap<JobId, JoinHandle<()>> = BTreeMap::new();
+
     loop {
         let is_leader = leadership.borrow_and_update().is_me;
         let wanted = if is_leader { job::running(&cluster.borrow_and_update()) } else { Vec::new() };
@@ -73,6 +75,7 @@ pub async fn supervise(context: NodeContext) {
         for id in wanted {
             tasks.entry(id.clone()).or_insert_with(|| tokio::spawn(drive(context.clone(), Job::new(id))));
         }
+
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
             changed = cluster.changed() => if changed.is_err() { return },
@@ -128,6 +131,7 @@ async fn operate_all(context: &NodeContext, operations: Vec<Work>, interval: Dur
         {
             sleep(RECONCILE_EVERY).await;
         }
+
         let result = operate(context, &work).await;
         (index, result.inspect_err(|reject| tracing::debug!(?reject, "a batch operation failed")).is_ok())
     });

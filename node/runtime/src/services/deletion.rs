@@ -89,17 +89,21 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 /// Empties and purges deleted namespaces, a page of each in turn, while this node is the leader of shard 0.
 pub async fn purge_namespaces(context: NodeContext, metrics: Metrics) {
     let Ok(group) = context.group(CLUSTER_SHARD) else { return };
-    let (mut leadership, mut view) = (group.leadership(), context.cluster.clone());
+    let mut leadership = group.leadership();
+    let mut view = context.cluster.clone();
     let remaining: Gauge = metrics.add(
         "everlog_deleted_namespace_runs",
         "Runs that are left in deleted namespaces",
         Gauge::default(),
     );
+
     let mut purges = BTreeMap::<String, Purge>::new();
     loop {
-        let (is_leader, now) = (leadership.borrow_and_update().is_me, context.clock.time());
+        let is_leader = leadership.borrow_and_update().is_me;
+        let now = context.clock.time();
         let cluster = view.borrow_and_update().clone();
         purges.retain(|id, _| is_leader && cluster.purges.contains_key(id));
+
         let mut has_work = false;
         for (namespace_id, _) in cluster.purges.iter().filter(|(_, due)| is_leader && **due <= now) {
             match purges.entry(namespace_id.clone()).or_default().step(&context, namespace_id).await {
@@ -110,6 +114,7 @@ pub async fn purge_namespaces(context: NodeContext, metrics: Metrics) {
             }
         }
         remaining.set(purges.values().map(|purge| purge.runs_left).sum());
+
         if !has_work {
             let delays = cluster.purges.values().filter(|due| **due > now).map(|due| due.since(now));
             let pause = delays.fold(CHECK_EVERY, Duration::min);
@@ -143,20 +148,27 @@ impl Purge {
             return Ok(false);
         }
         let Some(&list) = LISTS.get(self.list) else { return self.end_pass(context, namespace_id).await };
+
         if self.reported_at.is_none_or(|at| at.elapsed() >= REPORT_EVERY) {
             let runs =
                 visibility::count(context, &ListQuery::new(ListKind::Workflows, namespace_id, "")).await?;
-            (self.runs_left, self.reported_at) = (runs.total, Some(Instant::now()));
+            self.runs_left = runs.total;
+            self.reported_at = Some(Instant::now());
             tracing::info!(namespace_id, runs_left = self.runs_left, "emptying a deleted namespace");
         }
+
         // By default a list omits the workflows that have a namespace division.
         let query =
             ListQuery::new(list, namespace_id, if list == ListKind::Workflows { ALL_DIVISIONS } else { "" });
         let page = visibility::list(context, &query, self.after.clone(), PAGE_ENTITIES).await?;
+
         // The next pass finds what cannot be deleted now.
         self.found += page.rows.len();
-        self.list += usize::from(page.read_to.is_none());
+        if page.read_to.is_none() {
+            self.list += 1;
+        }
         self.after = page.read_to.clone().unwrap_or_default();
+
         let deleted = if list == ListKind::Workflows {
             delete_runs(context, namespace_id, &page).await
         } else {
@@ -183,6 +195,7 @@ impl Purge {
             tracing::info!(namespace_id, "purged a deleted namespace");
             return Ok(false);
         }
+
         // A run stays listed until its messages are delivered, which another pass does not speed up.
         let is_stuck = std::mem::replace(&mut self.found_before, found) == found;
         self.paused_until = is_stuck.then(|| Instant::now() + CHECK_EVERY);

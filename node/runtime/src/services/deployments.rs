@@ -87,6 +87,7 @@ pub async fn register_poller(
         }
         directory.count(namespace_id)
     };
+
     let key = DeploymentKey::new(namespace_id, &version.deployment);
     let request = DeploymentRequest::Polled { build_id: version.build_id.clone(), queue, others };
     context
@@ -155,6 +156,7 @@ pub fn versioning_info(
     let of_current = current.as_ref().and_then(|version| {
         directory.get(&DeploymentKey::new(namespace_id, &version.deployment))?.head.routing.current_changed
     });
+
     let ramping = directory.ramping(namespace_id, &queue);
     let ramp = ramping.and_then(|state| state.head.routing.ramp.clone());
     let of_ramp =
@@ -162,6 +164,7 @@ pub fn versioning_info(
     let ramping_version = ramping
         .zip(ramp.as_ref())
         .and_then(|(state, ramp)| ramp.build_id.as_ref().map(|build_id| state.named(build_id)));
+
     TaskQueueVersioningInfo {
         current_version: dotted_or_unversioned(current.as_ref()),
         current_deployment_version: current.as_ref().map(WorkerVersion::api),

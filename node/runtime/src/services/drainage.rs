@@ -62,10 +62,12 @@ pub async fn watch(context: NodeContext) {
         if !context.router.is_leader(CLUSTER_SHARD) {
             continue;
         }
-        let checks_all = checked_all + context.machine.dynamic().drainage("").refresh <= context.clock.time();
+
+        let checks_all = checked_all + context.dynamic.drainage("").refresh <= context.clock.time();
         if checks_all {
             checked_all = context.clock.time();
         }
+
         for (key, build_id) in due(&context, checks_all) {
             if let Err(reject) = check(&context, &key, &build_id).await {
                 tracing::debug!(?reject, "cannot check the drainage of a version");
@@ -85,7 +87,8 @@ pub async fn check_before(
         && has_pinned_workflows(context, key, &build_id).await?
     {
         // In a task of its own, so that the audit log does not show this as the caller's change.
-        let (context, key) = (context.clone(), key.clone());
+        let context = context.clone();
+        let key = key.clone();
         let recorded = tokio::spawn(async move { record(&context, &key, &build_id, true).await });
         recorded.await.map_err(|error| Reject::Unavailable(error.to_string()))??;
     }
@@ -98,10 +101,11 @@ fn due(context: &NodeContext, checks_all: bool) -> Vec<(DeploymentKey, String)> 
     let draining = VersionDrainageStatus::Draining as i32;
     let cluster = context.cluster.borrow().clone();
     let directory = context.machine.deployments().read();
+
     let mut due = Vec::new();
     for state in directory.all().filter(|state| !cluster.soft_deleted.contains(state.key.namespace_id())) {
         let namespace = cluster.namespaces.get(state.key.namespace_id());
-        let times = context.machine.dynamic().drainage(namespace.map_or("", |it| &it.name));
+        let times = context.dynamic.drainage(namespace.map_or("", |it| &it.name));
         for (build_id, version) in &state.versions {
             let drainage = version.drainage.as_ref().filter(|drainage| drainage.status == draining);
             let is_due = match drainage {

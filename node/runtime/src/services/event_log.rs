@@ -86,8 +86,9 @@ async fn read_shard(
     let cluster = context.cluster.borrow().clone();
     let attributes = cluster.namespace_by_id(&query.namespace_id).map(|it| custom_attributes(it));
     let filter = Filter::parse(&query.filter, &attributes.unwrap_or_default())?;
-    let (blocks, shards): (Vec<_>, _) =
-        (context.slots().blocks(shard).collect(), context.router.shards().len());
+
+    let blocks: Vec<_> = context.slots().blocks(shard).collect();
+    let shards = context.router.shards().len();
     let namespace_id = query.namespace_id.clone();
     let read = move |tables: &Tables| query.read(&CountingReader::new(tables), &blocks, shards, &filter);
     lookup::on_leader(&context, shard, &namespace_id, read).await?
@@ -116,17 +117,20 @@ pub async fn expire(context: NodeContext) {
 
 async fn expire_in(context: &NodeContext, shard: u16, block: u16) -> Result<(), Reject> {
     let mut has_more = true;
-    while std::mem::take(&mut has_more) && context.router.is_leader(shard) && context.clock.is_certain() {
+    while has_more && context.router.is_leader(shard) && context.clock.is_certain() {
+        has_more = false;
         for head in in_tables(context, move |tables| heads(tables, block)).await?.map_err(internal)? {
             if context.cluster.borrow().soft_deleted.contains(&head.namespace_id) {
                 continue;
             }
+
             let now = context.clock.time();
             let command = if head.is_on() && is_deleted(context, &head.namespace_id).await? {
                 Some(EventLogCommand::Retain { namespace_id: head.namespace_id, retention: Duration::ZERO })
             } else {
                 in_tables(context, move |tables| head.expired(tables, block, now)).await?.map_err(internal)?
             };
+
             if let Some(command) = command {
                 // Continue only after a full page. Under load rows keep expiring, which would starve the next block.
                 has_more |= command.is_full();

@@ -51,7 +51,10 @@ pub(super) async fn read_shard<T: Send + 'static>(
 
 /// The namespace whose scan permits a read of these takes. Reads of several namespaces have a share of their own.
 pub(super) fn charged(namespace_ids: &BTreeSet<String>) -> String {
-    namespace_ids.first().filter(|_| namespace_ids.len() == 1).cloned().unwrap_or_default()
+    match namespace_ids.first() {
+        Some(only) if namespace_ids.len() == 1 => only.clone(),
+        _ => String::new(),
+    }
 }
 
 pub(super) fn names_by_id(namespaces: &[Arc<Namespace>]) -> BTreeMap<String, String> {

@@ -66,15 +66,19 @@ pub async fn wake_paused(context: NodeContext) {
         if !context.router.is_leader(CLUSTER_SHARD) {
             continue;
         }
+
         let cluster = context.cluster.borrow().clone();
         for (id, namespace) in cluster.namespaces.iter() {
             if namespace.is_soft_deleted() {
                 continue;
             }
-            let (now, it) = (Instant::now(), context.machine.dynamic().limits(namespace));
+
+            let now = Instant::now();
+            let it = context.dynamic.limits(namespace);
             let limits = (it.history_events_max, it.history_bytes_max, it.pauses_at_history_limit);
             let unchanged = known.remove(id).filter(|sweeps| sweeps.limits == limits);
             let mut sweeps = unchanged.unwrap_or(Sweeps { limits, since: now, next: Some(now) });
+
             if sweeps.next.is_some_and(|next| next <= now) {
                 let swept = sweep(&context, id).await;
                 let swept = swept.inspect_err(|reject| {
@@ -95,7 +99,9 @@ async fn sweep(context: &NodeContext, namespace_id: &str) -> Result<(), Reject> 
         Pause::HISTORY_LIMIT
     );
     let query = ListQuery::new(ListKind::Workflows, namespace_id, &text);
-    let (mut next, mut outcome) = (Some(Vec::new()), Ok(()));
+
+    let mut next = Some(Vec::new());
+    let mut outcome = Ok(());
     while let Some(after) = next {
         let page = visibility::list(context, &query, after, PAGE_RUNS).await?;
         let wakes: Vec<_> = (page.rows.iter())

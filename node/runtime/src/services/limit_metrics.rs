@@ -31,16 +31,21 @@ pub async fn report(context: NodeContext, metrics: Metrics) {
     let gauge = |name, help| metrics.add(name, help, LimitedFamily::<Gauge>::default());
     let holders = gauge("everlog_concurrency_limit_holders", "Slots of concurrency limits that are held");
     let waiters = gauge("everlog_concurrency_limit_waiters", "Workflows and activities that wait for a slot");
+
     let mut pause = PAUSE_MIN;
     loop {
         tokio::time::sleep(pause).await;
-        let (context, holders, waiters, began) =
-            (context.clone(), holders.clone(), waiters.clone(), Instant::now());
+
+        let context = context.clone();
+        let holders = holders.clone();
+        let waiters = waiters.clone();
+        let began = Instant::now();
         let pass =
             move || holders.replace(|holders| waiters.replace(|waiters| count(&context, holders, waiters)));
         if let Err(error) = spawn_blocking(pass).await {
             tracing::debug!(%error, "the concurrency limits were not counted");
         }
+
         pause = (began.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
     }
 }
@@ -51,6 +56,7 @@ fn count(context: &NodeContext, holders: &LimitedFamily<Gauge>, waiters: &Limite
     let scan = |block: u16| {
         context.tables.scan(rows::kind_start(block, Kind::Semaphore), rows::kind_end(block, Kind::Semaphore))
     };
+
     for key in led.flat_map(|shard| context.slots().blocks(shard)).flat_map(|block| scan(block).keys()) {
         let Some((namespace_id, name, list)) = split_key(&key) else { continue };
         let labels = [("namespace", Value::Namespace), limit_label(name)];

@@ -118,7 +118,8 @@ fn of_standalone(tables: &Tables, run: RunKey, before: Time) -> Option<EntityReq
 fn is_orphan(activity: &Activity, before: Time) -> bool {
     let Some(start) = activity.started.as_ref().filter(|start| start.time < before) else { return false };
     // An attempt inherits the details of the previous one.
-    let details = activity.heartbeat_details.as_ref().filter(|_| activity.heartbeat_time >= Some(start.time));
+    let has_own_details = activity.heartbeat_time >= Some(start.time);
+    let details = if has_own_details { activity.heartbeat_details.as_ref() } else { None };
     !details
         .iter()
         .flat_map(|details| &details.payloads)

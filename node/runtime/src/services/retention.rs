@@ -14,16 +14,19 @@ use crate::drivers::{
 
 /// Runs forever, on every node.
 pub async fn enforce(context: NodeContext) {
-    let (started, mut sweeper, mut input) = (Instant::now(), Sweeper::default(), Input::Done);
+    let started = Instant::now();
+    let mut sweeper = Sweeper::default();
+    let mut input = Input::Done;
     loop {
         let cluster = context.cluster.borrow().clone();
         let observed = Observed {
             cluster: &cluster,
-            dynamic: context.machine.dynamic(),
+            dynamic: &context.dynamic,
             now: context.clock.time(),
             uptime: started.elapsed(),
             may_delete: context.router.is_leader(CLUSTER_SHARD) && context.clock.is_certain(),
         };
+
         let result = match sweeper.step(&observed, input) {
             Action::Sleep(pause) => {
                 sleep(pause).await;

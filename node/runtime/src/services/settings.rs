@@ -63,6 +63,7 @@ fn unmeasured(context: &NodeContext, names: &[String]) -> usize {
 pub async fn confirm(context: &NodeContext, changes: &[SettingChange]) -> Vec<NodeId> {
     let quotas = changes.iter().filter(|it| it.name.key.starts_with("quota.")).take(MEASURED_NAMESPACES_MAX);
     let request = &ConfirmSettings { quotas: quotas.map(|it| it.name.namespace.clone()).collect() };
+
     let nodes: Vec<NodeId> = context.cluster.borrow().active_members().map(|it| it.info.id).collect();
     let unconfirmed = nodes.into_iter().map(|node| async move {
         let confirmed = Retry::LEADER_CHANGE.run(|| context.rpc.call(node, request.clone()));
@@ -74,13 +75,17 @@ pub async fn confirm(context: &NodeContext, changes: &[SettingChange]) -> Vec<No
 /// Catches up with the cluster's settings, announces those of this node's file, and then lets the node serve.
 pub async fn load(context: NodeContext, values: SettingValues, shards_served: impl Fn() -> Vec<u64>) {
     let Ok(group) = context.group(CLUSTER_SHARD) else { return };
-    let (dynamic, mut leadership) = (context.machine.dynamic(), group.leadership());
-    let (request, mut since) = (Request::AnnounceSettings { node: context.me(), values }, Instant::now());
+    let dynamic = &context.dynamic;
+    let mut leadership = group.leadership();
+    let request = Request::AnnounceSettings { node: context.me(), values };
+    let mut since = Instant::now();
+
     while let Err(reject) = announce(&context, &request).await {
         if let Reject::FailedPrecondition(why) = reject {
             tracing::error!("cannot apply the [dynamic] section: {why}");
             break;
         }
+
         // The loss of shard 0 must not take the other shards with it.
         if !lacks_only_metadata(&context, &shards_served()) {
             since = Instant::now();
@@ -92,6 +97,7 @@ pub async fn load(context: NodeContext, values: SettingValues, shards_served: im
             return;
         }
     }
+
     dynamic.set_loaded();
     if let Err(why) = check_files(&context.cluster.borrow()) {
         tracing::warn!("{why}");
@@ -106,12 +112,15 @@ fn lacks_only_metadata(context: &NodeContext, served: &[u64]) -> bool {
 
 async fn announce(context: &NodeContext, request: &Request) -> Result<(), Reject> {
     cluster::ensure_caught_up(context).await?;
+
     // An ordinary restart writes nothing, not even to the audit log.
-    let (view, limits) = (context.cluster.borrow().clone(), Limits::default());
+    let view = context.cluster.borrow().clone();
+    let limits = Limits::default();
     let (records, _) = decide(&view, request, &DecisionContext::new(context.clock.time(), 0, &limits))?;
     if records.is_empty() {
         return Ok(());
     }
+
     let principal = Principal { kind: "node".to_owned(), name: context.me().to_string() };
     let call = AuditedCall { event: AuditEvent { principal, ..AuditEvent::default() }, is_routine: false };
     on_behalf(Some(Box::new(call)), cluster::decide(context, request.clone())).await.map(drop)
@@ -120,7 +129,7 @@ async fn announce(context: &NodeContext, request: &Request) -> Result<(), Reject
 /// Fails if a member's file has other values than those that apply.
 pub fn check_files(cluster: &Cluster) -> Result<(), String> {
     let nodes: Vec<_> =
-        cluster.settings.files(cluster).filter_map(|(node, applies)| (!applies).then_some(node)).collect();
+        cluster.settings.files(cluster).filter(|(_, applies)| !applies).map(|(node, _)| node).collect();
     if nodes.is_empty() {
         return Ok(());
     }

@@ -55,7 +55,8 @@ impl Samples {
             tokio::time::sleep(end.since(context.clock.time())).await;
             // Cluster time may have been slewed meanwhile.
             if last_end() != start {
-                let (disk, sample) = (disk_space.local(), context.metrics.take_sample());
+                let disk = disk_space.local();
+                let sample = context.metrics.take_sample();
                 self.insert(
                     last_end(),
                     Sample { disk_free_bytes: disk.free, disk_size_bytes: disk.all, ..sample },
@@ -86,6 +87,7 @@ pub async fn get(context: &NodeContext, seconds: u32) -> GetTimeSeriesResponse {
     let until = context.clock.time().proto().seconds - DELAY_SECONDS;
     let after = until - if seconds == 0 { KEPT_SECONDS } else { KEPT_SECONDS.min(seconds.into()) };
     let (replies, unreachable_nodes) = context.call_members(GetSamples { after, until }).await;
+
     let mut intervals = BTreeMap::<i64, Vec<Sample>>::new();
     for (end, sample) in replies.into_iter().flatten() {
         intervals.entry(end).or_default().push(sample);
@@ -101,7 +103,10 @@ fn point(end: i64, samples: &[Sample]) -> TimeSeriesPoint {
     let rate =
         |count: fn(&Sample) -> u64| samples.iter().map(count).sum::<u64>() as f64 / INTERVAL_SECONDS as f64;
     let mut latencies = Latencies::default();
-    samples.iter().for_each(|sample| latencies.merge(&sample.latencies));
+    for sample in samples {
+        latencies.merge(&sample.latencies);
+    }
+
     // A node that has just started may not know its disk yet.
     let fullest = samples.iter().filter(|it| it.disk_size_bytes > 0).min_by_key(|it| it.disk_free_bytes);
     TimeSeriesPoint {

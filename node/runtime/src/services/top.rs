@@ -80,7 +80,9 @@ pub async fn get(
     let includes_idle = task_queue.is_some();
     let request = GetBusiest { namespace_ids: names.keys().cloned().collect(), task_queue };
     let (replies, unreachable_nodes) = context.call_members(request).await;
-    let (mut all, mut queues) = (Busiest::default(), Vec::new());
+
+    let mut all = Busiest::default();
+    let mut queues = Vec::new();
     for (busiest, owned) in replies {
         all.namespaces.extend(busiest.namespaces);
         all.types.extend(busiest.types);
@@ -88,6 +90,7 @@ pub async fn get(
         all.starts.extend(busiest.starts);
         queues.extend(owned);
     }
+
     let starts = merged(all.starts);
     let queues = queues.into_iter().map(|row| {
         let starts = starts.get(&(row.namespace_id.clone(), row.name.clone())).map(|it| it.rates);
@@ -96,6 +99,7 @@ pub async fn get(
     });
     let queues = queues.filter(|((_, rate), load)| includes_idle || *rate > 0.0 || load.backlog > 0);
     let queues = slowest_and_busiest(queues.collect(), limit, |(rank, _)| *rank);
+
     let namespace =
         |row: Row<Work>| NamespaceLoad { namespace: name_of(&row.namespace_id), rates: rates(row.rates) };
     let workflow_type = |row: Row<Work>| WorkflowTypeLoad {
@@ -114,6 +118,7 @@ pub async fn get(
             node,
         }
     };
+
     GetTopResponse {
         namespaces: ranked(all.namespaces).take(limit).map(namespace).collect(),
         workflow_types: ranked(all.types).take(limit).map(workflow_type).collect(),
@@ -191,9 +196,11 @@ fn queue_load(context: &NodeContext, namespace: String, row: &QueueRow, starts: 
     let sum = |by_kind: [f64; 4]| kinds.iter().map(|kind| by_kind[*kind as usize]).sum::<f64>();
     // Without tasks, the quotient is not a number.
     let waited = Duration::try_from_secs_f64(sum(starts.seconds_waited) / sum(starts.tasks)).ok();
+
     let id = (row.namespace_id.clone(), row.name.clone(), row.task_type);
     let concurrency_limit = context.cluster.borrow().task_queues.get(&id).and_then(|it| it.concurrency());
-    let ((shard, node), summary) = (locate(context, &row.namespace_id, &row.name), &row.summary);
+    let (shard, node) = locate(context, &row.namespace_id, &row.name);
+    let summary = &row.summary;
     TaskQueueLoad {
         namespace,
         task_queue: row.name.clone(),

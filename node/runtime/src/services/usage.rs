@@ -87,6 +87,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, storage: Storage
         })
         .await
     });
+
     let samples = Arc::new(Mutex::new(Samples::decode(&storage.dir.usage_samples())));
     let meter = UsageMeter { context: context.clone(), storage, samples };
     handlers.add(&meter, async |meter, ReadDisk| {
@@ -101,9 +102,13 @@ impl UsageMeter {
             .then(|| namespaces.iter().flat_map(|it| [it.id.clone(), it.name.clone()]).collect());
         let (usage, unavailable_shards) = self.read(owners).await;
         let cluster = self.context.cluster.borrow().clone();
+
         // A missing shard would look like a decrease.
-        let growth =
-            self.samples().growth(self.context.clock.time()).filter(|_| unavailable_shards.is_empty());
+        let growth = if unavailable_shards.is_empty() {
+            self.samples().growth(self.context.clock.time())
+        } else {
+            None
+        };
         let mut response = GetUsageResponse {
             namespaces: namespaces
                 .iter()
@@ -114,6 +119,7 @@ impl UsageMeter {
             ..GetUsageResponse::default()
         };
         response.namespaces.sort_by_key(|it| Reverse(it.total_bytes));
+
         if with_cluster {
             let others = usage.0.keys().filter(|owner| cluster.namespace(owner).is_err());
             response.other_audit_bytes = others.map(|owner| usage.amount(owner, Account::Audit).bytes).sum();
@@ -132,12 +138,11 @@ impl UsageMeter {
             if !self.samples().is_due(self.context.clock.time()) {
                 continue;
             }
+
             let (usage, unavailable) = self.read(None).await;
             if unavailable.is_empty() {
-                let (bytes, dir) = (
-                    self.samples().add(self.context.clock.time(), &usage).encode(),
-                    self.storage.dir.clone(),
-                );
+                let bytes = self.samples().add(self.context.clock.time(), &usage).encode();
+                let dir = self.storage.dir.clone();
                 if let Ok(Err(error)) = spawn_blocking(move || dir.save_usage_samples(&bytes)).await {
                     tracing::warn!(%error, "cannot save the samples of stored bytes");
                 }
@@ -167,6 +172,7 @@ impl UsageMeter {
             .map(|(_, owner, account)| (Series::Account(owner, account), usage.amount(owner, account)));
         let [workflows, event_log, audit, other] = accounts.map(|(_, amount)| amount);
         let other_bytes = other.bytes + cluster.namespace_bytes(id) as u64;
+
         let owned = usage.0.get(id).cloned().unwrap_or_default();
         let types = owned.types.into_iter().map(|(workflow_type, amount)| WorkflowTypeUsage {
             growth_bytes_per_day: growth.map(|it| it.per_day(Series::Type(id, &workflow_type), amount.bytes)),
@@ -177,6 +183,7 @@ impl UsageMeter {
         });
         let mut workflow_types: Vec<_> = types.collect();
         workflow_types.sort_by_key(|it| Reverse(it.bytes));
+
         NamespaceUsage {
             namespace: name.clone(),
             total_bytes: workflows.bytes + event_log.bytes + audit.bytes + other_bytes,
@@ -190,7 +197,7 @@ impl UsageMeter {
                 .map(|it| accounts.iter().map(|(series, amount)| it.per_day(*series, amount.bytes)).sum()),
             workflow_types,
             workflow_types_truncated: owned.has_more_types,
-            quota_bytes: self.context.machine.dynamic().api(name).stored_bytes_max as u64,
+            quota_bytes: self.context.dynamic.api(name).stored_bytes_max as u64,
             retention: Some(proto_duration(namespace.retention)),
         }
     }
@@ -204,8 +211,9 @@ impl UsageMeter {
     }
 
     fn disk(&self) -> Disk {
-        let (space, store, groups) =
-            (self.storage.space.local(), self.storage.store.metrics(), &self.context.groups);
+        let space = self.storage.space.local();
+        let store = self.storage.store.metrics();
+        let groups = &self.context.groups;
         Disk {
             data_bytes: self.storage.dir.store_bytes(),
             table_bytes: store.sstable_bytes + store.history_bytes,
@@ -234,11 +242,13 @@ pub async fn report(context: NodeContext, metrics: Metrics) {
     let gauges = metrics.add("everlog_stored_bytes", "Bytes of one replica, before compression", gauges);
     loop {
         sleep(METRICS_EVERY).await;
-        let (context, cluster) = (context.clone(), context.cluster.borrow().clone());
+        let cluster = context.cluster.borrow().clone();
+        let context = context.clone();
         let usage = spawn_blocking(move || {
             Usage::read(&CountingReader::new(&context.tables), &context.led_blocks(), None)
         });
         let usage = usage.await.unwrap_or_default();
+
         gauges.clear();
         for namespace in cluster.namespaces.values() {
             for (kind, owner, account) in accounts(namespace) {

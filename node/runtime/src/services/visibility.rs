@@ -75,7 +75,8 @@ pub struct ListQuery {
 impl ListQuery {
     /// A query for acting on all matches: `ORDER BY`, `LIMIT`, `GROUP BY` and relative times are rejected.
     pub fn new(kind: ListKind, namespace_id: &str, text: &str) -> ListQuery {
-        let (namespace_id, text) = (namespace_id.to_owned(), text.to_owned());
+        let namespace_id = namespace_id.to_owned();
+        let text = text.to_owned();
         ListQuery { kind, namespace_id, text, purpose: Purpose::Match, now: None, filter: Arc::default() }
     }
 
@@ -99,7 +100,9 @@ impl ListQuery {
 
     fn parse(&self, cluster: &Cluster) -> Result<Filter, Reject> {
         let attributes = cluster.namespace_by_id(&self.namespace_id).map(|it| custom_attributes(it));
-        let (attributes, purpose, now) = (attributes.unwrap_or_default(), self.purpose, self.now);
+        let attributes = attributes.unwrap_or_default();
+        let ListQuery { purpose, now, .. } = *self;
+
         let kind = match self.kind {
             ListKind::Workflows => ExecutionKind::Workflows,
             ListKind::Schedules => return Filter::parse_for_schedules(purpose, &self.text, &attributes, now),
@@ -157,12 +160,14 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, metrics: &Metric
         });
         Ok(fit_reply(merge(parts.await?.into_iter().map(|(_, part)| part).collect(), limit)))
     });
+
     handlers.add(&scanner, async |scanner, CountShards { query, cursors }| {
         let parts = scanner.scan(&query, cursors, |search, tables, prefixes| match prefixes {
             None => search.count(tables),
             Some(prefixes) => search.count_at(tables, prefixes),
         });
-        let (mut counts, mut unfinished) = (Counts::default(), Cursors::new());
+        let mut counts = Counts::default();
+        let mut unfinished = Cursors::new();
         for (shard, (part, read_to)) in parts.await? {
             counts.merge(&part)?;
             unfinished.extend(read_to.map(|cursor| (shard, cursor)));
@@ -198,6 +203,7 @@ pub async fn page(
     if limit == 0 {
         return Ok(ListPage::default());
     }
+
     let mut listed = list(context, &query, token.after.clone(), limit).await?;
     let rows: Result<Vec<Row>, _> = listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
     let rows = rows.map_err(|error| Reject::Internal(error.to_string()))?;
@@ -222,7 +228,9 @@ pub async fn list(
     // Runs are spread evenly, so each shard reads a little more than its share. A sorted round reads all rows anyway.
     let shares = if query.filter(context)?.is_sorted() { 1 } else { context.shards.len() };
     let mut shard_limit = limit / shares + limit / shares / 2 + SHARD_SLACK_ROWS;
-    let (deadline, mut listed) = (Instant::now() + LIST_TIMEOUT, Part::default());
+    let deadline = Instant::now() + LIST_TIMEOUT;
+    let mut listed = Part::default();
+
     loop {
         let cursors = context.router.shards().map(|shard| (shard, after.clone())).collect();
         shard_limit = shard_limit.min(limit);
@@ -233,6 +241,7 @@ pub async fn list(
             shard_limit,
         });
         let part = merge(parts.await?, limit);
+
         shard_limit = limit;
         limit -= part.rows.len();
         listed.rows.extend(part.rows);
@@ -294,10 +303,12 @@ impl Scanner {
     {
         let no_leader = || Reject::Unavailable(NO_LEADER.into());
         let scan_shard = |(shard, after): (u16, Vec<u8>)| {
-            let (scanner, query) = (self.clone(), query.clone());
+            let scanner = self.clone();
+            let query = query.clone();
             async move {
                 let group = scanner.context.group(shard)?.clone();
                 group.read_index().await.map_err(|_| no_leader())?;
+
                 let namespace_id = query.namespace_id.clone();
                 let found = self.context.readers.run(Class::Scan, &namespace_id, move |tables, _| {
                     let Scanner { context, metrics } = &scanner;
@@ -308,6 +319,7 @@ impl Scanner {
                     let with_tasks = WithQueuedTasks { stored: &tables, queue_of: &queue_of };
                     let stored: &dyn Stored =
                         if query.text.contains(QUEUED_TASK) { &with_tasks } else { &tables };
+
                     let found =
                         read(search(context, &query, &blocks, &after)?, stored, query.prefixes(&blocks));
                     metrics.list_rows_read(tables.rows_read());
@@ -328,7 +340,8 @@ fn search<'a>(
     blocks: &'a [u16],
     after: &'a [u8],
 ) -> Result<Search<'a>, Reject> {
-    let (namespace_id, filter) = (&query.namespace_id, query.filter(context)?);
+    let namespace_id = &query.namespace_id;
+    let filter = query.filter(context)?;
     Ok(Search { namespace_id, filter, blocks, after, reads_max: filter.scale_reads(READS_MAX) })
 }
 
@@ -338,7 +351,8 @@ pub async fn report_open_workflows(context: NodeContext, metrics: Metrics) {
     let gauges = metrics.add("everlog_open_workflows", "Running workflows", gauges);
     loop {
         tokio::time::sleep(OPEN_WORKFLOWS_EVERY).await;
-        let (context, cluster) = (context.clone(), context.cluster.borrow().clone());
+        let cluster = context.cluster.borrow().clone();
+        let context = context.clone();
         let counts = spawn_blocking(move || {
             let blocks = context.led_blocks();
             let open = |id: &String| {
@@ -350,6 +364,7 @@ pub async fn report_open_workflows(context: NodeContext, metrics: Metrics) {
             cluster.namespaces.keys().filter_map(open).collect::<Vec<_>>()
         });
         let counts = counts.await.unwrap_or_default();
+
         gauges.clear();
         for (labels, open) in counts {
             gauges.get_or_create(&labels).inc_by(open);

@@ -83,7 +83,9 @@ pub async fn list(
 ) -> WorkerPage {
     let size = if size == 0 { PAGE_WORKERS_MAX } else { size.min(PAGE_WORKERS_MAX) };
     let mut page = WorkerPage::default();
-    let (mut bytes, mut after) = (0, after);
+    let mut bytes = 0;
+    let mut after = after;
+
     loop {
         let part = gather(context, namespace_id, Selection::After(after)).await;
         let last = part.reports.last().map(|report| report.worker_instance_key.clone());
@@ -97,6 +99,7 @@ pub async fn list(
             bytes += worker.encoded_len();
             page.workers.push(worker);
         }
+
         if part.is_last {
             return page;
         }
@@ -105,7 +108,8 @@ pub async fn list(
 }
 
 pub async fn count(context: &NodeContext, namespace_id: &str, filter: &WorkerFilter) -> i64 {
-    let (mut count, mut after) = (0, None);
+    let mut count = 0;
+    let mut after = None;
     loop {
         let part = gather(context, namespace_id, Selection::After(after)).await;
         let workers = part.reports.iter().filter_map(worker::WorkerReport::heartbeat);

@@ -44,13 +44,11 @@ pub async fn keep_wrapped(config: Config) {
     if config.encryption == Encryption::default() {
         return std::future::pending().await;
     }
+
+    let interval =
+        if config.encryption.key_file.is_empty() { KEY_COMMAND_INTERVAL } else { KEY_FILE_INTERVAL };
     loop {
-        tokio::time::sleep(if config.encryption.key_file.is_empty() {
-            KEY_COMMAND_INTERVAL
-        } else {
-            KEY_FILE_INTERVAL
-        })
-        .await;
+        tokio::time::sleep(interval).await;
         if let Err(error) = unlock(&config).await {
             tracing::error!("the next start would fail: {error:#}");
         }
@@ -84,6 +82,7 @@ fn unlock_with(dir: &Path, masters: &[Key]) -> Result<Option<Key>> {
             Key(rand::random())
         }
     };
+
     replace_file(&*disk, FILE, &encryption::wrap(&masters[0], &key)?)?;
     tracing::info!("the first master key now protects the data directory");
     Ok(Some(key))

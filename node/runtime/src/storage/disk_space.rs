@@ -91,14 +91,17 @@ pub async fn watch(
     let free = gauge("everlog_disk_free_bytes", "Free space on the data directory's file system");
     let rejecting =
         gauge("everlog_rejecting_new_work", "1 while new work is rejected, since the disks are nearly full");
+
     let mut is_warned = false;
     loop {
-        let (path, was_low) = (dir.clone(), disk_space.is_low_locally());
+        let path = dir.clone();
+        let was_low = disk_space.is_low_locally();
         match spawn_blocking(move || disk::at(&path).space()).await {
             Ok(Ok(space)) => {
                 free.set(space.free as i64);
                 size.set(space.all as i64);
                 *disk_space.inner.local.lock().unwrap_or_else(PoisonError::into_inner) = space;
+
                 let should_warn = is_below(space, space.all / WARNING_DIVISOR, is_warned);
                 if should_warn && !is_warned {
                     tracing::warn!(
@@ -107,6 +110,7 @@ pub async fn watch(
                     );
                 }
                 is_warned = should_warn;
+
                 let is_low = is_low(space, reserve_bytes, was_low);
                 disk_space.inner.is_low_locally.store(is_low, Ordering::Relaxed);
                 if is_low && !was_low {
@@ -116,6 +120,7 @@ pub async fn watch(
             Ok(Err(error)) => tracing::warn!(%error, "cannot read the free disk space"),
             Err(error) => tracing::warn!(%error, "the disk space check did not complete"),
         }
+
         // A node that does not respond is assumed to have space.
         let others = peers.statuses().await;
         let has_space = |node: &&u64| match others.get(node) {
@@ -124,10 +129,12 @@ pub async fn watch(
         };
         let mut shards = groups.iter().map(Group::voters).filter(|voters| !voters.is_empty());
         let is_low = shards.any(|voters| 2 * voters.iter().filter(has_space).count() <= voters.len());
+
         if disk_space.inner.is_low.swap(is_low, Ordering::Relaxed) != is_low {
-            match is_low {
-                true => tracing::error!("new work is rejected: too few nodes have enough disk space"),
-                false => tracing::info!("disk space has recovered; new work is accepted again"),
+            if is_low {
+                tracing::error!("new work is rejected: too few nodes have enough disk space");
+            } else {
+                tracing::info!("disk space has recovered; new work is accepted again");
             }
         }
         rejecting.set(i64::from(is_low));

@@ -106,6 +106,7 @@ impl View<'_> {
         if shards.is_empty() {
             return Ok(());
         }
+
         let down: BTreeSet<_> =
             self.groups.iter().flat_map(|it| &it.voters).filter(|it| !is_live(it)).collect();
         Err(Reject::FailedPrecondition(format!(
@@ -119,6 +120,7 @@ impl View<'_> {
     /// The configuration that a shard's leader should move towards. `None` until the shards have been placed.
     pub fn wanted(&self, shard: u16, unhealthy: &BTreeSet<NodeId>) -> Option<Wanted> {
         let voters = self.cluster.placement.voters.get(usize::from(shard))?.clone();
+
         // Every member replicates shard 0. That is how a node learns that it is leaving, so it leaves shard 0 last.
         let is_wanted = |member: &&Member| match shard {
             CLUSTER_SHARD => {
@@ -128,6 +130,7 @@ impl View<'_> {
         };
         let members = self.cluster.active_members().filter(is_wanted);
         let members = members.map(|it| (it.info.id, raft_member(&it.info))).collect();
+
         let leaving = self.cluster.members.values().filter(|it| !it.stays()).map(|it| it.info.id).collect();
         Some(Wanted { members, voters, leaving, unhealthy: unhealthy.clone() })
     }
@@ -141,6 +144,7 @@ impl View<'_> {
                     !wanted.contains(&node) || (it.is_stable && it.voters.contains(&node))
                 })
         };
+
         let transition = |Member { info, state, .. }: &Member| match state {
             MemberState::Learner if votes_everywhere(info.id) => Some(Transition::Promote(info.id)),
             MemberState::Leaving if placed().all(|(it, _)| !it.contains(info.id)) => {

@@ -64,6 +64,7 @@ impl<V: Default> Sketch<V> {
         if self.current.len() >= ITEMS_MAX && !self.current.contains_key(&key) {
             self.evict();
         }
+
         let new =
             || Item { namespace_id: namespace_id.clone(), name: name.into(), value: V::default(), weight: 0 };
         let item = self.current.entry(key).or_insert_with(new);
@@ -94,6 +95,7 @@ impl<V: Default> Sketch<V> {
         let rest = kept.split_off(ITEMS_MAX / 4);
         let mut rest = interleave(rest, |(_, item)| item.namespace_id.clone()).into_iter();
         kept.extend(rest.by_ref().take(ITEMS_MAX / 4));
+
         // The survivors lose as much as the heaviest evicted item of their namespace, so that new items can catch up.
         let mut decrements = BTreeMap::new();
         for (_, item) in rest {

@@ -81,6 +81,7 @@ impl NexusRequests {
         if self.arrivals.is_multiple_of(SWEEP_EVERY) {
             self.waiting.retain(|_, waiting| !waiting.reply.is_closed());
         }
+
         let id = self.new_id();
         let key = dispatch.key();
         let until = now + dispatch.within;
@@ -104,6 +105,7 @@ impl NexusRequests {
             self.waiting.remove(&id);
             return None;
         };
+
         let run = WorkflowKey::new(&dispatch.namespace_id, &dispatch.queue).run("");
         let mut request = dispatch.request.0.clone();
         let left = waiting.until.since(now).max(Duration::from_millis(1));

@@ -34,7 +34,7 @@ rpcs! {
 pub(super) fn register(handlers: &mut Handlers, matching: &Matching) {
     let overloaded = || Reject::Overloaded("too many tasks wait for this node's queues".into());
     handlers.add(matching, move |matching, offer: OfferTask| {
-        std::future::ready(matching.try_offer(offer).then_some(()).ok_or_else(overloaded))
+        std::future::ready(if matching.try_offer(offer) { Ok(()) } else { Err(overloaded()) })
     });
 }
 

@@ -101,6 +101,7 @@ async fn start_task(context: NodeContext, start: StartTask) -> Result<Option<Sta
     cluster::ensure_caught_up(&context).await?;
     // Wait out a leadership transfer: the next leader would not know that the task was dispatched.
     context.group(context.router.shard_of_slot(request.entity().slot()))?.transfer_finished().await;
+
     Ok(match context.call(request).await? {
         Reply::WorkflowTask(task) => {
             let WorkflowTaskReply { response, history: HistorySpan { run, from, to, suffix } } = *task;

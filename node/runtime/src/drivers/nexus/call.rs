@@ -87,6 +87,7 @@ pub async fn make(
         // Temporal's HTTP router has no route for an empty operation name.
         return handler_error("NOT_FOUND", "not found");
     }
+
     let now = context.clock.time();
     let mut within = REQUEST_TIMEOUT;
     if let Some((deadline, kind)) = call.deadline {
@@ -99,6 +100,7 @@ pub async fn make(
             return Outcome::TooLate(kind);
         }
     }
+
     let request = request(context, message, call, &endpoint.spec.name, within);
     match &endpoint.spec.target {
         EndpointTarget::Worker { namespace_id, queue } => {
@@ -124,16 +126,19 @@ fn request(
     endpoint: &str,
     within: Duration,
 ) -> Request {
-    let (now, signer) = (context.clock.time(), Signer::of(&context.cluster.borrow()));
+    let now = context.clock.time();
+    let signer = Signer::of(&context.cluster.borrow());
     let mut header: HashMap<String, String> = call.header.clone().into_iter().collect();
     header.insert("user-agent".into(), USER_AGENT.into());
     header.insert("request-timeout".into(), format_timeout(within));
+
     let variant = match &call.what {
         CallOf::Start { request_id, input, callback, operation_timeout } => {
             let closes = call.closes_at.map(|at| at.since(now));
             if let Some(left) = closes.into_iter().chain(*operation_timeout).min() {
                 header.entry("operation-timeout".into()).or_insert_with(|| format_timeout(left));
             }
+
             let link = links::to_caller(&message.from_namespace, callback);
             header.insert("nexus-request-id".into(), request_id.clone());
             header.insert("nexus-link".into(), written_link(&link));
@@ -158,6 +163,7 @@ fn request(
             })
         }
     };
+
     Request {
         header,
         scheduled_time: Some(now.proto()),
@@ -279,13 +285,14 @@ fn too_large(caller: &OperationRef) -> Outcome {
 /// A failure of the call itself. Workflows see it as an application failure, as on Temporal.
 pub fn call_error(is_standalone: bool, message: String, retryable: bool) -> Outcome {
     let non_retryable = !retryable;
-    let info = match is_standalone {
-        true => FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable, ..Default::default() }),
-        false => FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
+    let info = if is_standalone {
+        FailureInfo::ServerFailureInfo(ServerFailureInfo { non_retryable, ..Default::default() })
+    } else {
+        FailureInfo::ApplicationFailureInfo(ApplicationFailureInfo {
             r#type: "CallError".into(),
             non_retryable,
             ..ApplicationFailureInfo::default()
-        }),
+        })
     };
     failed(Failure { message, failure_info: Some(info), ..Failure::default() }, retryable)
 }

@@ -37,9 +37,11 @@ impl WorkerCommands {
         let Ok(_permit) = tokio::time::timeout(TIMEOUT, self.0.acquire(namespace_id)).await else {
             return false;
         };
+
         let signer = Signer::of(&context.cluster.borrow());
         let request = Proto(request(commands, &signer));
-        let (namespace_id, queue) = (namespace_id.to_owned(), commands.control_queue.clone());
+        let namespace_id = namespace_id.to_owned();
+        let queue = commands.control_queue.clone();
         dispatch(context, NexusDispatch { namespace_id, queue, request, within: TIMEOUT }).await;
         true
     }
@@ -55,6 +57,7 @@ fn request(commands: &CancelCommands, signer: &Signer) -> Request {
             WorkerCommand { r#type: Some(Type::CancelActivity(CancelActivityCommand { task_token })) };
         prost::encoding::message::encode(COMMANDS, &command, &mut data);
     }
+
     let metadata = [("encoding".to_owned(), b"binary/protobuf".to_vec())].into();
     let start = StartOperationRequest {
         service: SERVICE.into(),

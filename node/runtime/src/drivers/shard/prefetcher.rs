@@ -79,6 +79,7 @@ impl Prefetcher {
 
         let mut drafted = None;
         let result = self.submit(shard, submission, &mut drafted).await;
+        // A successful reset has adopted its draft.
         drafted.take_if(|run| matches!(&result, Ok(Reply::Reset { run_id }) if **run_id == *run.run_id));
         let _ = reply.send(result);
         if let Some(run) = drafted {

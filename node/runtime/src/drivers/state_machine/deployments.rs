@@ -73,12 +73,14 @@ impl Deployments {
     pub(super) fn load(&self, tables: &Tables) -> Result<(), CodecError> {
         let mut directory = self.directory.write().unwrap_or_else(PoisonError::into_inner);
         *directory = Directory::default();
+
         let slot = DeploymentKey::SLOT;
         let rows =
             tables.scan(rows::kind_start(slot, Kind::Deployment), rows::kind_end(slot, Kind::Deployment));
         for state in deployment::rows::states(rows.map(|(_, value)| value.to_bytes()))? {
             directory.put(&Arc::new(state));
         }
+
         drop(directory);
         self.changes.send_replace(());
         Ok(())

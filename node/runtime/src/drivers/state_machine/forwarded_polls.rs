@@ -100,8 +100,11 @@ impl Drop for ForwardedPoll {
         let polls = &mut *self.polls.polls();
         let Some(outcome) = polls.known.get_mut(&self.request_id) else { return };
         if let Outcome::Open(started) = std::mem::replace(outcome, Outcome::Failed) {
-            started.into_iter().for_each(|task| self.polls.lose(polls, task));
+            for task in started {
+                self.polls.lose(polls, task);
+            }
         }
+
         polls.failed.push_back((Instant::now(), std::mem::take(&mut self.request_id)));
         while let Some((at, id)) = polls.failed.front()
             && (at.elapsed() > FAILED_KEPT || polls.failed.len() > REMEMBERED_MAX)

@@ -55,6 +55,7 @@ impl QuarantineIndex {
     /// Loads a shard from its rows, unless it is loaded already. The log is replayed before the node has started.
     pub(super) fn load(&self, shard: u16, slots: &[u16], tables: &Tables) {
         let Some(index) = self.shard(shard).filter(|index| index.read().is_none()) else { return };
+
         let rows = slots.iter().flat_map(|slot| {
             tables.scan(rows::kind_start(*slot, Kind::Quarantine), rows::kind_end(*slot, Kind::Quarantine))
         });
@@ -75,16 +76,22 @@ impl QuarantineIndex {
 
     /// Applies the quarantines and releases of one entry.
     pub(super) fn update(&self, shard: u16, quarantined: Vec<Quarantine>, released: &[Entity]) {
-        let has_changed = !quarantined.is_empty() || !released.is_empty();
-        let Some(shard_index) = self.shard(shard).filter(|_| has_changed) else { return };
+        if quarantined.is_empty() && released.is_empty() {
+            return;
+        }
+        let Some(shard_index) = self.shard(shard) else { return };
+
         for Quarantine { entity, index, term, reason, .. } in &quarantined {
             let (kind, namespace_id, id) = entity.named();
             tracing::error!(shard, index, term, kind, namespace_id, id, reason, "entity quarantined");
         }
+
         {
             let mut entities = shard_index.write();
             let entities = entities.get_or_insert_default();
-            released.iter().for_each(|entity| drop(entities.remove(entity)));
+            for entity in released {
+                entities.remove(entity);
+            }
             entities.extend(quarantined.into_iter().map(|it| (it.entity.clone(), Arc::new(it))));
         }
         shard_index.changes.send_replace(());
@@ -109,7 +116,8 @@ impl QuarantineIndex {
     }
 
     pub(super) fn report(&self, metrics: &Metrics) {
-        let (index, gauge) = (self.clone(), Gauge::<i64>::default());
+        let index = self.clone();
+        let gauge = Gauge::<i64>::default();
         metrics.register(|registry| {
             let help = "Workflows, schedules and other entities in quarantine";
             registry.register("everlog_quarantined_entities", help, gauge.clone());

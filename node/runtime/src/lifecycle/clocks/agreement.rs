@@ -32,6 +32,7 @@ pub(super) fn evaluate(others: &[Reading], members: usize, was_wrong: bool) -> V
     if others.len() + 1 < quorum {
         return Verdict::Unknown;
     }
+
     let ours = Reading { ahead: 0, error: 0 };
     let agreeing = |with: &Reading, tolerance: Duration| {
         let all = others.iter().chain([&ours]);
@@ -40,6 +41,7 @@ pub(super) fn evaluate(others: &[Reading], members: usize, was_wrong: bool) -> V
     if agreeing(&ours, if was_wrong { TOLERANCE / 2 } else { TOLERANCE }) >= quorum {
         return Verdict::Right;
     }
+
     // Use the earliest clock that a quorum agrees with: a late timer is safer than an early one.
     let agreed = others.iter().filter(|other| agreeing(other, TOLERANCE) >= quorum);
     match agreed.map(|other| other.ahead).min() {

@@ -45,12 +45,14 @@ impl MemoryBudget {
     /// Acquires `bytes`, and evicts other leases as needed. `evict` is notified if this one is evicted in turn.
     pub(super) fn acquire(&self, connection: u64, stage: Stage, bytes: usize, evict: Arc<Notify>) -> Lease {
         // One huge response, such as the metrics of a large node, must not be evicted by the next health check.
-        let (mut state, bytes) = (self.state(), bytes.min(SHARED_BYTES_MAX / 2));
+        let bytes = bytes.min(SHARED_BYTES_MAX / 2);
+        let mut state = self.state();
         while state.shared_bytes + bytes > SHARED_BYTES_MAX
             && let Some(evicted) = state.remove_from_largest()
         {
             evicted.notify_one();
         }
+
         state.next += 1;
         let key = (connection, stage, state.next);
         state.leases.insert(key, (bytes, evict));
@@ -80,6 +82,7 @@ impl State {
         let before = self.held.remove(&connection).unwrap_or(0);
         self.ranking.remove(&(before, connection));
         let after = change(before);
+
         self.shared_bytes -= before.saturating_sub(RESERVED_BYTES);
         self.shared_bytes += after.saturating_sub(RESERVED_BYTES);
         if after > 0 {

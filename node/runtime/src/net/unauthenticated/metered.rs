@@ -65,6 +65,7 @@ impl Frames {
         let skipped = self.skipped_bytes.min(bytes.len());
         self.skipped_bytes -= skipped;
         self.header.extend(&bytes[skipped..]);
+
         let [high, middle, low, kind, flags, _, _, _, _] = self.header[..] else { return 0 };
         self.header.clear();
         self.skipped_bytes = u32::from_be_bytes([0, high, middle, low]) as usize;
@@ -116,6 +117,7 @@ impl AsyncRead for Metered {
         if allowance.is_lifted.load(Ordering::Acquire) {
             return Pin::new(stream).poll_read(context, into);
         }
+
         // Only the task of the connection lifts the allowance, so that wakeup cannot be missed.
         allowance.reader.register(context.waker());
         let left_bytes = ALLOWANCE_BYTES.saturating_sub(allowance.used_bytes.load(Ordering::Relaxed));
@@ -125,10 +127,12 @@ impl AsyncRead for Metered {
         if left_bytes == 0 || *is_write_blocked {
             return Poll::Pending;
         }
+
         let wanted =
             left_bytes.min(into.remaining()).min(frames.as_ref().map_or(usize::MAX, Frames::next_bytes));
         let mut part = ReadBuf::new(into.initialize_unfilled_to(wanted));
         ready!(Pin::new(stream).poll_read(context, &mut part))?;
+
         let bytes = part.filled().len();
         let surcharge = frames.as_mut().map_or(0, |frames| frames.advance(part.filled()));
         into.advance(bytes);

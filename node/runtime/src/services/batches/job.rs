@@ -148,6 +148,7 @@ impl Job {
         let found = batches::find(cluster, &self.id.namespace_id, &self.id.job_id).ok();
         self.batch = found.filter(|batch| batch.is_running() && batch.run_id == self.id.run_id).cloned();
         self.total = None;
+
         let Some(batch) = self.batch.clone() else { return Action::Stop };
         match &batch.page {
             Some(page) => {
@@ -181,12 +182,18 @@ impl Job {
     }
 
     fn commit_results(&mut self, batch: &Batch, results: &[bool]) -> Action {
-        let (mut completed, mut failed) = (0, 0);
+        let mut completed = 0;
+        let mut failed = 0;
         for ((id, run_id), has_succeeded) in batch.page.iter().flat_map(|page| &page.targets).zip(results) {
-            if self.seen.len() >= SEEN_MAX
-                || self.seen.insert(xxh3_64_with_seed(id.as_bytes(), xxh3_64(run_id.as_bytes())))
-            {
-                *(if *has_succeeded { &mut completed } else { &mut failed }) += 1;
+            let is_new = self.seen.len() >= SEEN_MAX
+                || self.seen.insert(xxh3_64_with_seed(id.as_bytes(), xxh3_64(run_id.as_bytes())));
+            if !is_new {
+                continue;
+            }
+            if *has_succeeded {
+                completed += 1;
+            } else {
+                failed += 1;
             }
         }
         self.commit(batch, Progress::Done { completed, failed })

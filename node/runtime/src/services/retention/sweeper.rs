@@ -128,7 +128,9 @@ impl Sweeper {
                 failure,
             ) => {
                 // A failed sweep is retried in every round, so only the periodic one warns.
-                if let (Input::Failed(reject), true) = (failure, self.is_full_sweep) {
+                if self.is_full_sweep
+                    && let Input::Failed(reject) = failure
+                {
                     tracing::warn!(namespace_id, ?reject, "cannot delete expired runs; will retry");
                 }
                 self.begin(observed, self.after(&namespace_id), Vec::new())
@@ -142,6 +144,7 @@ impl Sweeper {
         if self.is_full_sweep {
             self.last_full_sweep = observed.uptime;
         }
+
         let periods: BTreeMap<_, _> = observed
             .cluster
             .namespaces
@@ -153,17 +156,20 @@ impl Sweeper {
                 self.pending.insert(id.clone());
             }
         }
+
         self.pending.retain(|id| periods.get(id).is_some_and(|period| *period < Duration::MAX));
         self.periods = periods;
     }
 
     /// Begins a page, or ends the round if there is no namespace left or this node may not delete.
     fn begin(&mut self, observed: &Observed<'_>, namespace_id: Option<String>, after: Vec<u8>) -> Action {
-        let Some(namespace_id) = namespace_id.filter(|_| observed.may_delete) else {
-            return Action::Sleep(CHECK_EVERY);
-        };
-        self.state = State::Refreshing { namespace_id, after };
-        Action::Refresh
+        match namespace_id {
+            Some(namespace_id) if observed.may_delete => {
+                self.state = State::Refreshing { namespace_id, after };
+                Action::Refresh
+            }
+            _ => Action::Sleep(CHECK_EVERY),
+        }
     }
 
     fn list(&mut self, observed: &Observed<'_>, namespace_id: String, after: Vec<u8>) -> Action {
@@ -174,6 +180,7 @@ impl Sweeper {
         else {
             return self.finish(observed, &namespace_id);
         };
+
         let text = format!("CloseTime < '{}' AND ({ALL_DIVISIONS})", (Time(0) + cutoff).proto());
         let query = ListQuery::new(ListKind::Workflows, &namespace_id, &text);
         self.state = State::Listing { namespace_id };

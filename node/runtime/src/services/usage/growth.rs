@@ -68,6 +68,7 @@ impl Samples {
                 owned.types.iter().map(|(it, amount)| (Series::Type(owner, it).hash(), amount.bytes)),
             );
         }
+
         let first = self.0.range(..=now - DAY).next_back().map_or(Time(0), |(at, _)| *at);
         self.0.retain(|at, _| (first..now).contains(at));
         self.0.insert(now, bytes);

@@ -47,10 +47,12 @@ pub async fn largest_histories(
     let request =
         |shard| FindLargestHistories { shard, namespace_ids: names.keys().cloned().collect(), limit };
     let (parts, unavailable_shards) = gather::from_all(context, request).await;
+
     let with_limits = |Proto(run): Proto<HistorySize>| {
         let namespace = names.get(&run.namespace)?.clone();
-        let limits = &context.machine.dynamic().settings(&namespace).limits;
-        let (events_limit, bytes_limit) = (limits.history_events_max as u64, limits.history_bytes_max as u64);
+        let limits = &context.dynamic.settings(&namespace).limits;
+        let events_limit = limits.history_events_max as u64;
+        let bytes_limit = limits.history_bytes_max as u64;
         Some(HistorySize { namespace, events_limit, bytes_limit, ..run })
     };
     let first = |parts: Vec<Vec<Proto<HistorySize>>>, size: fn(&HistorySize) -> u64| {
@@ -58,6 +60,7 @@ pub async fn largest_histories(
         runs.sort_by_key(|run| Reverse(size(run)));
         runs.into_iter().take(limit).filter_map(with_limits).collect()
     };
+
     let (longest, largest) = parts.into_iter().unzip();
     ListLargestHistoriesResponse {
         longest: first(longest, |run| run.events),

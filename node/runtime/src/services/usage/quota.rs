@@ -107,9 +107,10 @@ impl Scanner<'_> {
             // The state of a run has the size of the values.
             return scans.flat_map(|scan| scan.keys()).map(|key| key.len() as u64).sum();
         }
+
         let is_state = matches!(kind, Kind::Execution | Kind::Schedule | Kind::Standalone);
         let size = |key: &[u8], value: &[u8]| {
-            let run = (kind == Kind::Execution).then(|| Execution::decode_core(value).ok()).flatten();
+            let run = if kind == Kind::Execution { Execution::decode_core(value).ok() } else { None };
             let keys = if is_state { KEY_COPIES } else { 1 };
             let overflow = if is_state && overflow::count(value) > 0 { self.overflow_bytes(key) } else { 0 };
             (keys * key.len() + value.len() + overflow) as u64

@@ -110,6 +110,7 @@ async fn read_waits(
     let workflow_id = run.workflow.workflow_id.to_string();
     let mut explanation =
         Explanation { workflow_id, shard: shard.into(), node: context.me(), ..Default::default() };
+
     let read = context.call((run.workflow.clone(), Request::Read { run_id: run.run_id.to_string() })).await;
     if let Some(quarantine) = context.machine.quarantine().get(shard, &Entity::Workflow(run.workflow)) {
         return Ok((
@@ -117,6 +118,7 @@ async fn read_waits(
             vec![RunWait { wait: Proto(wait::of_quarantine(&quarantine)), lookup: None }],
         ));
     }
+
     let Reply::State(state) = read? else {
         return Err(Reject::Internal("unexpected reply to a read".into()));
     };
@@ -141,11 +143,12 @@ struct Walk<'a> {
 impl Walk<'_> {
     fn explain(&mut self, run: RunKey) -> BoxFuture<'_, Result<Explanation, Reject>> {
         async move {
-            let (shard, workflow_id) =
-                (self.context.router.shard_of_slot(run.workflow.slot()), &*run.workflow.workflow_id);
+            let shard = self.context.router.shard_of_slot(run.workflow.slot());
+            let workflow_id = &*run.workflow.workflow_id;
             let (Proto(mut explanation), waits) =
                 gather::from_shard(self.context, shard, |shard| ReadWaits { shard, run: run.clone() })
                     .await?;
+
             self.ancestors.push(workflow_id.to_owned());
             for RunWait { wait: Proto(mut wait), lookup } in waits {
                 if let Some(lookup) = lookup
@@ -156,6 +159,7 @@ impl Walk<'_> {
                 explanation.waits.push(wait);
             }
             self.ancestors.pop();
+
             let now = self.context.clock.time();
             Narrator { namespace: self.namespace, workflow_id, ancestors: &self.ancestors, now }
                 .summarize(&mut explanation);
@@ -187,6 +191,7 @@ impl Walk<'_> {
             gather::from_shard(self.context, owner, |shard| ReadQueueState { shard, offer: offer.clone() })
                 .await?;
         wait.cause = cause;
+
         if matches!(wait.cause(), Cause::Backlog | Cause::RateLimit) && self.positions < POSITIONS_MAX {
             self.positions += 1;
             let (counts, unavailable) =

@@ -68,6 +68,7 @@ pub async fn concurrency_limits(
     let (parts, unavailable_shards) = gather::from_all(context, request).await;
     let mut truncated = parts.iter().any(|(_, is_truncated)| *is_truncated);
     let mut limits: Vec<_> = parts.into_iter().flat_map(|(limits, _)| limits).map(|it| it.0).collect();
+
     let cluster = context.cluster.borrow().clone();
     // The limit of an idle queue has no rows.
     if !truncated && unavailable_shards.is_empty() {
@@ -84,6 +85,7 @@ pub async fn concurrency_limits(
             ..Default::default()
         }));
     }
+
     truncated |= keep_busiest(&mut limits);
     let limits = limits.into_iter().map(|limit| with_metadata(&cluster, limit)).collect();
     ListConcurrencyLimitsResponse { limits, truncated, unavailable_shards }
@@ -94,7 +96,8 @@ pub(super) async fn look_up(context: &NodeContext, ticket: &Ticket, wait: &mut W
     let shard = context.router.shard_of_slot(ticket.semaphore.block());
     let (Proto(limit), (ahead, is_partial)) =
         gather::from_shard(context, shard, |shard| LocateTicket { shard, ticket: ticket.clone() }).await?;
-    (wait.position, wait.position_is_partial) = (ahead + 1, is_partial);
+    wait.position = ahead + 1;
+    wait.position_is_partial = is_partial;
     wait.limit = Some(with_metadata(&context.cluster.borrow(), limit));
     Ok(())
 }

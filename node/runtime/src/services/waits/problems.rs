@@ -40,8 +40,10 @@ pub async fn problems(
     let names = gather::names_by_id(namespaces);
     let request = |shard| FindProblems { shard, namespace_ids: names.keys().cloned().collect(), min_age };
     let (parts, unavailable_shards) = gather::from_all(context, request).await;
-    let (mut found, now) = (Found::merge(parts), context.clock.time());
+    let mut found = Found::merge(parts);
+    let now = context.clock.time();
     found.drop_recent(now, min_age);
+
     let problems = found.problems.into_iter().filter_map(|Proto(mut problem)| {
         problem.namespace = names.get(&problem.namespace)?.clone();
         let narrator = Narrator {
@@ -50,7 +52,9 @@ pub async fn problems(
             ancestors: &[],
             now,
         };
-        problem.wait.iter_mut().for_each(|wait| narrator.describe(wait));
+        if let Some(wait) = &mut problem.wait {
+            narrator.describe(wait);
+        }
         Some(problem)
     });
     ListProblemsResponse { problems: problems.collect(), truncated: found.is_truncated, unavailable_shards }
@@ -60,18 +64,22 @@ async fn find(
     (context, matching): (NodeContext, Matching),
     FindProblems { shard, namespace_ids, min_age }: FindProblems,
 ) -> Result<Found, Reject> {
-    let (charged, namespace_ids) = (gather::charged(&namespace_ids), Arc::new(namespace_ids));
+    let charged = gather::charged(&namespace_ids);
+    let namespace_ids = Arc::new(namespace_ids);
     let wanted = namespace_ids.clone();
     let mut found = gather::read_shard(&context, shard, &charged, move |stored, blocks| {
         Found::in_index(stored, blocks, &wanted)
     })
     .await?;
+
     for quarantine in context.machine.quarantine().list(shard) {
         if namespace_ids.contains(quarantine.entity.named().1) {
             found.add_quarantine(&quarantine);
         }
     }
-    let (mut queues, now) = (Found::default(), context.clock.time());
+
+    let mut queues = Found::default();
+    let now = context.clock.time();
     let is_wanted = move |key: &QueueKey| {
         namespace_ids.contains(&*key.namespace_id)
             && context.router.shard_of(&key.namespace_id, &key.name) == shard
@@ -79,6 +87,7 @@ async fn find(
     for (key, status) in matching.statuses(&charged, is_wanted).await {
         queues.add_queue(&key, status);
     }
+
     // The group of a queue is complete here, and recent ones must not displace old ones.
     queues.drop_recent(now, min_age);
     Ok(Found::merge([found, queues]))
