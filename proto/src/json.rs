@@ -20,6 +20,7 @@ pub fn from_str<M: prost::Name + Default>(text: &str) -> Result<M, String> {
     let kind = descriptor::<M>()?;
     let mut json = serde_json::from_str(text).map_err(|error| error.to_string())?;
     respell_enums(&mut json, &Kind::Message(kind.clone()));
+
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let message = DynamicMessage::deserialize_with_options(kind, json, &options);
     message.map_err(|error| error.to_string())?.transcode_to().map_err(|error| error.to_string())
@@ -37,9 +38,15 @@ fn descriptor<M: prost::Name>() -> Result<MessageDescriptor, String> {
 
 fn respell_enums(json: &mut Value, kind: &Kind) {
     match (json, kind) {
-        (Value::Array(items), _) => items.iter_mut().for_each(|item| respell_enums(item, kind)),
+        (Value::Array(items), _) => {
+            for item in items {
+                respell_enums(item, kind);
+            }
+        }
         (Value::Object(entries), Kind::Message(map)) if map.is_map_entry() => {
-            entries.values_mut().for_each(|value| respell_enums(value, &map.map_entry_value_field().kind()));
+            for value in entries.values_mut() {
+                respell_enums(value, &map.map_entry_value_field().kind());
+            }
         }
         (Value::Object(fields), Kind::Message(message)) => {
             for (name, value) in fields {

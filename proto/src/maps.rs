@@ -38,12 +38,14 @@ pub fn encode_ordered<M: prost::Message + Name>(message: &M) -> Vec<u8> {
 /// Sorts the entries of all maps in place. The entries of one map are contiguous.
 fn order(message: &Message, bytes: &mut [u8]) {
     let mut entries: Vec<Range<usize>> = Vec::new();
-    let (mut of, mut at) = (0, 0);
+    let mut of = 0;
+    let mut at = 0;
     while let Some((number, body, end)) = next_field(bytes, at) {
         let field = message.fields.iter().find(|field| field.number == number);
         if let Some(inner) = field.and_then(|field| field.message) {
             order(&MESSAGES[inner], &mut bytes[body..end]);
         }
+
         if number != of {
             sort(bytes, &entries);
             entries.clear();
@@ -71,6 +73,7 @@ pub(crate) fn next_field(bytes: &[u8], at: usize) -> Option<(u32, usize, usize)>
         WireType::LengthDelimited => decode_varint(&mut rest).ok()? as usize,
         WireType::StartGroup | WireType::EndGroup => return None,
     };
+
     let body = bytes.len() - rest.len();
     let end = body.checked_add(length).filter(|end| *end <= bytes.len())?;
     Some((number, body, end))
@@ -81,6 +84,7 @@ fn sort(bytes: &mut [u8], entries: &[Range<usize>]) {
     if entries.is_sorted_by_key(|entry| &bytes[entry.clone()]) {
         return;
     }
+
     let mut sorted: Vec<&[u8]> = entries.iter().map(|entry| &bytes[entry.clone()]).collect();
     sorted.sort_unstable();
     let sorted = sorted.concat();

@@ -67,6 +67,7 @@ fn keep(
             $kind::encode(number, &value, fields);
         }};
     }
+
     match wire_type {
         WireType::Varint => {
             encode_key(number, wire_type, fields);

@@ -63,6 +63,7 @@ fn rewrite<E: From<DecodeError>>(
         change(Value::Payload(&mut payload))?;
         return Ok(payload.encode_to_vec());
     }
+
     if message.name == Any::full_name() {
         let mut any = Any::decode(bytes)?;
         let name = any.type_url.rsplit('/').next().unwrap_or_default();
@@ -71,7 +72,9 @@ fn rewrite<E: From<DecodeError>>(
         }
         return Ok(any.encode_to_vec());
     }
-    let (mut changed, mut at) = (Vec::with_capacity(bytes.len()), 0);
+
+    let mut changed = Vec::with_capacity(bytes.len());
+    let mut at = 0;
     while let Some((number, body, end)) = next_field(bytes, at) {
         match message.fields.iter().find(|(known, _)| *known == number) {
             Some((_, inner)) => {
@@ -84,6 +87,7 @@ fn rewrite<E: From<DecodeError>>(
         }
         at = end;
     }
+
     if message.name == Failure::full_name() {
         let mut failure = Failure::decode(changed.as_slice())?;
         change(Value::Failure(&mut failure))?;

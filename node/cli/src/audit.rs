@@ -52,16 +52,19 @@ pub(super) struct Options {
 }
 
 pub(super) fn run(options: Options) -> Result<()> {
-    let (address, runtime) = (options.node.address()?, runtime()?);
+    let address = options.node.address()?;
+    let runtime = runtime()?;
     let since = Time(options.since.map_or(0, |since| since.seconds.saturating_mul(1_000_000_000)));
     let saved = cursor_file::load(options.cursor.as_deref())?;
     let mut cursor = saved.unwrap_or(AuditCursor { since, ..AuditCursor::default() });
+
     let mut syslog =
         options.syslog.map(TcpStream::connect).transpose().context("cannot connect to the syslog server")?;
     if !options.follow {
         // A wrong address is not worth retrying.
         runtime.block_on(fetch_status(&address))?;
     }
+
     let mut failures = 0;
     loop {
         let request = ReadAuditLogRequest {
@@ -79,6 +82,7 @@ pub(super) fn run(options: Options) -> Result<()> {
                 continue;
             }
         };
+
         for record in records.iter().filter(|it| options.namespace.iter().all(|only| *only == it.namespace)) {
             match &mut syslog {
                 Some(syslog) => syslog.write_all(
@@ -87,8 +91,12 @@ pub(super) fn run(options: Options) -> Result<()> {
                 None => writeln!(io::stdout(), "{}", line(record))?,
             }
         }
+
         cursor.read.extend(records.iter().map(|record| (record.slot as u16, Time(record.unix_nanos))));
-        cursor_file::save(options.cursor.as_deref().filter(|_| !records.is_empty()), &cursor)?;
+        if !records.is_empty() {
+            cursor_file::save(options.cursor.as_deref(), &cursor)?;
+        }
+
         if !has_more {
             if !options.follow {
                 return Ok(());

@@ -92,11 +92,13 @@ pub(super) struct Restore {
 pub(super) fn run(Options { node, key_file, key_command, output, command }: Options) -> Result<()> {
     let runtime = runtime()?;
     let _within = runtime.enter();
+
     let keys = Encryption { key_file, key_command };
     let keys = &match node.node_config()? {
         Some(config) if keys == Encryption::default() => config.encryption,
         _ => keys,
     };
+
     match command {
         Command::Create { target, incremental } => {
             create(&target, keys, incremental, &node.address()?, output)
@@ -116,6 +118,7 @@ pub(super) fn restore(options: Restore) -> Result<()> {
     let runtime = runtime()?;
     let _within = runtime.enter();
     let config = options.node.load()?;
+
     for other in config.peers.iter().filter(|peer| peer.id != config.node_id) {
         ensure!(
             !runtime.block_on(fetch_status(&other.peer)).is_ok_and(|status| !status.cluster_id.is_empty()),
@@ -124,8 +127,10 @@ pub(super) fn restore(options: Restore) -> Result<()> {
             other.peer
         );
     }
+
     let (mut target, name) = find(&options.source, &config.encryption)?;
     let (summaries, keys) = backup::restore::restore(&config, &mut target, &name)?;
+
     let (mut json, mut text) = describe("is restored", &summaries);
     json["api_keys"] = keys.iter().map(|key| json!({ "name": key.name, "roles": key.permissions })).collect();
     if !keys.is_empty() {
@@ -134,6 +139,7 @@ pub(super) fn restore(options: Restore) -> Result<()> {
         text.extend(keys.iter().map(|key| format!("  {}  {}\n", key.name, key.permissions.join(" "))));
     }
     text += "Start `everlog server` with the same options, and then the other nodes with empty directories. Those that are not in `peers` need `--join`.";
+
     options.output.result(json, text);
     Ok(())
 }
@@ -149,9 +155,11 @@ fn create(
         target != "-" || !output.json,
         "--json cannot be used when the backup is written to standard output"
     );
+
     let address = Handle::current().block_on(select(address))?;
     let status = Handle::current().block_on(fetch_status(address))?;
     ensure!(status.initialized, "the cluster is not bootstrapped yet");
+
     if target == "-" {
         ensure!(
             !is_incremental,
@@ -159,13 +167,16 @@ fn create(
         );
         return fetch(address, String::new(), &mut std::io::stdout().lock());
     }
+
     let mut target = Target::new(target, keys)?.with_progress(show_progress);
     let mut base = String::new();
     if is_incremental {
         let newest = target.of_cluster(&status.cluster_id)?.pop();
         base = serde_json::to_string(&target.base(newest.as_ref(), Backup::default().increments_max))?;
     }
-    let (json, text) = describe("is written", &[target.save(|file| fetch(address, base, file))?]);
+
+    let summary = target.save(|file| fetch(address, base, file))?;
+    let (json, text) = describe("is written", &[summary]);
     output.result(json, text);
     Ok(())
 }
@@ -179,6 +190,7 @@ fn fetch(address: &str, base: String, to: &mut impl Write) -> Result<()> {
     Handle::current().block_on(async {
         let mut client = dialer().operator_client(address).await.map_err(to_anyhow)?;
         let mut chunks = client.backup(BackupRequest { base }).await.map_err(to_anyhow)?.into_inner();
+
         let mut progress = Progress::new("receiving the backup", 0);
         while let Some(chunk) = chunks.message().await.map_err(to_anyhow)? {
             to.write_all(&chunk.data)?;
@@ -192,7 +204,9 @@ fn list(location: &str, keys: &Encryption, output: Output) -> Result<()> {
     let mut target = Target::new(location, keys)?;
     let names = target.names()?;
     ensure!(!names.is_empty(), "there is no backup in {location}");
-    let (mut objects, mut rows) = (Vec::new(), Vec::new());
+
+    let mut objects = Vec::new();
+    let mut rows = Vec::new();
     for (name, bytes) in names {
         let mut row = vec![name.clone(), format::bytes(bytes)];
         let mut object = match target.chain(&name).and_then(|_| target.header(&name)) {
@@ -211,11 +225,13 @@ fn list(location: &str, keys: &Encryption, output: Output) -> Result<()> {
                 json!({ "error": format!("{error:#}") })
             }
         };
+
         object["file"] = json!(name);
         object["bytes"] = json!(bytes);
         objects.push(object);
         rows.push(row);
     }
+
     let headers = ["FILE", "SIZE", "KIND", "CLUSTER", "SHARDS", "VERSION"];
     output.result(json!({ "backups": objects }), format::table(&headers, rows));
     Ok(())
@@ -228,9 +244,11 @@ async fn status(address: &str, output: Output) -> Result<()> {
     let leader = status.groups.first().map(|group| group.leader).filter(|leader| *leader != status.node_id);
     let leader = status.members.iter().find(|member| Some(member.node_id) == leader);
     let address = leader.map_or(address, |it| &it.peer_address);
+
     let BackupStatusReply { target, every_seconds, newest_unix_seconds: newest, error } =
         call(address, async |mut it| it.backup_status(BackupStatusRequest {}).await).await?;
     ensure!(!target.is_empty(), "no backups are scheduled; set `backup.target` on all nodes");
+
     let age = newest.map(|newest| Clock::default().time().proto().seconds.abs_diff(newest));
     let duration = |seconds| format::duration(Duration::from_secs(seconds));
     let mut text = format!("a backup is written to {target} every {}\n", duration(every_seconds));
@@ -238,6 +256,7 @@ async fn status(address: &str, output: Output) -> Result<()> {
     let json =
         json!({ "target": target, "every_seconds": every_seconds, "age_seconds": age, "error": error });
     output.result(json, text);
+
     ensure!(error.is_none(), "the last attempt failed: {}", error.unwrap_or_default());
     let age = age.context("no backup has been taken yet")?;
     ensure!(age / 2 <= every_seconds.max(CLOCK_SKEW_MAX.as_secs()), "a backup is overdue");
@@ -251,7 +270,9 @@ fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
     if let Some(name) = name {
         return Ok((target, name));
     }
-    let (mut found, mut cluster_id) = (Vec::new(), None);
+
+    let mut found = Vec::new();
+    let mut cluster_id = None;
     for name in target.names()?.into_keys() {
         let header =
             target.header(&name).with_context(|| format!("{name} is unreadable; specify a backup file"))?;
@@ -261,17 +282,22 @@ fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
         ensure!(is_same, "{source} has backups of several clusters; specify a backup file");
         found.push((header.time, name));
     }
-    Ok((target, found.into_iter().max().with_context(|| format!("there is no backup in {source}"))?.1))
+
+    let (_, latest) = found.into_iter().max().with_context(|| format!("there is no backup in {source}"))?;
+    Ok((target, latest))
 }
 
 fn describe(outcome: &str, summaries: &[Summary]) -> (Value, String) {
-    let (mut objects, mut text) = (Vec::new(), String::new());
+    let mut objects = Vec::new();
+    let mut text = String::new();
     for Summary { header, rows } in summaries {
-        let (name, time) = (header.name(), header.time.proto());
+        let name = header.name();
+        let time = header.time.proto();
         let content = if header.base.is_some() { "changed rows" } else { "rows" };
         text +=
             &format!("{name} {outcome}: {rows} {content} of cluster {}, as of {time}\n", header.cluster_id);
         text.extend(header.full_because.as_ref().map(|why| format!("It is a full backup, because {why}.\n")));
+
         let mut object = to_json(header);
         object["records"] = json!(rows);
         objects.push(object);

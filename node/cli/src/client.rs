@@ -79,6 +79,7 @@ impl Connection {
         };
         let endpoints = config.addresses.iter().map(endpoint).collect::<Result<_>>()?;
         let authorization = config.api_key.map(|key| format!("Bearer {key}").parse::<AsciiMetadataValue>());
+
         Ok(Client {
             has_namespace: config.namespace.is_some(),
             namespace: config.namespace.unwrap_or_else(|| "default".into()),
@@ -98,8 +99,10 @@ impl Endpoint {
         for (name, value) in &config.headers {
             headers.insert(name.parse::<http::HeaderName>()?, value.parse()?);
         }
+
         let builder = reqwest::Client::builder().http2_prior_knowledge().connect_timeout(CONNECT_TIMEOUT);
         let mut builder = builder.no_proxy().default_headers(headers);
+
         if let Some(authority) = &config.tls.authority {
             builder = builder.tls_certs_only(reqwest::Certificate::from_pem_bundle(authority.as_bytes())?);
         } else if origin.scheme_str() != Some("https") {
@@ -112,18 +115,22 @@ impl Endpoint {
                 builder = builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(&pem)?);
             }
         }
+
         if let Some((certificate, key)) = &config.tls.identity {
             builder =
                 builder.identity(reqwest::Identity::from_pem(format!("{certificate}\n{key}").as_bytes())?);
         }
+
         if let Some(name) = &config.tls.domain {
-            let (host, port) = (origin.host().unwrap_or_default(), origin.port_u16().unwrap_or(443));
+            let host = origin.host().unwrap_or_default();
+            let port = origin.port_u16().unwrap_or(443);
             // A host that does not resolve fails when it is called, so that the others can be used.
             let addresses: Vec<_> =
                 format!("{host}:{port}").to_socket_addrs().into_iter().flatten().collect();
             builder = builder.resolve_to_addrs(name, &addresses);
             origin = format!("https://{name}:{port}").parse()?;
         }
+
         Ok(Endpoint { url: url.to_owned(), origin, http: builder.build()? })
     }
 }
@@ -138,28 +145,29 @@ impl Client {
         request: &(impl Message + Clone + 'static),
         timeout: Duration,
     ) -> Result<Response, Status> {
-        let (began, mut backoff) = (Instant::now(), Backoff::default());
-        let (mut index, count) = (self.preferred.load(Ordering::Relaxed), self.endpoints.len());
+        let began = Instant::now();
+        let mut backoff = Backoff::default();
+        let mut index = self.preferred.load(Ordering::Relaxed);
+        let count = self.endpoints.len();
         let mut errors = Vec::new();
+
         loop {
             let endpoint = &self.endpoints[index];
-            let called = time::timeout(
-                self.call_timeout,
-                self.attempt(endpoint, format!("/{service}/{method}"), request.clone()),
-            );
-            let status = match called
-                .await
-                .unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
-            {
-                Err(status) if is_transient(status.code()) => status,
-                answer => return answer,
-            };
+            let attempt = self.attempt(endpoint, format!("/{service}/{method}"), request.clone());
+            let outcome = time::timeout(self.call_timeout, attempt).await;
+            let status =
+                match outcome.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) {
+                    Err(status) if is_transient(status.code()) => status,
+                    answer => return answer,
+                };
+
             index = (index + 1) % count;
             self.preferred.store(index, Ordering::Relaxed);
             errors.push(format!("{}: {}", endpoint.url, status.message()));
             if errors.len() < count {
                 continue;
             }
+
             let why = std::mem::take(&mut errors).join("; ");
             if timeout != Duration::MAX && !self.has_connected.load(Ordering::Relaxed) {
                 return Err(Status::unavailable(format!("cannot reach {why}. {CONNECT_ADVICE}")));
@@ -187,6 +195,7 @@ impl Client {
             self.has_connected.store(true, Ordering::Relaxed);
             Ok::<_, Status>(http::Response::<reqwest::Body>::from(response))
         };
+
         let mut request = Request::new(message);
         request.set_timeout(self.call_timeout);
         if let Some(authorization) = &self.authorization {
@@ -196,6 +205,7 @@ impl Client {
                 request.metadata_mut().insert("temporal-namespace", namespace);
             }
         }
+
         let grpc = Grpc::with_origin(tower::service_fn(send), endpoint.origin.clone());
         let mut grpc = grpc.max_decoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let path = path.try_into().map_err(|_| Status::internal("invalid method path"))?;

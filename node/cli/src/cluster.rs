@@ -182,6 +182,7 @@ async fn init(address: &str, output: Output, admin_key: Option<&Path>) -> anyhow
     let address = address.split(',').next().unwrap_or(address);
     // A script may run this right after it has started the nodes.
     while_starting(async || fetch_status(address).await).await?;
+
     let mut client = connect(address).await?;
     let initialized = async {
         let reply = client.initialize(proto::InitializeRequest {}).await.map_err(to_anyhow)?.into_inner();
@@ -200,6 +201,7 @@ async fn init(address: &str, output: Output, admin_key: Option<&Path>) -> anyhow
         ),
         None => error,
     })?;
+
     output.result(
         json!({ "cluster": reply.cluster_id }),
         format!("cluster {} is bootstrapped", reply.cluster_id),
@@ -220,10 +222,12 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
         }
         print_shards(&reports);
     }
+
     let unreachable = reports.iter().filter(|report| report.status.is_err()).count();
     anyhow::ensure!(unreachable == 0, "{unreachable} of {} nodes did not respond", reports.len());
     let not_ready = reports.iter().flat_map(|report| &report.status).filter(|status| !status.ready).count();
     anyhow::ensure!(not_ready == 0, "{not_ready} of {} nodes are not ready", reports.len());
+
     let mut failed: Vec<&str> = problems.keys().map(|(check, _)| *check).collect();
     failed.retain(|check| !ignored.iter().any(|ignored| ignored == check));
     failed.dedup();
@@ -264,6 +268,7 @@ fn print_nodes(reports: &[NodeReport]) {
         }
         row
     };
+
     let headers =
         ["NODE", "NAME", "STATE", "PEER", "API", "PID", "UPTIME", "SHARDS LED", "DISK FREE", "VERSION"];
     outln!("{}", table(&headers, reports.iter().map(row)).trim_end());
@@ -296,6 +301,7 @@ fn print_shards(reports: &[NodeReport]) {
                 view.term == term && statuses.any(|status| status.node_id == *node && is_leader(status, view))
             })
             .map_or_else(|| "none".to_owned(), |(node, _)| node.to_string());
+
         let committed = views.iter().map(|(_, view)| view.commit_index).max().unwrap_or_default();
         let voters = views
             .iter()
@@ -307,6 +313,7 @@ fn print_shards(reports: &[NodeReport]) {
             .filter(|(_, view)| view.role != "observer")
             .map(|(node, view)| format!("{node}:{}", view.applied_index))
             .collect();
+
         rows.push(vec![
             shard.to_string(),
             leader,
@@ -316,6 +323,7 @@ fn print_shards(reports: &[NodeReport]) {
             applied.join(" "),
         ]);
     }
+
     let headers = ["SHARD", "LEADER", "TERM", "COMMITTED", "VOTERS", "APPLIED ON EACH NODE"];
     outln!("\n{}", table(&headers, rows).trim_end());
 }
@@ -360,6 +368,7 @@ async fn transfer(address: &str, output: Output, shard: u64, to: Option<u64>) ->
         .max_by_key(|(_, view)| view.term)
         .map(|(node, _)| *node)
         .ok_or_else(|| anyhow::anyhow!("shard {shard} currently has no leader"))?;
+
     let at =
         reports.iter().find(|report| report.node == leader).map_or(address, |report| report.address.as_str());
     let mut client = connect(at).await?;
@@ -369,6 +378,7 @@ async fn transfer(address: &str, output: Output, shard: u64, to: Option<u64>) ->
         output.result(result(leader), format!("node {leader} is already the leader of shard {shard}"));
         return Ok(());
     }
+
     let reply = client.transfer_leader(request).await.map_err(to_anyhow)?.into_inner();
     output.result(
         result(reply.leader),
@@ -391,6 +401,7 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
             found.entry(group.group).or_default().push((report.node, group.applied_index, hex(&group.hash)));
         }
     }
+
     let differ = |views: &[(u64, u64, String)]| {
         views
             .iter()
@@ -398,6 +409,7 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
     };
     let different: Vec<u64> =
         found.iter().filter(|(_, views)| differ(views)).map(|(shard, _)| *shard).collect();
+
     if as_json {
         let shards: Vec<_> = found
             .iter()
@@ -417,6 +429,7 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
             })
         });
         outln!("{}", table(&["SHARD", "NODE", "APPLIED", "HASH"], rows).trim_end());
+
         let is_compared =
             |views: &&Vec<(u64, u64, String)>| views.windows(2).all(|pair| pair[0].1 == pair[1].1);
         let compared = found.values().filter(is_compared).count();
@@ -429,6 +442,7 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
             ),
         }
     }
+
     anyhow::ensure!(different.is_empty(), "shards {} differ between nodes", list(&different));
     Ok(())
 }
@@ -437,10 +451,12 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
 pub(super) async fn fetch_statuses(address: &str) -> anyhow::Result<Vec<NodeReport>> {
     let address = select(address).await?;
     let first = fetch_status(address).await?;
+
     // A node that is repairing its store serves only its status.
     let listed = call(address, async |mut it| it.list_members(proto::ListMembersRequest {}).await);
     let listed = tokio::time::timeout(STATUS_TIMEOUT * 2, listed).await;
     let members = &listed.ok().and_then(Result::ok).unwrap_or_default().members;
+
     let mut known: BTreeMap<u64, String> =
         first.members.iter().map(|member| (member.node_id, member.peer_address.clone())).collect();
     known.insert(first.node_id, address.to_owned());

@@ -57,7 +57,8 @@ pub(super) struct Options {
 }
 
 pub(super) fn run(Command::Bundle(options): Command) -> Result<()> {
-    let (config, address) = (options.node.node_config()?, options.node.address()?);
+    let config = options.node.node_config()?;
+    let address = options.node.address()?;
     let time = prost_types::Timestamp { nanos: 0, ..Clock::default().time().proto() };
     let name = format!("everlog-debug-{}", time.to_string().replace([':', '-'], ""));
     let path = options.file.unwrap_or_else(|| format!("{name}.tar.gz").into());
@@ -67,10 +68,12 @@ pub(super) fn run(Command::Bundle(options): Command) -> Result<()> {
         bundle.add("local-config.json", &redacted_config(config));
     }
     let collected = runtime()?.block_on(bundle.collect(&address, options.api, config.as_ref()));
+
     let mut missing = bundle.missing.take();
     missing.extend(collected.as_ref().err().map(|error| ("status.json".to_owned(), format!("{error:#}"))));
     bundle
         .add("manifest.json", &json!({ "version": *VERSION, "time": time.to_string(), "missing": missing }));
+
     let bytes = bundle.write(&path, &name, time.seconds.unsigned_abs());
     let bytes = bytes.with_context(|| format!("cannot write {}", path.display()))?;
 
@@ -98,16 +101,19 @@ impl Bundle {
     async fn collect(&self, address: &str, api: Connection, config: Option<&Config>) -> Result<()> {
         let reports = cluster::fetch_statuses(address).await?;
         self.add("status.json", &cluster::to_json(&reports));
+
         let mut running: Vec<_> = reports.iter().flat_map(|report| &report.status).collect();
         running.sort_by_key(|status| !status.ready);
         let client =
             &api.or_addresses(running.iter().map(|it| it.api_address.clone()).collect()).client(config);
+
         let named = client.as_ref().ok().filter(|client| client.has_namespace);
         let namespace = || named.map(|client| client.namespace.clone()).unwrap_or_default();
         let usage = inspect::GetUsageRequest { namespace: namespace() };
         let top = inspect::GetTopRequest { namespace: namespace(), ..Default::default() };
         let problems = inspect::ListProblemsRequest { namespace: namespace(), ..Default::default() };
         let hour = inspect::GetTimeSeriesRequest::default();
+
         tokio::join!(
             futures::future::join_all(reports.iter().map(|report| self.add_node(report))),
             self.fetch("members.json", cluster::members_json(address)),
@@ -145,7 +151,13 @@ impl Bundle {
     async fn attempt<T>(&self, path: &str, part: impl Future<Output = Result<T>>) -> Option<T> {
         let outcome = tokio::time::timeout(PART_TIMEOUT, part).await;
         let outcome = outcome.unwrap_or_else(|_| Err(anyhow!("no reply within {PART_TIMEOUT:?}")));
-        outcome.map_err(|error| self.missing.borrow_mut().insert(path.to_owned(), format!("{error:#}"))).ok()
+        match outcome {
+            Ok(value) => Some(value),
+            Err(error) => {
+                self.missing.borrow_mut().insert(path.to_owned(), format!("{error:#}"));
+                None
+            }
+        }
     }
 
     fn add(&self, path: &str, value: &Value) {
@@ -162,6 +174,7 @@ impl Bundle {
             header.set_mtime(unix_seconds);
             archive.append_data(&mut header, format!("{root}/{name}"), content.as_bytes())?;
         }
+
         let bytes = archive.into_inner()?.finish()?;
         std::fs::write(path, &bytes)?;
         Ok(bytes.len() as u64)
@@ -177,6 +190,7 @@ async fn counts<Response: Name + Default + 'static>(
     let client = client.as_ref().map_err(|error| anyhow!("{error:#}"))?;
     let response = client.call::<Response>(INSPECT_SERVICE, method, &request, Duration::ZERO).await;
     let response = response.map_err(|status| anyhow!("{}", status.message()))?;
+
     let mut response =
         everlog_proto::json::reflect(&response).ok().context("the response cannot be converted")?;
     let mut fields: Vec<_> = response.fields_mut().collect();

@@ -138,6 +138,7 @@ fn search_attribute(text: &str) -> Result<(String, i32), String> {
         IndexedValueType::Datetime,
         IndexedValueType::KeywordList,
     ];
+
     let is_match = |known: &IndexedValueType| {
         let known = known.as_str_name().trim_start_matches("INDEXED_VALUE_TYPE_").replace('_', "");
         known.eq_ignore_ascii_case(kind)
@@ -153,15 +154,18 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
     let hangups = Hangups::catch(&runtime)?;
     let configs = configs(&options, data.path())?;
     start_log(&configs[0].log)?;
+
     // There is no configuration file to reload.
     let unchanged = configs[0].clone();
     hangups.reload(&runtime, configs[0].clone(), move || Ok(unchanged.clone()));
+
     if let [config] = configs.as_slice() {
         let mut application = everlog_server::application().with_bootstrap(options.bootstrap());
         if options.time_skipping {
             let skips = if options.unlocked { Skips::Always } else { Skips::Unlocked };
             application = application.with_time_skipping(TestClock::new(skips));
         }
+
         outln!("node 1 pid {} {} data {}", std::process::id(), ports(config), config.data_dir.display());
         return runtime.block_on(async {
             let watch = children::announce_ready(&configs);
@@ -171,6 +175,7 @@ pub(crate) fn run(options: Options) -> anyhow::Result<()> {
             }
         });
     }
+
     runtime.block_on(children::run(&configs, !options.no_restart, stopped(options.stop_on_stdin_end)))
 }
 
@@ -202,6 +207,7 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         )
     };
     let address = |port: u16| SocketAddr::new(options.ip, port);
+
     // Port 0 is resolved now, since the address is needed before the node listens.
     // The listeners stay open until all ports are chosen, so that none is chosen twice.
     let reserved = RefCell::new(Vec::new());
@@ -210,6 +216,7 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         listener.local_addr().inspect(|_| reserved.borrow_mut().push(listener))
     };
     let chosen = |port: u16| if port == 0 { free(0) } else { Ok(address(port)) };
+
     let mut members = Vec::new();
     for node in 0..options.nodes {
         members.push(Member {
@@ -218,17 +225,21 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
             api: address(port(None, 0, node)?).to_string(),
         });
     }
+
     let mut assignments: Vec<String> =
         options.dynamic_config_value.iter().map(|value| format!("dynamic.{value}")).collect();
     assignments.extend(options.set.iter().cloned());
+
     let mut configs = Vec::new();
     for node in 0..options.nodes {
         let mut config = everlog_server::config::load(None, std::env::vars(), &assignments)?;
         config.node_id = u64::from(node) + 1;
         config.data_dir =
             if options.nodes == 1 { data.to_owned() } else { data.join(format!("node-{}", node + 1)) };
+
         config.api.listen = address(port(None, 0, node)?);
         config.api.http_listen = Some(chosen(port(options.http_port, HTTP_PORT_STEP, node)?)?);
+
         if let Some(ui_port) = options.ui_port {
             config.ui.listen = Some(chosen(if ui_port == 0 { 0 } else { port(Some(ui_port), 0, node)? })?);
         } else if !options.headless && config.ui.listen.is_none() {
@@ -241,14 +252,17 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
         if let Some(assets) = &options.ui_assets {
             config.ui.assets = std::path::absolute(assets)?;
         }
+
         config.peer.listen = chosen(port(options.peer_port, PORT_STEP, node)?)?;
         config.metrics.listen = chosen(port(options.metrics_port, 2 * PORT_STEP, node)?)?;
+
         let format = if options.log_format == "json" { LogFormat::Json } else { LogFormat::Text };
         config.log = config::Log { format, level: options.log_level.clone() };
         config.bootstrap_expect = usize::from(options.nodes);
         if options.nodes > 1 {
             config.peers = members.clone();
         }
+
         config.validate()?;
         configs.push(config);
     }

@@ -120,17 +120,20 @@ pub(super) fn run(options: Options) -> Result<()> {
             Some(Switch::Enable { retention }) => retention,
             Some(Switch::Disable) => Duration::ZERO,
         };
+
         let client = options.server.client()?;
         let request = UpdateEventLogRequest {
             namespace: client.namespace.clone(),
             retention: Some(proto_duration(retention)),
         };
         let UpdateEventLogResponse {} = call(&client, "UpdateEventLog", &request, TIMEOUT).await?;
-        let (namespace, is_enabled) = (client.namespace, !retention.is_zero());
-        options.output.result(
- json!({ "namespace": namespace, "enabled": is_enabled, "retention_seconds": retention.as_secs() }),
- format!("the event log of {namespace} is {}", if is_enabled { "enabled" } else { "disabled" }),
-);
+
+        let namespace = client.namespace;
+        let is_enabled = !retention.is_zero();
+        let state = if is_enabled { "enabled" } else { "disabled" };
+        let seconds = retention.as_secs();
+        let json = json!({ "namespace": namespace, "enabled": is_enabled, "retention_seconds": seconds });
+        options.output.result(json, format!("the event log of {namespace} is {state}"));
         Ok(())
     })
 }
@@ -142,6 +145,7 @@ async fn follow(options: Options) -> Result<()> {
         (_, Some(url)) => Box::new(webhook::Webhook::new(url, &options.webhook_secret.unwrap_or_default())?),
         (None, None) => Box::new(Stdout),
     };
+
     let path = options.cursor.or(options.file.map(|file| file.with_added_extension("cursor")));
     let mut saved: Option<Checkpoint> = cursor_file::load(path.as_deref())?;
     let mut checkpoint = saved.clone().unwrap_or(Checkpoint { cursor: options.from, offset: 0 });
@@ -150,6 +154,7 @@ async fn follow(options: Options) -> Result<()> {
     if saved.as_ref().is_some_and(|saved| *saved != checkpoint) {
         cursor_file::save(path.as_deref(), saved.insert(checkpoint.clone()))?;
     }
+
     let mut request = ReadEventsRequest {
         namespace: client.namespace.clone(),
         filter: options.filter.unwrap_or_default(),
@@ -158,16 +163,19 @@ async fn follow(options: Options) -> Result<()> {
         ..ReadEventsRequest::default()
     };
     let timeout = if options.follow { Duration::MAX } else { TIMEOUT };
+
     loop {
         request.cursor.clone_from(&checkpoint.cursor);
         let page: ReadEventsResponse = call(&client, "ReadEvents", &request, timeout).await?;
         if !page.events.is_empty() {
             sink.deliver(&page.events, &mut checkpoint).await?;
         }
+
         checkpoint.cursor = page.cursor;
         if saved.as_ref() != Some(&checkpoint) {
             cursor_file::save(path.as_deref(), saved.insert(checkpoint.clone()))?;
         }
+
         if page.caught_up && !options.follow {
             return Ok(());
         }

@@ -10,6 +10,7 @@ pub(super) fn table(headers: &[&str], rows: impl IntoIterator<Item = Vec<String>
     let width =
         |column| rows.iter().filter_map(|row| row.get(column)).map(|it: &String| it.chars().count()).max();
     let widths: Vec<usize> = (0..).map_while(width).collect();
+
     let mut text = String::new();
     for row in &rows {
         let pad =

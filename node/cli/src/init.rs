@@ -54,6 +54,7 @@ impl FromStr for Host {
         let is_name = text.len() <= 253
             && text.split('.').all(is_label)
             && !text.rsplit('.').next().is_some_and(is_number);
+
         match text.parse::<IpAddr>() {
             Ok(ip) if ip.is_unspecified() || ip.is_multicast() => Err("expected the address of one machine"),
             Ok(IpAddr::V4(ip)) if ip.is_broadcast() => Err("expected the address of one machine"),
@@ -68,8 +69,11 @@ impl FromStr for Host {
 }
 
 fn object_store_url(text: &str) -> Result<String, &'static str> {
-    match text.split_once("://").filter(|_| !text.contains(char::is_whitespace)) {
-        Some(("s3" | "gs" | "az", path)) if path.starts_with(char::is_alphanumeric) => Ok(text.to_owned()),
+    let has_whitespace = text.contains(char::is_whitespace);
+    match text.split_once("://") {
+        Some(("s3" | "gs" | "az", path)) if !has_whitespace && path.starts_with(char::is_alphanumeric) => {
+            Ok(text.to_owned())
+        }
         _ => Err("expected s3://BUCKET/DIRECTORY, gs://BUCKET/DIRECTORY or az://CONTAINER/DIRECTORY"),
     }
 }

@@ -56,9 +56,10 @@ impl Inspector {
 
     /// Prints a response as JSON or as its `text`.
     pub(super) fn show<Response: Name>(&self, response: &Response, text: impl FnOnce(&Response) -> String) {
-        match self.json {
-            true => outln!("{:#}", complete_json(response)),
-            false => outln!("{}", text(response).trim_end()),
+        if self.json {
+            outln!("{:#}", complete_json(response));
+        } else {
+            outln!("{}", text(response).trim_end());
         }
     }
 }

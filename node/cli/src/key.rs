@@ -56,12 +56,15 @@ enum Command {
 }
 
 pub(super) fn run(options: Options) -> Result<()> {
-    let (address, runtime) = (options.node.address()?, runtime()?);
+    let address = options.node.address()?;
+    let runtime = runtime()?;
     match options.command {
         Command::Create { name, role, days } => {
-            let (secret, key) = (api_key::generate(&name), new_key(name, role, days));
+            let secret = api_key::generate(&name);
+            let key = new_key(name, role, days);
             let mut created = to_json(&key);
             created["key"] = json!(secret);
+
             let request = creation(key, &secret);
             runtime.block_on(call(&address, async |mut it| it.create_api_key(request).await))?;
             options.output.result(created, secret);

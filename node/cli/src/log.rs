@@ -41,8 +41,10 @@ pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
         !is_misspelt,
         "log.level `{level}` is not one of off, error, warn, info, debug and trace"
     );
+
     let filter =
         EnvFilter::try_new(level).map_err(|error| anyhow::anyhow!("log.level `{level}`: {error}"))?;
+
     // openraft logs one failure once per group, in-flight write and layer; the node itself reports why a group has
     // stopped. The connection layer logs protocol errors with the remote address, and rejected connections are routine.
     let quiet = ["openraft=off", "h2=error", "hyper=warn", "tower=warn", "sled=warn"];
@@ -61,14 +63,10 @@ pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
         LogFormat::Text => lines.with_target(false).boxed(),
         LogFormat::Json => lines.json().boxed(),
     };
-    if tracing_subscriber::registry()
-        .with(filter)
-        .with(Dedup::default())
-        .with(Warnings)
-        .with(lines)
-        .try_init()
-        .is_ok()
-    {
+
+    let subscriber =
+        tracing_subscriber::registry().with(filter).with(Dedup::default()).with(Warnings).with(lines);
+    if subscriber.try_init().is_ok() {
         FILTER.get_or_init(|| handle);
         LEVELS.lock().unwrap_or_else(PoisonError::into_inner).of_node.clone_from(&log.level);
     }
@@ -79,11 +77,9 @@ pub(super) fn change_level(change: impl FnOnce(&mut Levels)) -> anyhow::Result<(
     let Some(handle) = FILTER.get() else { return Ok(()) };
     let mut levels = LEVELS.lock().unwrap_or_else(PoisonError::into_inner);
     change(&mut levels);
-    Ok(handle.reload(filter(if levels.of_cluster.is_empty() {
-        &levels.of_node
-    } else {
-        &levels.of_cluster
-    })?)?)
+
+    let level = if levels.of_cluster.is_empty() { &levels.of_node } else { &levels.of_cluster };
+    Ok(handle.reload(filter(level)?)?)
 }
 
 /// Applies the cluster's `log.level`. Never returns.
@@ -110,6 +106,7 @@ impl Dedup {
                 let _ = write!(text, "{value:?} ");
             }
         });
+
         let mut last_seen = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
         if last_seen.len() >= LINES_MAX {
             last_seen.clear();

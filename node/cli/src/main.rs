@@ -182,6 +182,7 @@ impl Layers {
 fn main() -> ExitCode {
     everlog_server::admin::diagnostics::VERSION.get_or_init(|| version::VERSION.as_str());
     let cli = Cli::parse_from(temporal_compat::translate_args(std::env::args_os().collect()));
+
     let outcome = match cli.command {
         Command::Dev(options) => dev::run(options),
         #[cfg(feature = "demo")]
@@ -212,6 +213,7 @@ fn main() -> ExitCode {
         Command::Ui { command } => ui::run(command),
         Command::Config { command } => show(command),
     };
+
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -248,7 +250,9 @@ fn show(command: ConfigCommand) -> anyhow::Result<()> {
         }
         ConfigCommand::Validate { layers, output } => {
             let warnings = everlog_server::application().check(&layers.load(&[])?)?;
-            warnings.iter().for_each(|warning| print_error(warning));
+            for warning in &warnings {
+                print_error(warning);
+            }
             output.result(
                 serde_json::json!({ "valid": true, "warnings": warnings }),
                 "the configuration is valid",

@@ -64,14 +64,18 @@ pub(super) struct Export {
 }
 
 pub(super) fn import(options: Import) -> Result<()> {
-    let (address, client) = (options.node.address()?, options.source.client(None)?);
+    let address = options.node.address()?;
+    let client = options.source.client(None)?;
     let source_namespace = client.namespace.clone();
     let namespace = options.to_namespace.unwrap_or(source_namespace.clone());
+
     runtime()?.block_on(async {
-        let source = match options.files.is_empty() {
-            true => Source::Server(client, options.selection),
-            false => Source::Files(options.files, options.selection.workflow_id),
+        let source = if options.files.is_empty() {
+            Source::Server(client, options.selection)
+        } else {
+            Source::Files(options.files, options.selection.workflow_id)
         };
+
         let mut node = connect(&address).await?;
         if let Err(status) = node.list_metadata(ListMetadataRequest { namespace: namespace.clone() }).await {
             ensure!(
@@ -80,6 +84,7 @@ pub(super) fn import(options: Import) -> Result<()> {
                  or choose another with --to-namespace"
             );
         }
+
         let node = RefCell::new(node);
         for_each_run(&source, options.output, &["imported", "already imported"], async |run: Run| {
             let run = ImportRunRequest {
@@ -101,6 +106,7 @@ pub(super) fn import(options: Import) -> Result<()> {
 pub(super) fn export(options: Export) -> Result<()> {
     let dir: &Path = &options.dir;
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+
     runtime()?.block_on(async {
         let source = Source::Server(options.source.client()?, options.selection);
         let names = RefCell::new(FileNames::default());
@@ -138,14 +144,18 @@ async fn for_each_run(
     outcomes: &[&str],
     work: impl AsyncFn(Run) -> Result<&'static str>,
 ) -> Result<()> {
-    let (mut counts, runs) = (BTreeMap::<&str, usize>::new(), source.list().await?);
+    let mut counts = BTreeMap::<&str, usize>::new();
+    let runs = source.list().await?;
     let schedules = source.count_schedules().await;
     if let Some(count @ 1..) = schedules {
         print_error(&format!(
             "schedules are not copied, and the source has {count}; see `temporal schedule list`"
         ));
     }
-    let (total, done, progress) = (runs.len(), Cell::new(0), RefCell::new(Progress::new("", 0)));
+
+    let total = runs.len();
+    let done = Cell::new(0);
+    let progress = RefCell::new(Progress::new("", 0));
     for generation in generations(runs) {
         let of_workflow = async |runs: Vec<Listed>| {
             let mut outcomes = Vec::new();
@@ -153,6 +163,7 @@ async fn for_each_run(
                 let run = source.read(&listed).await;
                 let bytes = run.as_ref().map_or(0, |run| run.history.encoded_len());
                 let outcome = async { work(run?).await }.await;
+
                 done.set(done.get() + 1);
                 progress.borrow_mut().action = format!("{} of {total} histories", done.get());
                 progress.borrow_mut().advance(bytes as u64);
@@ -168,6 +179,7 @@ async fn for_each_run(
             *counts.entry(outcome).or_default() += 1;
         }
     }
+
     ensure!(!counts.is_empty(), "no workflow was found");
     let summary: Vec<String> = counts.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
     let bytes = progress.into_inner().bytes;
@@ -176,6 +188,7 @@ async fn for_each_run(
         json[outcome.replace(' ', "_")] = counts.get(outcome).copied().unwrap_or_default().into();
     }
     output.result(json, format!("runs: {}", summary.join(", ")));
+
     ensure!(!counts.contains_key("failed"), "some runs failed; it is safe to run the command again");
     Ok(())
 }
@@ -187,6 +200,7 @@ fn generations(mut runs: Vec<Listed>) -> Vec<Vec<Vec<Listed>>> {
         .iter()
         .filter_map(|run| Some((run.execution.workflow_id.clone(), run.parent.clone()?)))
         .collect();
+
     let mut generations = BTreeMap::<usize, BTreeMap<String, Vec<Listed>>>::new();
     for run in runs {
         let id = run.execution.workflow_id.clone();
@@ -206,13 +220,15 @@ async fn send(
     shared: &RefCell<OperatorClient<Channel>>,
     run: ImportRunRequest,
 ) -> Result<&'static str> {
-    let (began, mut backoff) = (Instant::now(), Backoff::default());
+    let began = Instant::now();
+    let mut backoff = Backoff::default();
     loop {
         let mut node = shared.borrow().clone();
         let status = match node.import_run(run.clone()).await {
             Ok(reply) => return Ok(if reply.into_inner().is_new { "imported" } else { "already imported" }),
             Err(status) => status,
         };
+
         // Only transport errors have a source.
         let is_transient = std::error::Error::source(&status).is_some()
             || matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
@@ -220,6 +236,7 @@ async fn send(
         ensure!(status.code() != Code::OutOfRange, "its history is too large");
         ensure!(is_transient, "{why}");
         ensure!(began.elapsed() < TIMEOUT, "{why}");
+
         backoff.wait(&why).await;
         if let Ok(node) = connect(address).await {
             shared.replace(node);

@@ -54,7 +54,9 @@ static PEER_TLS: std::sync::OnceLock<std::sync::Arc<dyn Tls>> = std::sync::OnceL
 
 /// Sets the client certificate for calls to peer ports. Only the first certificate takes effect.
 pub(super) fn dial_with(tls: Option<std::sync::Arc<dyn Tls>>) {
-    tls.map(|tls| PEER_TLS.get_or_init(|| tls));
+    if let Some(tls) = tls {
+        PEER_TLS.get_or_init(|| tls);
+    }
 }
 
 pub(super) fn dialer() -> transport::Dialer {
@@ -83,6 +85,7 @@ impl AnyNode {
         let file = |flag: Option<PathBuf>, configured: Option<&PathBuf>, name: &str| {
             flag.or(configured.cloned()).or(variable(name).map(PathBuf::from))
         };
+
         let advice = match (
             file(self.tls_cert, tls.map(|tls| &tls.certificate), "EVERLOG_TLS_CERT"),
             file(self.tls_key, tls.map(|tls| &tls.key), "EVERLOG_TLS_KEY"),
@@ -108,6 +111,7 @@ impl AnyNode {
             _ => anyhow::bail!("--tls-cert, --tls-key and --tls-ca must be used together"),
         };
         TLS_ADVICE.get_or_init(|| advice);
+
         Ok(match &node {
             _ if !self.peer.is_empty() => self.peer.join(","),
             Some(node) => {
@@ -125,22 +129,26 @@ pub(super) async fn select(address: &str) -> anyhow::Result<&str> {
     if let [only] = all[..] {
         return Ok(only);
     }
+
     let selected = || SELECTED.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(last) = all.iter().copied().find(|address| *address == selected().as_str())
         && status_of(last).await.is_ok_and(|status| status.ready)
     {
         return Ok(last);
     }
+
     let replies = probe(&all).await;
     let running =
         || all.iter().zip(&replies).filter_map(|(address, reply)| Some((*address, reply.as_ref().ok()?)));
     for (address, status) in running().filter(|(_, status)| !status.cluster_id.is_empty()) {
-        let (own, expected) = (&status.cluster_id, CLUSTER_ID.get_or_init(|| status.cluster_id.clone()));
+        let own = &status.cluster_id;
+        let expected = CLUSTER_ID.get_or_init(|| status.cluster_id.clone());
         anyhow::ensure!(
             own == expected,
             "the addresses belong to different clusters: {address} is in {own}, another in {expected}"
         );
     }
+
     let Some((best, _)) = running().min_by_key(|(_, status)| (!status.ready, !status.initialized)) else {
         let errors: Vec<String> =
             replies.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
@@ -186,6 +194,7 @@ async fn status_of(address: &str) -> anyhow::Result<proto::StatusReply> {
     let reply =
         tokio::time::timeout(transport::STATUS_TIMEOUT * 2, client.status(proto::StatusRequest {})).await;
     let reply = reply.map_err(|_| anyhow::anyhow!("{address} is not responding"))?;
+
     // A node always serves this RPC, so any other error means a wrong address or port, or a rejected caller.
     let reply = reply.map_err(|status| {
         let why = explain(&status);

@@ -15,17 +15,19 @@ pub(super) struct Output {
 impl Output {
     /// Prints the result of a command.
     pub(super) fn result(self, json: Value, text: impl Display) {
-        match self.json {
-            true => outln!("{json:#}"),
-            false => outln!("{}", text.to_string().trim_end()),
+        if self.json {
+            outln!("{json:#}");
+        } else {
+            outln!("{}", text.to_string().trim_end());
         }
     }
 
     /// Prints a line for people, which goes to standard error if the result is JSON.
     pub(super) fn note(self, text: impl Display) {
-        match self.json {
-            true => super::progress::print_above(text),
-            false => outln!("{text}"),
+        if self.json {
+            super::progress::print_above(text);
+        } else {
+            outln!("{text}");
         }
     }
 }

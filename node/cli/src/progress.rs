@@ -34,14 +34,16 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(action: impl Into<String>, total_bytes: u64) -> Progress {
-        let (bar, now) = (BARS.add(ProgressBar::no_length()), Instant::now());
+        let bar = BARS.add(ProgressBar::no_length());
+        let now = Instant::now();
         Progress { action: action.into(), bytes: 0, total_bytes, bar, began: now, shown: now }
     }
 
     /// Counts more bytes, and shows the state if that is due.
     pub(super) fn advance(&mut self, bytes: u64) {
         self.bytes += bytes;
-        if self.shown.elapsed() >= if BARS.is_hidden() { LOG_INTERVAL } else { DRAW_INTERVAL } {
+        let interval = if BARS.is_hidden() { LOG_INTERVAL } else { DRAW_INTERVAL };
+        if self.shown.elapsed() >= interval {
             self.show();
         }
     }
@@ -52,6 +54,7 @@ impl Progress {
         if BARS.is_hidden() {
             return print_above(line);
         }
+
         let template = if self.total_bytes == 0 { "{spinner} {msg}" } else { "{bar:20} {msg}" };
         self.bar.set_style(ProgressStyle::with_template(template).expect("the template is valid"));
         self.bar.set_message(line);
@@ -62,12 +65,14 @@ impl Progress {
     }
 
     fn line(&self, elapsed: Duration) -> String {
-        let (action, done) = (&self.action, format::bytes(self.bytes));
+        let action = &self.action;
+        let done = format::bytes(self.bytes);
         let amount = match self.total_bytes {
             0 if self.bytes == 0 => return action.clone(),
             total if total <= self.bytes => done,
             total => format!("{done} of {} ({}%)", format::bytes(total), self.bytes * 100 / total),
         };
+
         if elapsed.as_secs() == 0 {
             return format!("{action}: {amount}");
         }

@@ -51,9 +51,11 @@ impl Hangups {
 fn apply(running: &Config, new: &Config) -> anyhow::Result<BTreeSet<String>> {
     everlog_server::application().check(new)?;
     tls::of_ports(running)?;
+
     let mut keys = BTreeSet::new();
     changed("", Some(&Value::try_from(running)?), Some(&Value::try_from(new)?), &mut keys);
     keys.remove("log.level");
+
     log::filter(&new.log.level)?;
     log::change_level(|levels| levels.of_node.clone_from(&new.log.level))?;
     tls::reload();

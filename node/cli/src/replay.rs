@@ -49,11 +49,14 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     for path in &options.histories {
         files.extend(files_in(path).with_context(|| path.display().to_string())?);
     }
+
     super::runtime()?.block_on(async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await;
         let listener =
             listener.with_context(|| format!("cannot listen on port {}; see --port", options.port))?;
-        let (address, server) = (listener.local_addr()?, ReplayServer::default());
+        let address = listener.local_addr()?;
+        let server = ReplayServer::default();
+
         tokio::select! {
             checked = check_all(&server, &files, &options) => checked,
             served = server.serve(listener) => served,
@@ -68,6 +71,7 @@ pub(super) fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     if !fs::metadata(path)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
+
     let mut files = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<Vec<_>>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
     ensure!(!files.is_empty(), "the directory contains no .json file");
@@ -77,7 +81,9 @@ pub(super) fn files_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 async fn check_all(server: &ReplayServer, files: &[PathBuf], options: &Options) -> anyhow::Result<()> {
     let timeout = Duration::from_secs(options.timeout.into());
-    let (output, mut histories, mut failed) = (options.output, Vec::new(), 0);
+    let output = options.output;
+    let mut histories = Vec::new();
+    let mut failed = 0;
     for file in files {
         let verdict = match read(file) {
             Ok(history) => server.replay(history, options.task_queue.as_deref(), timeout).await,
@@ -90,6 +96,7 @@ async fn check_all(server: &ReplayServer, files: &[PathBuf], options: &Options) 
         failed += usize::from(verdict.is_err());
         histories.push(json!({ "file": file.to_string_lossy(), "error": verdict.err() }));
     }
+
     let passed = files.len() - failed;
     output.result(
         json!({ "passed": passed, "failed": failed, "histories": histories }),
@@ -108,8 +115,10 @@ struct ProcessGroup(Option<Pid>);
 
 impl Drop for ProcessGroup {
     fn drop(&mut self) {
-        // It may already have exited.
-        let _ = self.0.map(|group| kill_process_group(group, Signal::KILL));
+        if let Some(group) = self.0 {
+            // It may already have exited.
+            let _ = kill_process_group(group, Signal::KILL);
+        }
     }
 }
 
@@ -119,9 +128,11 @@ async fn work(command: &[OsString], address: SocketAddr, output: Output) -> anyh
         output.note(format!("waiting for a worker at {address}"));
         return std::future::pending().await;
     };
+
     let mut worker = Command::new(program);
     worker.args(arguments).env("TEMPORAL_ADDRESS", address.to_string()).process_group(0);
     worker.stdin(std::process::Stdio::null()).stdout(std::io::stderr());
+
     let mut worker = worker.spawn().with_context(|| format!("cannot start {}", program.display()))?;
     let _group = ProcessGroup(worker.id().and_then(|id| Pid::from_raw(id.cast_signed())));
     bail!("the worker exited before it had replayed all histories ({})", worker.wait().await?)

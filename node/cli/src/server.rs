@@ -78,12 +78,17 @@ impl NodeOptions {
         flag("node_id", self.node_id.map(|id| id.to_string()));
         flag("data_dir", self.data_dir.as_ref().map(|path| quoted(&path.to_string_lossy())));
         flag("bootstrap_expect", self.bootstrap_expect.map(|count| count.to_string()));
-        flag("insecure", self.insecure.then(|| "true".to_owned()));
+        if self.insecure {
+            flag("insecure", Some("true".to_owned()));
+        }
         flag("log.level", self.log_level.as_deref().map(quoted));
         flag("name", self.name.as_deref().map(quoted));
         flag("zone", self.zone.as_deref().map(quoted));
         flag("ui.listen", self.ui.as_deref().map(quoted));
-        flag("join", (!self.join.is_empty()).then(|| toml::Value::from(self.join.clone()).to_string()));
+        if !self.join.is_empty() {
+            flag("join", Some(toml::Value::from(self.join.clone()).to_string()));
+        }
+
         let config = self.layers.load(&flags)?;
         // Joining and recovery call other nodes before this one runs.
         super::operator::dial_with(tls::mutual(config.peer.tls.as_ref())?);
@@ -97,11 +102,13 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     let hangups = Hangups::catch(&runtime)?;
     let config = node.load()?;
     start_log(&config.log)?;
+
     // A pipe cannot be read again.
     if node.layers.config.as_ref().is_none_or(|path| path.is_file()) {
         limit_arenas(&config);
     }
     hangups.reload(&runtime, config.clone(), move || node.load());
+
     let outcome = runtime.block_on(async move {
         let stop = async move {
             tokio::select! {
@@ -113,11 +120,13 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             stop.await;
             notify_systemd(NotifyState::Stopping);
         };
+
         // A cluster must not admit a node that cannot start.
         config.encryption.keys()?;
         if config.ui.listen.is_some() {
             everlog_server::ui::check_variables()?;
         }
+
         let mut stop = std::pin::pin!(stop);
         tokio::select! {
             biased;
@@ -126,6 +135,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
         }
         run_node(join::with_assigned_id(config)?, everlog_server::application(), stop).await
     });
+
     // Do not wait for tasks that are blocked on a hung disk.
     runtime.shutdown_background();
     match outcome {
@@ -188,14 +198,17 @@ pub(crate) async fn run_node(
         // Do not wait for readiness: it depends on other nodes, which may be started after this one.
         notify_systemd(NotifyState::Ready);
     };
+
     tokio::spawn(super::log::follow_cluster(application.dynamic()));
     open_files::raise_open_files_limit();
     let traces = traces::start(config.node_id).context("cannot start the trace exporter")?;
+
     let outcome = lifecycle::run(config, Arc::new(application), up, stop).await;
     if let Some(shutdown) = traces {
         // Losing the last spans is better than a longer wait.
         let _ = tokio::time::timeout(TRACES_TIMEOUT, tokio::task::spawn_blocking(shutdown)).await;
     }
+
     outcome?;
     tracing::info!("node stopped");
     Ok(())

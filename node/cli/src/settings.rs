@@ -98,20 +98,24 @@ impl Constraints {
 pub(super) fn run(command: Command) -> Result<()> {
     match command {
         Command::Get { key, constraints, options } => {
-            let (address, name) = (options.node.address()?, constraints.of(key));
+            let address = options.node.address()?;
+            let name = constraints.of(key);
             let setting = runtime()?.block_on(call(&address, async |mut it| it.get_setting(name).await))?;
-            match options.output.json {
-                true => outln!("{:#}", setting_json(setting)),
-                false => print_table(vec![setting]),
+            if options.output.json {
+                outln!("{:#}", setting_json(setting));
+            } else {
+                print_table(vec![setting]);
             }
         }
         Command::List { all, options } => {
-            let (address, request) = (options.node.address()?, ListSettingsRequest { include_defaults: all });
+            let address = options.node.address()?;
+            let request = ListSettingsRequest { include_defaults: all };
             let reply =
                 runtime()?.block_on(call(&address, async |mut it| it.list_settings(request).await))?;
-            match options.output.json {
-                true => outln!("{:#}", Value::from_iter(reply.settings.into_iter().map(setting_json))),
-                false => print_table(reply.settings),
+            if options.output.json {
+                outln!("{:#}", Value::from_iter(reply.settings.into_iter().map(setting_json)));
+            } else {
+                print_table(reply.settings);
             }
         }
         Command::Set { file: Some(path), options, .. } => {
@@ -140,31 +144,39 @@ fn read_yaml(path: &Path) -> Result<String> {
 
 fn change(options: Options, change: Change) -> Result<()> {
     let is_unset = matches!(change, Change::Unset(_));
-    let (address, request) = (options.node.address()?, ChangeSettingsRequest { change: Some(change) });
+    let address = options.node.address()?;
+    let request = ChangeSettingsRequest { change: Some(change) };
     let reply = runtime()?.block_on(call(&address, async |mut it| it.change_settings(request).await))?;
+
     if options.output.json {
         let changes: Value = (reply.changes.into_iter())
             .map(|it| {
                 named(it.name, [("old_value", parsed(&it.old_value)), ("new_value", parsed(&it.new_value))])
             })
             .collect();
-        let (nodes, warnings) = (reply.unconfirmed_nodes, reply.warnings);
+        let nodes = reply.unconfirmed_nodes;
+        let warnings = reply.warnings;
         outln!("{:#}", json!({ "changes": changes, "unconfirmed_nodes": nodes, "warnings": warnings }));
         return Ok(());
     }
-    reply.warnings.iter().for_each(|warning| print_error(&format!("warning: {}", printable(warning))));
+
+    for warning in &reply.warnings {
+        print_error(&format!("warning: {}", printable(warning)));
+    }
     if reply.changes.is_empty() && is_unset {
         outln!("nothing changed: no value was set with exactly these constraints; see `everlog config list`");
         return Ok(());
     } else if reply.changes.is_empty() {
         outln!("nothing changed");
     }
+
     for change in reply.changes {
         let SettingName { key, namespace, task_queue, task_type } = change.name.unwrap_or_default();
         let name = cluster::SettingName { key, namespace, task_queue, task_type };
         let [old, new] = [change.old_value, change.new_value].map(|it| Some(it).filter(|it| !it.is_empty()));
         outln!("{}", printable(&SettingChange { name, old, new }.to_string()));
     }
+
     if reply.unconfirmed_nodes.is_empty() {
         outln!("in force on all nodes");
     }

@@ -82,7 +82,9 @@ impl TestServer {
         let mut args = vec!["dev".to_owned(), format!("--port={}", self.port), "--http-port=0".to_owned()];
         args.extend(ANY_PORTS.map(str::to_owned));
         args.extend(["--headless", "--time-skipping"].map(str::to_owned));
-        args.extend(self.enable_time_skipping.then(|| "--unlocked".to_owned()));
+        if self.enable_time_skipping {
+            args.push("--unlocked".to_owned());
+        }
         args
     }
 }
@@ -93,6 +95,7 @@ impl StartDev {
         args.push(ANY_PORTS[0].to_owned());
         args.push(format!("--metrics-port={}", self.metrics_port.unwrap_or(0)));
         args.push(format!("--http-port={}", self.http_port.unwrap_or(0)));
+
         let mut all = |flag: &str, values: Vec<String>| {
             args.extend(values.into_iter().map(|value| format!("--{flag}={value}")));
         };
@@ -100,13 +103,18 @@ impl StartDev {
         all("search-attribute", self.search_attribute);
         all("dynamic-config-value", self.dynamic_config_value);
         all("data-dir", self.db_filename.into_iter().collect());
+
         let level =
             if self.log_level == "never" || self.log_level == "fatal" { "off" } else { &self.log_level };
         all("log-level", vec![level.to_owned()]);
-        all("log-format", (self.log_format == "json").then_some(self.log_format).into_iter().collect());
-        match self.headless {
-            true => args.push("--headless".to_owned()),
-            false => args.extend(self.ui_port.map(|port| format!("--ui-port={port}"))),
+        if self.log_format == "json" {
+            all("log-format", vec![self.log_format]);
+        }
+
+        if self.headless {
+            args.push("--headless".to_owned());
+        } else {
+            args.extend(self.ui_port.map(|port| format!("--ui-port={port}")));
         }
         args
     }

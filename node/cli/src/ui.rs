@@ -34,6 +34,7 @@ pub(super) fn run(Command::Install { temporal, dir, output }: Command) -> Result
             () = signalled() => Err(anyhow!("the installation was interrupted")),
         }
     })?;
+
     output.result(
         serde_json::json!({ "path": path.to_string_lossy() }),
         format!("the Web UI is installed as {}", path.display()),

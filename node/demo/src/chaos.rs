@@ -62,20 +62,24 @@ pub(super) async fn run(
             shards[round.shard],
             shards_led.saturating_sub(1)
         ));
+
         tokio::time::sleep(WORKER_DIES_AFTER).await;
         let worker = &mut processes.workers[round.worker];
         let pid = worker.kill().await?;
         killed.workers += 1;
         screen.note(&format!("kill -9 {pid}: {}", worker.name));
+
         tokio::time::sleep(WORKER_RETURNS_AFTER).await;
         let worker = &mut processes.workers[round.worker];
         worker.start()?;
         screen.note(&format!("{} restarted as process {}", worker.name, worker.pid().unwrap_or_default()));
+
         tokio::time::sleep(NODE_RETURNS_AFTER).await;
         let node = &mut processes.nodes[node];
         node.start()?;
         screen.note(&format!("{} restarted as process {}", node.name, node.pid().unwrap_or_default()));
     }
+
     if let Some(shard) = shards.first() {
         wait_healthy(processes, watch, *shard).await?;
     }
@@ -92,6 +96,7 @@ async fn wait_healthy(processes: &mut Processes, watch: &Watch, shard: u64) -> a
         {
             return Ok(leader);
         }
+
         anyhow::ensure!(
             Instant::now() < deadline,
             TimedOut::new("all nodes to be ready and all shards to have a leader", HEALTHY_TIMEOUT)

@@ -115,6 +115,7 @@ pub(super) fn check(evidence: &Evidence) -> Verdict {
         events: evidence.runs().map(|run| run.events as u64).sum(),
         ..Verdict::default()
     };
+
     let due = evidence.due();
     results(evidence, &mut verdict);
     messages(evidence, &mut verdict);
@@ -134,7 +135,9 @@ impl Evidence {
     fn due(&self) -> BTreeMap<Charge, u64> {
         let mut due = BTreeMap::new();
         for customer in &self.customers {
-            let (mut period, mut cents, mut cancelled) = (0, customer.cents, false);
+            let mut period = 0;
+            let mut cents = customer.cents;
+            let mut cancelled = false;
             for run in &customer.runs {
                 for event in &run.relevant {
                     match event {
@@ -174,7 +177,8 @@ fn results(evidence: &Evidence, verdict: &mut Verdict) {
 
 /// Checks that every acknowledged signal is in the history once, in the order sent.
 fn messages(evidence: &Evidence, verdict: &mut Verdict) {
-    let (mut sent, mut found) = (0, 0);
+    let mut sent = 0;
+    let mut found = 0;
     for customer in &evidence.customers {
         let accepted = accepted(customer);
         sent += customer.sent.len();
@@ -215,22 +219,26 @@ fn charges(due: &BTreeMap<Charge, u64>, ledger: &[Record], verdict: &mut Verdict
         by_key.entry(&record.key).or_default().push(record.cents);
         *by_period.entry((&record.key.workflow, record.key.period)).or_default() += 1;
     }
+
     let name = |key: &Charge| format!("{} period {} (run {})", key.workflow, key.period, key.run);
     let mut missing = 0;
     for (key, cents) in due.iter().filter(|(key, _)| !by_key.contains_key(key)) {
         missing += 1;
         verdict.fault(format!("{}: {cents} cents were due and never charged", name(key)));
     }
+
     let mut doubled = 0;
     for ((workflow, period), times) in by_period.iter().filter(|(_, times)| **times > 1) {
         doubled += times - 1;
         verdict.fault(format!("{workflow} period {period}: charged {times} times"));
     }
+
     let mut not_due = 0;
     for key in by_key.keys().filter(|key| !due.contains_key(key)) {
         not_due += 1;
         verdict.fault(format!("{}: charged and not due", name(key)));
     }
+
     let mut wrong = 0;
     for record in charged() {
         if let Some(cents) = due.get(&record.key)
@@ -244,6 +252,7 @@ fn charges(due: &BTreeMap<Charge, u64>, ledger: &[Record], verdict: &mut Verdict
             ));
         }
     }
+
     verdict.row("charges", due.len(), charged().count());
     let cents = |sum: u64| usize::try_from(sum).unwrap_or(usize::MAX);
     verdict.row("cents", cents(due.values().sum()), cents(charged().map(|record| record.cents).sum()));
@@ -266,6 +275,7 @@ fn completions(evidence: &Evidence, due: &BTreeMap<Charge, u64>, verdict: &mut V
                 completed += 1;
                 own.charges += 1;
                 own.cents += cents;
+
                 let key = Charge { workflow: customer.id.clone(), run: run.run_id.clone(), period: *period };
                 if !seen.insert(*period) {
                     verdict.fault(format!("{}: period {period} completed twice", customer.id));
@@ -277,6 +287,7 @@ fn completions(evidence: &Evidence, due: &BTreeMap<Charge, u64>, verdict: &mut V
                 }
             }
         }
+
         if let Ok(result) = customer.result {
             counted += result.charges as usize;
             if result != own {
@@ -284,6 +295,7 @@ fn completions(evidence: &Evidence, due: &BTreeMap<Charge, u64>, verdict: &mut V
             }
         }
     }
+
     verdict.row("charges completed in histories", due.len(), completed);
     verdict.row("charges counted by workflows", due.len(), counted);
 }
@@ -306,6 +318,7 @@ fn replicas(evidence: &Evidence, verdict: &mut Verdict) {
             verdict.fault(format!("shard {shard}: {}", views.join(", ")));
         }
     }
+
     verdict.row("shards identical on all nodes", evidence.shards.len(), identical);
     if evidence.shards.is_empty() {
         verdict.fault("no node reported any shard");

@@ -118,10 +118,12 @@ async fn customer(
         period: parameters.period,
         so_far: Summary::default(),
     };
+
     // Spreads the charges over the period.
     tokio::time::sleep(draw(parameters.period)).await;
     let handle = client.start(subscription, sub).id(id(number)).task_timeout(TASK_TIMEOUT).await?;
     started.send_modify(|count| *count += 1);
+
     let mut sent = Vec::new();
     let mut cents = FIRST_CENTS;
     loop {
@@ -134,9 +136,11 @@ async fn customer(
             () = wait_for_flag(&mut cancel) => break,
         }
     }
+
     tokio::time::sleep(draw(CANCEL_SPREAD)).await;
     sent.push(Change::Cancel);
     handle.send(Change::Cancel).await?;
+
     let result = match tokio::time::timeout(END_TIMEOUT, handle.result()).await {
         // Not the outcome of the workflow, which may still be running.
         Ok(Err(ResultError::Client(error))) => return Err(error.into()),

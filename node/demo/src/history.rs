@@ -22,6 +22,7 @@ pub(super) async fn runs(client: &Client, id: &str, first: &str) -> anyhow::Resu
         anyhow::ensure!(runs.len() < RUNS_MAX, "{id} has more than {RUNS_MAX} runs");
         let handle = client.handle::<subscription>(id).run(run_id.as_str());
         let events = handle.history().await?.events;
+
         next = match events.last().and_then(|last| last.attributes.as_ref()) {
             Some(Attributes::WorkflowExecutionContinuedAsNewEventAttributes(continued)) => {
                 Some(continued.new_execution_run_id.clone())
@@ -38,11 +39,13 @@ fn run(run_id: String, events: &[HistoryEvent]) -> Run {
     let mut relevant = Vec::new();
     let mut defects = Vec::new();
     let mut charges: BTreeMap<i64, (u32, u64)> = BTreeMap::new();
+
     for (event, expected) in events.iter().zip(1_i64..) {
         let id = event.event_id;
         if id != expected {
             defects.push(format!("event {expected} has the id {id}"));
         }
+
         match &event.attributes {
             Some(Attributes::WorkflowExecutionSignaledEventAttributes(signal)) => {
                 match codec::decode_one::<Change>(signal.input.as_ref()) {
@@ -53,7 +56,8 @@ fn run(run_id: String, events: &[HistoryEvent]) -> Run {
             Some(Attributes::TimerFiredEventAttributes(_)) => relevant.push(Event::Due),
             Some(Attributes::ActivityTaskScheduledEventAttributes(activity)) => {
                 let name = activity.activity_type.as_ref().map_or("", |kind| kind.name.as_str());
-                match (name == CHARGE).then(|| charge_of(activity.input.as_ref())).flatten() {
+                let charge = if name == CHARGE { charge_of(activity.input.as_ref()) } else { None };
+                match charge {
                     Some(charge) => {
                         charges.insert(id, charge);
                     }

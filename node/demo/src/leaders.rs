@@ -106,7 +106,9 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.tasks.iter().for_each(tokio::task::JoinHandle::abort);
+        for task in &self.tasks {
+            task.abort();
+        }
     }
 }
 
@@ -118,6 +120,7 @@ impl Record {
         {
             self.without += now - before;
         }
+
         for (shard, leader) in &leaders {
             match leader {
                 Some(leader) => {
@@ -150,6 +153,7 @@ async fn poll_status(node: u64, mut admin: AdminClient<Channel>, seen: Arc<Mutex
                 // A timeout means slow, not down.
                 Ok(Err(_)) | Err(_) => {}
             }
+
             let leaders = leaders(&seen.nodes, seen.record.leaders.keys().copied());
             seen.record.observe(Instant::now(), leaders);
         }
@@ -193,12 +197,14 @@ pub(super) async fn replicas(
                 shards.entry(group.group).or_default().push(replica);
             }
         }
+
         let converged = shards
             .values()
             .all(|replicas| replicas.windows(2).all(|pair| pair[0].applied_index == pair[1].applied_index));
         if converged {
             return Ok(shards);
         }
+
         anyhow::ensure!(
             Instant::now() < deadline,
             TimedOut::new("all replicas to catch up", CONVERGE_TIMEOUT)

@@ -131,15 +131,14 @@ impl Writer {
             // The last writer was killed mid-line. We hold the lock, so terminate the line.
             text.push('\n');
         }
+
         let mut entries = Vec::with_capacity(batch.len());
         for attempt in batch {
             // Later lines of this batch see this key. If the write fails, the whole batch fails, and the next batch
             // reloads the keys from the file.
-            let entry = match self.known.insert(attempt.key.clone()) {
-                true => Entry::Charged,
-                false => Entry::Repeated,
-            };
+            let entry = if self.known.insert(attempt.key.clone()) { Entry::Charged } else { Entry::Repeated };
             entries.push(entry);
+
             let Attempt { key, cents, attempt, .. } = attempt;
             let record = Record {
                 entry,
@@ -150,6 +149,7 @@ impl Writer {
             };
             text.push_str(&record.to_line());
         }
+
         let outcome = self.file.write_all(text.as_bytes()).and_then(|()| self.file.sync_data());
         if outcome.is_err() {
             self.known.clear();
@@ -176,12 +176,14 @@ impl Record {
             "repeated" => Entry::Repeated,
             _ => return None,
         };
+
         let mut key = words.next()?.split('/');
         let key = Charge {
             workflow: key.next()?.to_owned(),
             run: key.next()?.to_owned(),
             period: key.next()?.parse().ok()?,
         };
+
         let mut field = |name: &str| words.next()?.strip_prefix(name)?.strip_prefix('=');
         Some(Self {
             entry,
@@ -214,9 +216,11 @@ impl Reader {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             Err(error) => return Err(error),
         };
+
         file.seek(SeekFrom::Start(self.at))?;
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
+
         let whole = bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1);
         self.at += whole as u64;
         self.torn = whole < bytes.len();

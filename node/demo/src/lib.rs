@@ -88,6 +88,7 @@ pub async fn run(options: &Options, dir: &Path) -> anyhow::Result<()> {
         dir.display()
     );
     std::fs::create_dir_all(dir)?;
+
     let screen = Screen::new(options.json);
     let outcome = run_scenario(options, dir, screen.clone()).await;
     if outcome.as_ref().is_err_and(is_timeout) {
@@ -99,6 +100,7 @@ pub async fn run(options: &Options, dir: &Path) -> anyhow::Result<()> {
             "machine is less busy. If the machine was idle, please report this, with the directory below.",
         );
     }
+
     if options.keep || options.data_dir.is_some() || !matches!(outcome, Ok(true)) {
         screen.line(&format!("Logs, ledger and data are in {}.", dir.display()));
     }
@@ -141,6 +143,7 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
     watch.begin();
     screen.begin();
     let customers = Customers::start(&client, parameters);
+
     let scenario = async {
         let started = Instant::now();
         customers.subscribed().await;
@@ -153,6 +156,7 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
         screen.note("cancelling all subscriptions");
         Ok::<_, anyhow::Error>((killed, customers.cancel_all().await?))
     };
+
     let (killed, ended) = tokio::select! {
         scenario = scenario => scenario?,
         failed = print_progress(&screen, &watch, &observations, dir) => return Err(failed),
@@ -160,6 +164,7 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
             anyhow::bail!("the query monitor stopped unexpectedly")
         }
     };
+
     let leaders = watch.record();
     let mut evidence = Evidence {
         customers: customers::with_histories(&client, ended).await?,
@@ -170,6 +175,7 @@ async fn run_scenario(options: &Options, dir: &Path, mut screen: Screen) -> anyh
         stale_answers: observations.stale_answers(),
         unclean_exits: Vec::new(),
     };
+
     drop((watch, client));
     let (slow_exits, unclean_exits): (Vec<_>, Vec<_>) =
         processes.stop().await.into_iter().partition(is_timeout);
@@ -200,6 +206,7 @@ async fn start_cluster(processes: &mut Processes, watch: &Watch) -> anyhow::Resu
     for node in &mut processes.nodes {
         node.start()?;
     }
+
     let started = Instant::now();
     while !watch.is_healthy(NODES) {
         processes.ensure_alive()?;
@@ -209,9 +216,11 @@ async fn start_cluster(processes: &mut Processes, watch: &Watch) -> anyhow::Resu
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     for worker in &mut processes.workers {
         worker.start()?;
     }
+
     while !is_balanced(watch) && started.elapsed() < BALANCE_TIMEOUT {
         processes.ensure_alive()?;
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -253,6 +262,7 @@ async fn print_progress(
     let mut progress = Progress::default();
     let mut ticks = tokio::time::interval_at(Instant::now() + LINE_INTERVAL, LINE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     loop {
         ticks.tick().await;
         let records = match reader.read_new() {
@@ -265,6 +275,7 @@ async fn print_progress(
                 ledger::Entry::Repeated => progress.repeated += 1,
             }
         }
+
         progress.leaders = watch.record();
         (progress.open, progress.answer) = observations.take();
         screen.progress(&progress);
@@ -298,11 +309,16 @@ fn report(
         &format!("{}; longest time a shard had no leader: {}", leaders.changes, seconds(leaders.longest)),
     );
     screen.line("");
+
     let good = verdict.is_good();
-    screen.line(match good {
-        true => "Nothing is missing, nothing is doubled, all nodes agree.",
-        false => "Something is wrong. This is a bug in Everlog: please report it, with the directory below.",
-    });
+    if good {
+        screen.line("Nothing is missing, nothing is doubled, all nodes agree.");
+    } else {
+        screen.line(
+            "Something is wrong. This is a bug in Everlog: please report it, with the directory below.",
+        );
+    }
+
     if as_json {
         let outcome = json!({
             "good": good, "seed": seed, "table": verdict.rows, "faults": verdict.faults,

@@ -40,9 +40,10 @@ impl Screen {
 
     /// Prints a line, ignoring a closed stream.
     pub(super) fn line(&self, text: &str) {
-        let _ = match self.to_stderr {
-            true => writeln!(std::io::stderr(), "{text}"),
-            false => writeln!(std::io::stdout(), "{text}"),
+        let _ = if self.to_stderr {
+            writeln!(std::io::stderr(), "{text}")
+        } else {
+            writeln!(std::io::stdout(), "{text}")
         };
     }
 
@@ -74,13 +75,14 @@ impl Screen {
             let mark = if expected == actual { "ok" } else { "WRONG" };
             self.line(&format!("{what:<42} {:>12} {:>12}   {mark}", grouped(*expected), grouped(*actual)));
         }
+
         if !verdict.faults.is_empty() {
             self.line("");
             for fault in verdict.faults.iter().take(FAULTS_SHOWN_MAX) {
                 self.line(&format!("fault: {fault}"));
             }
-            if let Some(more) = verdict.faults.len().checked_sub(FAULTS_SHOWN_MAX).filter(|more| *more > 0) {
-                self.line(&format!("and {more} more"));
+            if verdict.faults.len() > FAULTS_SHOWN_MAX {
+                self.line(&format!("and {} more", verdict.faults.len() - FAULTS_SHOWN_MAX));
             }
         }
         self.line("");

@@ -23,6 +23,7 @@ pub fn load(
         }
         None => Table::new(),
     };
+
     for (name, value) in environment {
         if let Some(rest) = name.strip_prefix(ENVIRONMENT_PREFIX) {
             // Only the keys under `dynamic` contain capitals.
@@ -33,22 +34,30 @@ pub fn load(
             set(&mut table, &key, scalar(&value), "the environment")?;
         }
     }
+
     for assignment in assignments {
         let (key, value) =
             assignment.split_once('=').ok_or_else(|| Error::NotAnAssignment(assignment.clone()))?;
         set(&mut table, key.trim(), scalar(value.trim()), "the command line")?;
     }
+
     let has_port = |section: &str| table.get(section).is_some_and(|section| section.get("listen").is_some());
-    let (has_api, has_peer) = (has_port("api"), has_port("peer"));
+    let has_api = has_port("api");
+    let has_peer = has_port("peer");
     let mut config: Config = Value::Table(table)
         .try_into()
         .map_err(|error| Error::Parse { origin: "configuration".to_owned(), message: error.to_string() })?;
+
     // A node listens on its address in `peers`, unless `listen` is set.
     if let Some(me) = config.peers.iter().find(|peer| peer.id == config.node_id) {
-        let (api, peer) = (me.api.parse(), me.peer.parse());
-        config.api.listen = api.ok().filter(|_| !has_api).unwrap_or(config.api.listen);
-        config.peer.listen = peer.ok().filter(|_| !has_peer).unwrap_or(config.peer.listen);
+        if !has_api && let Ok(address) = me.api.parse() {
+            config.api.listen = address;
+        }
+        if !has_peer && let Ok(address) = me.peer.parse() {
+            config.peer.listen = address;
+        }
     }
+
     config.validate()?;
     Ok(config)
 }
@@ -76,6 +85,7 @@ fn set(table: &mut Table, key: &str, value: Value, origin: &'static str) -> Resu
             break;
         }
     }
+
     // Accept a key in quotes, as in the file.
     let name = rest.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(rest);
     at.insert(name.to_owned(), value);

@@ -105,13 +105,16 @@ impl Http {
         if let Err(status) = self.shared.wait_for_settings().await {
             return response::rejection(&status, Style::PLAIN);
         }
+
         let host = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
         let host = request.uri().authority().map(|it| it.as_str()).or(host).unwrap_or_default();
         let is_allowed =
             self.shared.api("").http_hosts.iter().any(|pattern| addresses::matches(pattern, host));
+
         if let Some(route) = nexus::Route::parse(request.method(), request.uri().path()) {
             return nexus::serve(&self.shared, route, request).await;
         }
+
         match (request.method(), request.uri().path()) {
             // As in Temporal, the allowed hosts do not apply to the Nexus routes.
             _ if !is_allowed => {
@@ -148,11 +151,13 @@ impl Http {
             }
             Found::Nothing => return response::rejection(&Status::not_found("Not Found"), style),
         };
+
         if route.path == service::stream::PATH {
             let query = request.uri().query().unwrap_or_default().to_owned();
             let lines = self.stream(route, &values, &query, &headers, style).await;
             return lines.unwrap_or_else(|status| response::rejection(&status, style));
         }
+
         match self.call_route(request, route, &values, &headers, style).await {
             Ok(page) if route.output.name() == ReadEventsResponse::NAME => {
                 response::of_json(events::json_of_page(&page.encode_to_vec(), style.writes_shorthand), style)
@@ -175,6 +180,7 @@ impl Http {
         service::caller(&self.shared, &route.path, headers, &self.remote).await?;
         let message = request::message(route, values, query, "", style.reads_shorthand)?.encode_to_vec();
         let pages = service::stream::pages(self.shared, self.remote, headers, message.into()).await?;
+
         let lines = pages.map(move |page| {
             let line = match page {
                 Ok(page) => events::json_of_page(&page, style.writes_shorthand)?,
@@ -186,6 +192,7 @@ impl Http {
             };
             anyhow::Ok(line + "\n")
         });
+
         let headers = [
             (header::CONTENT_TYPE, "application/x-ndjson"),
             (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -210,21 +217,25 @@ impl Http {
                         (vec![error.to_string()], String::new())
                     }
                 };
+
                 for event in json {
                     if stream.send(Ok::<_, Infallible>(format!("{before}{event}\n"))).await.is_err() {
                         return;
                     }
                     before = ",";
                 }
+
                 if token.is_empty() {
                     break;
                 }
                 let token: String = form_urlencoded::byte_serialize(token.as_bytes()).collect();
                 next = format!("&nextPageToken={token}");
             }
+
             let end = if before == "[" { "[]" } else { "]" };
             let _ = stream.send(Ok(end.to_owned())).await;
         });
+
         let mut response = Response::new(Body::from_stream(ReceiverStream::new(parts)));
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(style.content_type));
         response
@@ -243,9 +254,11 @@ impl Http {
         let Found::Route(route, values) = ROUTES.find(&Method::GET, &path) else {
             return Err(Status::not_found("Not Found"));
         };
+
         let page = self.clone().call_route(request, route, &values, headers, style).await?;
         let token = page.get_field_by_name("next_page_token");
         let token = token.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
+
         let history = page.get_field_by_name("history");
         let events = history.as_deref().and_then(Value::as_message);
         let events = events.and_then(|history| history.get_field_by_name("events"));
@@ -269,22 +282,27 @@ impl Http {
             let text = String::from_utf8_lossy(text);
             return Err(Status::invalid_argument(format!("invalid grpc-timeout: {text}")));
         }
+
         let (head, body) = request.into_parts();
         let caller = service::caller(&self.shared, &route.path, headers, &self.remote).await?;
+
         let is_namespace =
             |fields: &[FieldDescriptor]| matches!(fields, [field] if field.name() == "namespace");
         let namespace = route.variables().zip(values).find(|(fields, _)| is_namespace(fields));
         let namespace = namespace.and_then(|(_, value)| unescape(value)).unwrap_or_default();
         let tenant = self.shared.tenant(&caller, Some(&self.remote), &namespace)?;
+
         let query = head.uri.query().unwrap_or_default().to_owned();
         if tenant == Tenant::Unauthenticated && query.len() > OPEN_REQUEST_BYTES_MAX {
             return Err(Status::invalid_argument("the query is too long for a request without a credential"));
         }
+
         let mut reservation = self.shared.in_flight.begin(tenant.clone());
         let body = match route.body {
             routes::Body::None => Bytes::new(),
             _ => read(body, &mut reservation).await?,
         };
+
         let bytes = body.len() + query.len();
         let values: Vec<String> = values.iter().map(|&value| value.to_owned()).collect();
         let parse = move || {
@@ -293,12 +311,14 @@ impl Http {
         };
         let message = self.shared.large_requests.parse(&tenant, bytes, parse).await?;
         drop(reservation);
+
         if message.len() > FORWARDED_BYTES_MAX {
             // The body was within its limit, but shorthand payloads grow when they are encoded.
             let size = message.len();
             let text = format!("grpc: received message larger than max ({size} vs. {FORWARDED_BYTES_MAX})");
             return Err(Status::resource_exhausted(text));
         }
+
         let bytes =
             service::invoke(self.shared, caller, self.remote, &route.path, headers, message.into()).await?;
         DynamicMessage::decode(route.output.clone(), bytes)
@@ -321,13 +341,15 @@ fn encoded(
 
 /// Reads a whole request body, within the size limit and the timeout, reserving the bytes that arrive.
 async fn read(body: Body, reservation: &mut Reservation) -> Result<Bytes, Status> {
-    let (mut body, mut receiving) = (Limited::new(body, REQUEST_BYTES_MAX), Receiving::default());
+    let mut body = Limited::new(body, REQUEST_BYTES_MAX);
+    let mut receiving = Receiving::default();
     let collecting = async {
         while let Some(frame) = body.frame().await {
             receiving.push(&frame?.into_data().unwrap_or_default(), reservation);
         }
         Ok::<_, tower::BoxError>(())
     };
+
     let collected = timeout(BODY_WAIT_MAX, collecting).await;
     let collected = collected.map_err(|_| Status::deadline_exceeded("timed out reading the request body"))?;
     match collected {
@@ -344,11 +366,13 @@ fn call_headers(headers: &HeaderMap) -> HeaderMap {
     let mut translated = HeaderMap::new();
     for (name, value) in headers {
         let name = name.as_str();
-        let inner = name.strip_prefix(CALL_HEADER_PREFIX);
-        let kept = inner.or_else(|| CALL_HEADERS.contains(&name).then_some(name));
-        // `grpc-timeout` is passed on under its own name, without the metadata prefix.
-        let kept = kept.or_else(|| (name == "grpc-timeout").then_some(name));
-        if let Some(name) = kept.and_then(|name| HeaderName::from_bytes(name.as_bytes()).ok()) {
+        let kept = match name.strip_prefix(CALL_HEADER_PREFIX) {
+            Some(inner) => inner,
+            // `grpc-timeout` is passed on under its own name, without the metadata prefix.
+            None if CALL_HEADERS.contains(&name) || name == "grpc-timeout" => name,
+            None => continue,
+        };
+        if let Ok(name) = HeaderName::from_bytes(kept.as_bytes()) {
             translated.insert(name, value.clone());
         }
     }

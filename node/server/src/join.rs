@@ -30,17 +30,20 @@ pub async fn join(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<
     if addresses.is_empty() {
         return Ok(());
     }
-    let (is_new, config) =
-        (DataDir::origin(&config.data_dir)? == Origin::None, &with_assigned_id(config.clone())?);
+
+    let is_new = DataDir::origin(&config.data_dir)? == Origin::None;
+    let config = &with_assigned_id(config.clone())?;
     let dir = DataDir::open(&config.data_dir, config.node_id, config.raft.shards)?;
     // A copy from when this was a single-node cluster must not start alone: the cluster may have grown since.
     let may_have_grown = dir.recovering().is_some() && dir.others(config).is_empty();
     if !is_new && !may_have_grown {
         return Ok(());
     }
+
     // A node that cannot start should not become a member.
     check_ports(config, &*network)?;
     let dialer = &Dialer::new(network, tls::mutual(config.peer.tls.as_ref())?);
+
     let mut logged = vec![String::new(); addresses.len()];
     loop {
         for (address, logged) in addresses.iter().zip(&mut logged) {
@@ -49,6 +52,7 @@ pub async fn join(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<
             } else {
                 learn_members(dialer, address, &dir).await
             };
+
             let Err(error) = joined else { return Ok(()) };
             if error.is::<everlog_raft::data_dir::Error>() {
                 return Err(error);
@@ -69,6 +73,7 @@ async fn superseded_peers(config: &Config, network: Arc<dyn Network>) -> anyhow:
     if others.is_empty() || DataDir::origin(&config.data_dir)? != Origin::None {
         return Ok(Vec::new());
     }
+
     let dialer = Dialer::new(network, tls::mutual(config.peer.tls.as_ref())?);
     let requests = others.iter().map(|other| timeout(STATUS_TIMEOUT, fetch_status(&dialer, &other.peer)));
     let answers = others.iter().zip(join_all(requests).await);
@@ -80,11 +85,13 @@ async fn superseded_peers(config: &Config, network: Arc<dyn Network>) -> anyhow:
 async fn join_through(dialer: &Dialer, address: &str, config: &Config, dir: &DataDir) -> anyhow::Result<()> {
     let status = fetch_status(dialer, address).await?;
     ensure!(status.initialized, "the cluster is not bootstrapped yet");
+
     let NodeInfo { name, zone, peer_address, public_address, feature_level, .. } =
         membership::describe(config);
     let request = JoinRequest { name, zone, peer_address, api_address: public_address, feature_level };
     let joining = async { dialer.operator_client(address).await?.join(request).await };
     let node = reply_within(JOIN_TIMEOUT, joining).await?.node_id;
+
     dir.enter_timeline(Timeline::of(&status), None)?;
     let others = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
     dir.join(&status.cluster_id, node, status.groups.len() as u64, others)?;

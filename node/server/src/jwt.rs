@@ -54,20 +54,25 @@ impl TokenVerifier for Verifier {
             Token::parse(token).ok_or_else(|| invalid("is malformed, or its algorithm is unsupported"))?;
         let Validity { iss, exp, nbf } = serde_json::from_slice(&token.payload)
             .map_err(|_| invalid("has no valid `exp`, `nbf` or `iss`"))?;
+
         let issuer =
             self.issuers.iter().find(|(it, _)| it.issuer.is_empty() || iss.as_ref() == Some(&it.issuer));
         let (config, keys) = issuer.ok_or_else(|| invalid("has an unknown issuer"))?;
+
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
         if !(nbf - LEEWAY_SECONDS..exp + LEEWAY_SECONDS).contains(&now) {
             return Err(invalid(if now < nbf { "is not valid yet" } else { "has expired" }));
         }
+
         keys.verify(&token).await?;
+
         let claims: Value = serde_json::from_slice(&token.payload).map_err(|_| invalid("is malformed"))?;
         let audiences =
             config.audience_claim.iter().map(|name| claim(&claims, name)).find(|it| !it.is_empty());
         if !strings(audiences.unwrap_or_default()).iter().any(|it| config.audience.contains(it)) {
             return Err(invalid("is for another audience"));
         }
+
         Ok(Claims {
             name: strings(claim(&claims, &config.name_claim))
                 .pop()

@@ -143,11 +143,13 @@ impl External {
             if [service, operation].iter().any(|name| ["", ".", ".."].contains(name)) {
                 return Err(permanent("the name of the service or the operation cannot be part of a URL"));
             }
-            let (service, operation) = (links::escaped(service), links::escaped(operation));
+            let service = links::escaped(service);
+            let operation = links::escaped(operation);
             let path = format!("{}/{service}/{operation}{rest}", url.path().trim_end_matches('/'));
             url.set_path(&path);
             Ok(url)
         };
+
         match request.variant {
             Some(Variant::StartOperation(start)) => {
                 let mut url = url_of(&start.service, &start.operation, "")?;
@@ -194,21 +196,27 @@ impl External {
         let fault =
             |error: reqwest::Error| transient(format!("{:#}", anyhow::Error::from(error.without_url())));
         let client = self.client(receiver, url.scheme() == "https").map_err(fault)?;
+
         let until = Instant::now() + within;
         let permit = timeout(within / 4, self.acquire(namespace, &url.origin().ascii_serialization())).await;
         let _permit = permit.map_err(|_| transient("too many requests to external servers are in flight"))?;
+
         let within = until - Instant::now();
         let mut response =
             client.post(url).headers(headers).body(body).timeout(within).send().await.map_err(fault)?;
         let headers = std::mem::take(response.headers_mut());
         let mut reply =
             HttpResponse { status: response.status(), headers, body: Vec::new(), is_truncated: false };
+
         while !reply.is_truncated
             && let Some(chunk) = response.chunk().await.map_err(fault)?
         {
             reply.is_truncated = reply.body.len() + chunk.len() > bytes_max;
-            reply.body.extend_from_slice(if reply.is_truncated { &[] } else { &chunk });
+            if !reply.is_truncated {
+                reply.body.extend_from_slice(&chunk);
+            }
         }
+
         if !reply.is_truncated {
             let content = content::decompress(&reply.headers, &reply.body, bytes_max);
             reply.body = content.ok_or_else(|| transient("invalid gzip in the response"))?.into_owned();
@@ -222,6 +230,7 @@ impl External {
         if let Some(client) = cell.get() {
             return Ok(client);
         }
+
         tls::prepare();
         let builder = Client::builder().user_agent(USER_AGENT).redirect(same_origin_redirects());
         let idle_max = if receiver == Receiver::Endpoint { IDLE_CONNECTIONS_MAX } else { 0 };
@@ -256,6 +265,7 @@ impl OutboundHttp for External {
                 _ => reply.handler_error().map(|(_, failure, retryable)| failed(failure, retryable)),
             }
         };
+
         let is_standalone = matches!(message.key, MessageKey::Operation(_));
         called.await.unwrap_or_else(|fault| call_error(is_standalone, fault.message, fault.retryable))
     }
@@ -277,12 +287,14 @@ impl OutboundHttp for External {
                     CALLBACK_RESPONSE_BYTES_MAX,
                 )
                 .await?;
+
             if reply.status.is_success() {
                 return Ok::<_, Fault>(Outcome::Accepted);
             }
             let (kind, failure, retryable) = reply.handler_error()?;
             Ok(failed(rejection(&shortened(&kind), &shortened(&failure.message), retryable), retryable))
         };
+
         sent.await.unwrap_or_else(|Fault { message, retryable }| {
             let info =
                 ApplicationFailureInfo { non_retryable: !retryable, ..ApplicationFailureInfo::default() };
@@ -311,10 +323,10 @@ fn user_headers<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> Re
     let mut headers = HeaderMap::new();
     for (name, value) in pairs {
         let name = name.to_ascii_lowercase();
-        if !(nexus::is_hop_by_hop(&name)
-            || name.starts_with("content-")
-            || nexus::set(&mut headers, &name, value))
-        {
+        if nexus::is_hop_by_hop(&name) || name.starts_with("content-") {
+            continue;
+        }
+        if !nexus::set(&mut headers, &name, value) {
             return Err(permanent(format!("invalid header {name:?}")));
         }
     }
@@ -322,10 +334,11 @@ fn user_headers<'a>(pairs: impl Iterator<Item = (&'a String, &'a String)>) -> Re
 }
 
 fn completion(namespace: &str, posted: &HttpCompletion) -> Result<(HeaderMap, Vec<u8>), Fault> {
-    let (mut headers, completion) =
-        (user_headers(posted.header.iter().map(|(name, value)| (name, value)))?, &posted.completion);
+    let mut headers = user_headers(posted.header.iter().map(|(name, value)| (name, value)))?;
+    let completion = &posted.completion;
     let links = completion.links.iter().filter_map(|link| links::to_nexus(&with_namespace(link, namespace)));
     nexus::add_links(&mut headers, &links.collect::<Vec<_>>());
+
     let (state, body) = match completion.end.clone() {
         End::Succeeded(result) => {
             ("succeeded", content::write(result.map_or_else(null, |it| it.0), &mut headers))
@@ -335,6 +348,7 @@ fn completion(namespace: &str, posted: &HttpCompletion) -> Result<(HeaderMap, Ve
             (if canceled { "canceled" } else { "failed" }, failure::write(&failure::to_nexus(failure.0)))
         }
     };
+
     nexus::set(&mut headers, nexus::STATE, state);
     nexus::set(&mut headers, nexus::START_TIME, &completion.started.http_date());
     nexus::set(&mut headers, nexus::CLOSE_TIME, &completion.closed.rfc3339_millis());
@@ -354,22 +368,25 @@ impl HttpResponse {
         if self.is_truncated {
             return Err(too_large());
         }
+
         let links =
             known_links(&nexus::links(&self.headers).ok_or_else(|| transient("invalid links header"))?);
         if self.status == StatusCode::OK {
             let payload =
                 content::read(&self.headers, &self.body).ok_or_else(|| transient("invalid result"))?;
-            let fits = payload.encoded_len() <= bytes_max;
-            return fits
-                .then_some(Outcome::Succeeded { payload: Some(Proto(payload)), links })
-                .ok_or_else(too_large);
+            if payload.encoded_len() > bytes_max {
+                return Err(too_large());
+            }
+            return Ok(Outcome::Succeeded { payload: Some(Proto(payload)), links });
         }
+
         if !nexus::is_json(&self.headers) {
             return Err(transient(format!(
                 "invalid response content type: {:?}",
                 header(&self.headers, "content-type")
             )));
         }
+
         if self.status == StatusCode::CREATED {
             let running: Running =
                 serde_json::from_slice(&self.body).map_err(|_| transient("invalid operation info"))?;
@@ -382,6 +399,7 @@ impl HttpResponse {
                 _ => Err(transient("invalid operation state in response info")),
             };
         }
+
         let read = failure::read(&self.body).ok_or_else(|| transient("invalid failure in response"))?;
         let canceled =
             match failure::state_of(&read).as_deref().unwrap_or(header(&self.headers, nexus::STATE)) {
@@ -397,7 +415,11 @@ impl HttpResponse {
 
     /// Parses a handler error into its type, its failure, and whether it is retryable. Falls back on the HTTP status.
     fn handler_error(&self) -> Result<(String, Failure, bool), Fault> {
-        let read = failure::read(&self.body).filter(|_| nexus::is_json(&self.headers)).map(failure::of_nexus);
+        let read = if nexus::is_json(&self.headers) {
+            failure::read(&self.body).map(failure::of_nexus)
+        } else {
+            None
+        };
         let (info, failure) = match read {
             Some(
                 ref failure @ Failure {
@@ -419,6 +441,7 @@ impl HttpResponse {
                 (info, Failure { cause: cause.map(Box::new), failure_info, ..Failure::default() })
             }
         };
+
         let retryable = is_retryable(&info.r#type, info.retry_behavior());
         Ok((info.r#type, failure, retryable))
     }

@@ -87,6 +87,7 @@ pub fn client_for(url: &str, timeout: Duration) -> Result<reqwest::Client> {
     if url.scheme() == "https" {
         return Ok(client.https_only(true).build()?);
     }
+
     ensure!(
         matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")),
         "{url} is on another machine, and needs https"
@@ -108,9 +109,11 @@ pub fn of_ports(config: &config::Config) -> Result<PortsTls> {
 pub fn endpoint(config: Option<&config::Tls>, protocol: &'static str) -> Result<Option<Arc<dyn Tls>>> {
     let Some(config) = config.filter(|config| config.mode != Mode::Off).cloned() else { return Ok(None) };
     prepare();
+
     let files = read(&config)?;
     let sides = load(&config, &files, protocol)
         .with_context(|| format!("{} cannot be used", config.certificate.display()))?;
+
     Ok(Some(Arc::new(ReloadingTls {
         config,
         protocol,
@@ -179,16 +182,23 @@ impl ReloadingTls {
         let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
         let reloads = RELOADS.load(Ordering::Relaxed);
         if loaded.read.elapsed() >= READ_EVERY || loaded.reloads != reloads {
-            let (files, path) = (read(&self.config).unwrap_or_default(), self.config.certificate.display());
+            let files = read(&self.config).unwrap_or_default();
+            let path = self.config.certificate.display();
             if files != loaded.files {
                 match load(&self.config, &files, self.protocol) {
-                    Ok(sides) => (loaded.sides, loaded.expires) = (sides, expires(&files)),
+                    Ok(sides) => {
+                        loaded.sides = sides;
+                        loaded.expires = expires(&files);
+                    }
                     Err(error) => {
                         tracing::warn!(%path, "cannot load the changed TLS files; the old ones stay in use: {error:#}")
                     }
                 }
             }
-            (loaded.files, loaded.read, loaded.reloads) = (files, Instant::now(), reloads);
+
+            loaded.files = files;
+            loaded.read = Instant::now();
+            loaded.reloads = reloads;
         }
         loaded
     }
@@ -209,8 +219,9 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Ar
     let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate).collect::<Result<_, _>>()?;
     ensure!(!chain.is_empty(), "there is no certificate");
     chain.iter().try_for_each(check_algorithms)?;
-    let (key, mut roots) =
-        (PrivateKeyDer::from_pem_slice(key).context("there is no key")?, RootCertStore::empty());
+    let key = PrivateKeyDer::from_pem_slice(key).context("there is no key")?;
+
+    let mut roots = RootCertStore::empty();
     let mut constrained = Vec::new();
     for root in CertificateDer::pem_slice_iter(authority) {
         let root = root?;
@@ -220,6 +231,7 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Ar
             constrained.push(root);
         }
     }
+
     let clients = WebPkiClientVerifier::builder(roots.clone().into());
     let clients = match config.authority {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -230,11 +242,14 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Ar
         .with_client_cert_verifier(clients)
         .with_single_cert(chain.clone(), key.clone_key())?;
     // No session resumption: a session that is resumed repeatedly would outlive its certificate.
-    (server.session_storage, server.send_tls13_tickets) =
-        (Arc::new(rustls::server::NoServerSessionStorage {}), 0);
+    server.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    server.send_tls13_tickets = 0;
+    server.alpn_protocols = vec![protocol.into()];
+
     let mut client =
         ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?;
-    (server.alpn_protocols, client.alpn_protocols) = (vec![protocol.into()], vec![protocol.into()]);
+    client.alpn_protocols = vec![protocol.into()];
+
     Ok(Arc::new(Sides { acceptor: Arc::new(server).into(), connector: Arc::new(client).into(), constrained }))
 }
 

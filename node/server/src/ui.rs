@@ -82,6 +82,7 @@ impl Ui {
             Ok(()) => self.respond(request).await,
             Err((status, why)) => json(status, &json!({ "message": why })),
         };
+
         let headers = response.headers_mut();
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(header::X_FRAME_OPTIONS, HeaderValue::from_static("SAMEORIGIN"));
@@ -103,6 +104,7 @@ impl Ui {
                 caller.is_none_or(|caller| caller.is_unauthenticated() || caller.may_write_anywhere());
             return json(StatusCode::OK, &settings(self.login.is_some(), uses_key, may_write));
         }
+
         if path == session::PATH {
             return self.session(request.into_parts().0.headers).await;
         }
@@ -116,6 +118,7 @@ impl Ui {
         if path.starts_with(API) {
             return self.call(request).await;
         }
+
         if request.method() != Method::GET {
             return json(StatusCode::METHOD_NOT_ALLOWED, &json!({ "message": "Method Not Allowed" }));
         }
@@ -145,18 +148,23 @@ impl Ui {
             let message = format!("{operation} is disabled by TEMPORAL_{switch}");
             return json(StatusCode::METHOD_NOT_ALLOWED, &json!({ "message": message }));
         }
+
         let mut headers = HeaderMap::new();
         headers.insert("client-name", HeaderValue::from_static(CLIENT_NAME));
         headers.insert("client-version", HeaderValue::from_static(UI_VERSION));
         for name in ["grpc-timeout", "authorization"] {
-            request.headers().get(name).map(|value| headers.insert(name, value.clone()));
+            if let Some(value) = request.headers().get(name) {
+                headers.insert(name, value.clone());
+            }
         }
+
         let mut response = match raw_history(request.uri().path()) {
             Some(path) if request.method() == Method::GET => {
                 self.http.clone().history(&path, headers.clone(), STYLE).await
             }
             _ => self.http.clone().call(request, headers.clone(), STYLE).await,
         };
+
         // The UI refreshes its token only on 401.
         if response.status() == StatusCode::FORBIDDEN
             && self.http.caller(&headers).await.is_some_and(|it| it.is_unauthenticated())
@@ -209,6 +217,7 @@ fn settings(has_login: bool, uses_key: bool, may_write: bool) -> serde_json::Val
         "Version": UI_VERSION,
         "DisableWriteActions": !may_write || is_read_only(),
     });
+
     for (name, key, _) in variables::SWITCHES {
         settings[key] = is_set(name).into();
     }

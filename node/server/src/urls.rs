@@ -26,11 +26,13 @@ pub(crate) fn check_allowed(rules: &[AllowedAddress], written: &str) -> Result<U
         .ok()
         .filter(|url| ["http", "https"].contains(&url.scheme()))
         .ok_or_else(unknown)?;
+
     let host = url.host_str().unwrap_or_default();
     let with_port = format!("{host}:{}", url.port_or_known_default().unwrap_or_default());
     // `Url` drops the port if it is the scheme's default.
     let names_port = url.port().is_some() || written.to_ascii_lowercase().contains(&with_port);
     let address = if names_port { &with_port } else { host };
+
     let rule = rules.iter().find(|rule| matches(&rule.pattern, address)).ok_or_else(unknown)?;
     if url.scheme() == "http" && !rule.allows_insecure {
         return Err(format!("invalid url: callback address does not allow insecure connections: {written}"));
@@ -49,6 +51,7 @@ fn parse_scheme(text: &str) -> Result<String, String> {
     if text.split('#').next().is_some_and(|url| url.contains(|c: char| c.is_ascii_control())) {
         return Err("net/url: invalid control character in URL".into());
     }
+
     let (scheme, rest) = text.split_once(':').unwrap_or((text, ""));
     let authority = rest.strip_prefix("//").and_then(|rest| rest.split(['/', '?', '#']).next());
     match (Url::parse(text), authority) {

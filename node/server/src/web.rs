@@ -38,6 +38,7 @@ pub(crate) fn reflection(frontend: &Frontend) -> anyhow::Result<Routes> {
             .with_service_name(TEST_SERVICE)
             .with_service_name(<HealthServer<HealthService> as NamedService>::NAME)
     };
+
     // The official clients compress every request.
     macro_rules! compressed {
         ($service:expr) => {
@@ -47,6 +48,7 @@ pub(crate) fn reflection(frontend: &Frontend) -> anyhow::Result<Routes> {
                 .max_decoding_message_size(OPEN_REQUEST_BYTES_MAX)
         };
     }
+
     let reflecting = Routes::new(compressed!(reflection().build_v1()?))
         .add_service(compressed!(reflection().build_v1alpha()?));
     // A tiny request causes a large response that stays in memory until it is read, so reflection requires a role.
@@ -102,9 +104,11 @@ fn authorize(
 ) -> axum::Router {
     let shared = frontend.shared().clone();
     routes.route_layer(middleware::from_fn(move |request: Request, next: Next| {
-        let (shared, (head, body)) = (shared.clone(), request.into_parts());
+        let shared = shared.clone();
+        let (head, body) = request.into_parts();
         let (name, requirement) = operation(&head);
         let name: String = name.chars().take(OPERATION_CHARS_MAX).collect();
+
         async move {
             let remote = Remote::of(&head.extensions);
             let caller = shared.authenticate(&name, requirement, &head.headers, &remote).await;

@@ -28,8 +28,10 @@ pub(crate) fn run(Options { holder, name, hosts, dir, days, output }: Options) -
             output.note(format!("wrote {}", path.display()));
         }
     }
+
     let paths = |name: &str| files(&dir, name).map(|path| path.display().to_string());
-    let ([certificate, key], [authority, _]) = (paths(&name), paths(AUTHORITY));
+    let [certificate, key] = paths(&name);
+    let [authority, _] = paths(AUTHORITY);
     output.result(
         serde_json::json!({ "certificate": certificate, "key": key, "authority": authority }),
         format!("wrote {certificate}\nwrote {key}"),
@@ -44,31 +46,44 @@ pub(crate) fn issue(dir: &Path, holder: Holder, name: &str, mut hosts: Vec<Strin
         "the name is empty, reserved or contains a slash; choose another name"
     );
     ensure!(holder == Holder::Node || hosts.is_empty(), "only node certificates can have hosts");
+
     fs::create_dir_all(dir)?;
     let [certificate, key] = files(dir, AUTHORITY);
     if !certificate.exists() {
-        let (mut authority, key) =
-            (parameters("Everlog authority", Vec::new(), AUTHORITY_DAYS)?, KeyPair::generate()?);
+        let mut authority = parameters("Everlog authority", Vec::new(), AUTHORITY_DAYS)?;
+        let key = KeyPair::generate()?;
         authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         save(dir, AUTHORITY, &authority.self_signed(&key)?, &key)?;
     }
+
     let key = fs::read_to_string(&key).with_context(|| format!("cannot read {}", key.display()))?;
     let issuer = Issuer::from_ca_cert_pem(&fs::read_to_string(certificate)?, KeyPair::from_pem(&key)?)?;
-    hosts.extend((holder == Holder::Node).then(|| name.to_owned()));
-    hosts.extend((holder != Holder::Client).then(|| PEER_NAME.to_owned()));
-    let (mut wanted, key) = (parameters(name, hosts, days)?, KeyPair::generate()?);
+
+    if holder == Holder::Node {
+        hosts.push(name.to_owned());
+    }
+    if holder != Holder::Client {
+        hosts.push(PEER_NAME.to_owned());
+    }
+
+    let mut wanted = parameters(name, hosts, days)?;
+    let key = KeyPair::generate()?;
     wanted.use_authority_key_identifier_extension = true;
     wanted.extended_key_usages = vec![Purpose::ClientAuth];
-    wanted.extended_key_usages.extend((holder == Holder::Node).then_some(Purpose::ServerAuth));
+    if holder == Holder::Node {
+        wanted.extended_key_usages.push(Purpose::ServerAuth);
+    }
     save(dir, name, &wanted.signed_by(&key, &issuer)?, &key)
 }
 
 fn parameters(name: &str, hosts: Vec<String>, days: u16) -> Result<CertificateParams> {
-    let (mut parameters, now) = (CertificateParams::new(hosts)?, SystemTime::now());
+    let mut parameters = CertificateParams::new(hosts)?;
+    let now = SystemTime::now();
     parameters.distinguished_name.push(DnType::CommonName, name);
     // Backdated by a day, in case the clock of another machine is slow.
-    (parameters.not_before, parameters.not_after) = ((now - DAY).into(), (now + DAY * days.into()).into());
+    parameters.not_before = (now - DAY).into();
+    parameters.not_after = (now + DAY * days.into()).into();
     Ok(parameters)
 }
 

@@ -50,6 +50,7 @@ impl Connection {
         let mut set = |name: &str, value: Option<OsString>| {
             variables.extend(value.map(|value| (format!("TEMPORAL_{name}").into(), value)));
         };
+
         let address = match node {
             Some(node) if self.address.is_empty() => node_file::addresses(node, |member| member.api),
             _ => self.address,
@@ -57,8 +58,11 @@ impl Connection {
         if !address.is_empty() {
             set("ADDRESS", Some(address.join(",").into()));
             // The credentials of the default profile are for another server.
-            set("CONFIG_FILE", self.profile.is_none().then(|| "/dev/null".into()));
+            if self.profile.is_none() {
+                set("CONFIG_FILE", Some("/dev/null".into()));
+            }
         }
+
         let mut tls = node.map(|node| node.api.tls.as_ref().is_some_and(|tls| tls.mode != Mode::Off));
         for (name, path) in [
             ("SERVER_CA_CERT", self.tls_ca_path),
@@ -71,9 +75,11 @@ impl Connection {
             tls = Some(true);
         }
         set("TLS", self.tls.or(tls).map(|tls| tls.to_string().into()));
+
         set("NAMESPACE", self.namespace.map(Into::into));
         set("PROFILE", self.profile.map(Into::into));
         let config = profile::load(None, &variables).map_err(Error::msg)?;
+
         let Some(key) = self.api_key.filter(|key| !key.is_empty()) else { return Ok(config) };
         if config.addresses.iter().all(|url| is_loopback(url)) {
             return Ok(profile::Config { api_key: Some(key), ..config });

@@ -101,13 +101,19 @@ impl View {
     async fn describe(&self) -> (Value, String) {
         let statuses =
             futures::future::join_all(self.reached().map(|it| fetch_status(&it.peer_address))).await;
-        let (View { status, listed }, moving) = (self, self.moving());
-        let (cluster, replicas, level) =
-            (&status.cluster_id, listed.replication_factor, listed.feature_level);
+        let View { status, listed } = self;
+
+        let moving = self.moving();
+        let cluster = &status.cluster_id;
+        let replicas = listed.replication_factor;
+        let level = listed.feature_level;
         let fewest = status.groups.iter().map(|group| group.voters.len()).min().unwrap_or_default();
-        let (mut objects, mut rows) = (Vec::new(), Vec::new());
+
+        let mut objects = Vec::new();
+        let mut rows = Vec::new();
         for member in &status.members {
-            let (node, peer) = (member.node_id, &member.peer_address);
+            let node = member.node_id;
+            let peer = &member.peer_address;
             let (name, zone, api, state) = match listed.members.iter().find(|it| it.node_id == node) {
                 Some(it) => (&it.name, &*it.zone, &it.api_address, state_name(it.state())),
                 None => (peer, "", &member.api_address, "bootstrapping"),
@@ -115,15 +121,19 @@ impl View {
             let votes = self.shards_where(|group| group.voters.contains(&node));
             let is_reached = self.reached().any(|it| it.node_id == node);
             let is_ready = statuses.iter().flatten().find(|it| it.node_id == node).map(|it| it.ready);
+
             objects.push(json!({
                 "node": node, "name": name, "zone": zone, "peer": peer, "api": api, "state": state, "votes": votes,
                 "reached": is_reached, "ready": is_ready == Some(true),
             }));
+
             let ready = is_ready.map_or("not responding", |is_ready| if is_ready { "yes" } else { "no" });
-            let (node, votes) = (node.to_string(), format!("{votes} of {} shards", status.groups.len()));
+            let node = node.to_string();
+            let votes = format!("{votes} of {} shards", status.groups.len());
             let row: [&str; 8] = [&node, name, zone, peer, api, state, ready, &votes];
             rows.push(row.map(str::to_owned).to_vec());
         }
+
         let object = json!({
             "cluster": cluster, "replicas": fewest, "replication_factor": replicas, "moving": moving,
             "feature_level": level, "members": objects,
@@ -152,12 +162,14 @@ pub(super) async fn list(address: &str, output: Output, is_watching: bool) -> Re
     loop {
         let (object, text) = View::fetch(address).await?.describe().await;
         if text != shown {
-            match output.json && is_watching {
-                true => outln!("{object}"),
-                false => output.result(object, &text),
+            if output.json && is_watching {
+                outln!("{object}");
+            } else {
+                output.result(object, &text);
             }
             shown = text;
         }
+
         if !is_watching {
             return Ok(());
         }
@@ -202,6 +214,7 @@ pub(super) async fn remove(address: &str, output: Output, removal: &Removal) -> 
     let (node, other_nodes) = resolve(address, &removal.target).await?;
     let request = proto::RemoveRequest { node_id: node, allow_fewer_replicas: removal.allow_fewer_replicas };
     call(&other_nodes, async |mut it| it.remove(request).await).await?;
+
     watch(&other_nodes, |view| {
         let left = view.shards_where(|group| group.voters.contains(&node) || group.learners.contains(&node));
         (!view.status.removed.contains(&node)).then(|| format!("{left} shards still have node {node}"))
@@ -210,6 +223,7 @@ pub(super) async fn remove(address: &str, output: Output, removal: &Removal) -> 
     await_placement(&other_nodes)
         .await
         .with_context(|| format!("node {node} is removed, but shards still move"))?;
+
     output.result(json!({ "node": node, "state": "removed" }), format!("node {node} is removed"));
     Ok(())
 }
@@ -217,11 +231,13 @@ pub(super) async fn remove(address: &str, output: Output, removal: &Removal) -> 
 pub(super) async fn drain(address: &str, output: Output, target: &Target) -> Result<()> {
     let (node, other_nodes) = resolve(address, target).await?;
     call(&other_nodes, async |mut it| it.drain(proto::DrainRequest { node_id: node }).await).await?;
+
     watch(&other_nodes, |view| {
         let left = view.shards_where(|group| [0, node].contains(&group.leader));
         (left > 0).then(|| format!("{left} shards are waiting for a new leader"))
     })
     .await?;
+
     output.result(
         json!({ "node": node, "state": "drained" }),
         format!("node {node} is drained, and may be stopped"),
@@ -290,36 +306,48 @@ async fn check_quorums(address: &str) -> Result<()> {
 
 /// Polls and prints the remaining work until there is none. Fails if the change is blocked by a lost quorum.
 async fn watch(address: &str, left: impl Fn(&View) -> Option<String>) -> Result<()> {
-    let (mut progress, mut transfers) = (Progress::new("", 0), Transfers::default());
-    let (mut since, mut checked, mut is_hinted) = (Instant::now(), Instant::now(), false);
+    let mut progress = Progress::new("", 0);
+    let mut transfers = Transfers::default();
+    let mut since = Instant::now();
+    let mut checked = Instant::now();
+    let mut is_hinted = false;
+
     loop {
         // The second attempt selects another node if this one has just failed.
         let view = View::fetch(address)
             .or_else(|_| View::fetch(address))
             .await
             .context("cannot poll the progress; a change that has started continues without this command")?;
-        let (missing, bytes_before) = (view.missing(), progress.bytes);
+
+        let missing = view.missing();
+        let bytes_before = progress.bytes;
         let sizes = if missing.is_empty() { Default::default() } else { fetch_sizes(view.reached()).await };
         (progress.bytes, progress.total_bytes) = transfers.update(&missing, &sizes);
+
         let Some(left) = left(&view) else {
             progress.action = "copied".to_owned();
             return Ok(());
         };
+
         let is_next_step = left != progress.action;
         if is_next_step || progress.bytes > bytes_before {
-            (progress.action, since, is_hinted) = (left, Instant::now(), false);
+            progress.action = left;
+            since = Instant::now();
+            is_hinted = false;
             if is_next_step { progress.show() } else { progress.advance(0) }
         } else if since.max(checked).elapsed() > QUORUM_CHECK_INTERVAL {
             check_quorums(address)
                 .await
                 .context("the change is stuck, and continues when quorum is restored")?;
             checked = Instant::now();
-        } else if since.elapsed() > HINT_AFTER && !std::mem::replace(&mut is_hinted, true) {
+        } else if since.elapsed() > HINT_AFTER && !is_hinted {
+            is_hinted = true;
             print_above(
                 "a shard is waiting for a node that is down, lagging or low on disk space; \
                  see `everlog cluster status`",
             );
         }
+
         ensure!(since.elapsed() < TIMEOUT, "no progress for an hour; the cluster keeps retrying");
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -64,6 +64,7 @@ pub(super) async fn run(address: &str, output: Output, options: Options) -> anyh
 async fn list(address: &str, output: Output, namespace: String) -> anyhow::Result<()> {
     let request = ListMetadataRequest { namespace };
     let objects = call(address, async |mut it| it.list_metadata(request).await).await?.objects;
+
     let json =
         objects.iter().map(|it| json!({ "kind": label(it.kind()), "name": it.name, "bytes": it.bytes }));
     let rows =

@@ -88,13 +88,17 @@ pub(super) async fn run(address: &str, as_json: bool, options: Options) -> anyho
         let request = ChangeQuarantineRequest { action: action.into(), entity: Some(entity.name()) };
         call(address, async |mut it| it.change_quarantine(request).await).await?;
     }
+
     let listed = call(address, async |mut it| it.list_quarantine(ListQuarantineRequest {}).await).await?;
     if as_json {
         let entities: Vec<_> = listed.entities.iter().map(to_json).collect();
         outln!("{:#}", json!({ "entities": entities, "unconfirmed_shards": listed.unconfirmed_shards }));
         return Ok(());
     }
-    listed.entities.iter().for_each(print);
+
+    for entity in &listed.entities {
+        print(entity);
+    }
     for shard in &listed.unconfirmed_shards {
         outln!("shard {shard}: its leader did not reply, so the list may be out of date");
     }

@@ -30,15 +30,18 @@ pub(super) struct Options {
 
 pub(super) async fn run(output: Output, options: Options) -> Result<()> {
     let config = join::with_assigned_id(options.node.load()?)?;
-    let (me, data) = (config.node_id, &config.data_dir);
+    let me = config.node_id;
+    let data = &config.data_dir;
     ensure!(
         DataDir::origin(data)? != Origin::None,
         "the data directory {} belongs to no cluster",
         data.display()
     );
+
     let dir = DataDir::open(data, me, config.raft.shards)?;
     ensure!(dir.initialized(), "the data directory {} was never fully initialized", data.display());
     ensure!(!dir.removed().contains(&me), "node {me} was removed, and lacks all later writes");
+
     let mut survivors = Vec::new();
     for path in &options.with {
         let other = DataDir::open_any(path)?.filter(|other| other.cluster_id() == dir.cluster_id());
@@ -46,6 +49,7 @@ pub(super) async fn run(output: Output, options: Options) -> Result<()> {
             other.with_context(|| format!("{} is not a data directory of this cluster", path.display()))?,
         );
     }
+
     let others = dir.others(&config);
     let answers = futures::future::join_all(others.values().map(|address| fetch_status(address))).await;
     let running: Vec<u64> = answers.iter().flatten().map(|status| status.node_id).collect();
@@ -55,6 +59,7 @@ pub(super) async fn run(output: Output, options: Options) -> Result<()> {
          recovered, join them with an empty directory. Otherwise stop them",
         list(&running)
     );
+
     output.note(format!(
         "Node {me} becomes the only node of a new cluster. {} other nodes are removed.",
         others.len()
@@ -78,9 +83,13 @@ pub(super) async fn run(output: Output, options: Options) -> Result<()> {
         );
     }
     ensure!(options.confirm, "nothing was changed; keep a copy of the directory, and repeat with --confirm");
+
     let accepted = restore::Accepted { stale: options.accept_stale, damaged: options.accept_damaged };
     let damage = restore::recover(&config, &dir, &survivors, accepted).await?;
-    damage.iter().for_each(|damage| output.note(format!("Damage: {damage}")));
+    for damage in &damage {
+        output.note(format!("Damage: {damage}"));
+    }
+
     let peer = config.me().peer;
     output.result(
         serde_json::json!({ "node": me, "cluster": dir.cluster_id(), "peer": peer, "damage": damage }),

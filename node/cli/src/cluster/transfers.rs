@@ -29,6 +29,7 @@ impl Transfers {
             *received = incoming.map_or(0, |it| it.received_bytes).max(*received);
             *total = (*total).max(*received);
         }
+
         for (_, (received, total)) in self.0.iter_mut().filter(|(replica, _)| !missing.contains(replica)) {
             *received = *total;
         }

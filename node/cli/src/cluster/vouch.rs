@@ -30,6 +30,7 @@ pub(super) async fn run(address: &str, output: Output, options: &Options) -> Res
         "cannot vouch for node {node}: its data is gone or damaged. Restore its original directory, or see `everlog \
          cluster recover --help`"
     );
+
     output.note(format!("Node {node} is waiting because {}.", loss.reason));
     output.note(
         "If you vouch for it, it votes again without waiting for absent nodes, and counts as having lost nothing."
@@ -40,6 +41,7 @@ pub(super) async fn run(address: &str, output: Output, options: &Options) -> Res
     output
         .note("- If the copy is older, acknowledged writes may be lost, and their activities may run again.");
     ensure!(options.confirm, "nothing was changed; repeat with --confirm");
+
     connect(&answer.address).await?.vouch(VouchRequest { loss: loss.id }).await.map_err(to_anyhow)?;
     output.result(
         serde_json::json!({ "node": node, "reason": loss.reason }),

@@ -42,11 +42,13 @@ pub(super) async fn run(
             .and_then(|()| fs::write(config.data_dir.join(CONFIG_FILE), config.to_toml().unwrap_or_default()))
             .with_context(|| format!("cannot prepare {}", config.data_dir.display()))?;
     }
+
     let (stop, stopping) = tokio::sync::watch::channel(false);
     let mut nodes = JoinSet::new();
     for config in configs {
         nodes.spawn(supervise(config.clone(), restart, stopping.clone()));
     }
+
     let ready = announce_ready(configs);
     let outcome = tokio::select! {
         () = &mut shutdown => Ok(()),
@@ -60,6 +62,7 @@ pub(super) async fn run(
             }
         },
     };
+
     stop.send_replace(true);
     while let Some(exited) = nodes.join_next().await {
         if let Ok(Err(error)) = exited {
@@ -76,6 +79,7 @@ pub(super) async fn announce_ready(configs: &[Config]) -> anyhow::Result<()> {
             tokio::time::sleep(READY_POLL_INTERVAL).await;
         }
     }
+
     if let Some(mut address) = configs[0].ui.listen {
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());
@@ -86,6 +90,7 @@ pub(super) async fn announce_ready(configs: &[Config]) -> anyhow::Result<()> {
         }
         outln!("console {scheme}://{address}{}", everlog_server::ui::CONSOLE);
     }
+
     outln!("ready");
     std::future::pending().await
 }
@@ -106,25 +111,27 @@ async fn supervise(
 ) -> anyhow::Result<()> {
     let node = config.node_id;
     let mut delay = RESTART_DELAY;
-    let (mut starts, mut failures) = (0, 0);
+    let mut starts = 0;
+    let mut failures = 0;
     loop {
         starts += 1;
         let started = Instant::now();
         let mut child = start(&config)?;
         // `wait` closes the child's stdin, which would shut the node down.
         let pipe = child.stdin.take();
+
         tokio::select! {
             exited = child.wait() => {
                 let exited = exited?;
                 outln!("node {node} exited: {exited}");
+
                 let is_early = started.elapsed() < UPTIME_MIN;
                 // No exit code means that a signal killed it, which is not a failure of the node.
                 let has_failed = is_early && exited.code().is_some_and(|code| code != 0);
                 failures = if has_failed { failures + 1 } else { 0 };
-                anyhow::ensure!(
-                    failures < if starts == 1 { 1 } else { FAILURES_MAX },
-                    "node {node} cannot start; see its output above"
-                );
+                let failures_max = if starts == 1 { 1 } else { FAILURES_MAX };
+                anyhow::ensure!(failures < failures_max, "node {node} cannot start; see its output above");
+
                 if !restart {
                     return Ok(());
                 }
@@ -132,6 +139,7 @@ async fn supervise(
             }
             () = wait_until_set(&mut stopping) => return stop(node, child, pipe).await,
         }
+
         tokio::select! {
             () = tokio::time::sleep(delay) => {}
             () = wait_until_set(&mut stopping) => return Ok(()),

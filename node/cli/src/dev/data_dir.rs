@@ -26,6 +26,7 @@ impl DataDir {
         if let Some(path) = given {
             return Ok(Self { path: std::path::absolute(path)?, kept: true, lock: None });
         }
+
         let dirs = std::env::temp_dir();
         remove_orphans(&dirs);
         let path = dirs.join(format!("{PREFIX}{owner}-{}", std::process::id()));
@@ -33,10 +34,12 @@ impl DataDir {
             // Left by a process with the same pid that was killed before it took the lock.
             fs::remove_dir_all(&path)?;
         }
+
         fs::DirBuilder::new().mode(0o700).create(&path).map_err(|error| {
             let why = format!("cannot create {}: {error}; set TMPDIR, or pass --data-dir", path.display());
             std::io::Error::new(error.kind(), why)
         })?;
+
         let lock = File::create(path.join(LOCK_FILE))?;
         lock.lock()?;
         Ok(Self { path, kept: false, lock: Some(lock) })

@@ -35,7 +35,9 @@ impl Sink for FileSink {
             // The file was rotated.
             checkpoint.offset = 0;
         }
-        let (mut reader, mut line) = (BufReader::new(&self.0), Vec::new());
+
+        let mut reader = BufReader::new(&self.0);
+        let mut line = Vec::new();
         reader.seek(SeekFrom::Start(checkpoint.offset))?;
         while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
             let event = serde_json::from_slice(&line);
@@ -44,6 +46,7 @@ impl Sink for FileSink {
             *checkpoint = Checkpoint { cursor, offset: checkpoint.offset + line.len() as u64 };
             line.clear();
         }
+
         anyhow::ensure!(
             line.first().is_none_or(|first| *first == b'{'),
             "the file does not end with an event"

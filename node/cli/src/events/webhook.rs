@@ -29,6 +29,7 @@ impl Webhook {
         let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is not a URL"))?;
         let key = STANDARD.decode(secret.trim_start_matches("whsec_")).context("the secret is not base64")?;
         ensure!(key.len() >= KEY_BYTES_MIN, "the secret is shorter than {KEY_BYTES_MIN} bytes");
+
         // A redirect may turn a POST into a GET, which would succeed without delivering the events.
         let http =
             reqwest::Client::builder().timeout(POST_TIMEOUT).redirect(reqwest::redirect::Policy::none());
@@ -71,10 +72,12 @@ impl Webhook {
     async fn post(&self, events: &[Event]) -> Result<Posted> {
         let body = events.iter().map(|event| json_of_event(event, true)).collect::<Result<Vec<_>>>()?;
         let body = format!(r#"{{"events":[{}]}}"#, body.join(","));
+
         // The idempotency key: a hash of the event ids.
         let ids: Vec<&str> = events.iter().map(|event| &*event.id).collect();
         let id = digest::digest(&digest::SHA256, ids.join(" ").as_bytes());
         let id: String = id.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+
         let mut backoff = Backoff::default();
         loop {
             let seconds = Clock::default().time().proto().seconds;
@@ -84,6 +87,7 @@ impl Webhook {
                 .header("webhook-id", &id)
                 .header("webhook-timestamp", seconds)
                 .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
+
             let why = match post.send().await {
                 Ok(answer) if answer.status().is_success() => return Ok(Posted::Delivered),
                 Ok(answer)

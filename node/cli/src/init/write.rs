@@ -43,7 +43,9 @@ pub(crate) fn run(options: Options) -> Result<()> {
         "{} is not an empty directory, and may hold the keys of a cluster; pass another --dir",
         dir.display()
     );
+
     write_all(&options).with_context(|| format!("cannot write {}", dir.display()))?;
+
     let nodes = Vec::from_iter(hosts.iter().map(Host::name));
     let address = format!("{}:7233", balancer[0].bracketed());
     output.result(
@@ -56,6 +58,7 @@ pub(crate) fn run(options: Options) -> Result<()> {
 fn write_all(Options { hosts, balancer, backup, dir, .. }: &Options) -> Result<()> {
     fs::create_dir_all(dir)?;
     fs::set_permissions(dir, fs::Permissions::from_mode(0o700))?;
+
     let absolute = dir.canonicalize()?;
     let absolute = absolute.to_str().context("its path is not UTF-8")?;
     let mut values = vec![
@@ -65,32 +68,31 @@ fn write_all(Options { hosts, balancer, backup, dir, .. }: &Options) -> Result<(
         ("bind", balancer[0].balancer_bind()),
     ];
     values.extend(["host1", "host2", "host3"].into_iter().zip(hosts.iter().map(Host::bracketed)));
+
     for (host, id) in hosts.iter().zip(1..) {
         let name = format!("node-{id}");
         let node = dir.join(&name);
         for (port, aliases) in [("peer", &[][..]), ("api", balancer)] {
             let authority = dir.join("ca").join(port);
-            issue(
-                &authority,
-                Holder::Node,
-                &name,
-                [host].into_iter().chain(aliases).map(Host::name).collect(),
-                DAYS,
-            )?;
+            let names = [host].into_iter().chain(aliases).map(Host::name).collect();
+            issue(&authority, Holder::Node, &name, names, DAYS)?;
             fs::create_dir_all(node.join(port))?;
             for file in [&format!("{name}.pem"), &format!("{name}.key"), "ca.pem"] {
                 fs::copy(authority.join(file), node.join(port).join(file))?;
             }
         }
+
         let values = [&values[..], &[("id", id.to_string()), ("listen", host.listen())]].concat();
         write(&node.join("everlog.toml"), &fill(include_str!("everlog.toml.in"), &values), PUBLIC)?;
         write(&node.join("everlog.service"), include_str!("everlog.service"), PUBLIC)?;
         write(&node.join("install.sh"), include_str!("install.sh"), EXECUTABLE)?;
     }
+
     issue(&dir.join("ca/peer"), Holder::Operator, "operator", Vec::new(), DAYS)?;
     write(&dir.join("admin.key"), &format!("{}\n", api_key::generate(ADMINISTRATOR)), SECRET)?;
     write(&dir.join("everlog-ca.pem"), &fs::read_to_string(dir.join("ca/api/ca.pem"))?, PUBLIC)?;
     write(&dir.join("alerts.yml"), include_str!("alerts.yml"), PUBLIC)?;
+
     for (name, template) in [
         ("haproxy.cfg", include_str!("haproxy.cfg.in")),
         ("prometheus.yml", include_str!("prometheus.yml.in")),

@@ -104,6 +104,7 @@ async fn check(options: Options) -> Result<()> {
         task_queue: options.candidate_queue.unwrap_or_default(),
         ..Default::default()
     };
+
     let mut queues = BTreeSet::from_iter(options.task_queue);
     ensure!(!queues.contains(&candidate.task_queue), "--candidate-queue must differ from --task-queue");
     if !candidate.build_id.is_empty() {
@@ -113,10 +114,12 @@ async fn check(options: Options) -> Result<()> {
             queues = affected;
         }
     }
+
     let mut progress = Progress(Instant::now());
     let strata = open_workflows(&client, &queues, options.query.as_deref(), &mut progress).await?;
     let size = if options.all { usize::MAX } else { options.sample.get() };
-    let (mut report, mut chosen) = (Report::default(), Vec::new());
+    let mut report = Report::default();
+    let mut chosen = Vec::new();
     for (stratum, ids) in &strata {
         report.add_open(&stratum.workflow_type, ids.len());
         chosen.extend(spread(ids, size).map(|id| (stratum, id)));
@@ -132,6 +135,7 @@ async fn check(options: Options) -> Result<()> {
         let broken = report.count(ReplayOutcome::Incompatible);
         progress.show(format_args!("checked {} of {} runs, {broken} incompatible", index + 1, chosen.len()));
     }
+
     let conclusion = report.conclusion(options.allow_empty);
     if json {
         outln!("{:#}", report.json(conclusion.is_ok()));
@@ -151,7 +155,8 @@ async fn affected_queues(
     let mut queues = queues_of(client, version.api()).await?;
     while queues.is_empty() {
         if Instant::now() >= deadline {
-            let (version, namespace) = (version.colon(), &client.namespace);
+            let version = version.colon();
+            let namespace = &client.namespace;
             bail!(
                 "no worker of version {version} has polled for workflow tasks in the namespace {namespace}"
             );
@@ -159,6 +164,7 @@ async fn affected_queues(
         sleep(LOOKUP_INTERVAL).await;
         queues = queues_of(client, version.api()).await?;
     }
+
     let request = DescribeWorkerDeploymentRequest {
         namespace: client.namespace.clone(),
         deployment_name: version.deployment.clone(),
@@ -186,6 +192,7 @@ async fn queues_of(client: &Client, version: WorkerDeploymentVersion) -> Result<
         Err(status) if status.code() == Code::NotFound => DescribeWorkerDeploymentVersionResponse::default(),
         described => described.map_err(error)?,
     };
+
     let queues = described.version_task_queues.into_iter();
     Ok(queues.filter(|queue| queue.r#type() == TaskQueueType::Workflow).map(|queue| queue.name).collect())
 }
@@ -205,13 +212,16 @@ async fn open_workflows(
         query: format!("CloseTime IS NULL AND TaskQueue IN ({queues}){filter}"),
         ..Default::default()
     };
-    let (mut strata, mut listed) = (BTreeMap::<_, Vec<_>>::new(), 0);
+
+    let mut strata = BTreeMap::<_, Vec<_>>::new();
+    let mut listed = 0;
     loop {
         let page: ListWorkflowExecutionsResponse = client
             .call(WORKFLOW_SERVICE, "ListWorkflowExecutions", &request, TIMEOUT)
             .await
             .map_err(error)?;
         listed += page.executions.len();
+
         for run in page.executions {
             let mut attributes = run.search_attributes.unwrap_or_default().indexed_fields;
             let stratum = Stratum {
@@ -225,6 +235,7 @@ async fn open_workflows(
             };
             strata.entry(stratum).or_default().push(run.execution.unwrap_or_default().workflow_id);
         }
+
         if page.next_page_token.is_empty() {
             return Ok(strata);
         }
@@ -235,7 +246,8 @@ async fn open_workflows(
 
 /// Selects up to `count` evenly spaced items, from the last to the first.
 fn spread<T>(items: &[T], count: usize) -> impl Iterator<Item = &T> {
-    let (count, last) = (count.min(items.len()), items.len().saturating_sub(1));
+    let count = count.min(items.len());
+    let last = items.len().saturating_sub(1);
     (0..count).map(move |index| &items[last - index * last / (count - 1).max(1)])
 }
 
@@ -250,9 +262,12 @@ impl Replayer {
     /// Replays the current run of a workflow, which may have continued as new since it was listed.
     async fn replay(&self, stratum: &Stratum, workflow_id: &str) -> Result<ReplayWorkflowResponse> {
         let queue = &stratum.task_queue;
-        if let Some(response) = self.without_workers.borrow().get(queue).filter(|_| !stratum.is_pinned) {
+        if !stratum.is_pinned
+            && let Some(response) = self.without_workers.borrow().get(queue)
+        {
             return Ok(ReplayWorkflowResponse { run_id: String::new(), ..response.clone() });
         }
+
         let request = ReplayWorkflowRequest { workflow_id: workflow_id.to_owned(), ..self.candidate.clone() };
         let response = match self.client.call(INSPECT_SERVICE, "ReplayWorkflow", &request, TIMEOUT).await {
             Ok(response) => response,
@@ -269,6 +284,7 @@ impl Replayer {
                 ReplayWorkflowResponse { outcome: outcome.into(), message, ..Default::default() }
             }
         };
+
         if response.outcome() == ReplayOutcome::NoWorker {
             self.without_workers.borrow_mut().insert(queue.clone(), response.clone());
         }

@@ -48,15 +48,18 @@ pub(crate) struct Options {
 
 pub(crate) fn run(Options { task_queue, limit, once, common }: Options) -> Result<()> {
     runtime()?.block_on(async {
-        let (inspector, terminal) = (common.connect()?, Term::buffered_stdout());
+        let inspector = common.connect()?;
+        let terminal = Term::buffered_stdout();
         let request = GetTopRequest {
             namespace: inspector.namespace_or_all(),
             task_queue: task_queue.unwrap_or_default(),
             limit: limit.unwrap_or_default(),
         };
+
         if terminal.is_term() && !once && !inspector.json {
             return watch(&inspector, &terminal, request).await;
         }
+
         let snapshot = Snapshot::fetch(&inspector, &request).await?;
         if inspector.json {
             let mut json = complete_json(&snapshot.top);
@@ -74,28 +77,35 @@ pub(crate) fn run(Options { task_queue, limit, once, common }: Options) -> Resul
 
 /// Redraws the terminal until the process is interrupted. Only an error of the first request ends it.
 async fn watch(inspector: &Inspector, terminal: &Term, mut request: GetTopRequest) -> Result<()> {
-    let (fills_terminal, height) = (request.limit == 0, terminal.size().0);
+    let fills_terminal = request.limit == 0;
+    let height = terminal.size().0;
     if fills_terminal {
         // Each table also has a header and an empty line.
         request.limit = fitted(0, i64::from(height) - 2 * TABLES - 2);
     }
+
     let mut snapshot: Result<Snapshot> = Ok(Snapshot::fetch(inspector, &request).await?);
     // Scrolls earlier output out of the way.
     terminal.write_str(&"\n".repeat(height.into()))?;
+
     loop {
         let (height, width) = terminal.size();
-        let (height, width) = (usize::from(height).saturating_sub(1), usize::from(width).saturating_sub(1));
+        let height = usize::from(height).saturating_sub(1);
+        let width = usize::from(width).saturating_sub(1);
         let lines = frame(&snapshot, width);
+
         terminal.move_cursor_to(0, 0)?;
         for line in lines.iter().take(height) {
             terminal.write_line(&pad_str(&truncate_str(line, width, ""), width, Alignment::Left, None))?;
         }
         terminal.clear_to_end_of_screen()?;
         terminal.flush()?;
+
         if fills_terminal && snapshot.is_ok() {
             let longest = snapshot.as_ref().map_or(0, Snapshot::longest_table);
             request.limit = fitted(longest, height as i64 - lines.len() as i64);
         }
+
         tokio::time::sleep(REFRESH_INTERVAL).await;
         let fetched = tokio::time::timeout(REFRESH_TIMEOUT, Snapshot::fetch(inspector, &request)).await;
         snapshot = fetched.unwrap_or_else(|_| Err(anyhow::anyhow!("the server does not respond")));
@@ -112,6 +122,7 @@ fn frame(snapshot: &Result<Snapshot>, width: usize) -> Vec<String> {
         Ok(snapshot) => (snapshot.notices(), snapshot.tables((width / 3).max(8))),
         Err(error) => (vec![format!("Retrying: {error:#}")], Vec::new()),
     };
+
     let title = format!("everlog top: refreshed every {}; Ctrl-C quits", duration(REFRESH_INTERVAL));
     let mut lines = vec![style(title).dim().to_string()];
     lines.extend(notices.iter().map(|notice| style(notice).yellow().to_string()));
@@ -136,11 +147,13 @@ impl Snapshot {
         let histories = async {
             let request =
                 ListLargestHistoriesRequest { namespace: request.namespace.clone(), limit: request.limit };
-            match is_of_queue {
-                true => Ok(ListLargestHistoriesResponse::default()),
-                false => inspector.call("ListLargestHistories", &request).await,
+            if is_of_queue {
+                Ok(ListLargestHistoriesResponse::default())
+            } else {
+                inspector.call("ListLargestHistories", &request).await
             }
         };
+
         let (top, histories) =
             tokio::try_join!(inspector.call::<GetTopResponse>("GetTop", request), histories)?;
         Ok(Snapshot { top, histories, is_of_queue })
@@ -186,6 +199,7 @@ impl Snapshot {
         if self.is_of_queue {
             return top.task_queues.iter().map(queue_details).collect();
         }
+
         let namespaces =
             top.namespaces.iter().map(|it| [vec![it.namespace.clone()], rates(it.rates)].concat());
         let types = top.workflow_types.iter();
@@ -197,6 +211,7 @@ impl Snapshot {
             row.extend([it.shard.to_string(), node(it.node), it.workflow_type.clone()]);
             row
         });
+
         let around_rates =
             |before: &[&'static str], after: &[&'static str]| [before, &RATE_HEADERS[..], after].concat();
         let tables: [(Vec<&str>, Vec<Vec<String>>); TABLES as usize] = [
@@ -206,6 +221,7 @@ impl Snapshot {
             (around_rates(&["WORKFLOW", "NAMESPACE"], &["SHARD", "NODE", "TYPE"]), workflows.collect()),
             (HISTORY_HEADERS.to_vec(), self.closest_to_limits().into_iter().map(history_row).collect()),
         ];
+
         let shorten =
             |row: Vec<String>| row.into_iter().map(|it| shortened(it, cell_chars_max)).collect::<Vec<_>>();
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
@@ -215,7 +231,8 @@ impl Snapshot {
 
 /// Cuts out the middle, since ids often differ only at their end.
 fn shortened(cell: String, chars_max: usize) -> String {
-    let (length, half) = (cell.chars().count(), (chars_max - 1) / 2);
+    let length = cell.chars().count();
+    let half = (chars_max - 1) / 2;
     if length <= chars_max {
         return cell;
     }
@@ -295,7 +312,7 @@ fn queue_row(queue: &TaskQueueLoad) -> Vec<String> {
         queue.task_type.clone(),
         diagnose(queue).0.to_owned(),
         count(queue.backlog),
-        elapsed(queue.backlog_age.filter(|_| queue.backlog > 0)),
+        if queue.backlog > 0 { elapsed(queue.backlog_age) } else { "-".to_owned() },
         rate(queue.added_per_second + queue.sticky_per_second),
         rate(queue.dispatched_per_second + queue.sticky_per_second),
         elapsed(queue.schedule_to_start),
@@ -313,9 +330,14 @@ fn queue_details(queue: &TaskQueueLoad) -> String {
     } else {
         String::new()
     };
-    let (added, dispatched) = (rate(queue.added_per_second), rate(queue.dispatched_per_second));
-    let sticky =
-        Some(queue.sticky_per_second).filter(|it| *it > 0.0).map(|it| format!(", {} sticky", rate(it)));
+    let added = rate(queue.added_per_second);
+    let dispatched = rate(queue.dispatched_per_second);
+    let sticky = if queue.sticky_per_second > 0.0 {
+        format!(", {} sticky", rate(queue.sticky_per_second))
+    } else {
+        String::new()
+    };
+
     let rows = [
         (
             "queue",
@@ -328,12 +350,13 @@ fn queue_details(queue: &TaskQueueLoad) -> String {
             ),
         ),
         ("backlog", count(queue.backlog) + &oldest),
-        ("tasks per second", format!("{added} added, {dispatched} dispatched{}", sticky.unwrap_or_default())),
+        ("tasks per second", format!("{added} added, {dispatched} dispatched{sticky}")),
         ("schedule-to-start", elapsed(queue.schedule_to_start)),
         ("pollers", queue.pollers.to_string()),
         ("limit", limits(queue)),
         ("advice", advice.to_owned()),
     ];
+
     let title = format!("{} TASKS", queue.task_type.to_uppercase());
     table(&[&title, state], rows.map(|(name, value)| vec![name.to_owned(), value]))
 }

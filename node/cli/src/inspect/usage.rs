@@ -42,10 +42,12 @@ fn text(usage: &GetUsageResponse) -> String {
         parts[0] +=
             &format!("Audit records outside these namespaces take {}.\n", bytes(usage.other_audit_bytes));
     }
+
     if !usage.nodes.is_empty() {
         let headers = ["NODE", "NAME", "ON DISK", "FREE", "CAPACITY", "PER DAY", "DAYS UNTIL FULL"];
         parts.push(table(&headers, usage.nodes.iter().map(node_row)));
     }
+
     let growth = match &usage.growth_window {
         Some(window) => {
             format!("Growth is extrapolated from the last {}.", duration(time::duration(Some(window))))
@@ -71,12 +73,15 @@ fn types(namespaces: &[NamespaceUsage]) -> String {
         namespaces.iter().flat_map(|it| it.workflow_types.iter().map(|of_type| (&it.namespace, of_type)));
     let mut all: Vec<_> = all.collect();
     all.sort_by_key(|(_, it)| Reverse(it.bytes));
+
     let rows = all.iter().take(TYPES_MAX).map(|(namespace, it)| {
         let per_run = bytes(it.bytes / (it.open_workflows + it.closed_workflows).max(1));
-        let (open, closed, growth) =
-            (count(it.open_workflows), count(it.closed_workflows), growth(it.growth_bytes_per_day));
+        let open = count(it.open_workflows);
+        let closed = count(it.closed_workflows);
+        let growth = growth(it.growth_bytes_per_day);
         vec![it.workflow_type.clone(), (*namespace).clone(), bytes(it.bytes), per_run, open, closed, growth]
     });
+
     let more =
         if all.len() > TYPES_MAX { "There are more types; see --json, or name a namespace.\n" } else { "" };
     table(&["WORKFLOW TYPE", "NAMESPACE", "STORED", "PER RUN", "OPEN", "CLOSED", "PER DAY"], rows) + more

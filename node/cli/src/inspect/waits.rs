@@ -54,9 +54,11 @@ fn parse_age(text: &str) -> Result<Duration, &'static str> {
 
 pub(crate) fn why(Why { workflow_id, run_id, options }: Why) -> Result<()> {
     let inspector = options.connect()?;
-    let (namespace, run_id) = (inspector.namespace(), run_id.unwrap_or_default());
+    let namespace = inspector.namespace();
+    let run_id = run_id.unwrap_or_default();
     let context = format!("cannot explain workflow {workflow_id:?} in namespace {namespace:?}");
     let request = ExplainWorkflowRequest { namespace, workflow_id, run_id };
+
     let response: ExplainWorkflowResponse = runtime()?
         .block_on(inspector.call("ExplainWorkflow", &request))
         .map_err(|error| error.context(context))?;
@@ -91,6 +93,7 @@ fn explanation(run: &Explanation) -> String {
     if !run.advice.is_empty() {
         _ = writeln!(text, "Action: {}", printable(&run.advice));
     }
+
     let details = if run.run_id.is_empty() {
         String::new()
     } else {
@@ -104,6 +107,7 @@ fn explanation(run: &Explanation) -> String {
         run.shard,
         run.node
     );
+
     if run.waits.len() > 1 || run.omitted_waits > 0 || run.waits.iter().any(|wait| wait.child.is_some()) {
         write_waits(&mut text, run, "  ");
     }
@@ -128,6 +132,7 @@ fn problem_list(
     if problems.is_empty() {
         return "No problems found.".to_owned();
     }
+
     let or_dash =
         |text: &str| if text.is_empty() { "-".to_owned() } else { truncated(text, DETAIL_BYTES_MAX) };
     let row = |(number, it): (usize, &Problem)| {
@@ -136,11 +141,13 @@ fn problem_list(
         let names = [&it.namespace, &it.workflow_type, &it.activity, &it.detail].map(|text| or_dash(text));
         [[number.to_string(), cause, count(it.count), oldest], names].concat()
     };
+
     let headers = ["#", "CAUSE", "COUNT", "OLDEST", "NAMESPACE", "WORKFLOW TYPE", "ACTIVITY", "DETAIL"];
     let mut text = table(&headers, (1..).zip(problems).map(row));
     if *is_truncated {
         text += "There are more groups; these are the largest found, and their counts are lower bounds.\n";
     }
+
     for (number, problem) in (1..).zip(problems) {
         let wait = problem.wait.clone().unwrap_or_default();
         _ = writeln!(text, "\n#{number:<3}{}", printable(&wait.summary));
@@ -159,6 +166,7 @@ fn limit_list(response: &ListConcurrencyLimitsResponse, with_requests: bool) -> 
     if response.limits.is_empty() {
         return "No holders or waiters found.".to_owned();
     }
+
     let ids = |first: &[SlotRequest], all: u64| {
         let ids: Vec<_> = first.iter().take(3).map(|it| it.workflow_id.as_str()).collect();
         ids.join(", ") + if all > ids.len() as u64 { ", ..." } else { "" }
@@ -174,12 +182,17 @@ fn limit_list(response: &ListConcurrencyLimitsResponse, with_requests: bool) -> 
             ids(&it.waiters, it.waiter_count),
         ]
     };
+
     let headers = ["NAMESPACE", "LIMIT", "HELD", "WAITING", "NEXT HAS WAITED", "HOLDERS", "WAITERS"];
     let mut text = table(&headers, response.limits.iter().map(row));
     if response.truncated {
         text += "There are more limits. Name one, or see `everlog problems` for those with waiters.\n";
     }
-    for limit in response.limits.iter().filter(|_| with_requests) {
+
+    if !with_requests {
+        return text;
+    }
+    for limit in &response.limits {
         let holders = limit.holders.iter().map(|it| request_row("holds".into(), it));
         let waiters =
             (1..).zip(&limit.waiters).map(|(position, it)| request_row(format!("waits #{position}"), it));

@@ -85,14 +85,11 @@ impl Source {
             Source::Server(client, selection) => return list(client, selection).await,
             Source::Files(paths, id) => (paths, id.as_deref()),
         };
+
         let mut listed = Vec::new();
         for path in paths {
-            listed.extend(
-                files_in(path)
-                    .with_context(|| path.display().to_string())?
-                    .into_iter()
-                    .map(|file| list_file(file, id)),
-            );
+            let files = files_in(path).with_context(|| path.display().to_string())?;
+            listed.extend(files.into_iter().map(|file| list_file(file, id)));
         }
         Ok(listed)
     }
@@ -125,6 +122,7 @@ async fn list(client: &Client, selection: &Selection) -> Result<Vec<Listed>> {
     let query = selection.workflow_id.as_ref().map(of_id).or(selection.query.clone()).unwrap_or_default();
     let mut request =
         ListWorkflowExecutionsRequest { namespace: client.namespace.clone(), query, ..Default::default() };
+
     // A run that closes during the listing appears twice.
     let mut runs = std::collections::BTreeMap::new();
     loop {
@@ -135,6 +133,7 @@ async fn list(client: &Client, selection: &Selection) -> Result<Vec<Listed>> {
             let end = info.close_time.as_ref().map_or(Time::NEVER, Time::from_proto);
             runs.insert(execution.run_id.clone(), Listed { execution, parent, end, file: PathBuf::new() });
         }
+
         request.next_page_token = page.next_page_token;
         if request.next_page_token.is_empty() {
             return Ok(runs.into_values().collect());
@@ -144,9 +143,11 @@ async fn list(client: &Client, selection: &Selection) -> Result<Vec<Listed>> {
 
 /// Reads the description, and the history up to the length that the description reports.
 async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
-    let (namespace, named) = (client.namespace.clone(), Some(execution.clone()));
+    let namespace = client.namespace.clone();
+    let named = Some(execution.clone());
     let describe =
         DescribeWorkflowExecutionRequest { namespace: namespace.clone(), execution: named.clone() };
+
     let began = Instant::now();
     let (length, description) = loop {
         let description: DescribeWorkflowExecutionResponse =
@@ -155,11 +156,12 @@ async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
             description.workflow_execution_info.as_ref().context("the source returned no execution info")?;
         let is_open =
             matches!(info.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused);
-        let task = description.pending_workflow_task.as_ref().filter(|_| is_open);
+        let task = description.pending_workflow_task.as_ref();
         // Events that are buffered during a started workflow task are not in the history yet.
-        if task.is_none_or(|task| task.state() != PendingWorkflowTaskState::Started) {
+        if !is_open || task.is_none_or(|task| task.state() != PendingWorkflowTaskState::Started) {
             break (usize::try_from(info.history_length)?, description);
         }
+
         ensure!(
             began.elapsed() < TASK_TIMEOUT,
             "its workflow task is still running on a worker: stop the workers first"
@@ -167,6 +169,7 @@ async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     ensure!(length <= EVENTS_MAX, "it has more than {EVENTS_MAX} events");
+
     let mut request =
         GetWorkflowExecutionHistoryRequest { namespace, execution: named, ..Default::default() };
     let mut events = Vec::new();
@@ -180,6 +183,7 @@ async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
             "the source returned an incomplete history"
         );
     }
+
     events.truncate(length);
     Ok(Run { execution: execution.clone(), history: History { events }, description })
 }
@@ -198,6 +202,7 @@ fn list_file(file: PathBuf, workflow_id: Option<&str>) -> Listed {
     let Ok(Run { execution, history, .. }) = read_file(&file, workflow_id) else {
         return Listed { file, ..Listed::default() };
     };
+
     let parent = match history.events.first().and_then(|event| event.attributes.as_ref()) {
         Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.parent_workflow_execution.clone(),
         _ => None,
@@ -212,11 +217,12 @@ fn read_file(file: &Path, workflow_id: Option<&str>) -> Result<Run> {
     let history: History =
         message_of_json(&fs::read_to_string(file)?).map_err(|why| anyhow!("not a history: {why}"))?;
     let beside = file.with_extension(DESCRIPTION_EXTENSION);
-    let description: DescribeWorkflowExecutionResponse = match beside.try_exists()? {
-        true => message_of_json(&fs::read_to_string(beside)?)
-            .map_err(|why| anyhow!("not a description: {why}"))?,
-        false => Default::default(),
+    let description: DescribeWorkflowExecutionResponse = if beside.try_exists()? {
+        message_of_json(&fs::read_to_string(beside)?).map_err(|why| anyhow!("not a description: {why}"))?
+    } else {
+        Default::default()
     };
+
     let described = description.workflow_execution_info.as_ref().and_then(|info| info.execution.clone());
     let mut execution = described.unwrap_or_else(|| execution_of(&history));
     if execution.workflow_id.is_empty() {
@@ -228,6 +234,7 @@ fn read_file(file: &Path, workflow_id: Option<&str>) -> Result<Run> {
         "it is a run of {:?}, not of --workflow-id",
         execution.workflow_id
     );
+
     if uuid::Uuid::try_parse(&execution.run_id).is_err() {
         // Derived from the first event, so that a repeated import finds the run.
         let first = history.events.first().map(everlog_proto::encode_ordered).unwrap_or_default();
@@ -243,8 +250,8 @@ fn execution_of(history: &History) -> WorkflowExecution {
     for event in &history.events {
         match &event.attributes {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => {
-                (named.workflow_id, named.run_id) =
-                    (a.workflow_id.clone(), a.original_execution_run_id.clone());
+                named.workflow_id = a.workflow_id.clone();
+                named.run_id = a.original_execution_run_id.clone();
             }
             Some(Attributes::WorkflowTaskFailedEventAttributes(a)) if !a.new_run_id.is_empty() => {
                 named.run_id.clone_from(&a.new_run_id);

@@ -75,6 +75,7 @@ impl ReplayState {
     fn dispatch(&mut self, queue: &str, technique: Technique) -> Option<Bytes> {
         let replay = self.replay.as_mut().filter(|it| it.queue == queue && it.technique.is_none())?;
         replay.technique = Some(technique);
+
         // A worker would answer a query from its cache if the run id repeats, as with two histories of one run or
         // after a reset.
         if let Some(run) = &mut replay.task.workflow_execution
@@ -83,6 +84,7 @@ impl ReplayState {
         {
             run.run_id = uuid::Uuid::new_v4().to_string();
         }
+
         let suffix = technique.prepare(&mut replay.task, replay.last_event_id);
         replay.task.history.get_or_insert_default().events.extend(suffix);
         Some(encode(&replay.task))
@@ -99,6 +101,7 @@ impl ReplayServer {
             Ok(answer) => wire::response(&answer, Encoding::Identity),
             Err(status) => wire::rejection(&status),
         });
+
         let connections = TcpIncoming::from(listener).with_nodelay(Some(true));
         Ok(Server::builder().add_routes(Routes::from(routes)).serve_with_incoming(connections).await?)
     }
@@ -115,6 +118,7 @@ impl ReplayServer {
         let Some((last, earlier)) = outline.tasks.split_last() else {
             return Err("no workflow task is completed in this history, so it proves nothing".to_owned());
         };
+
         let technique = self.replay_through(&history, last, queue, timeout).await?;
         // The Go SDK compares no commands once the workflow has returned.
         if technique == Some(Technique::FailingTask)
@@ -141,6 +145,7 @@ impl ReplayServer {
         let task = task_with(history, last.started_event_id)?;
         let own_queue = task.workflow_execution_task_queue.as_ref().map(|queue| queue.name.as_str());
         let queue = queue.or(own_queue).unwrap_or_default().to_owned();
+
         let (verdict, receiver) = oneshot::channel();
         if !self.state().without_pollers.contains(&queue) {
             self.state().replay =
@@ -153,16 +158,18 @@ impl ReplayServer {
                 };
             }
         }
+
         let mut state = self.state();
         state.replay = None;
         if state.polled.contains(&queue) {
             return Err(format!("the worker did not respond within {timeout:?}"));
         }
-        let why = match &state.polled {
-            none if none.is_empty() => {
-                "no worker has connected; it must connect to TEMPORAL_ADDRESS".to_owned()
-            }
-            others => format!("no worker polls the task queue {queue:?}, only {others:?}; see --task-queue"),
+
+        let polled = &state.polled;
+        let why = if polled.is_empty() {
+            "no worker has connected; it must connect to TEMPORAL_ADDRESS".to_owned()
+        } else {
+            format!("no worker polls the task queue {queue:?}, only {polled:?}; see --task-queue")
         };
         state.without_pollers.insert(queue);
         Err(why)
@@ -174,10 +181,12 @@ impl ReplayServer {
 
     async fn call(&self, request: axum::extract::Request) -> CallResult {
         let (head, body) = request.into_parts();
-        let (encoding, budget) = (Encoding::of(&head.headers)?, InFlightBytes::default());
+        let encoding = Encoding::of(&head.headers)?;
+        let budget = InFlightBytes::default();
         let mut held = budget.begin(everlog_common::tenant::Tenant::Unnamed);
         let message =
             wire::read(tonic::body::Body::new(body), encoding, REQUEST_BYTES_MAX, &mut held).await?;
+
         match head.uri.path().rsplit('/').next().unwrap_or_default() {
             "GetSystemInfo" => return Ok(encode(&system::info())),
             // `grpc.health.v1.Health`, without which many Java workers do not start. Field 1, the status, is SERVING.
@@ -244,6 +253,7 @@ impl ReplayServer {
             state.without_pollers.remove(&queue.name);
             state.polled.insert(queue.name.clone());
         }
+
         loop {
             let offered = self.offers.notified();
             if let Some(task) = self.state().dispatch(&queue.name, technique) {
@@ -293,6 +303,7 @@ fn task_with(
     let Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) = first else {
         return Err("not a history: it does not begin with WorkflowExecutionStarted".to_owned());
     };
+
     Ok(PollWorkflowTaskQueueResponse {
         task_token: uuid::Uuid::new_v4().into_bytes().into(),
         workflow_execution: Some(WorkflowExecution {

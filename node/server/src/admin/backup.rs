@@ -97,11 +97,14 @@ impl Backups {
         audit::record(&self.context, "Backup", String::new()).await;
         let found = Cut::find(self, serde_json::from_str(base).ok().as_ref()).await;
         let (cut, guard) = found.map_err(|error| Status::unavailable(error.to_string()))?;
-        let ((sender, chunks), config) = (mpsc::channel(CHUNKS_AHEAD), self.config.clone());
+
+        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let config = self.config.clone();
         let writing = spawn_blocking(move || {
             let _guard = guard;
             cut.write(BufWriter::with_capacity(CHUNK_BYTES, Chunks(sender)), &config.encryption)
         });
+
         // The stream must end with an error if the writer failed, or the file would look complete.
         let end = async { writing.await?.map(|()| Bytes::new()) };
         let end = stream::once(end).map_err(|error| Status::internal(error.to_string()));
@@ -138,7 +141,8 @@ struct Pinned {
 impl Drop for Pinned {
     fn drop(&mut self) {
         for node in BTreeSet::from_iter(self.nodes.drain(..)) {
-            let (context, id) = (self.context.clone(), self.id);
+            let context = self.context.clone();
+            let id = self.id;
             // If this is lost, the node unpins after `READER_TIMEOUT`.
             tokio::spawn(async move { context.rpc.call(node, UnpinTables { id }).await });
         }
@@ -151,8 +155,12 @@ impl Cut {
         let context = &backups.context;
         let guard = timeout(READER_TIMEOUT, backups.in_progress.clone().lock_owned());
         let guard = guard.await.context("this node is still busy with another backup")?;
-        let (started, mut finder, mut input, mut pinned) =
-            (Instant::now(), CutFinder::default(), Input::Done, None);
+
+        let started = Instant::now();
+        let mut finder = CutFinder::default();
+        let mut input = Input::Done;
+        let mut pinned = None;
+
         loop {
             input = match finder.step(started.elapsed(), input) {
                 Action::ReadCommitIndexes { timeout: limit } => {
@@ -210,6 +218,7 @@ impl Cut {
             id,
             stored_bytes: 0,
         };
+
         let mark = if let Some(Base::Backup(base)) = base { Some(base.mark()) } else { None };
         let pins = BTreeSet::from_iter(pinned.nodes.clone()).into_iter().map(|node| async move {
             let reply = context.rpc.call_within(node, PinTables { id, base: mark }, PAGE_TIMEOUT).await;
@@ -265,15 +274,15 @@ impl Cut {
     fn write(self, to: impl Write, encryption: &Encryption) -> io::Result<()> {
         let to = sealed::writer(to, encryption).map_err(|error| io::Error::other(format!("{error:#}")))?;
         let mut writer = file::Writer::new(to, &self.header)?;
+
         let read = |(node, request): (u64, ReadBackupPage)| {
             let context = self.pinned.context.clone();
             let next = ReadBackupPage { page: request.page + 1, ..request.clone() };
-            (
-                node,
-                next,
-                tokio::spawn(async move { context.rpc.call_within(node, request, PAGE_TIMEOUT).await }),
-            )
+            let page =
+                tokio::spawn(async move { context.rpc.call_within(node, request, PAGE_TIMEOUT).await });
+            (node, next, page)
         };
+
         let mut in_flight: VecDeque<_> = self.streams.into_iter().map(read).collect();
         while let Some((node, next, page)) = in_flight.pop_front() {
             let failed = |reject| io::Error::other(format!("node {node}: {}", of_reject(reject).message()));
@@ -281,7 +290,9 @@ impl Cut {
             if !is_last {
                 in_flight.push_back(read((node, next)));
             }
-            chunks.iter().try_for_each(|chunk| writer.chunk(node, chunk))?;
+            for chunk in &chunks {
+                writer.chunk(node, chunk)?;
+            }
         }
         writer.finish()
     }

@@ -101,6 +101,7 @@ pub fn routes(console: Console, frontend: &Frontend) -> axum::Router {
         .route("/everlog/cluster", get(cluster))
         .route("/everlog/{action}/{node}", post(run_action));
     let mut routes = web::for_operators(frontend, api.with_state(console));
+
     for &(name, content) in FILES {
         let headers = [
             (header::CONTENT_TYPE, ui::content_type(name)),
@@ -126,11 +127,13 @@ async fn cluster(State(Console { context, admin, .. }): State<Console>) -> impl 
 }
 
 async fn member(context: &NodeContext, admin: &Admin, Member { info, state, .. }: &Member) -> Value {
-    let status = match info.id == context.me() {
-        true => admin.status(tonic::Request::new(StatusRequest {})).await.map(tonic::Response::into_inner),
-        false => context.peers.status(info.id).await,
+    let status = if info.id == context.me() {
+        admin.status(tonic::Request::new(StatusRequest {})).await.map(tonic::Response::into_inner)
+    } else {
+        context.peers.status(info.id).await
     };
     let overview = context.rpc.call_within(info.id, GetOverview, NODE_TIMEOUT).await.ok();
+
     let problems = status.iter().flat_map(|status| &status.problems);
     let checks: Vec<Value> = problems.map(|it| json!([it.check, it.message])).collect();
     let status = status.ok().as_ref().map(service::status_json);
@@ -151,6 +154,7 @@ async fn run_action(
         let why = "actions are disabled by TEMPORAL_DISABLE_WRITE_ACTIONS";
         return Err((StatusCode::METHOD_NOT_ALLOWED, why.to_owned()));
     }
+
     let changed = match &*action {
         "drain" => membership::change(&context, Change::Drain(node)).await,
         "resume" => membership::commit(&context, Request::Resume { node }).await,

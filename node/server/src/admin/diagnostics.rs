@@ -46,6 +46,7 @@ impl diagnostics_server::Diagnostics for Diagnostics {
             "version": VERSION.get(), "os": std::env::consts::OS, "architecture": std::env::consts::ARCH,
             "cpus": std::thread::available_parallelism().ok(), "time": Clock::default().time().proto().to_string(),
         });
+
         let files = [
             ("system.json", format!("{system:#}\n")),
             ("config.json", format!("{:#}\n", redacted_config(&self.config))),
@@ -73,10 +74,12 @@ impl diagnostics_server::Diagnostics for Diagnostics {
 /// Keeps a log event for reports: its numeric fields, and its message up to the first colon. The other fields and the
 /// causes after the colon may quote a request or a file.
 pub fn record_warning(event: &Event<'_>) {
-    let (source, now) = (event.metadata(), Clock::default().time().proto().to_string());
+    let source = event.metadata();
+    let now = Clock::default().time().proto().to_string();
     let location = format!("{}:{}", source.target(), source.line().unwrap_or_default());
     let mut fields = PublicFields(json!({ "time": now }));
     event.record(&mut fields);
+
     let mut warnings = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
     let warning = warnings
         .entry(location)
@@ -113,7 +116,8 @@ pub fn redacted_config(config: &Config) -> Value {
 /// The live settings as this node has applied them.
 fn redacted_settings(context: &NodeContext) -> Value {
     let to_json = |setting: proto::Setting| {
-        let (source, name) = (setting.source().as_str_name(), setting.name.unwrap_or_default());
+        let source = setting.source().as_str_name();
+        let name = setting.name.unwrap_or_default();
         let mut value = serde_json::from_str(&setting.value).unwrap_or(Value::Null);
         redact(&mut value, "", true);
         json!({
@@ -128,7 +132,11 @@ fn redacted_settings(context: &NodeContext) -> Value {
 fn redact(value: &mut Value, key: &str, is_public: bool) {
     let is_public = is_public || PUBLIC_KEYS.split(' ').any(|public| public == key);
     match value {
-        Value::Array(items) => items.iter_mut().for_each(|item| redact(item, key, is_public)),
+        Value::Array(items) => {
+            for item in items {
+                redact(item, key, is_public);
+            }
+        }
         Value::Object(fields) => {
             for (name, field) in fields {
                 redact(field, format!("{key}.{name}").trim_start_matches('.'), is_public);

@@ -60,7 +60,8 @@ rpcs! { ImportRun => bool; }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
     handlers.add(context, async |context, mut run: ImportRun| {
-        let (cluster, audited) = (metadata_with(&context, &run.namespace).await?, run.audited.take());
+        let cluster = metadata_with(&context, &run.namespace).await?;
+        let audited = run.audited.take();
         let decoded = spawn_blocking(move || decode(&cluster, run)).await;
         let (workflow, import) = decoded.map_err(|error| Reject::Internal(error.to_string()))??;
         let reply = on_behalf(audited, context.call((workflow, Request::Import(Box::new(import))))).await?;
@@ -74,6 +75,7 @@ pub async fn import(context: &NodeContext, request: ImportRunRequest) -> Result<
         request;
     let cluster = metadata_with(context, &namespace).await?;
     let shard = context.router.shard_of(&cluster.namespace(&namespace)?.id, &workflow_id);
+
     let audited = current_call().map(|audited| {
         let event = AuditEvent { operation: "Import".into(), namespace: namespace.clone(), ..audited.event };
         Box::new(AuditedCall { event, is_routine: false })
@@ -111,6 +113,7 @@ fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Re
             own.name
         )));
     }
+
     uuid::Uuid::try_parse(&run.run_id).map_err(|_| invalid("its run id is not a UUID".into()))?;
     let sizes = || run.events.iter().map(Bytes::len);
     if run.events.len().max(run.activities.len()) > EVENTS_MAX
@@ -119,12 +122,14 @@ fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Re
     {
         return Err(invalid("it is too large".into()));
     }
+
     let activity = |bytes: &Bytes| match nesting::depth_error_of::<PendingActivityInfo>(bytes) {
         Some(fault) => Err(invalid(format!("an activity {fault}"))),
         None => {
             PendingActivityInfo::decode(&bytes[..]).map_err(|error| invalid(format!("an activity: {error}")))
         }
     };
+
     let predefined = predefined_attributes().iter().map(|(name, kind)| ((*name).to_owned(), *kind));
     let types: BTreeMap<String, ValueType> = custom_attributes(&own).into_iter().chain(predefined).collect();
     let event = |(at, bytes): (usize, &Bytes)| {
@@ -138,6 +143,7 @@ fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Re
         }
         Ok(Event::new(event))
     };
+
     let import = Import {
         events: run.events.iter().enumerate().map(event).collect::<Result<_, Reject>>()?,
         run_id: run.run_id,
@@ -159,6 +165,7 @@ fn read_event(
         return Err(format!("it {fault}"));
     }
     let event = HistoryEvent::decode(bytes).map_err(|error| error.to_string())?;
+
     // Values that were overwritten later are checked too, because a reset restores them.
     let attributes = match &event.attributes {
         Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.search_attributes.as_ref(),
@@ -170,8 +177,11 @@ fn read_event(
         }
         _ => None,
     };
+
     for (name, payload) in attributes.into_iter().flat_map(|all| &all.indexed_fields) {
-        if let Some(kind) = types.get(name).filter(|_| !is_null(payload)) {
+        if let Some(kind) = types.get(name)
+            && !is_null(payload)
+        {
             check_value(name, *kind, payload).map_err(|status| status.message().to_owned())?;
         }
     }

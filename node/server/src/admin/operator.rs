@@ -128,8 +128,8 @@ impl operator_server::Operator for Operator {
         &self,
         request: Request<proto::ChangeQuarantineRequest>,
     ) -> Replied<proto::Done> {
-        let (action, entity) =
-            (request.get_ref().action(), request.get_ref().entity.clone().unwrap_or_default());
+        let action = request.get_ref().action();
+        let entity = request.get_ref().entity.clone().unwrap_or_default();
         done(audited(&request, quarantine::change(&self.context, action, &entity)).await)
     }
 
@@ -138,12 +138,14 @@ impl operator_server::Operator for Operator {
         request: Request<proto::ListMetadataRequest>,
     ) -> Replied<proto::ListMetadataReply> {
         cluster::refresh(&self.context).await.map_err(of_reject)?;
-        let (cluster, namespace) = (self.context.cluster.borrow().clone(), &request.get_ref().namespace);
+        let cluster = self.context.cluster.borrow().clone();
+        let namespace = &request.get_ref().namespace;
         let object = |kind: Kind, name, bytes: usize| proto::MetadataObject {
             kind: kind.into(),
             name,
             bytes: bytes as u64,
         };
+
         let mut objects: Vec<_> = if namespace.is_empty() {
             let all = cluster.namespaces.values();
             all.map(|it| object(Kind::Namespace, it.name.clone(), cluster.namespace_bytes(&it.id))).collect()
@@ -159,6 +161,7 @@ impl operator_server::Operator for Operator {
             })
             .collect()
         };
+
         objects.sort_by_key(|object| std::cmp::Reverse(object.bytes));
         Ok(Response::new(proto::ListMetadataReply { objects }))
     }
@@ -170,8 +173,11 @@ impl operator_server::Operator for Operator {
             Kind::TaskQueue => ObjectName::TaskQueue(name),
             _ => return Err(Status::invalid_argument("the kind must be a task queue or a batch")),
         };
+
         let mut caller = caller(&request);
-        caller.iter_mut().for_each(|call| call.event.namespace.clone_from(&namespace));
+        if let Some(call) = &mut caller {
+            call.event.namespace.clone_from(&namespace);
+        }
         let deleted = cluster::decide(&self.context, Change::DeleteObject { namespace, object });
         done(on_behalf(caller, deleted).await.map_err(of_reject))
     }
@@ -230,6 +236,7 @@ impl operator_server::Operator for Operator {
         let read =
             read_until.into_iter().filter_map(|(slot, time)| Some((slot.try_into().ok()?, Time(time))));
         let cursor = AuditCursor { since: Time(since_unix_nanos), read: read.collect() };
+
         let records = audit::read(&self.context, &cursor).await.map_err(of_reject)?;
         let has_more = records.len() >= audit::PAGE_RECORDS;
         Ok(Response::new(proto::ReadAuditLogReply {

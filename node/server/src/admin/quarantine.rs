@@ -79,6 +79,7 @@ pub async fn list(context: &NodeContext) -> ListQuarantineReply {
 pub async fn change(context: &NodeContext, action: Action, name: &EntityName) -> Result<(), Reject> {
     let EntityName { kind, namespace, id } = name;
     let record = |operation| audit::record(context, operation, format!("{kind} {id} in {namespace}"));
+
     let commands = match action {
         Action::Unspecified => return Err(Reject::InvalidArgument("the action is not set".into())),
         Action::Add => {
@@ -102,6 +103,7 @@ pub async fn change(context: &NodeContext, action: Action, name: &EntityName) ->
             find(context, name).await?.into_iter().map(QuarantineCommand::Remove).collect()
         }
     };
+
     for command in commands {
         let shard = context.router.shard_of_slot(command.entity().slot());
         retry(|| context.rpc.call_leader(shard, ChangeQuarantine { shard, command: command.clone() }))
@@ -117,7 +119,9 @@ async fn gather(context: &NodeContext) -> (Vec<(u16, Quarantine)>, Vec<u16>) {
     // The refresh is for the names of namespaces. If it fails, their ids are shown.
     let (replies, _) =
         join(join_all(context.router.shards().map(list)), retry(|| cluster::refresh(context))).await;
-    let (mut all, mut unconfirmed) = (Vec::new(), Vec::new());
+
+    let mut all = Vec::new();
+    let mut unconfirmed = Vec::new();
     for (shard, reply) in context.router.shards().zip(replies) {
         let found = reply.unwrap_or_else(|_| {
             unconfirmed.push(shard);

@@ -23,6 +23,7 @@ pub async fn get(context: &NodeContext, name: proto::SettingName) -> Result<prot
     let name = stored_name(&from_proto(name)).map_err(invalid)?;
     Retry::LEADER_CHANGE.run(|| cluster::refresh(context)).await?;
     let stored = context.cluster.borrow().settings.clone();
+
     if let Some((name, value)) = stored.resolve(&name) {
         return Ok(setting(&stored, &name, value));
     }
@@ -37,8 +38,12 @@ pub async fn list(context: &NodeContext, include_defaults: bool) -> Result<proto
 
 /// Lists the settings that this node has applied, which needs no quorum.
 pub fn applied(context: &NodeContext, include_defaults: bool) -> Vec<proto::Setting> {
-    let (stored, defaults) = (context.cluster.borrow().settings.clone(), defaults());
-    let mut all: BTreeMap<_, _> = defaults.iter().filter(|_| include_defaults).collect();
+    let stored = context.cluster.borrow().settings.clone();
+    let defaults = defaults();
+    let mut all: BTreeMap<&SettingName, &String> = BTreeMap::new();
+    if include_defaults {
+        all.extend(defaults.iter());
+    }
     all.extend(stored.merged());
     all.into_iter().map(|(name, value)| setting(&stored, name, value)).collect()
 }
@@ -52,6 +57,7 @@ pub async fn change(
     let Reply::Settings(changes) = membership::commit(context, Request::ChangeSettings(edit)).await? else {
         return Err(Reject::Internal("unexpected reply to a change of settings".into()));
     };
+
     let unconfirmed_nodes = settings::confirm(context, &changes).await;
     warnings.extend(missing_namespaces(&context.cluster.borrow(), &changes));
     let changes = changes.into_iter().map(|SettingChange { name, old, new }| change_settings_reply::Change {

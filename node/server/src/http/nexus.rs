@@ -81,6 +81,7 @@ impl Route {
         if method != Method::POST || !path.contains("/nexus") {
             return None;
         }
+
         let all: Vec<String> =
             path.split('/').skip(1).take(SEGMENTS_MAX).map(unescape).collect::<Option<_>>()?;
         Some(match all.iter().map(String::as_str).collect::<Vec<_>>()[..] {
@@ -155,6 +156,7 @@ pub(super) async fn serve(shared: &Shared, route: Route, request: Request<Body>)
             Route::Completion { namespace } => call.complete(namespace.as_deref(), body).await,
         }
     };
+
     served.await.unwrap_or_else(|Rejection { kind, retry, message }| {
         error(kind, retry, &failure::handler_error(kind, retry, &message, None), HeaderMap::new())
     })
@@ -176,10 +178,12 @@ impl NexusCall<'_> {
             Code::NotFound => rejection("NOT_FOUND", format!("namespace not found: {name:?}")),
             _ => status.into(),
         })?;
+
         let allowed = [NamespaceState::Registered, NamespaceState::Deprecated];
         if !allowed.contains(&namespace_state(&namespace)) {
             return Err(status::namespace_state(name, namespace_state(&namespace), &allowed).into());
         }
+
         shared.check_rates(&namespace, Class::Execution)?;
         let headers = self.head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         if headers.sum::<usize>() + self.head.uri.query().map_or(0, str::len) > HEAD_BYTES_MAX {
@@ -211,10 +215,12 @@ impl NexusCall<'_> {
         if !backend.metadata.state().endpoints.contains_key(id) {
             backend.metadata.refresh().await.map_err(Status::from)?;
         }
+
         let Some(endpoint) = backend.metadata.state().endpoints.get(id).cloned() else {
             let missing = rejection("NOT_FOUND", "nexus endpoint not found");
             return Err(self.unless_forbidden(Rejection { retry: Retry::NonRetryable, ..missing }));
         };
+
         let invalid = bad("invalid endpoint target");
         let EndpointTarget::Worker { namespace_id, queue } = &endpoint.spec.target else {
             return Err(self.unless_forbidden(invalid));
@@ -231,11 +237,14 @@ impl NexusCall<'_> {
         rest: &[String],
         body: Body,
     ) -> Served {
-        let (shared, headers) = (self.shared, &self.head.headers);
-        let (limits, api) = (shared.dynamic.limits(namespace), shared.api(&namespace.name));
+        let shared = self.shared;
+        let headers = &self.head.headers;
+        let limits = shared.dynamic.limits(namespace);
+        let api = shared.api(&namespace.name);
         if queue.is_empty() || queue.len() > limits.id_bytes_max {
             return Err(bad("invalid task queue"));
         }
+
         let within = match header(headers, nexus::REQUEST_TIMEOUT) {
             "" => Some(WAIT_MAX),
             text => {
@@ -243,27 +252,35 @@ impl NexusCall<'_> {
             }
         };
         let within = within.ok_or_else(|| bad("invalid request timeout header"))?.min(WAIT_MAX);
+
         let waiting = shared.rates.wait(&namespace.id, self.operation, api.waiting_calls_max);
         let _waiting = waiting.ok_or_else(status::too_many_polls)?;
         let mut reservation = shared.in_flight.begin(self.tenant(namespace)?);
         let body = super::read(body, &mut reservation).await?;
+
         let variant = match rest.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             [service, operation] => self.start(service, operation, &body, limits.blob_bytes_max)?,
             [service, operation, "cancel"] => cancel(service, operation, self.token())?,
             [service, operation, token, "cancel"] => cancel(service, operation, token.to_owned())?,
             _ => return Err(rejection("NOT_FOUND", "not found")),
         };
+
         let is_start = matches!(variant, request::Variant::StartOperation(_));
-        let is_own = |name: &str| match is_start {
-            true => name.starts_with("content-") || name.starts_with(nexus::CALLBACK_PREFIX),
-            false => name == OPERATION_TOKEN_HEADER,
+        let is_own = |name: &str| {
+            if is_start {
+                name.starts_with("content-") || name.starts_with(nexus::CALLBACK_PREFIX)
+            } else {
+                name == OPERATION_TOKEN_HEADER
+            }
         };
         let is_shown = |name: &&str| !(is_own(name) || nexus::is_hop_by_hop(name) || WITHHELD.contains(name));
         let names = headers.keys().map(|name| name.as_str()).filter(is_shown);
         let mut shown: HashMap<_, _> =
             names.map(|name| (name.to_owned(), header(headers, name).to_owned())).collect();
+
         let within = within.saturating_sub(RESPONSE_MARGIN).max(within / 2);
         shown.insert(nexus::REQUEST_TIMEOUT.to_owned(), format!("{}ms", within.as_millis()));
+
         let has_causes = header(headers, nexus::FAILURE_SUPPORT) == "true";
         let request = api::Request {
             header: shown,
@@ -274,6 +291,7 @@ impl NexusCall<'_> {
         };
         reservation.add(footprint::of_decoded(&request).saturating_sub(body.len()))?;
         drop(body);
+
         let wait = shared.backend.matching.dispatch_nexus_task(&namespace.id, queue, request, within);
         let outcome = shared.until_revoked(&self.caller, REQUIREMENT, &namespace.name, wait).await?;
         Ok(task_response(outcome, is_start, has_causes))
@@ -291,6 +309,7 @@ impl NexusCall<'_> {
             let inner = name.as_str().strip_prefix(nexus::CALLBACK_PREFIX)?;
             Some((inner.to_owned(), header(headers, name.as_str()).to_owned()))
         });
+
         let callback = self.parameter("callback");
         // The handler would attach the callback with its own roles, which may exceed the caller's.
         let token = header(headers, &format!("{}{TOKEN_HEADER}", nexus::CALLBACK_PREFIX));
@@ -300,6 +319,7 @@ impl NexusCall<'_> {
         {
             return Err(bad("invalid callback token"));
         }
+
         Ok(request::Variant::StartOperation(StartOperationRequest {
             service: service.to_owned(),
             operation: operation.to_owned(),
@@ -323,10 +343,12 @@ impl NexusCall<'_> {
         };
         let operation =
             operation.filter(|it| *it.run.workflow.namespace_id == *namespace.id).ok_or_else(invalid)?;
+
         let tenant = self.tenant(&namespace)?;
         let mut reservation = self.shared.in_flight.begin(tenant.clone());
         let body = super::read(body, &mut reservation).await?;
         let end = self.end(&body, self.shared.dynamic.limits(&namespace).blob_bytes_max)?;
+
         let bytes = match &end {
             End::Succeeded(result) => result.as_ref().map_or(0, |result| footprint::of_decoded(&result.0)),
             End::Failed { failure, .. } => footprint::of_decoded(&failure.0),
@@ -334,10 +356,12 @@ impl NexusCall<'_> {
         reservation.add(bytes.saturating_sub(body.len()))?;
         let _charge = self.shared.quotas.admit_bytes(&namespace, Growth::Finish, body.len())?;
         drop(body);
+
         let operation_token = header(headers, OPERATION_TOKEN_HEADER).to_owned();
         if operation_token.len() > nexus::OPERATION_TOKEN_BYTES_MAX {
             return Err(bad("operation token length exceeds allowed limit"));
         }
+
         let now = self.shared.backend.node.now();
         let started = Time::from_http_date(header(headers, nexus::START_TIME));
         let completion = Completion {
@@ -348,6 +372,7 @@ impl NexusCall<'_> {
             links: self.links()?.iter().filter_map(links::from_nexus).map(Proto).collect(),
             end,
         };
+
         let completing = on_behalf(audited, self.shared.backend.shards.complete_nexus_operation(completion));
         match self.shared.large_requests.handle(&tenant, bytes, completing).await {
             Ok(Outcome::Error { failure, .. }) => {
@@ -367,9 +392,11 @@ impl NexusCall<'_> {
             "canceled" => true,
             state => return Err(bad(format!("invalid request operation state: {state:?}"))),
         };
+
         if !nexus::is_json(headers) {
             return Err(bad(format!("invalid request content type: {:?}", header(headers, "content-type"))));
         }
+
         let body = &content::decompress(headers, body, bytes_max).ok_or_else(|| bad("invalid failure"))?;
         if body.len() > bytes_max {
             return Err(bad("failure exceeds size limit"));
@@ -446,10 +473,15 @@ fn task_response(outcome: NexusTaskOutcome, is_start: bool, has_causes: bool) ->
         }
         NexusTaskOutcome::TimedOut | NexusTaskOutcome::Moved => own("UPSTREAM_TIMEOUT", "upstream timeout"),
     };
+
     let mut headers = HeaderMap::new();
     nexus::set(&mut headers, SOURCE, "worker");
     // A caller without support for causes gets only the cause; the HTTP status carries the error type.
-    error(&kind, retry, failure.cause.as_deref().filter(|_| !has_causes).unwrap_or(&failure), headers)
+    let shown = match failure.cause.as_deref() {
+        Some(cause) if !has_causes => cause,
+        _ => &failure,
+    };
+    error(&kind, retry, shown, headers)
 }
 
 #[allow(deprecated, reason = "older workers have an id for a token, and an error for a failure")]
@@ -479,6 +511,7 @@ fn started(start: Variant, has_causes: bool) -> Response<Body> {
             failure::to_nexus(failure),
         ),
     };
+
     let state = if is_canceled { "canceled" } else { "failed" };
     for (name, value) in [("content-type", nexus::JSON), (nexus::STATE, state), (SOURCE, "worker")] {
         nexus::set(&mut headers, name, value);

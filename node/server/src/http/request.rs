@@ -34,6 +34,7 @@ pub(super) fn message(
             Body::None => {}
         }
     }
+
     for (fields, value) in route.variables().zip(values) {
         let name = fields.iter().map(FieldDescriptor::name).collect::<Vec<_>>().join(".");
         let text = unescape(value)
@@ -42,6 +43,7 @@ pub(super) fn message(
             .map_err(|error| invalid(format!("type mismatch, parameter: {name}, error: {error}")))?;
         set(&mut message, fields, value);
     }
+
     if !matches!(route.body, Body::Whole) {
         parameters(route, &mut message, query)?;
     }
@@ -63,6 +65,7 @@ fn parameters(route: &Route, message: &mut DynamicMessage, query: &str) -> Resul
             continue;
         }
         let Some(field) = fields.last() else { continue };
+
         let value = value_of(field, key, &texts).map_err(Status::invalid_argument)?;
         match (value, field.is_map()) {
             (Value::Map(one), true) => extend(message, &fields, one),
@@ -85,6 +88,7 @@ fn value_of(field: &FieldDescriptor, key: Option<&str>, texts: &[String]) -> Res
         let read = Reader::new(&quoted, false).message(message, part);
         read.map(Value::Message).map_err(|error| format!("parsing field {name:?}: {error}"))
     };
+
     if field.is_map() {
         let kind = field.kind();
         let entry = kind.as_message().ok_or("map field has no entry type")?;
@@ -94,6 +98,7 @@ fn value_of(field: &FieldDescriptor, key: Option<&str>, texts: &[String]) -> Res
         let value = parsed(&entry.map_entry_value_field(), texts.last().ok_or("no value")?)?;
         return Ok(Value::Map([(key, value)].into()));
     }
+
     if field.cardinality() == Cardinality::Repeated {
         return texts.iter().map(|text| parsed(field, text)).collect::<Result<_, _>>().map(Value::List);
     }
@@ -119,6 +124,7 @@ fn grouped(query: &str) -> Result<Vec<(String, Vec<String>)>, Status> {
     if percent_decode_str(query).decode_utf8().is_err() {
         return Err(Status::invalid_argument("the query is not valid UTF-8"));
     }
+
     let mut all: Vec<(String, Vec<String>)> = Vec::new();
     let mut positions = HashMap::new();
     for (name, text) in form_urlencoded::parse(query.as_bytes()) {

@@ -42,13 +42,15 @@ impl Style {
         let known = |name: &str| STYLES.iter().find(|(known, ..)| *known == name);
         let read = text(header::CONTENT_TYPE).and_then(|value| value.split(';').next());
         let read = read.and_then(|name| known(name.trim())).unwrap_or(&STYLES[0]);
-        let (is_pretty, is_long) =
-            (parameter(query, "pretty").is_some(), parameter(query, "noPayloadShorthand").is_some());
+
+        let is_pretty = parameter(query, "pretty").is_some();
+        let is_long = parameter(query, "noPayloadShorthand").is_some();
         let written = if is_pretty || is_long {
             STYLES.iter().find(|(_, short, pretty)| *pretty == is_pretty && *short != is_long)
         } else {
             text(header::ACCEPT).and_then(known)
         };
+
         let (content_type, writes_shorthand, is_pretty) = *written.unwrap_or(read);
         Style { reads_shorthand: read.1, writes_shorthand, is_pretty, content_type }
     }
@@ -69,6 +71,7 @@ pub(crate) fn rejection(status: &Status, style: Style) -> Response<Body> {
     let mut rpc = RpcStatus::decode(status.details()).unwrap_or_default();
     rpc.code = status.code() as i32;
     rpc.message = status.message().to_owned();
+
     let kind = POOL.get_message_by_name("google.rpc.Status");
     let message = kind.and_then(|kind| DynamicMessage::decode(kind, rpc.encode_to_vec().as_slice()).ok());
     let json = message.and_then(|message| json::write(&message, style.writes_shorthand).ok());

@@ -85,6 +85,7 @@ impl Routes {
                 }
             }
         }
+
         for alike in routes.by_length.values_mut() {
             alike.sort_by_key(|route| {
                 let is_variable = |segment: &Segment| matches!(segment, Segment::Variable(_));
@@ -143,6 +144,7 @@ fn of_method(pool: &DescriptorPool, method: &MethodDescriptor) -> Result<Vec<Rou
     if !options.has_extension(&annotation) {
         return Ok(Vec::new());
     }
+
     let value = options.get_extension(&annotation);
     let rule = value.as_message().ok_or("the annotation is not a message")?;
     let more = rule.get_field_by_name("additional_bindings");
@@ -157,6 +159,7 @@ fn of_rule(rule: &DynamicMessage, method: &MethodDescriptor) -> Result<Route, St
         value.as_deref().and_then(Value::as_str).unwrap_or_default().to_owned()
     };
     let rejected = |what: &str| format!("{}: {what}", method.full_name());
+
     let (verb, path) = VERBS
         .iter()
         .map(|(name, verb)| (verb, text(name)))
@@ -166,6 +169,7 @@ fn of_rule(rule: &DynamicMessage, method: &MethodDescriptor) -> Result<Route, St
     if !text("response_body").is_empty() {
         return Err(rejected("`response_body` is not supported"));
     }
+
     let body = match text("body").as_str() {
         "" => Body::None,
         "*" => Body::Whole,
@@ -173,6 +177,7 @@ fn of_rule(rule: &DynamicMessage, method: &MethodDescriptor) -> Result<Route, St
             input.get_field_by_name(name).ok_or_else(|| rejected("`body` names an unknown field"))?,
         ),
     };
+
     let segments =
         path.strip_prefix('/').ok_or_else(|| rejected("the path does not start with a slash"))?.split('/');
     let segment = |part: &str| match part.strip_prefix('{').and_then(|part| part.strip_suffix('}')) {
@@ -182,6 +187,7 @@ fn of_rule(rule: &DynamicMessage, method: &MethodDescriptor) -> Result<Route, St
         None if part.contains(['{', '}', '*', ':']) => Err(rejected("unsupported path template")),
         None => Ok(Segment::Literal(part.to_owned())),
     };
+
     Ok(Route {
         path: format!("/{}/{}", method.parent_service().full_name(), method.name()),
         verb: verb.clone(),

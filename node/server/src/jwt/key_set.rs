@@ -50,6 +50,7 @@ impl KeySet {
     pub(crate) fn new(config: &config::Jwt) -> Result<Arc<KeySet>> {
         let source = config.keys.clone();
         let client = source.contains("://").then(|| tls::client_for(&source, FETCH_TIMEOUT)).transpose()?;
+
         let mut cache = Cache::default();
         if client.is_none() {
             let keys = entries(&std::fs::read(&source)?)?;
@@ -59,6 +60,7 @@ impl KeySet {
             cache.keys = keys.iter().filter_map(Key::parse).collect();
             cache.loaded = Some(Instant::now());
         }
+
         Ok(Arc::new(KeySet {
             source,
             client,
@@ -91,13 +93,18 @@ impl KeySet {
         {
             tokio::spawn(self.clone().fetch(fetching));
         }
+
         if !has_key(&cache) && cache.loaded != cache.tried {
             return Err(Status::unavailable(
                 "cannot verify the token: the issuer's keys are unavailable; retry later",
             ));
         }
+
         let is_signed = cache.keys.iter().any(|key| token.may_use(key) && token.is_signed_by(key));
-        is_signed.then_some(()).ok_or_else(|| Status::unauthenticated("token is not signed by its issuer"))
+        if !is_signed {
+            return Err(Status::unauthenticated("token is not signed by its issuer"));
+        }
+        Ok(())
     }
 
     fn cache(&self) -> Cache {
@@ -107,6 +114,7 @@ impl KeySet {
     async fn fetch(self: Arc<Self>, _fetching: OwnedMutexGuard<()>) {
         tokio::time::sleep(FETCH_INTERVAL_MIN.saturating_sub(age(self.cache().tried))).await;
         let keys = self.read().await.and_then(|set| parse(&set));
+
         let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
         let now = Some(Instant::now());
         cache.tried = now;
@@ -115,7 +123,8 @@ impl KeySet {
                 if keys.is_empty() {
                     tracing::warn!(from = self.source, "the JWT key set has no usable signing key");
                 }
-                (cache.keys, cache.loaded) = (keys, now);
+                cache.keys = keys;
+                cache.loaded = now;
             }
             Err(error) => tracing::warn!(from = self.source, "cannot load the JWT key set: {error:#}"),
         }

@@ -40,6 +40,7 @@ async fn protect(State(port): State<Protection>, request: Request, next: Next) -
     } else {
         next.run(request).await
     };
+
     let headers = response.headers_mut();
     headers.entry(header::CONTENT_SECURITY_POLICY).or_insert(NO_CONTENT);
     if port.requires_tls {
@@ -54,6 +55,7 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
     if let Some(site) = text(headers, "sec-fetch-site") {
         return !matches!(site, "same-origin" | "none");
     }
+
     let Some(origin) = text(headers, "origin") else { return false };
     let Some((_, authority)) = origin.split_once("://") else { return true };
     // A page could add the second header only after a CORS preflight, which no port grants.

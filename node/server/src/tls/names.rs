@@ -16,8 +16,10 @@ const COMPARISONS_MAX: usize = 100_000;
 /// Returns the common name, then the alternative names that are hosts, URIs or email addresses. `roots` are the trusted
 /// authorities that have name constraints. Returns `None` if a certificate cannot be parsed.
 pub(super) fn of(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> Option<Vec<String>> {
-    let (chain, roots) = (parse(chain)?, parse(roots)?);
+    let chain = parse(chain)?;
+    let roots = parse(roots)?;
     let (leaf, intermediates) = chain.split_first()?;
+
     let common = leaf.subject().iter_common_name().filter_map(|name| name.as_str().ok());
     let others = leaf.subject_alternative_name().ok()?.into_iter().flat_map(|it| &it.value.general_names);
     // Many authorities check only the DNS names of a request, so no other field can make a peer.
@@ -38,7 +40,11 @@ pub(super) fn of(chain: &[CertificateDer<'_>], roots: &[CertificateDer<'_>]) -> 
             let [permitted, excluded] =
                 [permitted_subtrees, excluded_subtrees].map(|it| it.as_deref().unwrap_or_default());
             // The parser returns no subtrees if it does not understand them.
-            let subtrees = Some(permitted.len() + excluded.len()).filter(|count| *count > 0)?;
+            let subtrees = permitted.len() + excluded.len();
+            if subtrees == 0 {
+                return None;
+            }
+
             comparisons = comparisons.checked_sub(subtrees * names.len())?;
             names.retain(|name| is_allowed(name, permitted, excluded));
         }
@@ -62,6 +68,7 @@ fn is_allowed(name: &str, permitted: &[GeneralSubtree<'_>], excluded: &[GeneralS
         GeneralName::RFC822Name(_) => name.contains('@'),
         _ => false,
     };
+
     (permitted.is_empty() || permitted.iter().any(covers))
         && !excluded.iter().any(covers)
         && !permitted.iter().chain(excluded).any(is_unsupported)

@@ -63,6 +63,7 @@ impl Assets {
         if path == "/" && !self.is_installed() {
             return Redirect::to(CONSOLE).into_response();
         }
+
         let name = match path.trim_start_matches('/') {
             name if self.files.contains_key(name) => name,
             name if name.starts_with(FILES_ONLY) => {
@@ -74,6 +75,7 @@ impl Assets {
             let text = format!("The Web UI is not installed: {ADVICE}.\nThe console is at {CONSOLE}.\n");
             return (StatusCode::NOT_FOUND, text).into_response();
         };
+
         let headers = [
             (header::CONTENT_TYPE, content_type(name)),
             (header::CACHE_CONTROL, if name.starts_with(IMMUTABLE) { FOREVER } else { "no-cache" }),

@@ -20,11 +20,13 @@ pub(super) fn check(
     if matches!(*method, Method::GET | Method::HEAD | Method::OPTIONS) {
         return Ok(());
     }
+
     match text("sec-fetch-site") {
         Some("same-origin" | "none") => return Ok(()),
         Some("cross-site") => return Err((StatusCode::FORBIDDEN, "cross-site request blocked by CSRF")),
         _ => {}
     }
+
     match text(TOKEN_HEADER) {
         None | Some("") => Err((StatusCode::BAD_REQUEST, "missing csrf token in request header")),
         given if given == cookie => Ok(()),

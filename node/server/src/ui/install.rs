@@ -33,6 +33,7 @@ pub async fn install(cli: &Path, dir: &Path) -> Result<PathBuf> {
     if bundle::read(&path).is_ok() {
         return Ok(path);
     }
+
     let extracted = tokio::time::timeout(TIMEOUT, extract(cli)).await.unwrap_or_else(|late| Err(late.into()));
     let bytes = extracted.with_context(|| {
         format!(
@@ -40,6 +41,7 @@ pub async fn install(cli: &Path, dir: &Path) -> Result<PathBuf> {
             cli.display()
         )
     })?;
+
     fs::create_dir_all(path.parent().unwrap_or(dir))
         .and_then(|()| fs::write(&path, bytes))
         .with_context(|| format!("cannot write {}", path.display()))?;
@@ -51,8 +53,10 @@ async fn extract(cli: &Path) -> Result<Vec<u8>> {
     if let Some(embedded) = bundle::EMBEDDED {
         return bundle::verify(embedded).map(|()| embedded.to_vec());
     }
+
     let free = || std::net::TcpListener::bind("127.0.0.1:0")?.local_addr().map(|it| it.port().to_string());
-    let (port, ui_port) = (free()?, free()?);
+    let port = free()?;
+    let ui_port = free()?;
     let mut server = Command::new(cli)
         .args(["server", "start-dev", "--ip", "127.0.0.1", "--port", &port, "--ui-port", &ui_port])
         // The environment may hold secrets, and settings that change the files.
@@ -63,6 +67,7 @@ async fn extract(cli: &Path) -> Result<Vec<u8>> {
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .spawn()?;
+
     crate::tls::prepare();
     let client = Client::builder().no_proxy().redirect(Policy::none()).tls_certs_only([]).build()?;
     let root: Url = format!("http://127.0.0.1:{ui_port}/").parse()?;
@@ -70,6 +75,7 @@ async fn extract(cli: &Path) -> Result<Vec<u8>> {
         ensure!(server.try_wait()?.is_none(), "its development server has exited");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
     let bytes = bundle::encode(&crawl(&client, &root).await?);
     bundle::verify(&bytes)?;
     Ok(bytes)
@@ -77,11 +83,15 @@ async fn extract(cli: &Path) -> Result<Vec<u8>> {
 
 async fn crawl(client: &Client, root: &Url) -> Result<Files> {
     let mut waiting = Vec::from_iter(KNOWN.iter().flat_map(|name| root.join(name)));
-    let (mut files, mut seen, mut total) = (Files::new(), BTreeSet::new(), 0);
+    let mut files = Files::new();
+    let mut seen = BTreeSet::new();
+    let mut total = 0;
+
     while let Some(url) = waiting.pop() {
         if url.origin() != root.origin() || !seen.insert(url.clone()) {
             continue;
         }
+
         let name = url.path().trim_start_matches('/');
         let mut response = client.get(if name == INDEX { root.clone() } else { url.clone() }).send().await?;
         // The server returns the index page for missing files.
@@ -90,12 +100,14 @@ async fn crawl(client: &Client, root: &Url) -> Result<Files> {
         if !response.status().is_success() || is_page != (name == INDEX) {
             continue;
         }
+
         let mut content = Vec::new();
         while let Some(chunk) = response.chunk().await? {
             total += chunk.len();
             ensure!(total <= bundle::BYTES_MAX, "the files are too large");
             content.extend_from_slice(&chunk);
         }
+
         for named in names(str::from_utf8(&content).unwrap_or_default()) {
             waiting.extend([url.join(named), root.join(named)].into_iter().flatten());
         }

@@ -71,12 +71,14 @@ impl Login {
         if !is_set("AUTH_ENABLED") {
             return Ok(None);
         }
+
         let provider = variable("AUTH_PROVIDER_URL");
         let client = tls::client_for(&provider, PROVIDER_TIMEOUT).context("TEMPORAL_AUTH_PROVIDER_URL")?;
         let callback =
             variable("AUTH_CALLBACK_URL").parse().context("TEMPORAL_AUTH_CALLBACK_URL is not a valid URL")?;
         let [issuer, id, secret, scopes] =
             ["AUTH_ISSUER_URL", "AUTH_CLIENT_ID", "AUTH_CLIENT_SECRET", "AUTH_SCOPES"].map(variable);
+
         Ok(Some(Login {
             backend: backend.clone(),
             client,
@@ -95,17 +97,16 @@ impl Login {
             "/auth/logout" => self.log_out(&request).boxed().await,
             _ => Ok(Response::builder().status(StatusCode::NOT_FOUND)),
         };
+
         response
             .and_then(|it| Ok(it.header(header::CACHE_CONTROL, "no-store").body(Body::empty())?))
             .unwrap_or_else(|why| {
-                super::json(
-                    if why.is::<RateLimited>() {
-                        StatusCode::TOO_MANY_REQUESTS
-                    } else {
-                        StatusCode::UNAUTHORIZED
-                    },
-                    &json!({ "message": format!("Login failed: {why:#}. Log in again.") }),
-                )
+                let status = if why.is::<RateLimited>() {
+                    StatusCode::TOO_MANY_REQUESTS
+                } else {
+                    StatusCode::UNAUTHORIZED
+                };
+                super::json(status, &json!({ "message": format!("Login failed: {why:#}. Log in again.") }))
             })
     }
 
@@ -116,6 +117,7 @@ impl Login {
         let secret = verifier.secret();
         let url =
             self.provider().await?.login_url(challenge, derive("state", secret), derive("nonce", secret));
+
         let back_to = if back_to.len() <= RETURN_URL_BYTES_MAX { back_to } else { "" };
         let kept = format!("{secret}.{}", URL_SAFE_NO_PAD.encode(back_to));
         Ok(self.secret_cookie(redirect(url.as_str()), "login", &kept, LOGIN_SECONDS))
@@ -128,6 +130,7 @@ impl Login {
         let (secret, back_to) = begun.context("the login was not started in this browser")?;
         let error = given(request, "error");
         ensure!(error.is_empty(), "the provider reports {error}: {}", given(request, "error_description"));
+
         let address = Remote::of(&request.extensions).address.map(|it| it.ip().to_string());
         self.admit("logins", &address.unwrap_or_default())?;
         let provider = self.provider().await?;
@@ -177,26 +180,29 @@ impl Login {
         let now = self.backend.node.now();
         let is_admitted = self.caller_rates.admit(caller, Class::Execution, CALLER_RATE, now)
             && self.total_rates.admit(kind, Class::Execution, TOTAL_RATE, now);
-        is_admitted.then_some(()).ok_or(RateLimited)
+        if is_admitted { Ok(()) } else { Err(RateLimited) }
     }
 
     /// Sets the tokens as cookies.
     fn deliver(&self, mut response: Builder, (tokens, claims): Granted) -> Result<Builder> {
-        let (id_token, shown) = (tokens.id_token().map(ToString::to_string), serde_json::to_value(claims)?);
-        let bearer = match is_set("AUTH_USE_ID_TOKEN_AS_BEARER") {
-            true => id_token.as_ref().context("the provider sent no ID token that can be verified")?,
-            false => tokens.access_token().secret(),
+        let id_token = tokens.id_token().map(ToString::to_string);
+        let shown = serde_json::to_value(claims)?;
+        let bearer = if is_set("AUTH_USE_ID_TOKEN_AS_BEARER") {
+            id_token.as_ref().context("the provider sent no ID token that can be verified")?
+        } else {
+            tokens.access_token().secret()
         };
         let user = json!({
             "AccessToken": bearer, "IDToken": id_token.as_deref().unwrap_or_default(), "Name": shown["name"],
             "Email": shown["email"], "Picture": shown["picture"],
         });
-        for (number, piece) in
-            STANDARD.encode(user.to_string()).as_bytes().chunks(USER_COOKIE_BYTES).enumerate()
-        {
+
+        let encoded = STANDARD.encode(user.to_string());
+        for (number, piece) in encoded.as_bytes().chunks(USER_COOKIE_BYTES).enumerate() {
             let cookie = Cookie::build((format!("user{number}"), str::from_utf8(piece)?));
             response = self.cookie(response, cookie.path("/").same_site(SameSite::Strict), USER_SECONDS);
         }
+
         if let Some(token) = tokens.refresh_token() {
             let kept = self.signer().session_cookie(token.secret());
             response = self.secret_cookie(response, "refresh", &kept, REFRESH_SECONDS);

@@ -38,6 +38,7 @@ pub(super) fn page(query: &str) -> Response<Body> {
         "base-uri 'self'; default-src 'none'; style-src 'nonce-{nonce}'; frame-ancestors 'self'; \
          form-action 'none'; sandbox allow-same-origin allow-popups allow-popups-to-escape-sandbox"
     );
+
     let mut response = Response::new(Body::from(page));
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/html; charset=utf-8"));
@@ -53,11 +54,13 @@ pub(super) fn rendered(content: &str) -> String {
         html::push_html(&mut page, std::iter::once(Event::Text(content.into())));
         return format!("<pre>{page}</pre>");
     }
+
     let mut options = Options::ENABLE_STRIKETHROUGH | Options::ENABLE_TASKLISTS;
     // Short rows are padded to the width of their table, which takes quadratic time and space.
     let lines = || content.split(['\n', '\r']).filter(|line| !line.is_empty());
     let columns = lines().map(|line| line.matches('|').count()).max().unwrap_or(0);
     options.set(Options::ENABLE_TABLES, columns * lines().count() <= CELLS_PER_BYTE_MAX * content.len());
+
     let events = Parser::new_ext(content, options).map(|event| match event {
         Event::Html(text) | Event::InlineHtml(text) => Event::Text(text),
         Event::Start(mut tag) => {

@@ -84,11 +84,13 @@ pub fn check_variables() -> Result<()> {
     for name in SWITCHES.map(|(name, ..)| name).into_iter().chain(OTHER_BOOLEANS) {
         ensure!(boolean(name).is_some(), "TEMPORAL_{name} must be true or false, not `{}`", variable(name));
     }
+
     ensure!(
         cfg!(feature = "oidc") || !is_set("AUTH_ENABLED"),
         "TEMPORAL_AUTH_ENABLED is set, but this binary was built without the Cargo feature `oidc`; \
          build it with `--features full`"
     );
+
     for (name, neutral, advice) in UNSUPPORTED {
         let value = variable(name);
         ensure!(

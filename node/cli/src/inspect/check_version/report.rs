@@ -66,6 +66,7 @@ impl Report {
         let broken = self.count(ReplayOutcome::Incompatible);
         let replayed = broken + self.count(ReplayOutcome::Compatible);
         ensure!(broken == 0, "the build would break {broken} of {replayed} replayed runs");
+
         let unchecked: usize = self.types.values().map(|report| report.failures.len()).sum();
         ensure!(unchecked == 0, "{unchecked} of the runs could not be checked");
         ensure!(
@@ -76,13 +77,15 @@ impl Report {
     }
 
     pub(super) fn json(&self, has_passed: bool) -> Value {
-        let (mut types, mut failures) = (Vec::new(), Vec::new());
+        let mut types = Vec::new();
+        let mut failures = Vec::new();
         for (name, report) in &self.types {
             let mut counts = json!({ "workflowType": name, "open": report.open });
             for (outcome, _, key) in OUTCOMES {
                 counts[key] = json!(report.count(outcome));
             }
             types.push(counts);
+
             for (workflow_id, response) in &report.failures {
                 let mut failure = complete_json(response);
                 failure["workflowId"] = json!(workflow_id);
@@ -96,6 +99,7 @@ impl Report {
     pub(super) fn text(&self) -> String {
         let occurring: Vec<_> =
             OUTCOMES.into_iter().filter(|(outcome, ..)| self.count(*outcome) > 0).collect();
+
         let mut lines = Vec::new();
         for (name, report) in &self.types {
             for &(outcome, heading, _) in &occurring {
@@ -111,6 +115,7 @@ impl Report {
                     );
                     lines.extend([format!("  {}", response.message), String::new()]);
                 }
+
                 if let more @ 1.. = failures.count() {
                     lines.extend([
                         format!("{heading}  {more} more of {name}; --json lists all"),
@@ -119,6 +124,7 @@ impl Report {
                 }
             }
         }
+
         let headers: Vec<_> =
             ["WORKFLOW TYPE", "OPEN"].into_iter().chain(occurring.iter().map(|it| it.1)).collect();
         let rows = self.types.iter().map(|(name, report)| {

@@ -48,7 +48,8 @@ impl Bucket {
     }
 
     pub(super) fn get(&self, name: &str) -> Result<(Box<dyn Read>, u64)> {
-        let (store, key) = (self.store.clone(), self.key(name));
+        let store = self.store.clone();
+        let key = self.key(name);
         let size = Handle::current().block_on(store.head(&key))?.size;
         Ok((Box::new(Download { store, key, size, at: 0, piece: Bytes::new() }), size))
     }
@@ -73,6 +74,7 @@ async fn upload(store: &Arc<dyn ObjectStore>, key: Key, bytes: u64, mut file: im
         }
         io::Result::Ok(())
     };
+
     if let Err(error) = copy.await {
         // The error of the upload is more useful than an error of the abort.
         let _ = object.abort().await;
@@ -93,7 +95,8 @@ struct Download {
 impl Read for Download {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.piece.is_empty() && self.at < self.size {
-            let end = self.size.min(self.at + if self.at == 0 { FIRST_PIECE_BYTES } else { PIECE_BYTES });
+            let piece_bytes = if self.at == 0 { FIRST_PIECE_BYTES } else { PIECE_BYTES };
+            let end = self.size.min(self.at + piece_bytes);
             self.piece = Handle::current().block_on(self.store.get_range(&self.key, self.at..end))?;
             self.at = end;
         }

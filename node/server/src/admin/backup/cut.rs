@@ -88,6 +88,7 @@ impl CutFinder {
         let timeout = (self.held_since + HOLD).saturating_sub(now);
         let read = Action::ReadCommitIndexes { timeout };
         let release = |has_cut| (State::Releasing { has_cut }, Action::Release);
+
         let (state, action) = match (std::mem::take(&mut self.state), input) {
             (State::Idle, _) if self.attempts == ATTEMPTS_MAX => (State::Idle, Action::GiveUp),
             (State::Idle, _) => {
@@ -125,6 +126,7 @@ impl CutFinder {
             }
             _ => release(false),
         };
+
         self.state = state;
         action
     }

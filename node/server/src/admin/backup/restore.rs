@@ -63,20 +63,23 @@ pub async fn recover(
     others: &[DataDir],
     accepted: Accepted,
 ) -> Result<Vec<String>> {
-    let (mut theirs, mut damage) = (Vec::new(), Vec::new());
+    let mut theirs = Vec::new();
+    let mut damage = Vec::new();
     for source in [dir].into_iter().chain(others) {
         source.finish_quarantine()?;
         let is_encrypted_with_our_keys = source.is_encrypted() || std::ptr::eq(source, dir);
         let encryption =
             if is_encrypted_with_our_keys { config.encryption.clone() } else { Encryption::default() };
         let config = Config { encryption, ..config.clone() };
-        let quarantine = source.last_resort().filter(|_| accepted.damaged);
+
+        let quarantine = if accepted.damaged { source.last_resort() } else { None };
         for path in [source.path()].into_iter().chain(quarantine.as_deref()) {
             let opened = Opened::or_salvaged(&config, source, path, accepted.damaged).await?;
             damage.extend(opened.salvaged.accepted.iter().map(|what| format!("{}: {what}", path.display())));
             theirs.push(opened);
         }
     }
+
     let mut mine = theirs.remove(0);
     let is_lacking = |shard: &usize| {
         let copies = || theirs.iter().chain([&mine]).map(|it| &it.groups[*shard]);
@@ -89,24 +92,31 @@ pub async fn recover(
         "shards {lacking:?} are on other nodes. Add their directories with --with, or restore a backup. --accept-stale \
          accepts replicas from before they moved, and --accept-damaged quarantined ones, if there are any"
     );
-    others.iter().chain([dir]).try_for_each(DataDir::begin_force_new_cluster)?;
+
+    for source in others.iter().chain([dir]) {
+        source.begin_force_new_cluster()?;
+    }
+
     for shard in 0..mine.groups.len() {
         // Prefer an undamaged replica if it has all entries that are known to be committed.
         let committed = theirs.iter().chain([&mine]).filter_map(|it| it.groups[shard].committed()).max();
         let rank = |it: &Opened| {
-            let (last, is_intact) = (it.groups[shard].last_entry(), !it.is_damaged(shard));
+            let last = it.groups[shard].last_entry();
+            let is_intact = !it.is_damaged(shard);
             (is_intact && last >= committed, last, is_intact)
         };
         let best = theirs.iter_mut().max_by_key(|it| rank(it)).filter(|best| rank(best) > rank(&mine));
         if best.as_deref().unwrap_or(&mine).is_damaged(shard) {
             damage.push(format!("shard {shard} has no undamaged copy that is current, and may lack rows"));
         }
+
         mine.groups[shard].apply_log().await?;
         if let Some(best) = best {
             best.groups[shard].apply_log().await?;
             mine.groups[shard].copy_from(&mut best.groups[shard]).await?;
         }
     }
+
     mine.force_new_cluster(config, dir).await?;
     Ok(damage)
 }
@@ -137,6 +147,7 @@ impl Opened {
                 path.display()
             );
         }
+
         // After the salvage, its rows may differ from those of the other replicas.
         dir.begin_force_new_cluster()?;
         let options = storage::options(config, dir).await?;
@@ -164,8 +175,10 @@ impl Opened {
         self.machine.load(&self.store.tables())?;
         // The rows may have been written without passing through the state machine.
         self.machine.restored(0);
-        let (me, old, clock) =
-            (membership::describe(config), self.machine.cluster().borrow().clone(), Clock::default());
+
+        let me = membership::describe(config);
+        let old = self.machine.cluster().borrow().clone();
+        let clock = Clock::default();
         let mut records =
             cluster::force_new_cluster(&old, me.clone(), self.groups.len() as u16, clock.time());
         // The ids of all other `peers` are retired below, so the cluster must not assign those that it never had.
@@ -175,11 +188,13 @@ impl Opened {
                 membership::describe(&Config { node_id: peer.id, name: String::new(), ..config.clone() });
             records.push(Record::Member(Member { info, state: MemberState::Removed, joined: clock.time() }));
         }
+
         // Shard 0 comes first, and stores the cluster state.
         let mut last = Some(Payload::new(cluster::encode_records(&records)));
         for group in &mut self.groups {
             group.force_new_cluster(last.take(), me.id, membership::plan::raft_member(&me)).await?;
         }
+
         storage::close_store(&self.store, dir.path()).await?;
         dir.raise_feature_level(old.feature_level)?;
         let former = dir.others(config).into_keys().chain(old.members.keys().copied()).collect();

@@ -19,7 +19,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// Takes the configured backups. Runs forever.
 pub async fn run(backups: Arc<Backups>, mut target: Target, metrics: Metrics) {
-    let (config, every_seconds) = (&backups.config.backup, backups.config.backup.every_seconds);
+    let config = &backups.config.backup;
+    let every_seconds = backups.config.backup.every_seconds;
     metrics.add(
         "everlog_backup_last_success_timestamp_seconds",
         "Time of the latest backup, in seconds since the Unix epoch",
@@ -30,10 +31,12 @@ pub async fn run(backups: Arc<Backups>, mut target: Target, metrics: Metrics) {
     metrics
         .add("everlog_backup_interval_seconds", "Configured interval between backups", <Gauge>::default())
         .set(every_seconds as i64);
+
     *backups.status() = BackupStatus { target: config.target.clone(), every_seconds, ..Default::default() };
     let mut pause = FIRST_CHECK_AFTER;
     loop {
         sleep(pause.min(Duration::from_secs(every_seconds))).await;
+
         let shared = backups.clone();
         let check = move || (create_backup(&shared, &mut target, false), target);
         let result;
@@ -42,6 +45,7 @@ pub async fn run(backups: Arc<Backups>, mut target: Target, metrics: Metrics) {
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             Err(Err(_stopping)) => return,
         };
+
         pause = if result.is_ok() { CHECK_INTERVAL } else { RETRY_AFTER };
         let mut status = backups.status();
         status.error = result.err().map(|error| format!("{error:#}"));
@@ -65,25 +69,30 @@ pub async fn take_now(backups: Arc<Backups>) -> Result<()> {
 
 /// Takes a backup if one is due or `is_forced`, and deletes those that are no longer needed. Blocks.
 fn create_backup(backups: &Backups, target: &mut Target, is_forced: bool) -> Result<()> {
-    let (context, config) = (&backups.context, &backups.config.backup);
+    let context = &backups.context;
+    let config = &backups.config.backup;
     let mut ours = target.of_cluster(context.peers.identity().cluster_id().unwrap_or_default())?;
     let now = context.clock.time();
     // Ignore backups from the future, taken with a wrong clock: they must neither delay nor expire the others.
     ours.retain(|header| header.time <= now + Duration::from_secs(1));
+
     let newest = ours.iter().rev().find(|it| target.chain(&it.name()).is_ok());
     backups.set_newest(newest);
     let is_due = newest.is_none_or(|header| now.since(header.time).as_secs() >= config.every_seconds);
     if !(is_forced || (is_due && context.router.is_leader(CLUSTER_SHARD))) {
         return Ok(());
     }
+
     // Also expire before the backup, since the target may be full.
     expire(target, &ours, config.keep)?;
+
     let base = target.base(newest, config.increments_max);
     let (cut, _guard) = block_on(Cut::find(backups, Some(&base)))?;
     let header = target.save(|file| Ok(cut.write(file, &target.encryption)?))?.header;
     tracing::info!(name = header.name(), base = header.base, "backup completed");
     backups.set_newest(Some(&header));
     backups.status().error = None;
+
     let ours = target.of_cluster(&header.cluster_id)?.into_iter().filter(|it| it.time <= header.time);
     expire(target, &ours.collect::<Vec<_>>(), config.keep)
 }
@@ -91,7 +100,8 @@ fn create_backup(backups: &Backups, target: &mut Target, is_forced: bool) -> Res
 /// Deletes the backups that the last `keep` do not depend on. Deletes newest first, so that every remaining chain is
 /// complete.
 fn expire(target: &mut Target, backups: &[Header], keep: usize) -> Result<()> {
-    let (names, mut needed) = (backups.iter().rev().map(Header::name), BTreeSet::new());
+    let names = backups.iter().rev().map(Header::name);
+    let mut needed = BTreeSet::new();
     for name in names.clone().take(keep) {
         match target.chain(&name) {
             Ok(chain) => needed.extend(chain),
@@ -103,5 +113,9 @@ fn expire(target: &mut Target, backups: &[Header], keep: usize) -> Result<()> {
             }
         }
     }
-    names.filter(|name| !needed.contains(name)).try_for_each(|name| target.remove(&name))
+
+    for name in names.filter(|name| !needed.contains(name)) {
+        target.remove(&name)?;
+    }
+    Ok(())
 }

@@ -174,6 +174,7 @@ async fn read(context: &NodeContext, pins: &Pins, request: ReadBackupPage) -> an
         pinned.clone()
     });
     let pinned = pinned.context("the node has restarted, or the backup is read too slowly")?;
+
     let idle_stream = || pinned.stream.lock().unwrap_or_else(PoisonError::into_inner);
     let mut stream =
         idle_stream().take().unwrap_or_else(|| Stream::start(context, &pinned.view, &request.shards));
@@ -194,6 +195,7 @@ impl Stream {
             after,
         };
         let exports: Vec<Export> = shards.iter().map(export).collect();
+
         let view = view.clone();
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
         let exporting = spawn_blocking(move || {

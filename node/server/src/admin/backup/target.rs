@@ -109,12 +109,14 @@ impl Target {
     pub fn save(&self, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summary> {
         let fill = |file: &mut File| {
             write(file)?;
+
             io::Seek::rewind(file)?;
             let has_expected_key = sealed::is_wrapped_by(&mut *file, &self.encryption.keys()?)?;
             ensure!(
                 has_expected_key,
                 "the node's master keys do not match those of --key-file or --key-command"
             );
+
             let file = self.reread("verifying", file)?;
             let file = sealed::reader(file, &self.encryption).context("cannot verify the backup")?;
             let mut verifier = Verifier::default();
@@ -124,6 +126,7 @@ impl Target {
             }
             Ok(summary)
         };
+
         match &self.medium {
             Medium::Directory(dir) => {
                 fs::create_dir_all(dir)
@@ -133,6 +136,7 @@ impl Target {
                         self.remove(&name)?;
                     }
                 }
+
                 let mut partial = tempfile::Builder::new().prefix(PREFIX).suffix(PARTIAL).tempfile_in(dir)?;
                 let summary = fill(partial.as_file_mut())?;
                 partial.as_file().sync_all()?;
@@ -149,6 +153,7 @@ impl Target {
                         dir.display()
                     )
                 })?;
+
                 let summary = fill(&mut spool)?;
                 bucket.put(
                     &summary.header.name(),
@@ -266,7 +271,8 @@ impl Target {
 
     /// Returns the files that a restore of this backup needs, from the full backup to this one.
     pub fn chain(&mut self, name: &str) -> Result<Vec<String>> {
-        let (mut chain, mut header) = (vec![name.to_owned()], self.header(name)?);
+        let mut chain = vec![name.to_owned()];
+        let mut header = self.header(name)?;
         while let Some(name) = header.base {
             let base = self.header(&name).with_context(|| format!("{} builds on {name}", chain[0]))?;
             let fits = base.name() == name && base.cluster_id == header.cluster_id && base.time < header.time;

@@ -63,6 +63,7 @@ impl Content {
         if text == "null" {
             return Ok(Content::new(NULL, Vec::new()));
         }
+
         let entries = object(value).unwrap_or_default();
         let name = entries.iter().find(|(name, _)| string(*name).as_deref() == Some(SHORT_MESSAGE_TYPE));
         match name {
@@ -92,10 +93,12 @@ fn message(text: &str, name: Option<String>) -> Result<Content, String> {
     let name = name.ok_or_else(|| {
         format!("unable to unmarshal payload: internal key \"{SHORT_MESSAGE_TYPE}\" should have type string")
     })?;
+
     super::check_values(text.matches(['{', '[']).count())?;
     let mut fields: Map<String, Value> =
         serde_json::from_str(text).map_err(|error| format!("unable to unmarshal payload: {error}"))?;
     fields.remove(SHORT_MESSAGE_TYPE);
+
     let data = serde_json::to_vec(&fields).map_err(|error| error.to_string())?;
     let mut content = Content::new(PROTOBUF_JSON, data);
     content.metadata.insert(MESSAGE_TYPE.to_owned(), name.into());

@@ -61,6 +61,7 @@ impl<'a> Reader<'a> {
         if depth > DEPTH_MAX {
             return Err("temporalproto: exceeded max recursion depth".to_owned());
         }
+
         match kind.full_name() {
             "temporal.api.common.v1.Payload" if self.shorthand => self.payload(kind, part, depth),
             "temporal.api.common.v1.Payloads" if self.shorthand => match array(part) {
@@ -94,6 +95,7 @@ impl<'a> Reader<'a> {
         let field = kind.get_field_by_name("payloads").ok_or("Payloads has no `payloads` field")?;
         let one = field.kind();
         let one = one.as_message().ok_or("`payloads` is not a message field")?;
+
         self.count(list.len())?;
         let all: Result<_, _> =
             list.into_iter().map(|part| self.payload(one, part, depth + 1).map(Value::Message)).collect();
@@ -129,10 +131,12 @@ impl<'a> Reader<'a> {
         let mut message = DynamicMessage::new(kind.clone());
         let mut seen = BTreeSet::new();
         let mut chosen = BTreeSet::new();
+
         for (key, value) in entries {
             let name = string(key).unwrap_or_default();
             let field = field(kind, &name)
                 .ok_or_else(|| self.rejected(key, &format!("unknown field {}", key.get())))?;
+
             if !seen.insert(field.number()) {
                 return Err(self.rejected(key, &format!("duplicate field {}", key.get())));
             }
@@ -145,6 +149,7 @@ impl<'a> Reader<'a> {
                 let text = format!("error parsing {}, oneof {} is already set", key.get(), oneof.full_name());
                 return Err(self.rejected(key, &text));
             }
+
             put(&mut message, &field, self.repeated(&field, value, depth)?);
         }
         Ok(message)
@@ -166,8 +171,9 @@ impl<'a> Reader<'a> {
         let entries = object(part).ok_or_else(|| self.unexpected(part))?;
         let kind = field.kind();
         let entry = kind.as_message().ok_or("map field has no entry type")?;
-        let (key_kind, value_kind) =
-            (entry.map_entry_key_field().kind(), entry.map_entry_value_field().kind());
+        let key_kind = entry.map_entry_key_field().kind();
+        let value_kind = entry.map_entry_value_field().kind();
+
         let mut map: HashMap<MapKey, Value> = HashMap::new();
         for (key, value) in entries {
             let name = string(key).unwrap_or_default();
@@ -187,6 +193,7 @@ impl<'a> Reader<'a> {
         if let Kind::Message(kind) = kind {
             return self.nested(kind, part, depth + 1).map(Value::Message);
         }
+
         let text = part.get();
         let read = match (kind, text.as_bytes().first()) {
             (Kind::Bool, Some(b't' | b'f')) => Some(Value::Bool(text == "true")),
@@ -233,10 +240,16 @@ pub(in crate::http) fn field_of(kind: &MessageDescriptor, names: &str) -> Option
     let mut fields: Vec<FieldDescriptor> = Vec::new();
     let mut names = names.split('.').peekable();
     while let Some(name) = names.next() {
-        let found = field(&kind, name).filter(|_| fields.len() < DEPTH_MAX)?;
+        if fields.len() >= DEPTH_MAX {
+            return None;
+        }
+
+        let found = field(&kind, name)?;
         if names.peek().is_some() {
-            let is_one = found.cardinality() != Cardinality::Repeated;
-            kind = found.kind().as_message().filter(|_| is_one)?.clone();
+            if found.cardinality() == Cardinality::Repeated {
+                return None;
+            }
+            kind = found.kind().as_message()?.clone();
         }
         fields.push(found);
     }

@@ -84,7 +84,8 @@ fn string_length(text: &str) -> usize {
 /// Returns the length of the object or array at the start of `text`.
 fn bracket_length(text: &str) -> usize {
     let bytes = text.as_bytes();
-    let (mut at, mut depth) = (0, 0_usize);
+    let mut at = 0;
+    let mut depth = 0_usize;
     while let Some(byte) = bytes.get(at) {
         match byte {
             b'"' => {

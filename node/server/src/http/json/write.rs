@@ -27,6 +27,7 @@ impl Writer {
         if depth > DEPTH_MAX {
             return Err("message is nested too deeply".to_owned());
         }
+
         let kind = prost_reflect::ReflectMessage::descriptor(message);
         match kind.full_name() {
             "temporal.api.common.v1.Payload" if self.shorthand => match content(message).short() {
@@ -67,6 +68,7 @@ impl Writer {
         if name.is_empty() || is_well_known(name) {
             return self.plain(any);
         }
+
         let found = kind.parent_pool().get_message_by_name(name);
         let found = found.ok_or_else(|| format!("unable to resolve {url:?}: not found"))?;
         let value = any.get_field_by_name("value");
@@ -81,6 +83,7 @@ impl Writer {
             self.out.push_str("\"@type\":");
             self.plain(url)?;
         }
+
         for (field, value) in message.fields() {
             self.comma();
             self.plain(field.json_name())?;
@@ -116,6 +119,7 @@ impl Writer {
         let kind = entry.map_entry_value_field().kind();
         let mut sorted: Vec<(&MapKey, &Value)> = map.iter().collect();
         sorted.sort_by_key(|(key, _)| *key);
+
         self.out.push('{');
         for (key, value) in sorted {
             self.comma();
@@ -209,6 +213,7 @@ pub(in crate::http) fn indent(json: &str) -> String {
         out.push('\n');
         out.extend(std::iter::repeat_n("  ", depth));
     };
+
     while let Some(c) = rest.next() {
         match c {
             '"' => {

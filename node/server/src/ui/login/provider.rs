@@ -77,12 +77,14 @@ impl Provider {
                 "its issuer is {issuer}, not {provider}; if that is intended, set TEMPORAL_AUTH_ISSUER_URL"
             );
         }
+
         let mut client =
             CoreClient::new(ClientId::new(id), IssuerUrl::new(issuer)?, JsonWebKeySet::default())
                 .set_redirect_uri(RedirectUrl::from_url(callback));
         if !secret.is_empty() {
             client = client.set_client_secret(ClientSecret::new(secret));
         }
+
         let keys = metadata.jwks_uri.as_ref().map(|url| {
             ensure!(url.has_host(), "its `jwks_uri` has no host");
             KeySet::new(&config::Jwt { keys: url.to_string(), ..config::Jwt::default() })
@@ -91,6 +93,7 @@ impl Provider {
         // The library adds `openid`.
         let scopes = scopes.split([',', ' ']).filter(|scope| !["", "openid"].contains(scope));
         let methods = metadata.token_endpoint_auth_methods_supported.as_ref();
+
         Ok(Provider {
             http,
             client,
@@ -152,11 +155,13 @@ impl Provider {
         let client = |posts| {
             self.client.clone().set_auth_type(if posts { AuthType::RequestBody } else { AuthType::BasicAuth })
         };
+
         let posts = self.prefers_post.load(Ordering::Relaxed);
         let first = match call(client(posts)).await {
             Err(error) if !is_final(&error) => error,
             result => return result,
         };
+
         let second = call(client(!posts)).await.map_err(|error| if is_final(&error) { error } else { first });
         second.inspect(|_| self.prefers_post.store(!posts, Ordering::Relaxed))
     }
@@ -166,14 +171,17 @@ impl Provider {
         let Some((token, keys)) = tokens.id_token().zip(self.keys.as_ref()) else {
             return Ok((tokens, None));
         };
+
         let text = token.to_string();
         let signed = Token::parse(&text).context("it is malformed, or its algorithm is unsupported")?;
         keys.verify(&signed).await.map_err(|status| anyhow!("{}", status.message()))?;
+
         // The signature was verified above, because the library has neither ES512 nor key rotation.
         let verifier = self.client.id_token_verifier().insecure_disable_signature_check();
         let verifier = verifier.set_other_audience_verifier_fn(|_| true);
         let has_nonce = |found: Option<&Nonce>| nonce.as_ref().map_or(Ok(()), |nonce| nonce.verify(found));
         let claims = token.claims(&verifier, has_nonce)?.clone();
+
         let party = claims.authorized_party();
         ensure!(party.is_none_or(|it| it == self.client.client_id()), "it was issued to another client");
         Ok((tokens, Some(claims)))
@@ -196,7 +204,9 @@ impl Endpoint<'_> {
     async fn post(&self, request: HttpRequest) -> Result<HttpResponse> {
         let (head, body) = request.into_parts();
         let response = self.0.http.post(self.1.clone()).headers(head.headers).body(body).send().await?;
-        let (status, mut body) = (response.status(), body_of(response).await?);
+        let status = response.status();
+        let mut body = body_of(response).await?;
+
         // Only the tokens are passed on. The library rejects deviations in unused fields, such as `expires_in` as text.
         if let Ok(all) = serde_json::from_slice::<Value>(&body)
             && all["access_token"].is_string()
