@@ -1,7 +1,12 @@
 //! JSON Web Signatures in compact serialization (RFC 7515), and the public keys that verify them (RFC 7517).
 //!
-//! `ring` verifies the signatures, or AWS-LC in a build with P-521. `jsonwebtoken` is not used, because it has neither
-//! ES512 nor a backend on `ring`. Only asymmetric algorithms exist here, and a token cannot supply its own key.
+//! `ring` verifies the signatures, or AWS-LC in a build with P-521. Only asymmetric algorithms exist here, and a token
+//! cannot supply its own key.
+//!
+//! These libraries were considered instead:
+//! - `jsonwebtoken` 12, `jwt-simple` 0.15 and `biscuit` 0.8 cannot verify ES512.
+//! - `jwtk` 0.5, `jose` 0.0.2 and `aliri` 0.6 need `openssl-sys` for it.
+//! - `jose-rs` 0.10 enables `arbitrary_precision` in `serde_json`, which changes how every crate parses numbers.
 
 #[cfg(feature = "p521")]
 use aws_lc_rs::signature as algorithms;
@@ -49,11 +54,20 @@ enum Algorithm {
 
 impl Token<'_> {
     pub(crate) fn parse(text: &str) -> Option<Token<'_>> {
-        let (signed, signature) = Some(text).filter(|it| it.len() <= TOKEN_BYTES_MAX)?.rsplit_once('.')?;
+        if text.len() > TOKEN_BYTES_MAX {
+            return None;
+        }
+
+        let (signed, signature) = text.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
         let header: Header = serde_json::from_slice(&decode(header)?).ok()?;
-        let (payload, signature) = (decode(payload)?, decode(signature)?);
-        header.crit.is_none().then_some(Token { header, payload, signed: signed.as_bytes(), signature })
+        if header.crit.is_some() {
+            return None;
+        }
+
+        let payload = decode(payload)?;
+        let signature = decode(signature)?;
+        Some(Token { header, payload, signed: signed.as_bytes(), signature })
     }
 
     pub(super) fn needs_p521(&self) -> bool {
@@ -66,11 +80,13 @@ impl Token<'_> {
     }
 
     pub(super) fn is_signed_by(&self, key: &Key) -> bool {
-        let (message, signature) = (self.signed, self.signature.as_slice());
+        let message = self.signed;
+        let signature = self.signature.as_slice();
         let rsa = |key: &RsaPublicKeyComponents<Vec<u8>>, with| key.verify(with, message, signature).is_ok();
         let curve = |key: &[u8], with: &'static dyn VerificationAlgorithm| {
             UnparsedPublicKey::new(with, key).verify(message, signature).is_ok()
         };
+
         match (self.header.alg, &key.material) {
             (Algorithm::Rs256, Material::Rsa(key)) => rsa(key, &algorithms::RSA_PKCS1_2048_8192_SHA256),
             (Algorithm::Rs384, Material::Rsa(key)) => rsa(key, &algorithms::RSA_PKCS1_2048_8192_SHA384),
@@ -105,10 +121,15 @@ enum Material {
 impl Key {
     /// Reads a JSON Web Key. Returns `None` for an encryption key, and for an unknown or malformed one.
     pub(super) fn parse(key: &Value) -> Option<Key> {
+        if key["use"] == "enc" {
+            return None;
+        }
+
         let bytes = |name: &str| decode(key[name].as_str()?.trim_end_matches('='));
         // Some issuers add a sign byte to their integers, and some drop the leading zeros of a coordinate.
         let integer = |name| Some(bytes(name)?.into_iter().skip_while(|it| *it == 0).collect::<Vec<u8>>());
         let point = |width: usize| {
+            // The encoding of SEC 1: the tag 4, and both coordinates at their full width.
             let mut uncompressed = vec![4];
             for coordinate in [integer("x")?, integer("y")?] {
                 uncompressed.extend(std::iter::repeat_n(0, width.checked_sub(coordinate.len())?));
@@ -116,6 +137,7 @@ impl Key {
             }
             Some(uncompressed)
         };
+
         let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
             ("RSA", _) => Material::Rsa(RsaPublicKeyComponents { n: integer("n")?, e: integer("e")? }),
             ("EC", Some("P-256")) => Material::P256(point(32)?),
@@ -125,7 +147,7 @@ impl Key {
             ("OKP", Some("Ed25519")) => Material::Ed25519(bytes("x")?),
             _ => return None,
         };
-        (key["use"] != "enc").then(|| Key { id: key["kid"].as_str().map(str::to_owned), material })
+        Some(Key { id: key["kid"].as_str().map(str::to_owned), material })
     }
 }
 
