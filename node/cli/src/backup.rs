@@ -138,7 +138,8 @@ pub(super) fn restore(options: Restore) -> Result<()> {
                  see `everlog key revoke`:\n";
         text.extend(keys.iter().map(|key| format!("  {}  {}\n", key.name, key.permissions.join(" "))));
     }
-    text += "Start `everlog server` with the same options, and then the other nodes with empty directories. Those that are not in `peers` need `--join`.";
+    text += "Start `everlog server` with the same options, and then the other nodes with empty directories. \
+             Those that are not in `peers` need `--join`.";
 
     options.output.result(json, text);
     Ok(())
