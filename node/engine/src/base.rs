@@ -1,4 +1,4 @@
-//! Types and helpers shared by all modules: time, keys, encoding, rows, limits and rejections.
+//! The inputs and helpers that all decisions share: their context, limits, deduplication and texts.
 
 pub use everlog_state::base::audit;
 pub use everlog_state::base::backup_mark;

@@ -2,6 +2,7 @@
 
 pub use everlog_state::entity::entry;
 pub mod event_log;
+pub mod invariants;
 pub mod open;
 pub mod quarantine;
 

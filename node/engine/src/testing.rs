@@ -2,7 +2,7 @@
 //!
 //! Scenario tests and the simulation run the real shard on them. They are compiled for tests only (feature `testing`)
 //! and are as strict as production: applying checks versions and decodes the encoded entry, and the result is compared
-//! with the state that the leader prepared.
+//! with the state that the leader prepared. Its invariants are checked too.
 
 mod scenario;
 
@@ -76,12 +76,12 @@ impl MemoryTables {
                     let expected =
                         if let Some(Part::Schedule(it)) = prepared { it.prepared.as_ref() } else { None };
                     let applied = schedule::rows::apply(self, &change);
-                    same(self.derive(applied), expected, &change.key)?;
+                    same(self.derive(applied), expected, &change.key)?.check_invariants();
                 }
                 (Part::Deployment(change), prepared) => {
                     let expected =
                         if let Some(Part::Deployment(it)) = prepared { it.prepared.as_ref() } else { None };
-                    same(deployment::rows::apply(self, &change), expected, &change.key)?;
+                    same(deployment::rows::apply(self, &change), expected, &change.key)?.check_invariants();
                 }
                 (Part::Standalone(changes), prepared) => {
                     let prepared =
@@ -89,7 +89,7 @@ impl MemoryTables {
                     for (index, change) in changes.iter().enumerate() {
                         let expected = prepared.get(index).and_then(|change| change.prepared.as_ref());
                         let applied = standalone::rows::apply(self, change);
-                        same(self.derive(applied), expected, &change.run)?;
+                        same(self.derive(applied), expected, &change.run)?.check_invariants();
                     }
                 }
                 (Part::Semaphore(change), _) => semaphore::rows::apply(self, &change),
@@ -100,7 +100,9 @@ impl MemoryTables {
 
     pub fn apply_change(&mut self, change: &Change) -> Result<Arc<Execution>, ApplyError> {
         let applied = run_rows::apply(self, change);
-        self.derive(applied)
+        let after = self.derive(applied)?;
+        after.check_invariants();
+        Ok(after)
     }
 
     fn derive<S: Source>(&mut self, applied: Result<Applied<S>, ApplyError>) -> Result<Arc<S>, ApplyError> {
@@ -113,7 +115,7 @@ impl MemoryTables {
         let from = rows::history_key(run, 0);
         let to = rows::history_key(run, i64::MAX);
         let bytes: Vec<u8> = self.rows.range(from..to).flat_map(|(_, value)| value.clone()).collect();
-        history_rows::decode_history(&bytes).map(|history| history.events).unwrap_or_default()
+        history_rows::decode_history(&bytes).expect("history rows are readable").events
     }
 
     pub fn executions(&self) -> Vec<Execution> {

@@ -85,7 +85,8 @@ pub struct ActivityStart {
 
 impl Item for Activity {
     fn summary(&self) -> Summary {
-        let (scheduled, details) = (&self.scheduled, self.heartbeat_details.as_ref());
+        let scheduled = &self.scheduled;
+        let details = self.heartbeat_details.as_ref();
         let payload_bytes = heap::encoded_bytes(details) + heap::encoded_bytes(self.last_failure.as_ref());
         let heap_bytes = heap::boxed_bytes(scheduled)
             + heap::input_overhead(scheduled.input.as_ref(), scheduled.header.as_ref())
@@ -94,13 +95,16 @@ impl Item for Activity {
             + 2 * self.last_identity.len()
             + self.control_queue().map_or(0, str::len)
             + self.claim.as_ref().map_or(0, |claim| size_of_val(&**claim) + self.queue().len());
+
         let backoff = self.is_backing_off().then_some(self.scheduled_time);
+        let due = if self.is_paused() { None } else { self.deadline().into_iter().chain(backoff).min() };
+
         let stage = self.claim().map(|claim| claim.stage);
         let has_control_queue = self.control_queue().is_some();
         Summary {
             heap_bytes,
             payload_bytes,
-            due: self.deadline().into_iter().chain(backoff).min().filter(|_| !self.is_paused()),
+            due,
             flags: u8::from(self.is_paused()) * Activity::PAUSED
                 + u8::from(stage == Some(Stage::Requested)) * Activity::REQUESTS_SLOT
                 + u8::from(stage == Some(Stage::Queued)) * Activity::QUEUED_FOR_SLOT
@@ -183,7 +187,7 @@ impl Activity {
     }
 
     /// Whether the current attempt is in the backlog of its task queue.
-    pub fn is_in_backlog(&self) -> bool {
+    pub(crate) fn is_in_backlog(&self) -> bool {
         self.wants_worker() && !self.is_backing_off()
     }
 
@@ -224,14 +228,31 @@ impl Activity {
     pub fn original_options(&self) -> ActivityOptions {
         self.original_options.as_ref().map_or_else(|| self.options(), |options| options.0.clone())
     }
+
+    pub(crate) fn check_invariants(&self) {
+        assert!(self.attempt >= 1, "attempts count from 1");
+        if self.started.is_some() {
+            assert!(self.last_started_time.is_some(), "a started attempt has left its start time");
+        }
+        if self.has_persistent_failure {
+            assert!(self.last_failure.is_some(), "a reported problem has its failure");
+        }
+        if self.is_input_in_history {
+            assert!(self.scheduled.input.is_none(), "a large input is only in the history");
+        }
+        if let Some((_, claim)) = self.claim.as_deref() {
+            assert!(claim.ticket.number < self.tickets, "the number of a ticket is not issued again");
+        }
+    }
 }
 
-/// Like [`deadlines`], but ignoring a pause.
+/// The timeouts that apply in the current state, ignoring a pause.
 pub fn all_deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutType, Time)> + use<> {
     let scheduled = &activity.scheduled;
     let after = |from: Time, timeout: Option<&prost_types::Duration>| {
         set_duration(timeout).map(|timeout| from + timeout)
     };
+
     let schedule_to_start = match &activity.started {
         None => after(activity.scheduled_time, scheduled.schedule_to_start_timeout.as_ref()),
         Some(_) => None,
@@ -246,6 +267,7 @@ pub fn all_deadlines(activity: &Activity) -> impl Iterator<Item = (TimeoutType, 
             )
         }
     };
+
     [
         (TimeoutType::ScheduleToClose, activity.expiration()),
         (TimeoutType::ScheduleToStart, schedule_to_start),

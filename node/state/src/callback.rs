@@ -109,11 +109,17 @@ impl Callback {
 
     /// The next attempt to make once the callback is triggered, or `None` if it is resolved.
     pub fn delivery(&self, index: usize) -> Option<Delivery> {
-        let (index, made, is_external) = (index as u32, self.attempts.made, !self.is_of_this_cluster());
-        self.resolution.is_none().then_some(Delivery { index, made, is_external })
+        if self.resolution.is_some() {
+            return None;
+        }
+        Some(Delivery {
+            index: index as u32,
+            made: self.attempts.made,
+            is_external: !self.is_of_this_cluster(),
+        })
     }
 
-    pub fn apply_result(&mut self, result: &DeliveryResult) {
+    pub(crate) fn apply_result(&mut self, result: &DeliveryResult) {
         match result.resolution {
             Some(Resolution::Succeeded) => self.attempts.succeed(result.at),
             _ => self.attempts.fail(result.at, result.failure.clone(), result.next_time),
@@ -130,12 +136,14 @@ impl Callback {
             None if backs_off => CallbackState::BackingOff,
             None => CallbackState::Scheduled,
         };
+
         let trigger = match &self.update {
             None => callback_info::trigger::Variant::WorkflowClosed(callback_info::WorkflowClosed {}),
             Some(update) => callback_info::trigger::Variant::UpdateWorkflowExecutionCompleted(
                 callback_info::UpdateWorkflowExecutionCompleted { update_id: update.id.clone() },
             ),
         };
+
         CallbackInfo {
             callback: Some(self.callback.0.clone()),
             trigger: Some(callback_info::Trigger { variant: Some(trigger) }),

@@ -192,12 +192,14 @@ impl Cluster {
         if let Some(before) = self.namespaces.get(&namespace.id) {
             self.names.remove(&before.name);
         }
+
         if namespace.is_soft_deleted() != self.soft_deleted.contains(&namespace.id) {
             let ids = Arc::make_mut(&mut self.soft_deleted);
             if !ids.remove(&namespace.id) {
                 ids.insert(namespace.id.clone());
             }
         }
+
         self.names.insert(namespace.name.clone(), namespace.id.clone());
         self.usage.add(&namespace);
         self.usage.remove(self.namespaces.insert(namespace.id.clone(), Arc::new(namespace)).as_deref());
@@ -209,8 +211,11 @@ impl Cluster {
             self.usage.remove(Some(&*namespace));
         }
         self.purges.remove(id);
+
         let queues: Vec<TaskQueueId> = self.task_queues_of(id).map(TaskQueueSettings::id).collect();
-        queues.iter().for_each(|queue| self.drop_task_queue(queue));
+        for queue in &queues {
+            self.drop_task_queue(queue);
+        }
     }
 
     fn put_task_queue(&mut self, settings: TaskQueueSettings) {
@@ -230,7 +235,9 @@ const RECORDS_VERSION: u8 = 1;
 /// Encodes cluster records as an entry of shard 0's log.
 pub fn encode_records(records: &[Record]) -> Vec<u8> {
     let mut bytes = codec::encode(RECORDS_KIND, RECORDS_VERSION, &());
-    records.iter().for_each(|record| codec::append_framed(&mut bytes, record));
+    for record in records {
+        codec::append_framed(&mut bytes, record);
+    }
     bytes
 }
 

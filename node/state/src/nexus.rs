@@ -61,13 +61,13 @@ impl Attempts {
         Attempts { next_time, ..Attempts::default() }
     }
 
-    pub fn succeed(&mut self, at: Time) {
+    pub(crate) fn succeed(&mut self, at: Time) {
         self.made += 1;
         self.last_complete_time = Some(at);
         self.last_failure = None;
     }
 
-    pub fn fail(&mut self, at: Time, failure: Option<Proto<Failure>>, next_time: Time) {
+    pub(crate) fn fail(&mut self, at: Time, failure: Option<Proto<Failure>>, next_time: Time) {
         self.made += 1;
         self.last_complete_time = Some(at);
         self.last_failure = failure;
@@ -93,7 +93,7 @@ impl NexusOperation {
 
     /// The failure of the last attempt, until the operation has started.
     pub fn start_failure(&self) -> Option<&Failure> {
-        self.start.last_failure.as_deref().filter(|_| self.started_time.is_none())
+        if self.is_started() { None } else { self.start.last_failure.as_deref() }
     }
 
     pub fn is_started(&self) -> bool {
@@ -106,11 +106,13 @@ impl NexusOperation {
         let from = |start: Time, timeout: &Option<prost_types::Duration>, kind| {
             set_duration(timeout.as_ref()).map(|timeout| (start + timeout, kind))
         };
+
         let all = from(self.scheduled_time, &a.schedule_to_close_timeout, TimeoutType::ScheduleToClose);
         let phase = match self.started_time {
             None => from(self.scheduled_time, &a.schedule_to_start_timeout, TimeoutType::ScheduleToStart),
             Some(started) => from(started, &a.start_to_close_timeout, TimeoutType::StartToClose),
         };
+
         // On a tie, the timeout of the current phase wins over schedule-to-close.
         phase.into_iter().chain(all).min_by_key(|(time, _)| *time)
     }
@@ -127,11 +129,14 @@ impl NexusOperation {
     pub fn info(&self, scheduled_event_id: i64, now: Time) -> PendingNexusOperationInfo {
         let a = &self.scheduled;
         let backs_off = !self.is_started() && self.start.is_backing_off(now);
-        let state = match (self.is_started(), backs_off) {
-            (true, _) => State::Started,
-            (false, true) => State::BackingOff,
-            (false, false) => State::Scheduled,
+        let state = if self.is_started() {
+            State::Started
+        } else if backs_off {
+            State::BackingOff
+        } else {
+            State::Scheduled
         };
+
         #[allow(deprecated, reason = "older clients look for the id")]
         PendingNexusOperationInfo {
             endpoint: a.endpoint.clone(),
@@ -166,6 +171,7 @@ impl NexusCancel {
     fn info(&self, started: Option<Time>, now: Time) -> NexusOperationCancellationInfo {
         // There is nothing to report until the operation has started.
         let Some(started) = started else { return NexusOperationCancellationInfo::default() };
+
         let backs_off = self.resolution.is_none() && self.attempts.is_backing_off(now);
         let state = match self.resolution {
             Some(Resolution::Succeeded) => CancelState::Succeeded,
@@ -173,6 +179,7 @@ impl NexusCancel {
             None if backs_off => CancelState::BackingOff,
             None => CancelState::Scheduled,
         };
+
         NexusOperationCancellationInfo {
             requested_time: Some(self.requested_time.max(started).proto()),
             state: state as i32,

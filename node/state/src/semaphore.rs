@@ -168,6 +168,7 @@ impl Claim {
             Json::List(values) => values.into_iter().next(),
             value => Some(value),
         };
+
         let limit = match value(LIMIT_ATTRIBUTE) {
             Some(Json::Number(number)) => number.parse::<f64>().ok(),
             _ => None,
@@ -176,11 +177,20 @@ impl Claim {
             Some(Json::Text(key)) => format!("key:{key}"),
             _ => limit.map(|_| format!("type:{workflow_type}"))?,
         };
+
         let name: String = name.chars().take(NAME_CHARS_MAX).collect();
         let limit = limit.map_or(1, |limit| (limit as u32).clamp(1, SLOTS_MAX));
         let semaphore = SemaphoreKey::new(&run.workflow.namespace_id, &name);
-        let (priority, run) = (fairness::priority(priority_key), run.clone());
-        let ticket = Ticket { semaphore, priority, since, run, holder: Holder::Workflow, number: 0, limit };
+        let priority = fairness::priority(priority_key);
+        let ticket = Ticket {
+            semaphore,
+            priority,
+            since,
+            run: run.clone(),
+            holder: Holder::Workflow,
+            number: 0,
+            limit,
+        };
         Some(Claim { ticket, stage: Stage::Requested })
     }
 
@@ -195,9 +205,9 @@ impl Claim {
         since: Time,
     ) -> Claim {
         let semaphore = SemaphoreKey::new(&run.workflow.namespace_id, &limit_of_queue(queue));
-        let (priority, run) = (fairness::priority(priority_key), run.clone());
+        let priority = fairness::priority(priority_key);
         Claim {
-            ticket: Ticket { semaphore, priority, since, run, holder, number, limit },
+            ticket: Ticket { semaphore, priority, since, run: run.clone(), holder, number, limit },
             stage: Stage::Requested,
         }
     }

@@ -46,18 +46,21 @@ impl FromStr for Permission {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Permission, String> {
-        let read = text.rsplit_once(':').filter(|(namespace, _)| !namespace.is_empty()).and_then(
-            |(namespace, role)| {
-                let (role, _) = ROLES.into_iter().find(|(_, name)| name.eq_ignore_ascii_case(role))?;
-                Some(Permission { namespace: (namespace != SYSTEM).then(|| namespace.to_owned()), role })
-            },
-        );
-        read.ok_or_else(|| {
+        let invalid = || {
             format!(
                 "invalid permission `{text}`: expected NAMESPACE:read|worker|write|admin; \
                  `{SYSTEM}` means all namespaces"
             )
-        })
+        };
+
+        let (namespace, role) = text.rsplit_once(':').ok_or_else(invalid)?;
+        let (role, _) =
+            ROLES.into_iter().find(|(_, name)| name.eq_ignore_ascii_case(role)).ok_or_else(invalid)?;
+        match namespace {
+            "" => Err(invalid()),
+            SYSTEM => Ok(Permission { namespace: None, role }),
+            _ => Ok(Permission { namespace: Some(namespace.to_owned()), role }),
+        }
     }
 }
 

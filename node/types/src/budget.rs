@@ -13,6 +13,7 @@ pub const RESERVE_DIVISOR: usize = 16;
 
 /// Returns whether a namespace may hold `held` units of `capacity`, if `total` units are then in use, its own included.
 pub fn is_within_share(held: usize, total: usize, capacity: usize) -> bool {
+    // Administrators and unconditional acquisitions can take `total` into the reserve, and beyond.
     let free = (capacity - capacity / RESERVE_DIVISOR).saturating_sub(total);
     held <= free.saturating_mul(SHARE_FACTOR)
 }
@@ -26,6 +27,7 @@ pub fn interleave<T, N: Ord>(items: Vec<T>, namespace_of: impl Fn(&T) -> N) -> V
         *count += 1;
         (*count, item)
     };
+
     let mut ranked: Vec<_> = items.into_iter().map(rank).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, item)| item).collect()
@@ -93,6 +95,7 @@ impl Budget {
     pub fn release(&mut self, namespace: &str, amount: usize) {
         debug_assert!(amount <= self.held(namespace), "{namespace} releases more than it holds");
         let Some(held) = self.held.get_mut(namespace) else { return };
+
         let amount = amount.min(*held);
         *held -= amount;
         self.total -= amount;

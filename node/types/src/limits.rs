@@ -8,4 +8,5 @@ pub const REQUEST_RECORDS_BYTES_MAX: usize = 64 << 20;
 /// Hard maximum of an entry: an entity's last request can cross the soft limit, and so can the entry's last entity.
 pub const ENTRY_BYTES_MAX: usize = 2 * ENTRY_BYTES_FULL + REQUEST_RECORDS_BYTES_MAX;
 
+/// The replication factor of a new cluster.
 pub const REPLICAS_DEFAULT: u8 = 3;

@@ -26,7 +26,7 @@ impl Time {
     pub fn http_date(self) -> String {
         jiff::fmt::rfc2822::DateTimePrinter::new()
             .timestamp_to_rfc9110_string(&self.civil())
-            .unwrap_or_default()
+            .expect("the years 1677 to 2262 have four digits")
     }
 
     pub fn from_http_date(text: &str) -> Option<Time> {
@@ -40,7 +40,7 @@ impl Time {
     }
 
     fn civil(self) -> jiff::Timestamp {
-        jiff::Timestamp::from_nanosecond(self.0.into()).unwrap_or_default()
+        jiff::Timestamp::from_nanosecond(self.0.into()).expect("the years 1677 to 2262 are in jiff's range")
     }
 
     pub fn proto(self) -> prost_types::Timestamp {

@@ -81,6 +81,7 @@ fn main() -> anyhow::Result<ExitCode> {
         NODE_MUTANTS.iter().for_each(|(_, name, about)| println!("{name:28} {about}"));
         return Ok(ExitCode::SUCCESS);
     }
+    everlog_engine::entity::invariants::enable();
     if let Some(name) = &options.mutant {
         anyhow::ensure!(enable(name), "cannot enable the mutant {name}; see --list-mutants");
     }

@@ -19,6 +19,7 @@ pub fn creation_time(request_id: &str) -> Option<Time> {
     let mut groups = request_id.split('-');
     let mut group =
         |digits| u64::from_str_radix(groups.next().filter(|group| group.len() == digits)?, 16).ok();
+
     let millis = group(8)? << 16 | group(4)?;
     if group(4)? != u64::from(TIMED_ID_TAG) {
         return None;

@@ -20,6 +20,7 @@ pub fn parse(text: &str) -> Option<i64> {
     if unsigned.is_empty() {
         return None;
     }
+
     let mut rest = unsigned;
     let mut total: i64 = 0;
     while !rest.is_empty() {
@@ -28,6 +29,7 @@ pub fn parse(text: &str) -> Option<i64> {
         if whole.is_empty() && fraction.is_empty() {
             return None;
         }
+
         let unit_end = after.find(|c: char| c == '.' || c.is_ascii_digit()).unwrap_or(after.len());
         let (unit, next) = after.split_at(unit_end);
         total = total.checked_add(nanos(whole, fraction, unit_nanos(unit)?)?)?;
@@ -39,14 +41,17 @@ pub fn parse(text: &str) -> Option<i64> {
 /// Parses `hh:mm:ss` into nanoseconds. Hours may exceed 23.
 pub fn parse_clock(text: &str) -> Option<i64> {
     let mut parts = text.split(':');
-    let (hours, minutes, seconds) = (parts.next()?, parts.next()?, parts.next()?);
     let number = |part: &str, digits_max: usize| {
         let is_number = !part.is_empty() && part.len() <= digits_max && digits(part).1.is_empty();
-        is_number.then(|| part.parse::<i64>().ok()).flatten()
+        if is_number { part.parse::<i64>().ok() } else { None }
     };
-    let (hours, minutes, seconds) = (number(hours, 7)?, number(minutes, 2)?, number(seconds, 2)?);
-    let is_clock = parts.next().is_none() && minutes < 60 && seconds < 60;
-    is_clock.then_some(())?;
+
+    let hours = number(parts.next()?, 7)?;
+    let minutes = number(parts.next()?, 2)?;
+    let seconds = number(parts.next()?, 2)?;
+    if parts.next().is_some() || minutes >= 60 || seconds >= 60 {
+        return None;
+    }
     hours.checked_mul(HOUR)?.checked_add(minutes * MINUTE + seconds * SECOND)
 }
 
@@ -69,8 +74,10 @@ fn unit_nanos(unit: &str) -> Option<i64> {
 
 fn nanos(whole: &str, fraction: &str, unit: i64) -> Option<i64> {
     let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
+
     // Digits that are worth less than a nanosecond are dropped.
-    let (mut part, mut worth) = (0, unit);
+    let mut part = 0;
+    let mut worth = unit;
     for digit in fraction.bytes() {
         worth /= 10;
         part += i64::from(digit - b'0') * worth;

@@ -30,6 +30,7 @@ pub fn is_deeper<S: Schema>(mut message: &[u8], levels: usize, schema: &S) -> bo
     if message.len() < 2 * (levels + 1) {
         return false;
     }
+
     let fields = schema.fields(message);
     // The API has no groups, but a decoder that skips unknown groups recurses into them.
     let mut groups = 0;
@@ -49,11 +50,13 @@ pub fn is_deeper<S: Schema>(mut message: &[u8], levels: usize, schema: &S) -> bo
                 Ok(0)
             }
         };
+
         let length = length.ok().and_then(|length| usize::try_from(length).ok());
         let Some((value, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
             return false;
         };
         message = rest;
+
         if groups > levels {
             return true;
         }

@@ -31,6 +31,7 @@ pub struct DeploymentTransaction<'a> {
 pub fn decide(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &DeploymentRequest) -> Decided {
     let name = tx.state.key.name().to_owned();
     let needs = |missing: fn(&str) -> Reject| if exists { Ok(()) } else { Err(missing(&name)) };
+
     match request {
         DeploymentRequest::Create { request_id, identity, others } => {
             create(tx, exists, request_id, identity, *others)
@@ -62,10 +63,12 @@ pub fn decide(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &Deploy
                     "workflow not found for ID: temporal-sys-worker-deployment-version:{name}:{build_id}"
                 )));
             };
+
             version.metadata.extend(upsert.clone());
             version.metadata.retain(|key, _| !remove.contains(key));
             version.last_modifier.clone_from(identity);
             check_metadata(tx, build_id, &version)?;
+
             let metadata = (*version.metadata).clone();
             tx.put_version(build_id, version);
             Ok(DeploymentReply::Metadata(metadata))
@@ -102,6 +105,7 @@ fn check_metadata(tx: &DeploymentTransaction<'_>, build_id: &str, version: &Vers
     if bytes <= had {
         return Ok(());
     }
+
     if bytes > tx.ctx.limits.blob_bytes_max {
         return Err(Reject::InvalidArgument("Blob data size exceeds limit.".into()));
     }
@@ -140,6 +144,7 @@ fn create(
             "Worker Deployment with name \"{name}\" already exists{by_polls}"
         )));
     }
+
     check_deployments(others, tx.ctx.limits)?;
     let last_modifier = identity.to_owned();
     tx.put_head(Head { create_request_id: Some(request_id.to_owned()), last_modifier, ..fresh_head(tx.ctx) });
@@ -174,6 +179,7 @@ fn create_version(
             tx.state.named(build_id).dotted()
         )));
     }
+
     ensure_version_capacity(tx, build_id)?;
     let version = Version {
         create_time: tx.ctx.now,
@@ -215,18 +221,21 @@ fn polled(
     if exists && tx.state.has_queue(build_id, queue) {
         return Ok(DeploymentReply::Done);
     }
+
     let limits = tx.ctx.limits;
-    let known = tx.state.versions.get(build_id).filter(|_| exists).cloned();
+    let known = if exists { tx.state.versions.get(build_id).cloned() } else { None };
     if known.as_ref().is_some_and(|version| version.queues.len() >= limits.queues_in_version_max) {
         return full(format!(
             "cannot add task queue {} since maximum number of task queues ({}) have been registered in deployment",
             queue.name, limits.queues_in_version_max
         ));
     }
+
     if !exists {
         check_deployments(others, limits)?;
         tx.put_head(fresh_head(tx.ctx));
     }
+
     let mut version = match known {
         Some(version) => version,
         None => {
@@ -246,16 +255,19 @@ fn set_current(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetCu
         check_version(tx, build_id, request.allow_no_pollers)?;
     }
     check_manager(tx, &request.identity)?;
+
     let same = exists && previous == request.build_id;
     if same && (tx.state.head.last_modifier == request.identity || request.build_id.is_none()) {
         let conflict_token = tx.state.head.conflict_token;
         return Ok(DeploymentReply::Current { conflict_token, previous });
     }
+
     check_token(tx, &request.conflict_token)?;
     if let Some(build_id) = &request.build_id {
         check_queues(tx, build_id, &request.busy, "current")?;
     }
     create_missing(tx, exists, request.build_id.as_deref(), request.others)?;
+
     let now = tx.ctx.now;
     let mut head = Head { last_modifier: request.identity.clone(), ..tx.state.head.clone() };
     if !same {
@@ -269,6 +281,7 @@ fn set_current(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetCu
         }
     }
     tx.put_head_changed(head);
+
     if !same {
         if let Some(build_id) = &previous {
             drain(tx, build_id);
@@ -292,11 +305,13 @@ fn set_ramping(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetRa
         check_version(tx, build_id, request.allow_no_pollers)?;
     }
     check_manager(tx, &request.identity)?;
+
     let same = previous == request.ramp;
     if exists && same && (tx.state.head.last_modifier == request.identity || request.ramp.is_none()) {
         let conflict_token = tx.state.head.conflict_token;
         return Ok(DeploymentReply::Ramping { conflict_token, previous });
     }
+
     if let Some(ramp) = &request.ramp
         && ramp.build_id == before.current
     {
@@ -311,6 +326,7 @@ fn set_ramping(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetRa
         check_queues(tx, build_id, &request.busy, "ramping")?;
     }
     create_missing(tx, exists, build_id.as_deref(), request.others)?;
+
     let now = tx.ctx.now;
     let mut head = Head { last_modifier: request.identity.clone(), ..tx.state.head.clone() };
     let moves =
@@ -329,6 +345,7 @@ fn set_ramping(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetRa
         }
     }
     tx.put_head_changed(head);
+
     if moves {
         if let Some(Ramp { build_id: Some(build_id), .. }) = &previous {
             drain(tx, build_id);
@@ -359,6 +376,7 @@ fn create_missing(
         check_deployments(others, tx.ctx.limits)?;
         tx.put_head(fresh_head(tx.ctx));
     }
+
     if let Some(build_id) = build_id
         && !tx.state.versions.contains_key(build_id)
     {
@@ -380,8 +398,9 @@ fn drain(tx: &mut DeploymentTransaction<'_>, build_id: &str) {
     if tx.state.is_current(build_id) || tx.state.is_ramping(build_id) {
         return;
     }
+
     let now = tx.ctx.now;
-    let Some(mut version) = tx.state.versions.get(build_id).cloned() else { return };
+    let mut version = tx.routed_version(build_id);
     if version.current_since.take().is_some() {
         version.last_current = Some(now);
     }
@@ -395,7 +414,7 @@ fn drain(tx: &mut DeploymentTransaction<'_>, build_id: &str) {
 
 fn activate(tx: &mut DeploymentTransaction<'_>, build_id: &str, how: impl FnOnce(&mut Version)) {
     let now = tx.ctx.now;
-    let Some(mut version) = tx.state.versions.get(build_id).cloned() else { return };
+    let mut version = tx.routed_version(build_id);
     version.routing_changed = Some(now);
     version.first_activation.get_or_insert(now);
     version.last_deactivation = None;
@@ -410,7 +429,7 @@ fn activate(tx: &mut DeploymentTransaction<'_>, build_id: &str, how: impl FnOnce
 
 /// Clears the drainage info of the current version, when a ramp to unversioned workers starts.
 fn clear_drainage(tx: &mut DeploymentTransaction<'_>, build_id: &str) {
-    let Some(mut version) = tx.state.versions.get(build_id).cloned() else { return };
+    let mut version = tx.routed_version(build_id);
     version.drainage = None;
     tx.put_version(build_id, version);
 }
@@ -502,6 +521,7 @@ fn delete_version(
     if is_polled {
         return reject(format!("version '{name}' cannot be deleted since it has active pollers"));
     }
+
     tx.record(DeploymentRecord::VersionDeleted { build_id: build_id.to_owned() });
     tx.put_head(Head { last_modifier: identity.to_owned(), ..tx.state.head.clone() });
     Ok(DeploymentReply::Done)
@@ -518,11 +538,13 @@ fn counted(tx: &mut DeploymentTransaction<'_>, build_id: &str, are_open: bool) {
     if !has_drainage && (is_active || !are_open) {
         return;
     }
+
     let drainage = version.drainage.get_or_insert(Drainage { status: 0, changed: now, checked: now });
     drainage.checked = now;
     let status = if are_open { VersionDrainageStatus::Draining as i32 } else { drained };
     if drainage.status != status {
-        (drainage.status, drainage.changed) = (status, now);
+        drainage.status = status;
+        drainage.changed = now;
     }
     tx.put_version(build_id, version);
 }
@@ -530,6 +552,11 @@ fn counted(tx: &mut DeploymentTransaction<'_>, build_id: &str, are_open: bool) {
 impl<'a> DeploymentTransaction<'a> {
     pub fn new(ctx: &'a DecisionContext<'a>, state: DeploymentState) -> DeploymentTransaction<'a> {
         DeploymentTransaction { ctx, state, records: Vec::new() }
+    }
+
+    /// A copy of a version that is current or ramping, or was so before this request.
+    fn routed_version(&self, build_id: &str) -> Version {
+        self.state.versions.get(build_id).expect("tasks are routed to an existing version").clone()
     }
 
     fn record(&mut self, record: DeploymentRecord) {
@@ -551,8 +578,7 @@ impl<'a> DeploymentTransaction<'a> {
     }
 
     fn put_version(&mut self, build_id: &str, version: Version) {
-        let (build_id, version) = (build_id.to_owned(), Box::new(version));
-        self.record(DeploymentRecord::Version { build_id, version });
+        self.record(DeploymentRecord::Version { build_id: build_id.to_owned(), version: Box::new(version) });
     }
 }
 

@@ -38,6 +38,7 @@ pub fn in_list(state: &DeploymentState) -> WorkerDeploymentSummary {
     };
     let routing_config = routing(state);
     let ramping = state.head.routing.ramp.as_ref().and_then(|ramp| ramp.build_id.as_ref());
+
     WorkerDeploymentSummary {
         name: state.key.name().to_owned(),
         create_time: Some(state.head.create_time.proto()),
@@ -60,6 +61,7 @@ fn routing(state: &DeploymentState) -> RoutingConfig {
     let current = routing.current.as_ref().map(|build_id| state.named(build_id));
     let ramping =
         routing.ramp.as_ref().map(|ramp| ramp.build_id.as_ref().map(|build_id| state.named(build_id)));
+
     RoutingConfig {
         current_version: dotted_or_unversioned(current.as_ref()),
         current_deployment_version: current.map(|version| version.api()),
@@ -109,11 +111,12 @@ pub fn version(state: &DeploymentState, build_id: &str) -> Option<WorkerDeployme
     let version = state.versions.get(build_id)?;
     let named = state.named(build_id);
     let is_draining = version.drainage_status() != VersionDrainageStatus::Unspecified;
-    let ramp = state.head.routing.ramp.as_ref().filter(|_| state.is_ramping(build_id));
+    let ramp = if state.is_ramping(build_id) { state.head.routing.ramp.as_ref() } else { None };
     let entries = version
         .metadata
         .iter()
         .filter_map(|(key, payload)| Some((key.clone(), Message::decode(&payload[..]).ok()?)));
+
     Some(WorkerDeploymentVersionInfo {
         version: named.dotted(),
         status: state.status(build_id) as i32,
@@ -128,7 +131,7 @@ pub fn version(state: &DeploymentState, build_id: &str) -> Option<WorkerDeployme
             .iter()
             .map(|queue| VersionTaskQueueInfo { name: queue.name.clone(), r#type: queue.kind })
             .collect(),
-        drainage_info: version.drainage.as_ref().filter(|_| is_draining).map(drainage),
+        drainage_info: if is_draining { version.drainage.as_ref().map(drainage) } else { None },
         metadata: (!version.metadata.is_empty()).then(|| VersionMetadata { entries: entries.collect() }),
         last_modifier_identity: version.last_modifier.clone(),
         ..Default::default()

@@ -42,6 +42,7 @@ impl Directory {
         if before.as_ref().is_some_and(|before| before.version >= state.version) {
             return;
         }
+
         if let Some(before) = before {
             self.unlist(&before);
         }
@@ -49,6 +50,7 @@ impl Directory {
             self.deployments.remove(&state.key);
             return;
         }
+
         for queue in state.versions.values().flat_map(|version| &version.queues) {
             let key = (state.key.namespace_id().to_owned(), queue.clone());
             self.by_queue.entry(key).or_default().insert(state.key.name().to_owned());
@@ -59,7 +61,9 @@ impl Directory {
 
     /// Returns whether the share of its namespace allows this new state of a deployment.
     pub fn allows(&self, state: &DeploymentState) -> bool {
-        let (namespace_id, before) = (state.key.namespace_id(), self.get(&state.key));
+        let namespace_id = state.key.namespace_id();
+        let before = self.get(&state.key);
+        // A deployment may always shrink.
         let added = state.directory_bytes().saturating_sub(before.map_or(0, |it| it.directory_bytes()));
         added == 0
             || self.bytes.held(namespace_id) + added <= NAMESPACE_BYTES_MAX
@@ -118,6 +122,7 @@ impl Directory {
             let build_id = ramp.build_id.as_ref().or(routing.current.as_ref())?;
             state.has_queue(build_id, queue).then_some((routing.ramp_changed?, (*state, ramp)))
         }));
+
         if let Some((state, ramp)) = ramp
             && (placement.ramping || percentile(workflow_id) < ramp.percentage)
         {
@@ -134,6 +139,7 @@ impl Directory {
             let build_id = routing.current.as_ref()?;
             state.has_queue(build_id, queue).then_some((routing.current_changed?, (state, build_id)))
         }));
+
         let target = current.map(|(state, build_id)| Target {
             version: Some(state.named(build_id)),
             revision: state.head.routing.revision,
@@ -171,6 +177,7 @@ impl Directory {
         {
             return Some(version.clone());
         }
+
         let target = self.target(namespace_id, queue, workflow_id, placement);
         match (&placement.version, &target.version) {
             // The run has seen a newer routing config than this node has applied.

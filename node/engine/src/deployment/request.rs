@@ -108,7 +108,7 @@ impl DeploymentRequest {
             DeploymentRequest::SetRamping(request) => request.ramp.as_ref()?.build_id.as_ref()?,
             _ => return None,
         };
-        state.evictable().filter(|_| !state.versions.contains_key(added))
+        if state.versions.contains_key(added) { None } else { state.evictable() }
     }
 
     /// A short name for metrics.

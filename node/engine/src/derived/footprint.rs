@@ -16,6 +16,7 @@ use super::{
 use crate::{
     base::{
         codec::{self, CodecError},
+        entity::catch_panic,
         mutant::{self, Mutant},
         rows::{self, Kind, Rows},
         usage::{self, Amount},
@@ -80,13 +81,13 @@ pub(super) fn state_key(key: &[u8]) -> Vec<u8> {
 }
 
 /// Deletes the derived rows of all states whose keys have this prefix. The states need not be readable.
-pub fn remove_all(rows: &mut impl Rows, state_prefix: &[u8]) -> Result<(), CodecError> {
+pub(crate) fn remove_all(rows: &mut impl Rows, state_prefix: &[u8]) {
     let from = key(state_prefix);
     let to = rows::end_of(&from);
     for (key, row) in rows.scan(from, to) {
-        Footprint::decode(&row)?.remove(rows, key)?;
+        // This is the operator's last resort, so a damaged footprint stops neither it nor the removal of the others.
+        let _ = rows.attempt(|rows| catch_panic(|| Footprint::decode(&row)?.remove(rows, key)));
     }
-    Ok(())
 }
 
 impl Footprint {
@@ -129,6 +130,7 @@ impl Section {
             if !old_keys.remove(&key) {
                 rows.put_new(key, value);
             } else if !value.is_empty() {
+                // A kind of row either always has a value, or never. So an empty row is unchanged.
                 rows.put(key, value);
             }
         }

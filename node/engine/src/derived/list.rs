@@ -22,6 +22,7 @@ impl Row {
         let (root_workflow_id, root_run_id) = root.map_or_else(own, named);
         let parent = start.parent_workflow_execution.as_ref().filter(|parent| !parent.workflow_id.is_empty());
         let has_large_memo = overflows(&execution.visible.memo);
+
         Row {
             namespace_id: key.workflow.namespace_id.to_string(),
             workflow_id: key.workflow.workflow_id.to_string(),
@@ -73,10 +74,12 @@ impl Row {
 /// The search attributes in lists. Like its history size, the external payloads of a run are listed once it has closed.
 fn search_attributes(execution: &Execution, version: Version) -> BTreeMap<String, Proto<Payload>> {
     let problems = problem::of(execution, version);
-    let (mut all, external) = (problem::search_attributes(execution, &problems), execution.external_payloads);
+    let mut all = problem::search_attributes(execution, &problems);
     if !problems.is_empty() {
         all.insert(PROBLEM.into(), Proto(payload::keywords(problems.keys().map(Group::id))));
     }
+
+    let external = execution.external_payloads;
     if execution.close_time.is_some() && external.count > 0 {
         let int = |value: i64| Proto(payload::attribute("Int", value.to_string()));
         all.insert("TemporalExternalPayloadCount".into(), int(external.count));

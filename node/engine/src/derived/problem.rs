@@ -72,6 +72,7 @@ impl Group {
             Ok(Cause::ConcurrencyLimit) => ("WaitingForConcurrencyLimit", "waitingActivityType"),
             _ => return Vec::new(),
         };
+
         // The group's name for a workflow's limit has no id.
         let own_limit = run.claim.as_ref().filter(|claim| claim.waits() && self.activity.is_empty());
         let cause = own_limit.map_or(&*self.detail, |claim| claim.ticket.semaphore.name());
@@ -86,18 +87,21 @@ pub fn of(run: &Execution, version: Version) -> Problems {
     if !run.is_running() || run.deleted {
         return problems;
     }
+
     let mut add = |cause: Cause, activity: &str, detail: String, since, event_id| {
-        let (workflow_type, activity) = (run.workflow_type().to_owned(), activity.to_owned());
+        let workflow_type = run.workflow_type().to_owned();
+        let group = Group { cause: cause.into(), workflow_type, activity: activity.to_owned(), detail };
         let new = Occurrence { since: run.wall_time(since), event_id };
-        let oldest =
-            problems.entry(Group { cause: cause.into(), workflow_type, activity, detail }).or_insert(new);
+        let oldest = problems.entry(group).or_insert(new);
         *oldest = new.min(*oldest);
     };
+
     if let Some(pause) = &run.pauses.workflow {
         // Nothing else is attempted meanwhile.
         add(Cause::Paused, "", template(&pause.reason, version), pause.time, 0);
         return problems;
     }
+
     let tasks = &run.tasks.problems;
     if tasks.is_persistent {
         add(Cause::WorkflowTaskFailing, "", template(&tasks.error, version), tasks.since, 0);
@@ -105,6 +109,7 @@ pub fn of(run: &Execution, version: Version) -> Problems {
     if let Some(claim) = run.claim.as_deref().filter(|claim| claim.stage == Stage::Queued) {
         add(Cause::ConcurrencyLimit, "", limit_name(claim, version), claim.ticket.since, 0);
     }
+
     let flagged = |flag| run.activities.flagged(flag).take(ACTIVITIES_MAX);
     for (id, activity) in flagged(Activity::KEEPS_FAILING) {
         let error = template(&error_text(activity.last_failure.as_deref()), version);
@@ -126,6 +131,7 @@ pub fn of(run: &Execution, version: Version) -> Problems {
             );
         }
     }
+
     for (id, operation) in &run.nexus.operations {
         if let Some(failure) = operation.start_failure()
             && operation.start.made >= FAILURES_BEFORE_REPORT
@@ -153,6 +159,7 @@ pub(super) fn search_attributes(run: &Execution, problems: &Problems) -> BTreeMa
             reported.push(keyword);
         }
     }
+
     if !reported.is_empty() {
         shown.insert(REPORTED_PROBLEMS.into(), Proto(keywords(reported)));
     }
@@ -171,7 +178,9 @@ fn limit_name(claim: &Claim, version: Version) -> String {
 fn template(error: &str, _version: Version) -> String {
     let error = truncated(error, ERROR_BYTES_MAX);
     let is_separator = |c: char| c.is_ascii_whitespace() || "()[]{}<>,;=\"'`".contains(c);
-    let (mut template, mut previous) = (String::new(), "");
+
+    let mut template = String::new();
+    let mut previous = "";
     for piece in error.trim_ascii_start().lines().next().unwrap_or_default().split_inclusive(is_separator) {
         let word = piece.trim_end_matches(|c| is_separator(c) || c == ':' || c == '.');
         let digits = word.bytes().filter(u8::is_ascii_digit).count();
@@ -181,8 +190,11 @@ fn template(error: &str, _version: Version) -> String {
             && word.starts_with(|c: char| c.is_ascii_uppercase())
             && word.chars().all(|c| c.is_ascii_alphanumeric());
         let varies = digits > 0 && !is_status && !is_name || word.contains('@');
+
         template.extend([if varies { "*" } else { word }, &piece[word.len()..]]);
-        previous = if word.is_empty() { previous } else { word };
+        if !word.is_empty() {
+            previous = word;
+        }
     }
     truncated(&template, DETAIL_BYTES_MAX)
 }

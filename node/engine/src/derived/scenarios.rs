@@ -94,7 +94,7 @@ fn an_unreadable_state_stops_no_rebuild_and_leaves_no_rows_when_it_is_removed() 
     rebuild(tables);
     assert_eq!(verify(tables.rows()), Ok(BTreeSet::from([Version::FIRST, NEXT])));
 
-    footprint::remove_all(tables, &key).unwrap();
+    footprint::remove_all(tables, &key);
     tables.delete(key);
     assert_eq!(verify(tables.rows()), Ok(BTreeSet::from([NEXT])));
 }

@@ -56,7 +56,9 @@ impl Measure {
     }
 
     pub fn row(self, run: &Execution) -> Option<rows::Row> {
-        let (class, workflow) = (self.class(run)?, &run.key().workflow);
+        let class = self.class(run)?;
+        let workflow = &run.key().workflow;
+
         let mut key = self.start(workflow.slot(), &workflow.namespace_id);
         key.extend((!class).to_be_bytes());
         rows::push_text(&mut key, run.workflow_id());
@@ -74,9 +76,11 @@ pub fn charge(run: &Execution) -> Charge<'_> {
         + 2 * visible
         + run.activities.summary().payload_bytes;
     let bytes = run.history_bytes.unsigned_abs() + others as u64;
-    let amount = match run.is_running() {
-        true => Amount { bytes: rounded(bytes, OPEN_RUN_UNIT_BYTES), open: 1, closed: 0 },
-        false => Amount { bytes, open: 0, closed: 1 },
+
+    let amount = if run.is_running() {
+        Amount { bytes: rounded(bytes, OPEN_RUN_UNIT_BYTES), open: 1, closed: 0 }
+    } else {
+        Amount { bytes, open: 0, closed: 1 }
     };
     let workflow = &run.key().workflow;
     Charge {
@@ -100,6 +104,7 @@ pub fn output_bytes(before: &Execution, after: &Execution) -> usize {
     let bytes = |fields: &BTreeMap<String, Proto<Payload>>| {
         fields.iter().map(|(name, value)| name.len() + value.encoded_len()).sum::<usize>()
     };
+
     let index = (index_rows(before) + index_rows(after)) * ROW_BYTES;
     // Any activity may get a new task row.
     let state = after.heap_bytes() + after.activities.len() * (2 * ROW_BYTES + after.workflow_id().len());

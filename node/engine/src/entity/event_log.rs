@@ -177,6 +177,7 @@ impl EventLogCommand {
                 let mut head = Head::load(rows, *block, namespace_id)?;
                 for number in numbers {
                     let key = record_key(*block, namespace_id, *number);
+                    // A repeated command finds no row, and subtracts nothing.
                     let record = rows.get(&key).unwrap_or_default();
                     let mut bytes = record.len();
                     let events = Record::decode(&record).map(|record| record.events).unwrap_or_default();
@@ -186,6 +187,7 @@ impl EventLogCommand {
                             rows.delete(body_key(*block, namespace_id, number));
                         }
                     }
+
                     usage::replace(
                         rows,
                         Some(Charge::of_bytes(*block, namespace_id, Account::EventLog, bytes)),
@@ -194,6 +196,7 @@ impl EventLogCommand {
                     rows.delete(key);
                     head.removed = head.removed.max(number + 1);
                 }
+
                 head.first = head.first.max(head.removed);
                 rows.put(head_key(*block, namespace_id), head.encode());
             }
@@ -232,6 +235,7 @@ impl Head {
         }
         self.next += events.len() as u64;
         self.latest = self.latest.max(at);
+
         let record = Record { at: self.latest, previous_epoch, epoch: self.epoch, run, events }.encode();
         usage::replace(
             rows,
@@ -261,11 +265,13 @@ pub(super) fn of_run(
     if events.is_empty() {
         return Ok(());
     }
+
     let block = block(change.run.workflow.slot());
     let mut head = Head::load(rows, block, &change.run.workflow.namespace_id)?;
     if !head.is_on() {
         return Ok(());
     }
+
     // Filters cannot use the memo, which may be megabytes in size.
     let run = Row { memo: Default::default(), ..Row::of(after, version) };
     for events in history_rows::in_rows(&events) {
@@ -283,17 +289,22 @@ pub(super) fn of_schedule(rows: &mut impl Rows, at: Time, change: &ScheduleChang
     if !change.records.iter().any(|record| matches!(record, ScheduleRecord::Launched { .. })) {
         return Ok(());
     }
-    let (key, block) = (&change.key, block(change.key.slot()));
+
+    let key = &change.key;
+    let block = block(key.slot());
     let mut head = Head::load(rows, block, key.namespace_id())?;
-    let Some(state) = rows.state::<ScheduleState>(&schedule::rows::state_key(key))?.filter(|_| head.is_on())
-    else {
+    if !head.is_on() {
         return Ok(());
-    };
+    }
+
+    // Only the state that the records were decided on can take them. Applying the change reports a mismatch.
+    let state = rows.state::<ScheduleState>(&schedule::rows::state_key(key))?;
+    let Some(state) = state.filter(|state| state.version == change.version) else { return Ok(()) };
     let mut state = ScheduleState::clone(&state);
     for record in &change.records {
-        let taken = state.counts.actions;
         schedule::record::apply(&mut state, record);
-        if let Some(action) = state.recent.last().filter(|_| state.counts.actions > taken) {
+        if matches!(record, ScheduleRecord::Launched { .. }) {
+            let action = state.recent.last().expect("a launch adds an action");
             let event =
                 Logged::ScheduleAction { schedule_id: key.schedule_id().to_owned(), action: action.clone() };
             head.append(rows, block, at, started_by(&state, action), vec![event]);
@@ -308,6 +319,7 @@ fn started_by(state: &ScheduleState, action: &Action) -> Row {
     let by = payload::attribute("Keyword", payload::quoted(state.key.schedule_id()));
     let attributes = start_info.search_attributes.unwrap_or_default().indexed_fields.into_iter();
     let attributes = attributes.chain([(schedule::start::STARTED_BY.to_owned(), by)]);
+
     Row {
         namespace_id: state.key.namespace_id().to_owned(),
         workflow_id: action.workflow_id.clone(),

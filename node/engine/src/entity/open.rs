@@ -63,22 +63,19 @@ impl OpenEntities {
     /// running.
     pub fn next_due(&self, now: Time, completes_async: &dyn Fn(&str, &Activity) -> bool) -> Option<Time> {
         let runs = self.runs.iter().filter_map(|(run, execution)| {
-            match pending::has_active_work(execution, now, |activity| completes_async(&run.run_id, activity))
-            {
-                true => Some(now),
-                false => pending::wake_at(execution),
-            }
+            let is_active =
+                pending::has_active_work(execution, now, |activity| completes_async(&run.run_id, activity));
+            if is_active { Some(now) } else { pending::wake_at(execution) }
         });
         let standalones = self.standalones.values().filter_map(|state| {
-            match standalone::progress::has_active_work(state, now, completes_async) {
-                true => Some(now),
-                false => state.next_due(now),
-            }
+            let is_active = standalone::progress::has_active_work(state, now, completes_async);
+            if is_active { Some(now) } else { state.next_due(now) }
         });
-        let schedules = self.schedules.values().filter_map(|state| match self.has_pending_work(state) {
-            true => Some(now),
-            false => state.wake,
-        });
+        let schedules = self
+            .schedules
+            .values()
+            .filter_map(|state| if self.has_pending_work(state) { Some(now) } else { state.wake });
+
         runs.chain(standalones).chain(schedules).min()
     }
 

@@ -24,7 +24,7 @@ use crate::{
     entity::{
         Entity,
         entry::{Entry, Frame, Part},
-        event_log,
+        event_log, invariants,
     },
     task,
     workflow::run_rows,
@@ -85,6 +85,7 @@ pub fn apply(
             return outcome;
         }
     };
+
     let mut prepared = prepared.into_iter().flat_map(|entry| &entry.parts);
     let logged_at = position.has_event_log.then_some(at);
     for Frame { entity, body } in frames {
@@ -92,6 +93,7 @@ pub fn apply(
         if is_quarantined(&entity) {
             continue;
         }
+
         let apply = |rows: &mut _| {
             let part = match prepared {
                 Some(part) => part,
@@ -124,6 +126,7 @@ pub fn apply_part(
         Part::Workflow(changes) => {
             for change in changes {
                 let Applied { before, after } = run_rows::apply(rows, change)?;
+                invariants::check(|| after.check_invariants());
                 let version = derived::update(rows, before.as_deref(), &after)?;
                 if let Some(at) = logged_at {
                     event_log::of_run(rows, at, change, &after, version)?;
@@ -135,15 +138,21 @@ pub fn apply_part(
                 event_log::of_schedule(rows, at, change)?;
             }
             let Applied { before, after } = schedule::rows::apply(rows, change)?;
+            invariants::check(|| after.check_invariants());
             derived::update(rows, before.as_deref(), &after)?;
         }
         Part::Standalone(changes) => {
             for change in changes {
                 let Applied { before, after } = standalone::rows::apply(rows, change)?;
+                invariants::check(|| after.check_invariants());
                 derived::update(rows, before.as_deref(), &after)?;
             }
         }
-        Part::Deployment(change) => return Ok(vec![deployment::rows::apply(rows, change)?]),
+        Part::Deployment(change) => {
+            let after = deployment::rows::apply(rows, change)?;
+            invariants::check(|| after.check_invariants());
+            return Ok(vec![after]);
+        }
         Part::Semaphore(change) => semaphore::rows::apply(rows, change),
     }
     Ok(Vec::new())
@@ -153,6 +162,7 @@ pub fn apply_part(
 pub fn apply_command(rows: &mut impl Rows, position: LogPosition, command: &QuarantineCommand) -> Outcome {
     let mut outcome = Outcome::default();
     let is_quarantined = rows.get(&row_key(command.entity())).is_some();
+
     match command {
         QuarantineCommand::Quarantine { entity, reason, at } if !is_quarantined => {
             let quarantine = position.quarantine(entity.clone(), *at, reason.clone(), Vec::new());
@@ -196,6 +206,5 @@ fn remove_derived_rows(rows: &mut impl Rows, entity: &Entity) {
         Entity::Standalone(key) => standalone::rows::states_start(key),
         Entity::Deployment(_) | Entity::Entry { .. } | Entity::Semaphore(_) => return,
     };
-    // The removal is the operator's last resort, so nothing may stop it.
-    let _ = rows.attempt(|rows| catch_panic(|| derived::footprint::remove_all(rows, &states)));
+    derived::footprint::remove_all(rows, &states);
 }

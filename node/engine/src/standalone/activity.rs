@@ -22,6 +22,7 @@ pub use dispatch::{
 };
 pub use operations::{pause, reset, unpause};
 pub use options::{current as current_options, update as update_options};
+pub(super) use respond::close_as_canceled;
 pub use respond::{cancel, complete, fail, heartbeat};
 pub use start::start;
 pub(super) use timeout::time_out;
@@ -62,17 +63,19 @@ pub enum Stage {
 
 impl Stage {
     pub fn of(state: &Standalone) -> Stage {
-        let Some(body) = state.activity().filter(|_| state.is_running()) else {
-            return Stage::Closed(state.status);
-        };
+        let Some(body) = state.running_activity() else { return Stage::Closed(state.status) };
         let is_paused = body.activity.is_paused();
-        match is_started(body) {
-            true if state.cancel.is_some() => Stage::CancelRequested,
-            true if body.reset.is_some() => Stage::ResetRequested,
-            true if is_paused => Stage::PauseRequested,
-            true => Stage::Started,
-            false if is_paused => Stage::Paused,
-            false => Stage::Scheduled,
+
+        if !is_started(body) {
+            if is_paused { Stage::Paused } else { Stage::Scheduled }
+        } else if state.cancel.is_some() {
+            Stage::CancelRequested
+        } else if body.reset.is_some() {
+            Stage::ResetRequested
+        } else if is_paused {
+            Stage::PauseRequested
+        } else {
+            Stage::Started
         }
     }
 
@@ -92,6 +95,11 @@ impl Stage {
 /// Whether a worker has started the current attempt.
 pub(super) fn is_started(body: &ActivityBody) -> bool {
     body.activity.started.is_some()
+}
+
+/// The body of a run that the caller has found to be an activity.
+fn body_of(state: &Standalone) -> &ActivityBody {
+    state.activity().expect("the run is an activity")
 }
 
 /// Records one state transition.
@@ -121,10 +129,11 @@ fn end_attempt(
     last: Option<&Failure>,
 ) -> Result<(), RetryState> {
     let now = tx.ctx.now;
-    let Some(body) = tx.state.activity() else { return Err(RetryState::InternalServerError) };
+    let body = body_of(&tx.state);
     let attempt = body.activity.attempt;
     let reset = body.reset;
     let next = next(&tx.state, body, failure, now);
+
     // The failure of an attempt that is retried is truncated.
     let bytes_max = tx.ctx.limits.activity_failure_bytes_max;
     let kept = match next {
@@ -148,6 +157,7 @@ fn end_attempt(
             is_persistent: false,
         }],
     );
+
     if let Some(reset) = reset {
         if reset.restores_options {
             options::restore(tx);
@@ -169,6 +179,7 @@ fn next(state: &Standalone, body: &ActivityBody, failure: Option<&Failure>, now:
     if body.reset.is_some() {
         return Next::Retry { after: Duration::ZERO };
     }
+
     // Unlike in a workflow, the policy applies if the worker asks for a delay of zero.
     let non_retryable = policy.map_or(&[][..], |policy| &policy.non_retryable_error_types);
     let failure = failure.filter(|it| requests_delay(it) || !retry::is_retryable(it, non_retryable));

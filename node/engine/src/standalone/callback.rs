@@ -31,13 +31,17 @@ pub(super) fn attach(
     if callbacks.is_empty() {
         return Ok(());
     }
-    let (attached, max) = (tx.state.callbacks.len(), tx.ctx.limits.callbacks_max);
+
+    let attached = tx.state.callbacks.len();
+    let max = tx.ctx.limits.callbacks_max;
     if attached + callbacks.len() > max {
         return Err(Reject::FailedPrecondition(format!(
             "cannot attach more than {max} callbacks to an activity ({attached} callbacks already attached)"
         )));
     }
-    let (request_id, callbacks) = (request_id.to_owned(), callbacks.iter().cloned().map(Proto).collect());
+
+    let request_id = request_id.to_owned();
+    let callbacks = callbacks.iter().cloned().map(Proto).collect();
     tx.record(StandaloneRecord::CallbacksAttached { request_id, at: tx.ctx.now, callbacks });
     Ok(())
 }
@@ -49,7 +53,9 @@ pub fn due(state: &Standalone, now: Time) -> Vec<MessageKey> {
 
 pub fn compose(state: &Standalone, key: MessageKey) -> Option<Message> {
     let MessageKey::ActivityCallback(delivery) = key else { return None };
-    let (callback, outcome) = (state.callbacks.get(delivery.index as usize)?, state.outcome.as_ref()?);
+    let callback = state.callbacks.get(delivery.index as usize)?;
+    let outcome = state.outcome.as_ref()?;
+
     let end = match state.status {
         Status::Completed => End::with_result(outcome.result.as_deref()),
         status => End::Failed {
@@ -57,6 +63,7 @@ pub fn compose(state: &Standalone, key: MessageKey) -> Option<Message> {
             canceled: status == Status::Canceled,
         },
     };
+
     let link = link::Variant::Activity(link::Activity {
         namespace: String::new(),
         activity_id: state.id().to_owned(),
@@ -68,7 +75,8 @@ pub fn compose(state: &Standalone, key: MessageKey) -> Option<Message> {
 }
 
 pub fn record_attempt(tx: &mut Transaction<'_>, delivery: Delivery, outcome: &Outcome) {
-    let (state, ctx) = (&tx.state, tx.ctx);
+    let state = &tx.state;
+    let ctx = tx.ctx;
     if let Some(result) =
         callback::attempted(delivery, &state.callbacks, outcome, ctx, ctx.now, state.retain_until)
     {

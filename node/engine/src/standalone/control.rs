@@ -1,16 +1,13 @@
 //! Cancellation, termination, deletion and timers. They work alike for both kinds, except for the cancellation of an
 //! execution that no worker or handler has started.
 
-use everlog_proto::api::{
-    common::v1::Payloads,
-    failure::v1::{CanceledFailureInfo, Failure, TerminatedFailureInfo, failure::FailureInfo},
-};
+use everlog_proto::api::failure::v1::{Failure, TerminatedFailureInfo, failure::FailureInfo};
 
 use super::state::pending_callbacks;
 use super::{
     Kind, activity, operation,
     record::StandaloneRecord,
-    request::{StopRequest, invalid_transition},
+    request::{StopRequest, in_terminal_state, invalid_transition},
     state::{CancelRequest, Outcome, Status},
     transaction::Transaction,
 };
@@ -33,37 +30,23 @@ pub fn request_cancel(tx: &mut Transaction<'_>, request: &StopRequest) -> Result
             cancel.request_id
         )));
     }
+
     tx.record(StandaloneRecord::CancelRequested(CancelRequest {
         request_id: request.request_id.clone(),
         identity: request.identity.clone(),
         reason: request.reason.clone(),
         time: tx.ctx.now,
     }));
+
     let cancels_at_once = match tx.state.run.kind {
         Kind::Activity => !tx.state.activity().is_some_and(activity::is_started),
         // The cancel request is sent to the handler once the operation has started.
         Kind::Operation => false,
     };
     if cancels_at_once {
-        cancel(tx, Some(payload::text(&request.reason)));
+        activity::close_as_canceled(tx, Some(payload::text(&request.reason)));
     }
     Ok(Reply::Done)
-}
-
-pub(super) fn in_terminal_state(kind: Kind, status: Status) -> Reject {
-    Reject::FailedPrecondition(format!("{} is in terminal state {}", kind.noun(), status.name()))
-}
-
-/// Closes an activity as canceled, in the name of the client that requested it.
-pub(super) fn cancel(tx: &mut Transaction<'_>, details: Option<Payloads>) {
-    let identity = tx.state.cancel.as_ref().map(|cancel| cancel.identity.clone()).unwrap_or_default();
-    let info = CanceledFailureInfo { details, identity, ..Default::default() };
-    let failure = Failure {
-        message: "Activity canceled".into(),
-        failure_info: Some(FailureInfo::CanceledFailureInfo(info)),
-        ..Failure::default()
-    };
-    tx.close(Status::Canceled, Outcome { result: None, failure: Some(Proto(failure)), retry_state: 0 }, "");
 }
 
 pub fn terminate(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Reply, Reject> {
@@ -83,6 +66,7 @@ pub fn terminate(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Repl
         }
         status => return Err(invalid_transition(status)),
     }
+
     let info = TerminatedFailureInfo { identity: request.identity.clone(), ..Default::default() };
     let failure = Failure {
         message: request.reason.clone(),
@@ -111,6 +95,7 @@ pub fn wake(tx: &mut Transaction<'_>) {
         }
         return;
     }
+
     match tx.state.run.kind {
         Kind::Activity => {
             activity::time_out(tx);

@@ -26,6 +26,7 @@ pub fn answer(run: &Standalone, request: &StandaloneRequest) -> Option<Reply> {
     let id = request_id(request)?;
     let is_remembered =
         || run.activity().zip(command_id(request)).is_some_and(|(body, id)| body.commands.contains(id));
+
     match request {
         StandaloneRequest::StartActivity(_) | StandaloneRequest::StartOperation { .. } => {
             let has_attached = run.callbacks.iter().any(|callback| callback.request_id == id);

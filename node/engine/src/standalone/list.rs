@@ -53,6 +53,7 @@ pub(super) fn row(state: &Standalone) -> Row {
             .collect(),
         ..Row::default()
     };
+
     let encoded = |text: &str| serde_bytes::ByteBuf::from(encode_ordered(&keyword(text)));
     if let Body::Activity(body) = &state.body {
         row.workflow_type = body.activity.kind().to_owned();
@@ -61,6 +62,7 @@ pub(super) fn row(state: &Standalone) -> Row {
         row.execution_time = body.activity.first_scheduled_time.0;
         row.search_attributes.insert(NAMESPACE_DIVISION.to_owned(), encoded(ACTIVITY_DIVISION));
     }
+
     if let Body::Operation(body) = &state.body {
         let scheduled = &body.operation.scheduled;
         row.status = operation::status(state) as i32;
@@ -75,6 +77,7 @@ pub(super) fn row(state: &Standalone) -> Row {
         .map(|(name, text)| (name.key().to_owned(), encoded(text)))
         .into();
     }
+
     row.with_priority(priority(state))
 }
 
@@ -136,19 +139,27 @@ pub fn operation_entry(row: &Row) -> NexusOperationExecutionListInfo {
 /// A run's charge to the usage counters: its payloads, and an estimate of the rest.
 pub fn charge(state: &Standalone) -> Option<Charge<'_>> {
     const RUN_BYTES: usize = 1_200;
+    if state.deleted {
+        return None;
+    }
+
     let input = encoded_bytes(state.args.input.as_ref()) + encoded_bytes(state.args.header.as_ref());
     let outcome = state
         .outcome
         .as_ref()
         .map_or(0, |it| encoded_bytes(it.result.as_ref()) + encoded_bytes(it.failure.as_ref()));
+
     let owner = &state.run.run.workflow.namespace_id;
-    (!state.deleted)
-        .then(|| Charge::of_bytes(state.run.slot(), owner, Account::Other, RUN_BYTES + input + outcome))
+    Some(Charge::of_bytes(state.run.slot(), owner, Account::Other, RUN_BYTES + input + outcome))
 }
 
 /// The key and value of the visibility row.
 pub fn list_row(state: &Standalone) -> Option<rows::Row> {
-    let row = (!state.deleted).then(|| row(state))?;
+    if state.deleted {
+        return None;
+    }
+
+    let row = row(state);
     let mut key = list_start(state.run.slot(), state.run.kind, &state.run.run.workflow.namespace_id);
     key.extend(row.sort_key());
     Some((key, row.encode()))

@@ -20,7 +20,8 @@ pub fn has_active_work(
         Body::Activity(body) if body.activity.started.is_some() => {
             (!completes_async(state.run_id(), &body.activity)).then_some(now)
         }
-        Body::Activity(body) => activity::dispatch_time(body).filter(|_| !is_queued(state)),
+        Body::Activity(_) if is_queued(state) => None,
+        Body::Activity(body) => activity::dispatch_time(body),
         Body::Operation(body) => body.operation.pending_call().map(|(_, at)| at),
     };
     state.is_running() && pending.is_some_and(|at| at <= now) || !callback::due(state, now).is_empty()

@@ -146,6 +146,10 @@ pub(super) fn not_found(kind: Kind, id: &str) -> Reject {
     Reject::NotFound(format!("{} not found for ID: {id}", kind.noun()))
 }
 
+pub(super) fn in_terminal_state(kind: Kind, status: Status) -> Reject {
+    Reject::FailedPrecondition(format!("{} is in terminal state {}", kind.noun(), status.name()))
+}
+
 pub(super) fn invalid_transition(status: Status) -> Reject {
     Reject::FailedPrecondition(format!("invalid transition from {}", status.name()))
 }

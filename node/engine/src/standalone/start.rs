@@ -113,6 +113,7 @@ pub fn start<'a>(
             }
             return Ok(existing((!tx.records.is_empty()).then_some(tx)));
         }
+
         let allowed = !current.is_running()
             && match start.policies.reuse {
                 Reuse::Allowed => true,
@@ -127,6 +128,7 @@ pub fn start<'a>(
             });
         }
     }
+
     let run_id = ctx.run_id();
     let mut tx = Transaction::new(ctx, Standalone::fresh(key.run(&run_id)));
     tx.record(StandaloneRecord::Created(Box::new(create())));

@@ -93,8 +93,8 @@ impl Activity {
             }
             ActivityRecord::HeartbeatCleared => self.clear_heartbeat(),
             ActivityRecord::CancelCommandSent => {
-                self.started.as_mut().expect("only a started attempt has a control queue").control_queue =
-                    String::new();
+                let start = self.started.as_mut().expect("only a started attempt has a control queue");
+                start.control_queue = String::new();
             }
 
             ActivityRecord::AttemptCompleted { at } => self.end_attempt(*at),

@@ -76,6 +76,7 @@ impl Envelope {
             rows.put_new(row_key(slot, at), record.encode());
         }
         rows.put(latest, at.0.to_be_bytes().into());
+
         for (slot, at) in self.expired {
             let record = rows.get(&row_key(slot, at)).and_then(|row| AuditRecord::decode(&row).ok());
             usage::replace(rows, record.as_ref().map(AuditRecord::charge), None);

@@ -46,6 +46,7 @@ impl BackupMark {
         for (key, _) in marks.into_iter().rev().skip(MARKS_MAX - 1) {
             rows.delete(key);
         }
+
         rows.upsert(self.key(slot), Vec::new());
     }
 }

@@ -87,8 +87,10 @@ pub fn check_round_trip<T: Serialize + DeserializeOwned>(value: &T) -> Result<()
 pub fn append_framed<T: Serialize>(bytes: &mut Vec<u8>, value: &T) {
     let at = bytes.len();
     bytes.extend([0; size_of::<u64>()]);
+
     let from = bytes.len();
     append(bytes, value);
+
     let length = (bytes.len() - from) as u64;
     bytes[at..from].copy_from_slice(&length.to_le_bytes());
 }
@@ -103,7 +105,12 @@ pub fn take_framed<'a>(bytes: &mut &'a [u8]) -> Result<&'a [u8], CodecError> {
 }
 
 /// Appends a section of a state, prefixed with its name and version. A section with the default value is omitted.
-pub fn append_part<T: Serialize + Default + PartialEq>(bytes: &mut Vec<u8>, name: u8, version: u8, part: &T) {
+pub(crate) fn append_part<T: Serialize + Default + PartialEq>(
+    bytes: &mut Vec<u8>,
+    name: u8,
+    version: u8,
+    part: &T,
+) {
     if !is_default(part) {
         bytes.extend([name, version]);
         append_framed(bytes, part);
@@ -111,7 +118,7 @@ pub fn append_part<T: Serialize + Default + PartialEq>(bytes: &mut Vec<u8>, name
 }
 
 /// Splits a section written by [`append_part`] off the front of `bytes`. Returns its name, version and body.
-pub fn take_part<'a>(bytes: &mut &'a [u8]) -> Result<(u8, u8, &'a [u8]), CodecError> {
+pub(crate) fn take_part<'a>(bytes: &mut &'a [u8]) -> Result<(u8, u8, &'a [u8]), CodecError> {
     let ([name, version], rest) = bytes.split_first_chunk().ok_or(CodecError::Short)?;
     *bytes = rest;
     Ok((*name, *version, take_framed(bytes)?))
@@ -180,6 +187,7 @@ impl<'de, M: Message + Default> Deserialize<'de> for Proto<M> {
                 M::decode(Bytes::from(bytes)).map(Proto).map_err(E::custom)
             }
         }
+
         deserializer.deserialize_byte_buf(Visitor(std::marker::PhantomData))
     }
 }

@@ -13,8 +13,10 @@ pub struct CommandId(u64);
 impl CommandId {
     /// Returns `None` for a request without an id. `target` names the activity, if the run can have several.
     pub fn new(kind: &str, target: &str, request_id: &str) -> Option<CommandId> {
-        let hash = || xxhash_rust::xxh3::xxh3_64(format!("{kind}\0{target}\0{request_id}").as_bytes());
-        (!request_id.is_empty()).then(|| CommandId(hash()))
+        if request_id.is_empty() {
+            return None;
+        }
+        Some(CommandId(xxhash_rust::xxh3::xxh3_64(format!("{kind}\0{target}\0{request_id}").as_bytes())))
     }
 }
 
@@ -27,7 +29,7 @@ impl RecentCommands {
         self.0.contains(&id)
     }
 
-    pub fn push(&mut self, id: CommandId) {
+    pub(crate) fn push(&mut self, id: CommandId) {
         if self.0.len() == COMMANDS_REMEMBERED_MAX {
             self.0.remove(0);
         }

@@ -131,6 +131,7 @@ pub fn started_of(event: &HistoryEvent) -> Option<i64> {
 pub fn wire_started_id(event: &mut HistoryEvent, started: &[(i64, i64)]) {
     let Some(scheduled) = finished_activity(event).or_else(|| finished_child(event)) else { return };
     let Some((_, started_id)) = started.iter().find(|(id, _)| *id == scheduled) else { return };
+
     match event.attributes.as_mut() {
         Some(Attributes::ActivityTaskCompletedEventAttributes(a)) => a.started_event_id = *started_id,
         Some(Attributes::ActivityTaskFailedEventAttributes(a)) => a.started_event_id = *started_id,

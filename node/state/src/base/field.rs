@@ -138,6 +138,7 @@ impl Changes {
             codec::append(&mut bytes, value);
             bytes
         };
+
         if old == new {
             return;
         }

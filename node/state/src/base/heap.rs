@@ -1,7 +1,7 @@
 //! The memory that decoded API messages take.
 //!
-//! A message takes its encoded size, plus the structs of its payloads. The sizes depend only on the content, so they
-//! are equal on all replicas. `tests/allocations.rs` compares them with the allocator's.
+//! A message takes its encoded size, plus the structs of its payloads. No row depends on these estimates, so they may
+//! change. The engine's `tests/allocations.rs` compares them with the allocator's numbers.
 
 use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use prost::Message;
@@ -23,7 +23,7 @@ pub fn input_overhead(input: Option<&Payloads>, header: Option<&Header>) -> usiz
 }
 
 /// The memory of an input and its header.
-pub fn input_bytes(input: Option<&Payloads>, header: Option<&Header>) -> usize {
+pub(crate) fn input_bytes(input: Option<&Payloads>, header: Option<&Header>) -> usize {
     input.map_or(0, Message::encoded_len)
         + header.map_or(0, Message::encoded_len)
         + input_overhead(input, header)

@@ -23,6 +23,7 @@ pub fn parse(bytes: &[u8]) -> Option<Json> {
     if !value.get().starts_with('[') {
         return scalar(value);
     }
+
     let items: Vec<&RawValue> = serde_json::from_str(value.get()).ok()?;
     items.into_iter().map(scalar).collect::<Option<_>>().map(Json::List)
 }
@@ -42,6 +43,7 @@ fn scalar(value: &RawValue) -> Option<Json> {
 fn string(json: &str) -> Option<String> {
     /// The first of the three bytes of a surrogate in WTF-8, the encoding in which `serde_json` returns byte strings.
     const SURROGATE_LEAD: u8 = 0xED;
+
     let bytes: ByteBuf = serde_json::from_str(json).ok()?;
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {

@@ -19,6 +19,9 @@ use super::{
     rows::{self, Kind, Row, Rows, StoredState},
 };
 
+/// The tag of the memo among the overflow rows of a state.
+pub const MEMO_TAG: u8 = b'M';
+
 /// The prefix of the overflow keys of all states whose keys have this prefix.
 fn prefix(state_key: &[u8]) -> Vec<u8> {
     let (slot, rest) = state_key.split_at(size_of::<u16>());
@@ -40,7 +43,7 @@ pub fn field_key(state_key: &[u8], tag: u8) -> Vec<u8> {
 }
 
 /// The key of the row of one item of a map.
-pub fn item_key(state_key: &[u8], tag: u8, item: &str) -> Vec<u8> {
+pub(crate) fn item_key(state_key: &[u8], tag: u8, item: &str) -> Vec<u8> {
     let mut key = field_key(state_key, tag);
     codec::append(&mut key, &item);
     key
@@ -142,9 +145,14 @@ impl<S> Visitor<S> for Restore<'_, S> {
 }
 
 /// Decodes a state row with some of its overflow rows. The content of the others is missing from the result.
-pub fn decode_rows<S: StoredState>(key: &[u8], row: &[u8], overflow: Vec<Row>) -> Result<S, CodecError> {
+pub(crate) fn decode_rows<S: StoredState>(
+    key: &[u8],
+    row: &[u8],
+    overflow: Vec<Row>,
+) -> Result<S, CodecError> {
     let (inline, _) = row.split_last_chunk::<{ size_of::<u32>() }>().ok_or(CodecError::Short)?;
     let mut state = S::decode(inline)?;
+
     for (overflow_key, value) in overflow {
         let (&tag, item_key) =
             overflow_key[key.len() + size_of::<Kind>()..].split_first().ok_or(CodecError::Short)?;
@@ -165,6 +173,7 @@ pub fn decode<S: StoredState>(
     if count(row) == 0 {
         return decode_rows(key, row, Vec::new());
     }
+
     let (from, to) = range(key);
     let overflow = scan(from, to);
     if overflow.len() != count(row) {
@@ -210,6 +219,3 @@ pub fn read<S: StoredState>(
         }
     }
 }
-
-/// The tag of the memo among the [overflow rows](crate::base::overflow) of a state.
-pub const MEMO_TAG: u8 = b'M';

@@ -1,7 +1,7 @@
 //! Expected errors of a request. The API layer maps each variant to a gRPC status with its typed detail; the engine
 //! supplies only the message.
 
-use everlog_proto::api::{enums::v1::WorkflowExecutionStatus, failure::v1::Failure};
+use everlog_proto::api::failure::v1::Failure;
 use serde::{Deserialize, Serialize};
 
 use crate::base::{codec::Proto, key::StandaloneKind};
@@ -99,9 +99,4 @@ impl Reject {
     pub fn closing() -> Reject {
         Reject::BusyWorkflow("workflow operation can not be applied because workflow is closing".into())
     }
-}
-
-/// Whether a run with this status is open.
-pub fn is_open(status: WorkflowExecutionStatus) -> bool {
-    matches!(status, WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused)
 }

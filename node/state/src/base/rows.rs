@@ -168,6 +168,7 @@ pub fn replace(rows: &mut impl Rows, old: Option<Row>, new: Option<Row>) {
     if old == new {
         return;
     }
+
     if let Some((old, _)) = old
         && new.as_ref().map(|(new, _)| new) != Some(&old)
     {
@@ -210,12 +211,10 @@ pub fn current_key(workflow: &WorkflowKey) -> Vec<u8> {
 
 /// The key at which a scan for runs with pending work starts: after `run`, or at the start of the slot.
 pub fn pending_after(slot: u16, run: Option<&RunKey>) -> Vec<u8> {
-    let after = |run| {
-        let mut key = run_row(Kind::PendingWork, run);
-        key.push(0);
-        key
-    };
-    run.map_or_else(|| kind_start(slot, Kind::PendingWork), after)
+    let Some(run) = run else { return kind_start(slot, Kind::PendingWork) };
+    let mut key = run_row(Kind::PendingWork, run);
+    key.push(0);
+    key
 }
 
 /// Whether a key is that of a run's state.
@@ -369,13 +368,10 @@ pub fn parse_ranked_run(namespace_id: &str, rest: &[u8]) -> Option<RunKey> {
     Some(WorkflowKey::new(namespace_id, workflow_id).run(take_text(rest)?.0))
 }
 
-fn parse_run(mut bytes: &[u8]) -> Option<RunKey> {
-    let mut text = || {
-        let (text, rest) = take_text(bytes)?;
-        bytes = rest;
-        Some(text)
-    };
-    let (namespace_id, workflow_id, run_id) = (text()?, text()?, text()?);
+fn parse_run(bytes: &[u8]) -> Option<RunKey> {
+    let (namespace_id, rest) = take_text(bytes)?;
+    let (workflow_id, rest) = take_text(rest)?;
+    let (run_id, _) = take_text(rest)?;
     Some(WorkflowKey::new(namespace_id, workflow_id).run(run_id))
 }
 

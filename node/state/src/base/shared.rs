@@ -19,9 +19,7 @@ impl<T> Shared<T> {
     pub fn is_same(&self, other: &Shared<T>) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
-}
 
-impl<T> Shared<T> {
     pub fn arc(&self) -> Arc<T> {
         self.0.clone()
     }

@@ -91,6 +91,7 @@ impl TaskToken {
         if xxh3_64(body).to_le_bytes() != checksum {
             return Err(forged());
         }
+
         codec::decode(TOKEN_KIND, TOKEN_VERSION, body).map_err(|_| forged())
     }
 

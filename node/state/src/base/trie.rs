@@ -105,7 +105,9 @@ impl Names {
     pub fn of(name: &str) -> Names {
         let mut rank = [0; 8];
         rank[0] = u8::try_from(name.len()).unwrap_or(u8::MAX);
-        rank[1..].iter_mut().rev().zip(name.bytes().rev()).for_each(|(to, byte)| *to = byte);
+        for (to, byte) in rank[1..].iter_mut().rev().zip(name.bytes().rev()) {
+            *to = byte;
+        }
         Names { min: u64::from_be_bytes(rank), max: u64::from_be_bytes(rank) }
     }
 }
@@ -138,7 +140,7 @@ fn width_between(one: u128, other: u128) -> u32 {
     u128::BITS - (one ^ other).leading_zeros()
 }
 
-/// The child of a branch to which a key belongs.
+/// The child of a branch to which a key belongs. The result is arbitrary for a leaf, whose width is 0.
 fn side(bits: u128, width: u32) -> usize {
     (bits >> width.saturating_sub(1)) as usize & 1
 }
@@ -229,14 +231,20 @@ impl<K: Key + Clone, V: Item> Node<K, V> {
         if old.is_some() && new.is_some() && std::ptr::eq(any, other) {
             return;
         }
+
         let width = any.width.max(other.width).max(width_between(any.bits, other.bits));
         if let (0, Content::Leaf(key, _)) = (width, &any.content) {
             return visit(key, old.and_then(Node::value), new.and_then(Node::value));
         }
+
         for half in 0..2 {
-            let half = |node: &'a Self| match node.width == width {
-                true => Some(&*node.children()[half]),
-                false => (side(node.bits, width) == half).then_some(node),
+            let half = |node: &'a Self| {
+                if node.width == width {
+                    Some(&*node.children()[half])
+                } else {
+                    // A narrower subtree lies wholly in one half.
+                    (side(node.bits, width) == half).then_some(node)
+                }
             };
             Node::diff(old.and_then(half), new.and_then(half), visit);
         }
@@ -253,7 +261,9 @@ impl<K: Key + Clone, V: Item> Node<K, V> {
         match Node::modify(node) {
             Content::Leaf(_, value) => update(value),
             Content::Branch(children) => {
-                children.iter_mut().for_each(|child| Node::update_all(child, update))
+                for child in children {
+                    Node::update_all(child, update);
+                }
             }
         }
     }
@@ -272,11 +282,12 @@ impl<K: Key + Clone, V: Item> Trie<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (mut node, bits) = (self.root.as_ref()?, key.bits());
+        let mut node = self.root.as_ref()?;
+        let bits = key.bits();
         while let Content::Branch(children) = &node.content {
             node = &children[side(bits, node.width)];
         }
-        node.value().filter(|_| node.bits == bits)
+        if node.bits == bits { node.value() } else { None }
     }
 
     pub fn contains_key<Q: Key + ?Sized>(&self, key: &Q) -> bool
@@ -287,17 +298,22 @@ impl<K: Key + Clone, V: Item> Trie<K, V> {
     }
 
     pub fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        // The descent copies its path, so it must not begin for a missing key.
         self.get(key)?;
         match Node::modify(Node::descend(self.root.as_mut()?, key.bits(), |_| true)) {
             Content::Leaf(_, value) => Some(value),
-            Content::Branch(_) => None,
+            Content::Branch(_) => unreachable!("a full descent ends at a leaf"),
         }
     }
 
     pub fn insert(&mut self, key: K, value: V) {
         let bits = key.bits();
         let leaf = Node::new(bits, 0, Content::Leaf(key, value));
-        let Some(root) = &mut self.root else { return *self = Trie { root: Some(leaf), len: 1 } };
+        let Some(root) = &mut self.root else {
+            *self = Trie { root: Some(leaf), len: 1 };
+            return;
+        };
+
         let node = Node::descend(root, bits, |branch| branch.covers(bits));
         *node = match width_between(node.bits, bits) {
             0 => leaf,
@@ -311,13 +327,17 @@ impl<K: Key + Clone, V: Item> Trie<K, V> {
     }
 
     pub fn remove(&mut self, key: &K) -> Option<V> {
-        let (value, bits) = (self.get(key)?.clone(), key.bits());
+        let value = self.get(key)?.clone();
+        let bits = key.bits();
+
+        // The leaf's sibling takes the place of their parent.
         let is_above_parent = |branch: &Node<K, V>| branch.children()[side(bits, branch.width)].width > 0;
         let parent = Node::descend(self.root.as_mut()?, bits, is_above_parent);
         match parent.children().get(1 - side(bits, parent.width)).cloned() {
             Some(sibling) => *parent = sibling,
             None => self.root = None,
         }
+
         self.len -= 1;
         Some(value)
     }
@@ -326,7 +346,7 @@ impl<K: Key + Clone, V: Item> Trie<K, V> {
         *self = Trie::default();
     }
 
-    pub fn update_all(&mut self, mut update: impl FnMut(&mut V)) {
+    pub(crate) fn update_all(&mut self, mut update: impl FnMut(&mut V)) {
         if let Some(root) = &mut self.root {
             Node::update_all(root, &mut update);
         }
@@ -334,7 +354,8 @@ impl<K: Key + Clone, V: Item> Trie<K, V> {
 
     /// Iterates in the order of the keys' bits, skipping the subtrees for which `enters` does not hold.
     fn walk(&self, enters: impl Fn(&Node<K, V>) -> bool) -> impl Iterator<Item = (&K, &V)> {
-        let (mut next, mut later) = (self.root.as_deref(), Vec::new());
+        let mut next = self.root.as_deref();
+        let mut later = Vec::new();
         std::iter::from_fn(move || {
             loop {
                 let node = next.take().or_else(|| later.pop())?;
@@ -442,7 +463,9 @@ impl<K: Key + Clone + fmt::Debug, V: Item + fmt::Debug> fmt::Debug for Trie<K, V
 impl<K: Key + Clone + Serialize, V: Item + Serialize> Serialize for Trie<K, V> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut map = serializer.serialize_map(Some(self.len))?;
-        self.iter().try_for_each(|(key, value)| map.serialize_entry(key, value))?;
+        for (key, value) in self.iter() {
+            map.serialize_entry(key, value)?;
+        }
         map.end()
     }
 }

@@ -25,7 +25,7 @@ use crate::base::{
 /// By namespace id and job id.
 pub type Batches = BTreeMap<(String, String), Arc<Batch>>;
 
-/// A batch operation. Stored in records and snapshots, so its layout is frozen.
+/// A batch operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
     pub namespace_id: String,
@@ -107,11 +107,16 @@ pub fn apply_update(cluster: &mut Cluster, update: &BatchUpdate) {
     if let Some(batch) = cluster.batches.get_mut(&key(&update.namespace_id, &update.job_id)) {
         let batch = Arc::make_mut(batch);
         cluster.usage.remove(Some(&*batch));
+
         batch.cursor = update.cursor.clone();
         batch.page = update.page.clone();
-        (batch.total, batch.completed, batch.failed) = (update.total, update.completed, update.failed);
-        (batch.state, batch.close_time, batch.keep_until) =
-            (update.state, update.close_time, update.keep_until);
+        batch.total = update.total;
+        batch.completed = update.completed;
+        batch.failed = update.failed;
+        batch.state = update.state;
+        batch.close_time = update.close_time;
+        batch.keep_until = update.keep_until;
+
         cluster.usage.add(&*batch);
     }
 }

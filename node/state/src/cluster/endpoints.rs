@@ -75,6 +75,7 @@ impl Cluster {
                 Variant::External(nexus::endpoint_target::External { url: url.clone() })
             }
         };
+
         nexus::Endpoint {
             version: endpoint.version,
             id: endpoint.id.clone(),

@@ -13,7 +13,7 @@ pub const SYSTEM_NAMESPACE_ID: &str = "32049b68-7872-4094-8e63-d0dd59896a83";
 
 const SYSTEM_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// A namespace. Stored in records and snapshots, so its layout is frozen.
+/// A namespace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Namespace {
     pub id: String,

@@ -64,6 +64,7 @@ pub fn range() -> Range<Vec<u8>> {
 pub fn apply(cluster: &mut Cluster, record: &Record) -> Vec<Written> {
     let mut names = changed(cluster, record);
     names.push(Name::Head);
+
     super::apply(cluster, record);
     names.iter().map(|name| (name.key(), cluster.object(name).map(|object| object.encode()))).collect()
 }
@@ -116,8 +117,11 @@ impl Name {
             Name::SigningKey => (b't', &[]),
             Name::Settings => (b'd', &[]),
         };
+
         let mut key = [START, &[letter]].concat();
-        texts.iter().for_each(|text| push_text(&mut key, text));
+        for text in texts {
+            push_text(&mut key, text);
+        }
         key
     }
 }
@@ -163,7 +167,8 @@ impl Cluster {
             match codec::decode::<Object<'static>>(OBJECT_KIND, OBJECT_VERSION, row.as_ref())? {
                 Object::Head { id, version, feature_level, slots } => {
                     cluster.id = id.into_owned();
-                    (cluster.version, cluster.feature_level) = (version, feature_level);
+                    cluster.version = version;
+                    cluster.feature_level = feature_level;
                     cluster.slots = slots.into_owned();
                 }
                 Object::Member(member) => {

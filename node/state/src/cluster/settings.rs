@@ -47,10 +47,12 @@ impl StoredSettings {
 
     /// The value that applies to `name`, with Temporal's precedence of constraints.
     pub fn resolve(&self, name: &SettingName) -> Option<(SettingName, &String)> {
-        let (namespace, queue, kind) = (&*name.namespace, &*name.task_queue, &*name.task_type);
-        let of_queue = [[namespace, queue, kind], [namespace, queue, ""], ["", queue, ""]];
-        let of_queue = of_queue.into_iter().filter(|_| !queue.is_empty());
-        of_queue.chain([[namespace, "", ""], [""; 3]]).find_map(|constraints| {
+        let namespace = &*name.namespace;
+        let queue = &*name.task_queue;
+        let of_queue = [[namespace, queue, &*name.task_type], [namespace, queue, ""], ["", queue, ""]];
+        let of_queue = if queue.is_empty() { &[][..] } else { &of_queue[..] };
+
+        of_queue.iter().copied().chain([[namespace, "", ""], [""; 3]]).find_map(|constraints| {
             let [namespace, task_queue, task_type] = constraints.map(str::to_owned);
             let name = SettingName { key: name.key.clone(), namespace, task_queue, task_type };
             self.get(&name).map(|value| (name, value))
@@ -76,10 +78,18 @@ impl StoredSettings {
 impl fmt::Display for SettingName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.key)?;
-        [("namespace", &self.namespace), ("task-queue", &self.task_queue), ("task-type", &self.task_type)]
-            .into_iter()
-            .filter(|(_, value)| !value.is_empty())
-            .try_for_each(|(constraint, value)| write!(f, " {constraint}={value}"))
+
+        let constraints = [
+            ("namespace", &self.namespace),
+            ("task-queue", &self.task_queue),
+            ("task-type", &self.task_type),
+        ];
+        for (constraint, value) in constraints {
+            if !value.is_empty() {
+                write!(f, " {constraint}={value}")?;
+            }
+        }
+        Ok(())
     }
 }
 

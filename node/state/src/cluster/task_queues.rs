@@ -19,7 +19,7 @@ use crate::{
 /// Namespace id, name and the API's `TaskQueueType`.
 pub type TaskQueueId = (String, String, i32);
 
-/// The settings of a task queue. Stored in records and snapshots, so its layout is frozen.
+/// The settings of a task queue.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskQueueSettings {
     pub namespace_id: String,

@@ -4,10 +4,10 @@ use super::{Cluster, Endpoint, Namespace, SYSTEM_NAMESPACE_ID, TaskQueueSettings
 use crate::base::{codec, trie::Trie};
 
 /// The memory of an object, and of an item in one of its collections, in addition to the encoded size.
-pub const OBJECT_BYTES: usize = 512;
-pub const ITEM_BYTES: usize = 96;
+pub(crate) const OBJECT_BYTES: usize = 512;
+pub(crate) const ITEM_BYTES: usize = 96;
 
-/// An object that counts towards [`CLUSTER_BYTES_MAX`].
+/// An object that counts towards the maximum size of the cluster metadata.
 pub trait Charged {
     /// The id of the namespace that is charged. Other objects are charged to the system namespace.
     fn owner(&self) -> &str;
@@ -55,14 +55,15 @@ pub struct Usage {
 }
 
 impl Usage {
-    pub fn add(&mut self, object: &impl Charged) {
+    pub(super) fn add(&mut self, object: &impl Charged) {
         self.set(object.owner(), self.held(object.owner()) + object.bytes());
     }
 
-    pub fn remove(&mut self, object: Option<&impl Charged>) {
-        if let Some(object) = object {
-            self.set(object.owner(), self.held(object.owner()).saturating_sub(object.bytes()));
-        }
+    pub(super) fn remove(&mut self, object: Option<&impl Charged>) {
+        let Some(object) = object else { return };
+        let held = self.held(object.owner());
+        debug_assert!(held >= object.bytes(), "an object was charged when it was added");
+        self.set(object.owner(), held.saturating_sub(object.bytes()));
     }
 
     pub fn held(&self, namespace_id: &str) -> usize {

@@ -26,7 +26,7 @@ pub struct DeploymentChange {
     pub prepared: Option<Arc<DeploymentState>>,
 }
 
-pub fn apply_change(state: &mut DeploymentState, change: &DeploymentChange) {
+pub(super) fn apply_change(state: &mut DeploymentState, change: &DeploymentChange) {
     for record in &change.records {
         apply(state, record);
     }
@@ -41,7 +41,8 @@ pub fn apply(state: &mut DeploymentState, record: &DeploymentRecord) {
             state.versions.insert(build_id.clone(), (**version).clone());
         }
         DeploymentRecord::VersionDeleted { build_id } => {
-            state.versions.remove(build_id);
+            let deleted = state.versions.remove(build_id);
+            assert!(deleted.is_some(), "only an existing version is deleted");
         }
         DeploymentRecord::Deleted => state.deleted = true,
     }

@@ -30,6 +30,7 @@ pub fn apply(rows: &mut impl Rows, change: &DeploymentChange) -> Result<Arc<Depl
     let (from, to) = range(&change.key);
     let found = states(rows.get(&from))?.pop().map_or(0, |state| state.version);
     rows::check_version(&change.key, change.version, found)?;
+
     let after = match &change.prepared {
         Some(prepared) => prepared.clone(),
         None => {
@@ -40,10 +41,12 @@ pub fn apply(rows: &mut impl Rows, change: &DeploymentChange) -> Result<Arc<Depl
             Arc::new(state)
         }
     };
+
     if after.deleted {
         rows.delete_range(from, to);
         return Ok(after);
     }
+
     rows.put(from, head_row(&after));
     for record in &change.records {
         let (DeploymentRecord::Version { build_id, .. } | DeploymentRecord::VersionDeleted { build_id }) =

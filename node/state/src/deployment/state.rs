@@ -45,7 +45,7 @@ impl fmt::Debug for DeploymentKey {
     }
 }
 
-/// The state of a deployment. Format version 1, frozen.
+/// The state of a deployment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DeploymentState {
     pub key: DeploymentKey,
@@ -191,6 +191,7 @@ impl DeploymentState {
         const OBJECT_BYTES: usize = 2 << 10;
         const ITEM_BYTES: usize = 96;
         const INDEX_BYTES: usize = 448;
+
         let queues = || self.versions.values().flat_map(|version| &version.queues);
         let indexed: BTreeSet<&PolledQueue> = queues().collect();
         let versions = self.versions.values().map(|it| OBJECT_BYTES + it.metadata.len() * ITEM_BYTES);
@@ -202,6 +203,34 @@ impl DeploymentState {
     /// The combined size in bytes of the metadata of all versions.
     pub fn metadata_bytes(&self) -> usize {
         self.versions.values().map(Version::metadata_bytes).sum()
+    }
+
+    /// Panics if no sequence of changes should have led to this state.
+    pub fn check_invariants(&self) {
+        let routing = &self.head.routing;
+        if self.deleted {
+            assert!(self.versions.is_empty(), "a deployment is deleted after its versions");
+        }
+        if let Some(ramp) = &routing.ramp {
+            assert_ne!(ramp.build_id, routing.current, "the current version does not ramp");
+        }
+
+        let ramping = routing.ramp.as_ref().and_then(|ramp| ramp.build_id.as_ref());
+        for build_id in routing.current.iter().chain(ramping) {
+            assert!(self.versions.contains_key(build_id), "tasks are routed to an existing version");
+        }
+        for (build_id, version) in &self.versions {
+            assert_eq!(
+                version.current_since.is_some(),
+                self.is_current(build_id),
+                "a version knows if it is current"
+            );
+            assert_eq!(
+                version.ramping_since.is_some(),
+                self.is_ramping(build_id),
+                "a version knows if it ramps"
+            );
+        }
     }
 }
 

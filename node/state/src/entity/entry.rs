@@ -59,6 +59,7 @@ impl Entry {
     pub fn frames(bytes: &[u8]) -> Result<(Time, Vec<Frame<'_>>), CodecError> {
         let body = codec::body(ENTRY_KIND, ENTRY_VERSION, bytes)?;
         let (at, mut rest) = body.split_at_checked(size_of::<Time>()).ok_or(CodecError::Short)?;
+
         let mut frames = Vec::new();
         while !rest.is_empty() {
             let entity = codec::decode_body(codec::take_framed(&mut rest)?)?;
@@ -84,6 +85,7 @@ impl Part {
         const OVERHEAD_BYTES: usize = 512;
         /// The variant and the length of an event.
         const RECORD_HEADER_BYTES: usize = size_of::<u32>() + size_of::<u64>();
+
         let Part::Workflow(changes) = self else { return 0 };
         let events = changes.iter().flat_map(|change| &change.records).flat_map(Record::events);
         OVERHEAD_BYTES + events.map(|event| event.bytes.len() + RECORD_HEADER_BYTES).sum::<usize>()
@@ -117,8 +119,12 @@ impl Part {
                 if let StandaloneRecord::Activity(steps) = record
                     && let [ActivityRecord::Started { attempt, start }] = &steps[..]
                 {
-                    let (attempt, started, request_id) = (*attempt, start.time, start.request_id.clone());
-                    let task = TokenTask::StandaloneActivity { attempt, started, request_id, generation: 0 };
+                    let task = TokenTask::StandaloneActivity {
+                        attempt: *attempt,
+                        started: start.time,
+                        request_id: start.request_id.clone(),
+                        generation: 0,
+                    };
                     tokens.push(TaskToken { run: run.clone(), task });
                 }
             }

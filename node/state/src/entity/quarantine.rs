@@ -104,6 +104,7 @@ pub fn write_quarantine(rows: &mut impl Rows, quarantine: &Quarantine) {
     rows.put(row_key(&quarantine.entity), quarantine.encode());
 }
 
+/// The keys of the rows that wake an entity. Its state may be the cause of the quarantine, so a panic yields none.
 pub fn wake_rows(rows: &impl Rows, entity: &Entity) -> Vec<Vec<u8>> {
     catch_panic(|| Ok::<_, CodecError>(entity.wake_rows(rows))).unwrap_or_default()
 }

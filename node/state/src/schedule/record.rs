@@ -100,7 +100,7 @@ pub struct ScheduleChange {
 
 const CONFLICT_TOKEN_FIRST: i64 = 1;
 
-pub fn apply_change(state: &mut ScheduleState, change: &ScheduleChange) {
+pub(super) fn apply_change(state: &mut ScheduleState, change: &ScheduleChange) {
     for record in &change.records {
         apply(state, record);
     }
@@ -111,9 +111,8 @@ pub fn apply_change(state: &mut ScheduleState, change: &ScheduleChange) {
 pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
     match record {
         ScheduleRecord::Created(creation) => {
-            let (key, version) = (state.key.clone(), state.version);
             *state = ScheduleState {
-                version,
+                version: state.version,
                 namespace: creation.namespace.clone(),
                 incarnation: creation.incarnation.clone(),
                 definition: creation.definition.clone(),
@@ -124,7 +123,7 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
                 conflict_token: CONFLICT_TOKEN_FIRST,
                 create_time: creation.at,
                 last_processed: creation.at,
-                ..ScheduleState::fresh(key)
+                ..ScheduleState::fresh(state.key.clone())
             };
         }
         ScheduleRecord::Updated { at, definition, search_attributes, memo } => {
@@ -147,10 +146,12 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
             }
             state.request_ids.push(id.clone());
         }
+
         ScheduleRecord::Processed(until) => state.last_processed = *until,
         ScheduleRecord::Missed(count) => state.counts.missed += count,
         ScheduleRecord::Skipped(count) => state.counts.skipped += count,
         ScheduleRecord::Dropped(count) => state.counts.dropped += count,
+
         ScheduleRecord::Buffered(start) => {
             state.next_start = start.number + 1;
             state.buffered.push(start.clone());
@@ -169,31 +170,36 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
         ScheduleRecord::LaunchFailed { number } => {
             state.launching.retain(|launch| launch.start.number != *number);
         }
+
         ScheduleRecord::BackfillAdded(backfill) => state.backfills.push(backfill.clone()),
         ScheduleRecord::BackfillMoved(after) => {
-            if let Some(first) = state.backfills.first_mut() {
-                first.after = *after;
-            }
+            state.backfills.first_mut().expect("only a pending backfill progresses").after = *after;
         }
         ScheduleRecord::BackfillEnded => {
-            if !state.backfills.is_empty() {
-                state.backfills.remove(0);
-            }
+            assert!(!state.backfills.is_empty(), "only a pending backfill ends");
+            state.backfills.remove(0);
         }
+
         ScheduleRecord::StopDecided { terminate } => {
             for running in &mut state.running {
                 running.stop = Some(Stop { terminate: *terminate, delivered: false });
             }
         }
         ScheduleRecord::StopDelivered { run_id } => {
-            let stopped = state.running.iter_mut().filter(|running| running.run_id == *run_id);
-            stopped.filter_map(|running| running.stop.as_mut()).for_each(|stop| stop.delivered = true);
+            for running in &mut state.running {
+                if running.run_id == *run_id
+                    && let Some(stop) = &mut running.stop
+                {
+                    stop.delivered = true;
+                }
+            }
         }
         ScheduleRecord::Closed { run_id, status, result, failure } => {
             state.running.retain(|running| running.run_id != *run_id);
             for action in state.recent.iter_mut().filter(|action| action.run_id == *run_id) {
                 action.status = *status;
             }
+
             // A failure keeps the previous result, and a result clears the previous failure.
             if result.is_some() {
                 state.last_result = result.clone();
@@ -202,6 +208,7 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
                 state.last_failure = failure.clone();
             }
         }
+
         ScheduleRecord::WakeUpPlanned { wake, future } => {
             state.wake = *wake;
             state.future = future.clone();
@@ -215,10 +222,9 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
 }
 
 fn launched(state: &mut ScheduleState, number: u64, run_id: &str, at: Time) {
-    let Some(position) = state.launching.iter().position(|launch| launch.start.number == number) else {
-        return;
-    };
-    let launch = state.launching.remove(position);
+    let position = state.launching.iter().position(|launch| launch.start.number == number);
+    let launch = state.launching.remove(position.expect("only a launch in flight succeeds"));
+
     state.counts.actions += 1;
     if state.recent.len() >= RECENT_ACTIONS_MAX {
         state.recent.remove(0);
@@ -230,6 +236,7 @@ fn launched(state: &mut ScheduleState, number: u64, run_id: &str, at: Time) {
         run_id: run_id.to_owned(),
         status: WorkflowExecutionStatus::Running as i32,
     });
+
     if launch.tracked {
         state.running.push(Running {
             workflow_id: launch.workflow_id,

@@ -14,13 +14,14 @@ use crate::base::{
     time::Time,
 };
 
-/// Applies one committed change to the rows, and returns the new state.
+/// Applies one committed change to the rows.
 pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Applied<ScheduleState>, ApplyError> {
     let key = state_key(&change.key);
     let stored = rows.state::<ScheduleState>(&key)?;
     let before = stored.as_deref();
     let found = before.map_or(0, |state| state.version);
     rows::check_version(&change.key, change.version, found)?;
+
     let after = match &change.prepared {
         Some(prepared) => prepared.clone(),
         None => {
@@ -29,6 +30,7 @@ pub fn apply(rows: &mut impl Rows, change: &ScheduleChange) -> Result<Applied<Sc
             Arc::new(state)
         }
     };
+
     let wake = |state: &ScheduleState| Some((wake_row(state)?, Vec::new()));
     rows::replace(rows, before.and_then(wake), wake(&after));
     overflow::replace(rows, key, before, (!after.purged).then_some(&after));

@@ -4,7 +4,10 @@
 //! protobuf maps have no canonical encoding and replicas must write identical bytes. The values that the engine changes
 //! (paused, notes, remaining actions) are kept separately.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use everlog_proto::api::schedule::v1::Schedule;
 use prost::Message;
@@ -20,13 +23,13 @@ use crate::base::{
     time::Time,
 };
 
-pub const SCHEDULE_KIND: u8 = b'S';
+const SCHEDULE_KIND: u8 = b'S';
 const SCHEDULE_VERSION: u8 = 1;
 
 /// Number of request ids of updates and patches that are kept for deduplication.
-pub const REQUEST_IDS_MAX: usize = 100;
+pub(crate) const REQUEST_IDS_MAX: usize = 100;
 /// Number of recent actions that `DescribeSchedule` returns.
-pub const RECENT_ACTIONS_MAX: usize = 10;
+pub(crate) const RECENT_ACTIONS_MAX: usize = 10;
 
 /// An encoded protobuf message, kept byte for byte.
 pub type Encoded = serde_bytes::ByteBuf;
@@ -64,7 +67,7 @@ impl fmt::Debug for ScheduleKey {
     }
 }
 
-/// The state of a schedule. Stored in format version 1, which must not change.
+/// The state of a schedule.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ScheduleState {
     pub key: ScheduleKey,
@@ -262,12 +265,28 @@ impl ScheduleState {
     /// The time of the latest creation, update or action.
     pub fn last_event(&self) -> Time {
         let acted = self.recent.last().map(|action| action.taken);
-        [Some(self.create_time), self.update_time, acted].into_iter().flatten().max().unwrap_or_default()
+        self.update_time.into_iter().chain(acted).fold(self.create_time, Time::max)
     }
 
     /// Whether an action may be taken. Manual actions are always allowed.
     pub fn may_act(&self, manual: bool) -> bool {
         manual || !self.flags.paused && (!self.flags.limited_actions || self.flags.remaining_actions > 0)
+    }
+
+    /// Panics if no sequence of changes should have led to this state.
+    pub fn check_invariants(&self) {
+        assert!(self.conflict_token > 0, "the first change creates the schedule");
+        assert!(self.request_ids.len() <= REQUEST_IDS_MAX, "old request ids are dropped");
+
+        let actions = self.counts.actions as usize;
+        assert_eq!(self.recent.len(), actions.min(RECENT_ACTIONS_MAX), "the latest actions are kept");
+        assert!(self.running.len() <= actions, "an action has started each running workflow");
+
+        let mut numbers = BTreeSet::new();
+        for start in self.buffered.iter().chain(self.launching.iter().map(|launch| &launch.start)) {
+            assert!(start.number < self.next_start, "the number of a start is not issued again");
+            assert!(numbers.insert(start.number), "a start is either buffered or in flight, and only once");
+        }
     }
 
     pub fn encode(&self) -> Vec<u8> {

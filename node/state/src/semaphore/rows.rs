@@ -53,9 +53,10 @@ pub fn split_key(row: &[u8]) -> Option<(&str, &str, List)> {
 /// The key suffix of a ticket. It is unique and sorts in waiting order.
 pub fn position(ticket: &Ticket) -> Vec<u8> {
     let mut position = vec![ticket.priority as u8];
-    position.extend((ticket.since.0 as u64 ^ (1 << 63)).to_be_bytes());
+    position.extend(rows::time_bytes(ticket.since));
     rows::push_text(&mut position, &ticket.run.workflow.workflow_id);
     rows::push_text(&mut position, &ticket.run.run_id);
+
     let holder = match ticket.holder {
         Holder::StandaloneActivity => -1,
         Holder::Workflow => 0,

@@ -143,7 +143,7 @@ pub struct StandaloneChange {
     pub prepared: Option<Arc<Standalone>>,
 }
 
-pub fn apply_change(state: &mut Standalone, change: &StandaloneChange) {
+pub(super) fn apply_change(state: &mut Standalone, change: &StandaloneChange) {
     for record in &change.records {
         apply(state, record);
     }
@@ -153,6 +153,7 @@ pub fn apply_change(state: &mut Standalone, change: &StandaloneChange) {
 /// Applies one record. Infallible, because a committed record cannot be rejected.
 pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
     state.transitions += i64::from(is_visible(record));
+
     match record {
         StandaloneRecord::Created(creation) => create(state, creation),
         StandaloneRecord::LinksAttached { request_id, links } => {
@@ -174,19 +175,23 @@ pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
             state.outcome = Some(closing.outcome.clone().into());
             state.terminate_request_id = closing.terminate_request_id.clone();
             state.retain_until = Some(closing.retain_until);
-            state.callbacks.iter_mut().for_each(|callback| callback.attempts.next_time = closing.at);
+            for callback in &mut state.callbacks {
+                callback.attempts.next_time = closing.at;
+            }
         }
+
         StandaloneRecord::CallbacksAttached { request_id, at, callbacks } => {
             let new = callbacks.iter().map(|callback| Callback::new(callback.0.clone(), *at));
             state.callbacks.extend(new.map(|new| Callback { request_id: request_id.clone(), ..new }));
         }
         StandaloneRecord::CallbackAttempted(result) => {
-            if let Some(callback) = state.callbacks.get_mut(result.index as usize) {
-                callback.apply_result(result);
-            }
+            let callback = state.callbacks.get_mut(result.index as usize);
+            callback.expect("only an attached callback is attempted").apply_result(result);
         }
+
         StandaloneRecord::Follows(run_id) => state.previous_run_id = run_id.clone(),
         StandaloneRecord::Deleted => state.deleted = true,
+
         StandaloneRecord::Activity(records) => apply_to_activity(activity_of(state), records),
         StandaloneRecord::Sdk { name, version } => {
             let body = activity_of(state);
@@ -201,21 +206,24 @@ pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
             body.start_delay = *delay;
         }
         StandaloneRecord::Command(id) => activity_of(state).commands.push(*id),
+
         StandaloneRecord::Operation(record) => {
-            if let Some(body) = state.operation_mut() {
-                apply_to_operation(body, record);
-            }
+            let body = state.operation_mut().expect("only an operation has the records of one");
+            apply_to_operation(body, record);
         }
     }
 }
 
 fn create(state: &mut Standalone, creation: &Creation) {
+    assert!(matches!(state.body, Body::None), "a run is created once");
+
     state.create_request_id = creation.request_id.clone();
     state.start_time = creation.at;
     state.args = creation.args.clone().into();
     if !creation.links.is_empty() {
         state.links = vec![(creation.request_id.clone(), creation.links.clone())];
     }
+
     state.body = match &creation.spec {
         Spec::Activity { scheduled, start_delay } => {
             let first = creation.at + start_delay.unwrap_or_default();
@@ -268,19 +276,19 @@ fn apply_to_operation(body: &mut OperationBody, record: &OperationRecord) {
                 operation.start.next_time = Time::NEVER;
             }
         },
+
         OperationRecord::CancelFailed { at, failure, next_time } => {
-            if let Some(cancel) = &mut operation.cancel {
-                cancel.attempts.fail(*at, failure.clone(), *next_time);
-            }
+            let cancel = operation.cancel.as_mut().expect("a cancel call follows its request");
+            cancel.attempts.fail(*at, failure.clone(), *next_time);
         }
         OperationRecord::CancelResolved { at, failure } => {
-            if let Some(cancel) = &mut operation.cancel {
-                match failure {
-                    None => cancel.attempts.succeed(*at),
-                    Some(_) => cancel.attempts.fail(*at, failure.clone(), Time::NEVER),
-                }
-                let succeeded = failure.is_none();
-                cancel.resolution = Some(if succeeded { Resolution::Succeeded } else { Resolution::Failed });
+            let cancel = operation.cancel.as_mut().expect("a cancel call follows its request");
+            if failure.is_none() {
+                cancel.attempts.succeed(*at);
+                cancel.resolution = Some(Resolution::Succeeded);
+            } else {
+                cancel.attempts.fail(*at, failure.clone(), Time::NEVER);
+                cancel.resolution = Some(Resolution::Failed);
             }
         }
         OperationRecord::CompletedBy { run_id } => body.completed_by = run_id.clone(),

@@ -27,6 +27,7 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Applied<
     let before = stored.as_deref();
     let found = before.map_or(0, |state| state.version);
     rows::check_version(&change.run, change.version, found)?;
+
     let after = match &change.prepared {
         Some(prepared) => prepared.clone(),
         None => {
@@ -36,6 +37,7 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Applied<
             Arc::new(state)
         }
     };
+
     let current = current_key(&change.run.key());
     if before.is_none() {
         rows.upsert(current.clone(), change.run.run.run_id.as_bytes().to_vec());
@@ -45,6 +47,7 @@ pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Applied<
     if after.deleted && rows.get(&current).as_deref() == Some(change.run.run.run_id.as_bytes()) {
         rows.delete(current);
     }
+
     overflow::replace(rows, state_key(&change.run), before, (!after.deleted).then_some(&after));
     Ok(Applied { before: stored, after })
 }
@@ -163,8 +166,11 @@ fn states(rows: &impl Rows, key: &StandaloneKey) -> Vec<(Vec<u8>, Option<Standal
 
 /// The activity's task, if it waits for a worker.
 pub fn stored_task(state: &Standalone) -> Option<Offer> {
-    let activity =
-        &state.activity().filter(|body| state.is_running() && body.activity.is_in_backlog())?.activity;
+    let activity = &state.running_activity()?.activity;
+    if !activity.is_in_backlog() {
+        return None;
+    }
+
     Some(Offer {
         run: state.run.run.clone(),
         queue: activity.queue().to_owned(),

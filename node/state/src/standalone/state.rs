@@ -3,7 +3,7 @@
 use everlog_proto::api::nexus::v1::PropagatedSerializationContext;
 use prost::Message;
 
-use super::StandaloneRun;
+use super::{Kind, StandaloneRun};
 use crate::{
     base::{
         codec::{self, CodecError},
@@ -38,10 +38,10 @@ use everlog_proto::api::enums::v1::TimeoutType;
 use crate::activity::{Activity, all_deadlines};
 use crate::callback::Delivery;
 
-pub const STANDALONE_KIND: u8 = b'x';
+const STANDALONE_KIND: u8 = b'x';
 const STANDALONE_VERSION: u8 = 1;
 
-/// The state of one run. Stored in format version 1, which is frozen.
+/// The state of one run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Standalone {
     pub run: StandaloneRun,
@@ -187,6 +187,7 @@ impl StoredState for Standalone {
             Body::Activity(body) => size_of::<ActivityBody>() + body.activity.summary().heap_bytes,
             Body::Operation(body) => size_of::<OperationBody>() + body.operation.scheduled.encoded_len(),
         };
+
         size_of::<(Standalone, StartArgs)>()
             + heap::input_bytes(args.input.as_deref(), args.header.as_deref())
             + heap::encoded_bytes(args.user_metadata.as_ref())
@@ -244,14 +245,19 @@ impl Standalone {
         }
     }
 
+    pub fn running_activity(&self) -> Option<&ActivityBody> {
+        if self.is_running() { self.activity() } else { None }
+    }
+
     /// The activity's live claim on a concurrency slot of its task queue.
     pub fn claim(&self) -> Option<&Claim> {
-        self.activity().filter(|_| self.is_running())?.activity.claim()
+        self.running_activity()?.activity.claim()
     }
 
     /// The control queue of the activity's worker, while the command to cancel is pending.
     pub fn queue_to_cancel_on(&self) -> Option<&str> {
-        self.activity().filter(|_| self.is_running() && self.cancel.is_some())?.activity.control_queue()
+        let body = self.running_activity()?;
+        if self.cancel.is_some() { body.activity.control_queue() } else { None }
     }
 
     /// The context in which SDKs convert the run's payloads: an operation's target, or an activity's Nexus caller.
@@ -280,6 +286,10 @@ impl Standalone {
         }
     }
 
+    pub fn running_operation(&self) -> Option<&OperationBody> {
+        if self.is_running() { self.operation() } else { None }
+    }
+
     pub(super) fn operation_mut(&mut self) -> Option<&mut OperationBody> {
         match &mut self.body {
             Body::Operation(body) => Some(&mut **body),
@@ -304,6 +314,7 @@ impl Standalone {
         if self.deleted {
             return None;
         }
+
         if !self.is_running() {
             // Pending callbacks delay the deletion.
             let mut times =
@@ -313,22 +324,64 @@ impl Standalone {
                 Some(_) => times.filter(|at| offered_until.is_none_or(|now| *at > now)).min(),
             };
         }
+
         let (next, deadline) = match &self.body {
             Body::None => return None,
             Body::Activity(body) => {
-                let requests_slot = self.claim().is_some_and(|claim| claim.stage == Stage::Requested);
-                let backoff = dispatch_time(body).filter(|_| body.activity.is_backing_off());
+                let backoff = if body.activity.is_backing_off() { dispatch_time(body) } else { None };
                 let deadline = deadlines(body).map(|(_, at)| at).chain(backoff).min();
+
+                let requests_slot = self.claim().is_some_and(|claim| claim.stage == Stage::Requested);
+                let slot_request = if requests_slot { dispatch_time(body) } else { None };
                 let command = self.queue_to_cancel_on().and(self.cancel.as_ref()).map(|cancel| cancel.time);
-                (dispatch_time(body).filter(|_| requests_slot).or(command), deadline)
+                (slot_request.or(command), deadline)
             }
             Body::Operation(body) => {
                 let operation = &body.operation;
                 (operation.pending_call().map(|(_, at)| at), operation.deadline().map(|(at, _)| at))
             }
         };
+
         let next = next.filter(|at| offered_until.is_none_or(|now| *at > now));
         next.into_iter().chain(deadline).min()
+    }
+
+    /// Panics if no sequence of changes should have led to this state.
+    pub fn check_invariants(&self) {
+        let is_closed = self.status != Status::Running;
+        assert_eq!(self.close_time.is_some(), is_closed, "a run has a close time once it is closed");
+        assert_eq!(self.retain_until.is_some(), is_closed, "the retention period begins with the close");
+        assert_eq!(self.outcome.is_some(), is_closed, "a run has an outcome once it is closed");
+        if let Some(outcome) = &self.outcome {
+            assert_eq!(
+                outcome.failure.is_none(),
+                self.status == Status::Completed,
+                "only a success has no failure"
+            );
+        }
+        for callback in &self.callbacks {
+            assert!(is_closed || callback.attempts.made == 0, "callbacks wait for the close");
+        }
+
+        match (self.run.kind, &self.body) {
+            (Kind::Activity, Body::Activity(body)) => body.activity.check_invariants(),
+            (Kind::Operation, Body::Operation(body)) => {
+                let operation = &body.operation;
+                assert!(self.callbacks.is_empty(), "only an activity has callbacks");
+                assert_eq!(
+                    operation.cancel.is_some(),
+                    self.cancel.is_some(),
+                    "a cancel request has its call"
+                );
+                if let Some(cancel) = &operation.cancel {
+                    assert!(
+                        operation.is_started() || cancel.attempts.made == 0,
+                        "a cancel call waits for the start"
+                    );
+                }
+            }
+            _ => panic!("a run has the body of its kind"),
+        }
     }
 
     pub fn encode(&self) -> Vec<u8> {
@@ -368,6 +421,6 @@ pub fn deadlines(body: &ActivityBody) -> impl Iterator<Item = (TimeoutType, Time
 
 /// The triggered callbacks that are not yet delivered.
 pub fn pending_callbacks(state: &Standalone) -> impl Iterator<Item = (Delivery, &Callback)> {
-    let triggered = state.callbacks.iter().enumerate().filter(|_| !state.is_running() && !state.deleted);
-    triggered.filter_map(|(index, callback)| Some((callback.delivery(index)?, callback)))
+    let triggered = if state.is_running() || state.deleted { &[][..] } else { &state.callbacks[..] };
+    triggered.iter().enumerate().filter_map(|(index, callback)| Some((callback.delivery(index)?, callback)))
 }

@@ -106,15 +106,19 @@ impl Position {
     pub fn in_block(offer: &Offer, block: u16) -> Position {
         let Offer { run, task, placement, .. } = offer;
         let chain = |seed, text: &str| xxh3_64_with_seed(text.as_bytes(), seed);
+
         let class =
             [task.is_activity().into(), fairness::priority(offer.priority) as u8, placement.ramping.into()];
         let mut queue = chain(xxh3_64(&class), &offer.queue);
-        if let Some(version) = placement.version.as_ref().filter(|_| placement.pinned) {
+        if placement.pinned
+            && let Some(version) = &placement.version
+        {
             queue = chain(chain(queue, &version.deployment), &version.build_id);
         }
         // The namespace has bits of its own, so that no name can collide with the queue of another tenant.
         let hash = u128::from(namespace_hash(&run.workflow.namespace_id)) << u64::BITS | u128::from(queue);
         let backlog = BacklogId { block, hash };
+
         let event_id =
             if let OfferedTask::Activity { scheduled_event_id, .. } = task { *scheduled_event_id } else { 0 };
         let run = xxh3_128_with_seed(run.workflow.workflow_id.as_bytes(), chain(0, &run.run_id));
@@ -122,6 +126,7 @@ impl Position {
         rank[..8].copy_from_slice(&rows::time_bytes(offer.scheduled_time));
         rank[8..24].copy_from_slice(&run.to_be_bytes());
         rank[24..].copy_from_slice(&event_id.to_be_bytes());
+
         // Each block orders the flows differently. If not all fit into memory, the blocks offer different ones.
         Position { backlog, flow: chain(backlog.block.into(), &offer.fairness.key), rank }
     }
@@ -147,6 +152,7 @@ pub fn replace(rows: &mut impl Rows, old: Option<&Offer>, new: Option<&Offer>) {
     if old == new || mutant::is(Mutant::PendingRowMissing) {
         return;
     }
+
     if let Some(position) = old.map(Position::of) {
         rows.delete(position.key());
         add_to_count(rows, position.backlog, -1);
@@ -161,10 +167,14 @@ pub fn replace(rows: &mut impl Rows, old: Option<&Offer>, new: Option<&Offer>) {
 fn add_to_count(rows: &mut impl Rows, backlog: BacklogId, by: i64) {
     let key = backlog.count_key();
     let row = rows.get(&key);
-    match count_of(row.as_deref()).saturating_add_signed(by) {
-        0 => rows.delete(key),
-        count if row.is_none() => rows.put_new(key, count.to_be_bytes().to_vec()),
-        count => rows.put(key, count.to_be_bytes().to_vec()),
+    let count = count_of(row.as_deref()).checked_add_signed(by);
+    // Quarantining an entity also gets here, and a panic in that would stop the shard.
+    debug_assert!(count.is_some(), "a task leaves only a backlog that counts it");
+
+    match count {
+        None | Some(0) => rows.delete(key),
+        Some(count) if row.is_none() => rows.put_new(key, count.to_be_bytes().to_vec()),
+        Some(count) => rows.put(key, count.to_be_bytes().to_vec()),
     }
 }
 

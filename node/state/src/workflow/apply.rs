@@ -3,6 +3,9 @@
 //! It must be deterministic across releases: nothing here may depend on limits, clocks or policy, because a replica
 //! that runs a later release applies the same entries and must reach the same bytes. Each submodule handles the records
 //! of one feature.
+//!
+//! An internal record is decided against the state that it changes, so its target is asserted to exist. The target of
+//! an event may be missing: an earlier, buffered event may have closed it, and imported histories are foreign input.
 
 mod activity;
 mod attributes;
@@ -40,13 +43,15 @@ use crate::{
 };
 
 /// Applies all records of one change and increments the version.
-pub fn apply_change(execution: &mut Execution, change: &Change) {
+pub(super) fn apply_change(execution: &mut Execution, change: &Change) {
     if execution.key.is_none() {
         *execution = Execution::fresh(change.run.clone());
     }
+
     for record in &change.records {
         apply(execution, record);
     }
+
     execution.version += 1;
     execution.state_transitions += 1;
 }
@@ -59,7 +64,9 @@ pub fn apply(execution: &mut Execution, record: &Record) {
             append(execution, event);
         }
         Record::Copied(events) => {
-            events.iter().for_each(|event| apply(execution, &Record::Event(event.decode())))
+            for event in events {
+                apply(execution, &Record::Event(event.decode()));
+            }
         }
         Record::Flushed(event) => {
             // A flush writes the whole buffer, so its first event empties it.
@@ -76,8 +83,9 @@ pub fn apply(execution: &mut Execution, record: &Record) {
 
 /// Appends the event to the history.
 fn append(execution: &mut Execution, event: &Event) {
-    debug_assert_eq!(event.event.event_id, execution.next_event_id, "event ids are dense");
+    assert_eq!(event.event.event_id, execution.next_event_id, "event ids are dense");
     execution.next_event_id = event.event.event_id + 1;
+
     let at = event.event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
     execution.latest = execution.latest.max(at);
     execution.history_bytes += event.bytes.len() as i64;
@@ -97,6 +105,7 @@ fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
     let Some(attributes) = &event.attributes else { return };
     let at = event.event_time.as_ref().map(Time::from_proto).unwrap_or_default();
     let id = event.event_id;
+
     match attributes {
         A::WorkflowExecutionStartedEventAttributes(a) => {
             time_skipping::started(execution, a, at);
@@ -108,6 +117,7 @@ fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
         A::WorkflowTaskFailedEventAttributes(_) | A::WorkflowTaskTimedOutEventAttributes(_) => {
             execution.tasks.pending = None;
         }
+
         A::ActivityTaskScheduledEventAttributes(a) => activity::scheduled(execution, a, id, at),
         A::ActivityTaskCancelRequestedEventAttributes(a) => activity::cancel_requested(execution, a, id),
         A::TimerStartedEventAttributes(a) => timer::started(execution, a, id, at),
@@ -117,6 +127,7 @@ fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
         A::TimerCanceledEventAttributes(a) => {
             execution.timers.remove(&a.timer_id);
         }
+
         A::StartChildWorkflowExecutionInitiatedEventAttributes(a) => child::initiated(execution, a, event),
         A::ChildWorkflowExecutionStartedEventAttributes(a) => child::started(execution, a, id),
         A::SignalExternalWorkflowExecutionInitiatedEventAttributes(a) => {
@@ -137,6 +148,7 @@ fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
         A::RequestCancelExternalWorkflowExecutionFailedEventAttributes(a) => {
             execution.externals.cancels.remove(&a.initiated_event_id);
         }
+
         A::WorkflowExecutionSignaledEventAttributes(_) => execution.requests.signal_count += 1,
         A::WorkflowExecutionCancelRequestedEventAttributes(_) => execution.requests.cancel_requested = true,
         A::WorkflowExecutionPausedEventAttributes(a) => pause::paused(execution, a, at),
@@ -151,9 +163,11 @@ fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
         A::WorkflowExecutionTimeSkippingTransitionedEventAttributes(a) => {
             time_skipping::transitioned(execution, a, at)
         }
+
         A::WorkflowExecutionUpdateAdmittedEventAttributes(a) => update::admitted(execution, a, at),
         A::WorkflowExecutionUpdateAcceptedEventAttributes(a) => update::accepted(execution, a, id, at),
         A::WorkflowExecutionUpdateCompletedEventAttributes(a) => update::completed(execution, a, id, at),
+
         A::NexusOperationScheduledEventAttributes(a) => nexus::scheduled(execution, a, id, at),
         A::NexusOperationStartedEventAttributes(a) => nexus::started(execution, a, at),
         A::NexusOperationCancelRequestedEventAttributes(a) => nexus::cancel_requested(execution, a, id, at),
@@ -163,6 +177,7 @@ fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
         A::NexusOperationCancelRequestFailedEventAttributes(a) => nexus::cancel_rejected(execution, a, at),
         _ => {}
     }
+
     remove_closed(execution, event, at);
 }
 
@@ -196,7 +211,8 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::Deleted => execution.deleted = true,
         R::TargetNotified(target) => {
             let versioning = &mut *execution.versioning;
-            (versioning.notified, versioning.declined) = (target.clone(), None);
+            versioning.notified = target.clone();
+            versioning.declined = None;
         }
         R::RoutedBy(revision) => execution.versioning.revision = *revision,
 
@@ -228,20 +244,21 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::AwaitsRelease(awaits) => execution.parent.awaits_release = *awaits,
         R::ParentNotified => execution.parent.report = None,
         R::ChildNotified { initiated_event_id } => {
-            child::change(execution, *initiated_event_id, |child| child.close_policy_applied = true)
+            child::pending(execution, *initiated_event_id).close_policy_applied = true;
         }
         R::ChildStarted { initiated_event_id, run_id } => {
-            child::change(execution, *initiated_event_id, |child| child::runs(child, run_id))
+            child::runs(child::pending(execution, *initiated_event_id), run_id);
         }
         R::ExternalDelivered { initiated_event_id } => {
-            execution.externals.signals.remove(initiated_event_id);
-            execution.externals.cancels.remove(initiated_event_id);
+            let signal = execution.externals.signals.remove(initiated_event_id);
+            let cancel = execution.externals.cancels.remove(initiated_event_id);
+            assert!(signal.is_some() || cancel.is_some(), "only a pending request is delivered");
         }
         R::ChildChecked { initiated_event_id } => {
-            child::change(execution, *initiated_event_id, |child| child.may_have_closed = false)
+            child::pending(execution, *initiated_event_id).may_have_closed = false;
         }
         R::ChildOutsideVersion { initiated_event_id } => {
-            child::change(execution, *initiated_event_id, |child| child.is_outside_version = true)
+            child::pending(execution, *initiated_event_id).is_outside_version = true;
         }
 
         R::UpdateAdmitted { request, time } => update::persisted(execution, request, *time),

@@ -11,6 +11,7 @@ impl Execution {
     pub(crate) fn roll_back_clock(&mut self, now: Time) {
         let by = self.latest.since(now);
         self.latest = now;
+
         // Shifts a deadline if it was computed from a time in the future.
         let back = |time: &mut Time, from: Time| {
             if from > now {
@@ -23,15 +24,24 @@ impl Execution {
                 *failed = (*failed).min(now);
             }
         };
+
         let start = self.start_time;
         back(&mut self.execution_time, start);
-        self.run_expiration.iter_mut().for_each(|time| back(time, start));
-        if let Some(mut expiration) = self.expiration().filter(|_| start > now) {
+        if let Some(expiration) = &mut self.run_expiration {
+            back(expiration, start);
+        }
+        if start > now
+            && let Some(mut expiration) = self.expiration()
+        {
             back(&mut expiration, start);
             self.start.0.workflow_execution_expiration_time = Some(expiration.proto());
         }
-        let closed = self.close_time.unwrap_or_default();
-        self.retain_until.iter_mut().for_each(|time| back(time, closed));
+        if let Some(closed) = self.close_time
+            && let Some(retain_until) = &mut self.retain_until
+        {
+            back(retain_until, closed);
+        }
+
         if let Some(task) = &mut self.tasks.pending {
             task.scheduled_time = task.scheduled_time.min(now);
             task.original_scheduled_time = task.original_scheduled_time.min(now);
@@ -40,6 +50,7 @@ impl Execution {
             back(&mut timer.fire_at, timer.started_time);
             timer.started_time = timer.started_time.min(now);
         });
+
         self.activities.update_all(|activity| {
             let activity = &mut **activity;
             // A retry's backoff counts from the end of the previous attempt.
@@ -48,16 +59,21 @@ impl Execution {
             activity.first_scheduled_time = activity.first_scheduled_time.min(now);
             let beat = activity.heartbeat_time.iter_mut();
             let times = beat.chain(activity.started.iter_mut().map(|start| &mut start.time));
-            times.chain(&mut activity.last_attempt_complete_time).for_each(|time| *time = (*time).min(now));
+            for time in times.chain(&mut activity.last_attempt_complete_time) {
+                *time = (*time).min(now);
+            }
         });
+
         for operation in self.nexus.operations.values_mut().map(|operation| &mut **operation) {
             operation.scheduled_time = operation.scheduled_time.min(now);
             operation.started_time = operation.started_time.map(|time| time.min(now));
             attempts(&mut operation.start);
-            operation.cancel.iter_mut().for_each(|cancel| attempts(&mut cancel.attempts));
+            if let Some(cancel) = &mut operation.cancel {
+                attempts(&mut cancel.attempts);
+            }
         }
-        if !self.nexus.callbacks.is_empty() {
-            self.nexus.callbacks.iter_mut().for_each(|callback| attempts(&mut callback.attempts));
+        for callback in &mut self.nexus.callbacks {
+            attempts(&mut callback.attempts);
         }
     }
 }

@@ -75,6 +75,7 @@ impl DraftCommand {
 /// Deletes the row of a draft that has had `steps` commands, and returns the state from which its run begins.
 pub(super) fn adopt(rows: &mut impl Rows, run: &RunKey, steps: u64) -> Result<Execution, ApplyError> {
     let draft = rows.state::<StoredDraft>(&key(run))?;
+    // A discarded draft counts as version 0, and so fails the check.
     let execution = draft.map(|draft| draft.0.clone()).unwrap_or_default();
     check_version(run, steps, execution.version)?;
 

@@ -1,14 +1,15 @@
 //! The mutable state of one workflow run, built by applying its records.
 //!
 //! It has a small core, parts that change independently, and read-only accessors. Only [`crate::workflow::apply`]
-//! modifies it, with the records that [`crate::workflow::decide`] produces. All of it is persisted (`stored`); the
-//! state that only the leader has is in [`crate::workflow::leader_state`].
+//! modifies it, with the records that the engine decides. All of it is persisted (`stored`); the state that only the
+//! leader has is the engine's `LeaderState`.
 
 mod attributes;
 mod build;
 mod child;
 mod external;
 mod external_payloads;
+mod invariants;
 mod nexus;
 mod pause;
 mod request;
@@ -199,7 +200,7 @@ impl Execution {
 
     /// The claims of the run and of its activities that their semaphores have yet to acknowledge. A paused run does not
     /// request its own slot.
-    pub fn requested_claims(&self) -> impl Iterator<Item = &Claim> {
+    pub(crate) fn requested_claims(&self) -> impl Iterator<Item = &Claim> {
         let own = self.claim.as_deref().filter(|claim| claim.stage == Stage::Requested && !self.is_paused());
         let of_activities = self.activities.flagged(Activity::REQUESTS_SLOT).filter_map(|(_, it)| it.claim());
         own.into_iter().chain(of_activities)
@@ -215,7 +216,7 @@ impl Execution {
             Holder::Activity(scheduled_event_id) => self.activities.get(&scheduled_event_id)?.claim(),
             Holder::Workflow | Holder::StandaloneActivity => self.claim.as_deref(),
         };
-        claim.filter(|_| self.is_running())
+        if self.is_running() { claim } else { None }
     }
 
     pub fn task_queue(&self) -> &str {
@@ -274,6 +275,7 @@ impl Execution {
         let mut shown = self.visible.search_attributes.clone();
         let (of_versions, pinned) = versioning::search_attributes(&self.versioning);
         shown.extend(of_versions.into_iter().map(|(name, payload)| (name.to_owned(), Proto(payload))));
+
         // Builds of unversioned workers are listed only while the run is unversioned.
         let is_listed =
             |build: &&String| !(self.versioning.is_versioned() && build.starts_with("unversioned"));
@@ -281,12 +283,14 @@ impl Execution {
         if !builds.is_empty() {
             shown.insert("BuildIds".into(), Proto(keywords(builds)));
         }
+
         if !self.pauses.info.is_empty() {
             shown.insert("TemporalPauseInfo".into(), Proto(keywords(self.pauses.info.iter())));
         }
         if let Some(problems) = self.tasks.problems.reported() {
             shown.insert("TemporalReportedProblems".into(), Proto(keywords(problems)));
         }
+
         let checksums: Vec<&String> = self
             .builds
             .reset_points
@@ -306,7 +310,7 @@ impl Execution {
 
     /// The reset points for descriptions. Those passed on to a successor expire with this run's history.
     pub fn shown_reset_points(&self) -> Vec<ResetPointInfo> {
-        let until = self.retain_until.filter(|_| !self.new_run_id.is_empty()).map(Time::proto);
+        let until = if self.new_run_id.is_empty() { None } else { self.retain_until.map(Time::proto) };
         let points = self.builds.reset_points.iter();
         points
             .map(|point| ResetPointInfo { expire_time: point.expire_time.or(until), ..point.0.clone() })

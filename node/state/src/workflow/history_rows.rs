@@ -32,7 +32,9 @@ pub fn in_rows<'a>(
     events.chunk_by(move |before, _| {
         bytes += before.bytes.len();
         let fits = bytes < HISTORY_ROW_BYTES_MAX;
-        bytes = if fits { bytes } else { 0 };
+        if !fits {
+            bytes = 0;
+        }
         fits
     })
 }
@@ -66,6 +68,7 @@ pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeE
             return decode_history(whole).map(|_| events);
         };
         row = rest;
+
         let event = Event::of_bytes(Bytes::copy_from_slice(bytes))?;
         if event.event.event_id >= from {
             events.push(event);

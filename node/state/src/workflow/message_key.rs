@@ -47,11 +47,12 @@ impl MessageKey {
     pub fn is_call(self) -> bool {
         match self {
             MessageKey::Callback(delivery) | MessageKey::ActivityCallback(delivery) => delivery.is_external,
-            MessageKey::CancelActivities(_) | MessageKey::CancelStandaloneActivity => true,
-            _ => matches!(
-                self,
-                MessageKey::NexusStart(..) | MessageKey::NexusCancel(..) | MessageKey::Operation(_)
-            ),
+            MessageKey::CancelActivities(_)
+            | MessageKey::CancelStandaloneActivity
+            | MessageKey::NexusStart(..)
+            | MessageKey::NexusCancel(..)
+            | MessageKey::Operation(_) => true,
+            _ => false,
         }
     }
 }

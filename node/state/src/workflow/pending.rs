@@ -48,6 +48,7 @@ pub fn workflow_offer(execution: &Execution, task: &WorkflowTask, sticky: bool) 
     // back of a long task queue each time.
     let since =
         execution.updates.admitted.values().map(|update| update.time).fold(task.scheduled_time, Time::min);
+
     let stamp = if execution.tasks.pending.is_some() { 0 } else { stamp(task) };
     let WorkflowTask { scheduled_event_id, attempt, .. } = *task;
     let task = OfferedTask::Workflow { scheduled_event_id, attempt, sticky, stamp };
@@ -71,12 +72,13 @@ pub fn stored_workflow_task(execution: &Execution) -> Option<Offer> {
 /// The task of an activity, if it waits for a worker.
 pub fn stored_activity_task(execution: &Execution, scheduled_event_id: i64) -> Option<Offer> {
     let activity = execution.activities.get(&scheduled_event_id)?;
-    (has_stored_activities(execution) && activity.is_in_backlog()).then(|| {
-        let task =
-            OfferedTask::Activity { scheduled_event_id, attempt: activity.attempt, stamp: activity.stamp };
-        let priority = priority(execution, activity);
-        offer(execution, activity.queue(), task, activity.scheduled_time, priority.as_ref())
-    })
+    if !has_stored_activities(execution) || !activity.is_in_backlog() {
+        return None;
+    }
+
+    let task = OfferedTask::Activity { scheduled_event_id, attempt: activity.attempt, stamp: activity.stamp };
+    let priority = priority(execution, activity);
+    Some(offer(execution, activity.queue(), task, activity.scheduled_time, priority.as_ref()))
 }
 
 /// All tasks of the run that have a row.
@@ -87,7 +89,14 @@ pub fn stored_tasks(execution: &Execution) -> impl Iterator<Item = Offer> {
 
 /// Visits the scheduled event id of each activity whose task or claim may differ between two states of a run.
 pub fn changed_activities(before: Option<&Execution>, after: &Execution, mut visit: impl FnMut(i64)) {
-    let Some(before) = before else { return after.activities.keys().copied().for_each(visit) };
+    let Some(before) = before else {
+        for id in after.activities.keys() {
+            visit(*id);
+        }
+        return;
+    };
+
+    // Every task also depends on these properties of the run, and on its priority and versioning.
     let mode = |run: &Execution| {
         (run.is_running(), has_stored_activities(run), run.has_completed_task(), run.skipping.skipped)
     };
@@ -98,7 +107,9 @@ pub fn changed_activities(before: Option<&Execution>, after: &Execution, mut vis
         before.activities.diff(&after.activities, |id, _, _| visit(*id));
     } else {
         let finished = before.activities.keys().filter(|id| !after.activities.contains_key(id));
-        finished.chain(after.activities.keys()).copied().for_each(visit);
+        for id in finished.chain(after.activities.keys()) {
+            visit(*id);
+        }
     }
 }
 
@@ -108,22 +119,29 @@ pub fn messages(execution: &Execution) -> Vec<MessageKey> {
     if execution.deleted {
         return keys;
     }
+
     let callbacks = callbacks::pending(execution).map(|(delivery, _)| MessageKey::Callback(delivery));
     keys.extend(execution.externals.signals.keys().map(|id| MessageKey::Signal(*id)));
     keys.extend(execution.externals.cancels.keys().map(|id| MessageKey::Cancel(*id)));
     keys.extend(worker_command::pending(execution).map(MessageKey::CancelActivities));
+
     if execution.is_running() {
         keys.extend(callbacks);
+
         let children = || execution.children.flagged(Child::AWAITS_OPEN_PARENT);
         let unstarted = children().filter(|(_, child)| !child.is_started());
         keys.splice(..0, unstarted.map(|(id, _)| MessageKey::Child(*id)));
         let unchecked = children().filter(|(_, child)| child.is_started());
         keys.extend(unchecked.map(|(id, _)| MessageKey::ChildOfReset(*id)));
-        keys.extend(execution.parent.awaits_release.then_some(MessageKey::Release));
+        if execution.parent.awaits_release {
+            keys.push(MessageKey::Release);
+        }
+
         // A run needs no slot before it has work for a worker.
-        let needs_worker = execution.tasks.has_first || !execution.updates.admitted.is_empty();
-        let acquiring = execution.requested_claims().filter(|_| needs_worker);
-        keys.extend(acquiring.map(|claim| MessageKey::Ticket(claim.ticket.holder)));
+        if execution.tasks.has_first || !execution.updates.admitted.is_empty() {
+            keys.extend(execution.requested_claims().map(|claim| MessageKey::Ticket(claim.ticket.holder)));
+        }
+
         for (id, operation) in &execution.nexus.operations {
             keys.extend(operation.pending_call().map(|(pending, _)| match pending {
                 PendingCall::Start(made) => MessageKey::NexusStart(*id, made),
@@ -132,19 +150,22 @@ pub fn messages(execution: &Execution) -> Vec<MessageKey> {
         }
         return keys;
     }
+
     if mutant::is(Mutant::MessagesOfClosedRunDropped) {
         return keys;
     }
+
     // After a reset, the children belong to the new run or are orphaned.
-    let left = execution
-        .children
-        .flagged(Child::AWAITS_CLOSED_PARENT)
-        .take_while(|_| !execution.is_ended_by_reset());
-    keys.extend(left.map(|(id, child)| match child.policy() {
-        ParentClosePolicy::Abandon if !child.is_started() => MessageKey::Child(*id),
-        _ => MessageKey::ChildOfClosed(*id),
-    }));
-    keys.extend(execution.parent.report.as_ref().map(|_| MessageKey::Parent));
+    if !execution.is_ended_by_reset() {
+        let left = execution.children.flagged(Child::AWAITS_CLOSED_PARENT);
+        keys.extend(left.map(|(id, child)| match child.policy() {
+            ParentClosePolicy::Abandon if !child.is_started() => MessageKey::Child(*id),
+            _ => MessageKey::ChildOfClosed(*id),
+        }));
+    }
+    if execution.parent.report.is_some() {
+        keys.push(MessageKey::Parent);
+    }
     keys.extend(callbacks);
     keys
 }
@@ -182,13 +203,14 @@ pub fn earliest(execution: &Execution, leader: Option<LeaderView>) -> Option<Tim
     if execution.deleted {
         return None;
     }
+
     let callbacks =
         callbacks::pending(execution).filter_map(|(_, it)| retry_time(&it.attempts, leader)).min();
     if !execution.is_running() {
         // Pending messages delay the deletion. They need no timer, unless they are backing off.
-        let kept = execution.retain_until.filter(|_| messages(execution).is_empty());
-        return kept.or(callbacks);
+        return if messages(execution).is_empty() { execution.retain_until } else { callbacks };
     }
+
     let mut first = callbacks;
     let mut consider = |time: Option<Time>| first = first.into_iter().chain(time).min();
     consider(execution.run_expiration);
@@ -197,6 +219,7 @@ pub fn earliest(execution: &Execution, leader: Option<LeaderView>) -> Option<Tim
     if execution.is_backing_off() {
         consider(Some(execution.execution_time));
     }
+
     if let Some(task) = &execution.tasks.pending
         && leader.is_none_or(|leader| !leader.has_started_task)
     {
@@ -204,6 +227,7 @@ pub fn earliest(execution: &Execution, leader: Option<LeaderView>) -> Option<Tim
     }
     consider(execution.timers.summary().due);
     consider(execution.activities.summary().due);
+
     for operation in execution.nexus.operations.values() {
         consider(operation.deadline().map(|(time, _)| time));
         consider(match operation.pending_call() {

@@ -31,6 +31,7 @@ pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Applied<Execution>
     let before = rows.state::<Execution>(&key)?;
     let found = before.as_ref().map_or(0, |execution| execution.version);
     check_version(&change.run, change.version, found)?;
+
     let drafted = match change.records.first() {
         Some(Record::Drafted { steps, .. }) => Some(draft::adopt(rows, &change.run, *steps)?),
         _ => None,
@@ -46,6 +47,7 @@ pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Applied<Execution>
             Arc::new(execution)
         }
     };
+
     replace_tasks(rows, before.as_deref(), &after);
     if after.deleted {
         delete(rows, before.as_deref(), &after);
@@ -77,22 +79,26 @@ fn write(
         rows.upsert(current_key(&run.workflow), run.run_id.as_bytes().to_vec());
     }
     history_rows::append(rows, run, &change.records);
+
     match (before.is_some_and(pending::has_work), pending::has_work(after)) {
         (false, true) => rows.put_new(run_row(Kind::PendingWork, run), Vec::new()),
         (true, false) => rows.delete(run_row(Kind::PendingWork, run)),
         _ => {}
     }
-    let wakes = (before.and_then(pending::wake_at), pending::wake_at(after));
-    if wakes.0 != wakes.1 {
-        if let Some(old) = wakes.0 {
+
+    let old_wake = before.and_then(pending::wake_at);
+    let new_wake = pending::wake_at(after);
+    if old_wake != new_wake {
+        if let Some(old) = old_wake {
             rows.delete(wake_key(old, run));
         }
-        if let Some(new) = wakes.1
+        if let Some(new) = new_wake
             && !mutant::is(Mutant::WakeRowMissing)
         {
             rows.put_new(wake_key(new, run), wake_value(after));
         }
     }
+
     overflow::replace(rows, state_key, before, Some(after));
 }
 
@@ -102,7 +108,7 @@ pub fn waking(run: &Execution) -> impl Iterator<Item = Vec<u8>> {
     row.into_iter().chain(pending::wake_at(run).map(|at| wake_key(at, run.key())))
 }
 
-/// Removes all rows of a run, except those of its tasks.
+/// Removes the primary rows of a run, except those of its tasks.
 fn delete(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
     let run = after.key();
     if rows.get(&current_key(&run.workflow)).as_deref() == Some(run.run_id.as_bytes()) {
@@ -110,6 +116,7 @@ fn delete(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
     }
     overflow::replace(rows, execution_key(run), before, None);
     rows.delete_numbered(history_start(run));
+
     // Deleting a missing row would leave a tombstone, which every new leader has to scan.
     if before.is_none_or(pending::has_work) {
         rows.delete(run_row(Kind::PendingWork, run));
@@ -120,7 +127,7 @@ fn delete(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
 }
 
 /// The value of a wake-up row: the wall-clock time of the run's latest activity, to detect a clock rollback.
-pub fn wake_value(execution: &Execution) -> Vec<u8> {
+fn wake_value(execution: &Execution) -> Vec<u8> {
     execution.wall_time(execution.latest).0.to_be_bytes().to_vec()
 }
 
@@ -146,6 +153,7 @@ impl EntityKey for WorkflowKey {
     fn remove(&self, rows: &mut impl Rows) {
         for (key, run) in executions(rows, self) {
             if let Some(run) = run {
+                // The state may be the cause of the quarantine. The deletions below do not need it.
                 let _ = rows.attempt(|rows| {
                     catch_panic(|| {
                         delete(rows, Some(&run), &run);
@@ -155,6 +163,7 @@ impl EntityKey for WorkflowKey {
             }
             overflow::remove(rows, key);
         }
+
         let (from, to) = rows::histories_of(self);
         rows.delete_range(from, to);
         rows.delete_range(draft::start(self), rows::end_of(&draft::start(self)));

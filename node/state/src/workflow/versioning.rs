@@ -77,6 +77,7 @@ impl Override {
             Some(ApiOverride::AutoUpgrade(true)) => return Some(Override::AutoUpgrade),
             Some(ApiOverride::AutoUpgrade(false)) | None => {}
         }
+
         match given.behavior() {
             VersioningBehavior::AutoUpgrade => Some(Override::AutoUpgrade),
             VersioningBehavior::Pinned => match &given.deployment {
@@ -150,6 +151,7 @@ impl Versioning {
             .manual_override
             .clone()
             .filter(|manual_override| matches!(manual_override, Override::Pinned(_)));
+
         match self.behavior() {
             VersioningBehavior::Pinned => {
                 Inherited { pinned: version, manual_override, ..Inherited::default() }
@@ -189,9 +191,10 @@ impl Versioning {
         retry: &mut WorkflowExecutionStartedEventAttributes,
     ) {
         let inherited = self.inherited();
-        let pinned = inherited.pinned.filter(|_| start.inherited_pinned_version.is_some());
+        let pinned = if start.inherited_pinned_version.is_some() { inherited.pinned } else { None };
         let auto_upgrade = inherited.auto_upgrade.filter(|(_, revision)| *revision != 0);
         Inherited { pinned, manual_override: inherited.manual_override, auto_upgrade }.put(retry);
+
         if retry.inherited_pinned_version.is_some() {
             retry.declined_target_version_upgrade.clone_from(&start.declined_target_version_upgrade);
         }
@@ -265,23 +268,26 @@ pub fn started(shared: &mut Shared<Versioning>, attributes: &WorkflowExecutionSt
     if is_plain {
         return;
     }
+
     let versioning = &mut **shared;
     versioning.manual_override = Override::from_api(attributes.versioning_override.as_ref());
     versioning.declined = attributes.declined_target_version_upgrade.as_ref().map(|declined| Target {
         version: declined.deployment_version.as_ref().map(WorkerVersion::from_api),
         revision: declined.revision_number,
     });
+
     let inherited = attributes.inherited_auto_upgrade_info.as_ref();
     let (behavior, version) = match &attributes.inherited_pinned_version {
-        Some(version) => (VersioningBehavior::Pinned, Some(version)),
+        Some(version) => (VersioningBehavior::Pinned, version),
         None => match inherited.and_then(|info| info.source_deployment_version.as_ref()) {
-            Some(version) => (VersioningBehavior::AutoUpgrade, Some(version)),
+            Some(version) => (VersioningBehavior::AutoUpgrade, version),
             None => return,
         },
     };
+
     versioning.behavior = behavior as i32;
-    versioning.version = version.map(WorkerVersion::from_api);
-    versioning.deployment = version.map(|version| version.deployment_name.clone()).unwrap_or_default();
+    versioning.version = Some(WorkerVersion::from_api(version));
+    versioning.deployment = version.deployment_name.clone();
     versioning.revision = inherited.map_or(0, |info| info.source_deployment_revision_number);
     versioning.began_as = inherited.map_or(0, |info| info.continue_as_new_initial_versioning_behavior);
 }
@@ -291,18 +297,21 @@ pub fn task_completed(shared: &mut Shared<Versioning>, attributes: &WorkflowTask
     let mut versioning = (**shared).clone();
     versioning.behavior = attributes.versioning_behavior;
     versioning.deployment.clone_from(&attributes.worker_deployment_name);
+
     let version = attributes.deployment_version.as_ref().map(WorkerVersion::from_api);
     let is_versioned = attributes.versioning_behavior != VersioningBehavior::Unspecified as i32;
     if matches!(&versioning.manual_override, Some(Override::Once(once)) if Some(once) == version.as_ref()) {
         versioning.manual_override = None;
     }
-    versioning.version = version.clone().filter(|_| is_versioned);
+    versioning.version = if is_versioned { version.clone() } else { None };
+
     if let Some(version) = version.filter(|version| !versioning.used.contains(version)) {
         if versioning.used.len() == USED_VERSIONS_MAX {
             versioning.used.remove(0);
         }
         versioning.used.push(version);
     }
+
     if versioning != **shared {
         *shared = versioning.into();
     }
@@ -334,10 +343,12 @@ pub fn search_attributes(versioning: &Versioning) -> (Vec<(&'static str, Payload
         VersioningBehavior::AutoUpgrade => show("TemporalWorkflowVersioningBehavior", "AutoUpgrade"),
         VersioningBehavior::Unspecified => {}
     }
+
     if !versioning.used.is_empty() {
         let used = keywords(versioning.used.iter().map(WorkerVersion::colon));
         shown.push(("TemporalUsedWorkerDeploymentVersions", used));
     }
-    let pinned = versioning.version().filter(|_| versioning.is_pinned());
+
+    let pinned = if versioning.is_pinned() { versioning.version() } else { None };
     (shown, pinned.map(|version| format!("pinned:{}", version.colon())))
 }

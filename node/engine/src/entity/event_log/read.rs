@@ -118,11 +118,14 @@ impl Query {
         shards: usize,
         filter: &Filter,
     ) -> Result<Page, Reject> {
-        let (mut page, mut ends, mut sources) = (Page::default(), Positions::new(), Vec::new());
+        let mut page = Page::default();
+        let mut ends = Positions::new();
+        let mut sources = Vec::new();
         for &block in blocks {
             let head = tables.get(&head_key(block, &self.namespace_id));
             let head = head.map(|bytes| Head::decode(&bytes)).transpose().map_err(unreadable)?;
             let head = head.filter(Head::is_on).ok_or_else(is_off)?;
+
             let position = match &self.start {
                 Start::Earliest => head.first,
                 Start::Latest => head.next,
@@ -134,6 +137,7 @@ impl Query {
             if position < head.first {
                 return Err(self.missed());
             }
+
             let mut waiting = records(tables, block, &self.namespace_id, position..head.next);
             let first = waiting.next().transpose().map_err(unreadable)?;
             let epoch = match &first {
@@ -144,13 +148,16 @@ impl Query {
             ends.insert(block, Position { next: head.next, epoch: head.epoch });
             sources.push((block, first.map(Ok).into_iter().chain(waiting).peekable()));
         }
+
         page.to = page.from.clone();
-        let (mut read_bytes, mut found_bytes) = (0, 0);
+        let mut read_bytes = 0;
+        let mut found_bytes = 0;
         let is_full = |page: &Page, bytes| {
             page.events.len() >= self.events_max.div_ceil(shards) || bytes >= PAGE_BYTES_MAX / shards
         };
         let read_bytes_max = filter.scale_reads(READ_BYTES_MAX);
         while read_bytes < read_bytes_max && !is_full(&page, found_bytes) {
+            // An unreadable row sorts first, so that its error is returned.
             let times = sources.iter_mut().enumerate().filter_map(|(index, (_, records))| {
                 Some((records.peek()?.as_ref().map_or(Time(i64::MIN), |(_, record)| record.at), index))
             });
@@ -162,24 +169,30 @@ impl Query {
                     Err(self.missed())
                 };
             };
+
             let (block, records) = &mut sources[oldest];
-            let Some((last, record)) = records.next().transpose().map_err(unreadable)? else { continue };
+            let (last, record) = records.next().expect("it was peeked").map_err(unreadable)?;
             read_bytes += codec::size(&record);
-            let (first, position) = (last + 1 - record.events.len() as u64, page.to[&*block].next);
+            let first = last + 1 - record.events.len() as u64;
+            let position = page.to[&*block].next;
             if first > position {
                 return Err(self.missed());
             }
+
             // An empty list filter would exclude runs with a namespace division.
             let passes = self.filter.is_empty() || filter.matches(&record.run);
             for (number, event) in (first..).zip(record.events).skip((position - first) as usize) {
                 if is_full(&page, found_bytes) {
                     break;
                 }
-                let (block, epoch, previous_epoch) = (*block, record.epoch, page.to[&*block].epoch);
+
+                let block = *block;
+                let epoch = record.epoch;
+                let previous_epoch = page.to[&block].epoch;
                 page.to.insert(block, Position { next: number + 1, epoch });
                 if passes && self.wants(&event) {
-                    let (at, run) = (record.at, record.run.clone());
-                    let found = Found { block, number, epoch, previous_epoch, at, run, event };
+                    let run = record.run.clone();
+                    let found = Found { block, number, epoch, previous_epoch, at: record.at, run, event };
                     found_bytes += found.bytes();
                     page.events.push(found);
                 }
@@ -218,9 +231,11 @@ impl Query {
             page.events.extend(part.events);
             page.is_caught_up &= part.is_caught_up;
         }
+
         if matches!(&self.start, Start::At(cursor) if *cursor != Cursor::of(&page.from)) {
             return Err(rolled_back());
         }
+
         page.events.sort_by_key(|found| (found.at, found.block, found.number));
         let mut bytes = 0;
         let fitting = page.events.iter().take(self.events_max).take_while(|found| {
@@ -228,6 +243,7 @@ impl Query {
             bytes <= PAGE_BYTES_MAX
         });
         let kept = fitting.count().max(1).min(page.events.len());
+        // In reverse, so that each block ends before its first event that is left out.
         for left in page.events.drain(kept..).rev() {
             page.to.insert(left.block, left.before());
             page.is_caught_up = false;
@@ -264,7 +280,8 @@ impl Record {
 
 /// The logs of all namespaces in a block.
 pub fn heads(tables: &impl Stored, block: u16) -> Result<Vec<Head>, CodecError> {
-    let (from, to) = (rows::kind_start(block, Kind::EventLogHead), rows::kind_end(block, Kind::EventLogHead));
+    let from = rows::kind_start(block, Kind::EventLogHead);
+    let to = rows::kind_end(block, Kind::EventLogHead);
     tables.scan(from, to).map(|(_, bytes)| Head::decode(&bytes)).collect()
 }
 
@@ -285,6 +302,7 @@ impl Head {
             }
             numbers.push(number);
         }
+
         let namespace_id = self.namespace_id.clone();
         Ok((!numbers.is_empty()).then_some(EventLogCommand::Expire { namespace_id, block, numbers }))
     }

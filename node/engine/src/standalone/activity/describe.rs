@@ -25,12 +25,15 @@ pub fn info(state: &Standalone, shown: Shown, now: Time) -> ActivityExecutionInf
     let stage = Stage::of(state);
     let activity = &body.activity;
     let scheduled = &activity.scheduled;
+
     // After its backoff, an attempt waits for a worker and no longer counts as backing off.
     let backs_off = stage == Stage::Scheduled && now < activity.scheduled_time;
-    let details = activity.heartbeat_details.clone().filter(|_| shown.heartbeat_details);
-    let failure = activity.last_failure.clone().filter(|_| shown.last_failure);
+    let retry_interval = if backs_off { activity.retry_interval } else { None };
+    let details = if shown.heartbeat_details { activity.heartbeat_details.clone() } else { None };
+    let failure = if shown.last_failure { activity.last_failure.clone() } else { None };
     let args = &state.args;
     let fields = &args.search_attributes;
+
     ActivityExecutionInfo {
         activity_id: state.id().to_owned(),
         run_id: state.run_id().to_owned(),
@@ -53,7 +56,7 @@ pub fn info(state: &Standalone, shown: Shown, now: Time) -> ActivityExecutionInf
         close_time: state.close_time.map(Time::proto),
         last_failure: failure.map(|failure| failure.0),
         last_worker_identity: activity.last_identity.clone(),
-        current_retry_interval: activity.retry_interval.filter(|_| backs_off).map(proto_duration),
+        current_retry_interval: retry_interval.map(proto_duration),
         last_attempt_complete_time: activity.last_attempt_complete_time.map(Time::proto),
         next_attempt_schedule_time: backs_off.then(|| activity.scheduled_time.proto()),
         priority: scheduled.priority.clone(),

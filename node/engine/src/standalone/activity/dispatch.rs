@@ -21,7 +21,7 @@ pub use everlog_state::standalone::rows::stored_task;
 
 /// Adds the attempt to the backlog if its backoff or start delay has expired.
 pub(in crate::standalone) fn end_backoff(tx: &mut Transaction<'_>) {
-    let activity = tx.state.activity().filter(|_| tx.state.is_running()).map(|body| &body.activity);
+    let activity = tx.state.running_activity().map(|body| &body.activity);
     if activity.is_some_and(|activity| activity.is_backing_off() && activity.scheduled_time <= tx.ctx.now) {
         record(tx, [ActivityRecord::BackoffEnded]);
     }
@@ -30,13 +30,12 @@ pub(in crate::standalone) fn end_backoff(tx: &mut Transaction<'_>) {
 /// Records an offered attempt as started by a poller. Idempotent by the poll's request id.
 pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Reply {
     let now = tx.ctx.now;
-    let Some(body) = tx.state.activity().filter(|_| tx.state.is_running()) else {
-        return Reply::TaskGone;
-    };
+    let Some(body) = tx.state.running_activity() else { return Reply::TaskGone };
     let activity = &body.activity;
     if activity.attempt != request.attempt {
         return Reply::TaskGone;
     }
+
     match &activity.started {
         Some(start) if start.request_id != request.request_id => return Reply::TaskGone,
         Some(_) => {}
@@ -46,13 +45,14 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Re
         None => {
             let priority_key =
                 activity.scheduled.priority.as_ref().map_or(0, |priority| priority.priority_key);
-            let (run, limits) = (&tx.state.run.run, tx.ctx.limits);
+            let run = &tx.state.run.run;
             if let Some(claim) =
-                lacking_claim(activity, run, Holder::StandaloneActivity, priority_key, limits)
+                lacking_claim(activity, run, Holder::StandaloneActivity, priority_key, tx.ctx.limits)
             {
                 record(tx, [ActivityRecord::Claim(Some(Box::new(claim)))]);
                 return Reply::TaskGone;
             }
+
             let start = ActivityStart {
                 time: now,
                 identity: request.identity.clone(),
@@ -69,7 +69,9 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartStandaloneTask) -> Re
             record(tx, [ActivityRecord::Started { attempt, start }]);
         }
     }
-    task(&tx.state).map_or(Reply::TaskGone, |task| Reply::ActivityTask(Box::new(task), None))
+
+    let task = task(&tx.state).expect("the attempt has started");
+    Reply::ActivityTask(Box::new(task), None)
 }
 
 /// Undoes the start of an attempt that never reached a worker, so that it is dispatched again. A cancellation or reset
@@ -128,6 +130,7 @@ fn task(state: &Standalone) -> Option<PollActivityTaskQueueResponse> {
     let activity = &body.activity;
     let start = activity.started.as_ref()?;
     let scheduled = &activity.scheduled;
+
     Some(PollActivityTaskQueueResponse {
         task_token: token(state)?.encode(),
         propagated_nexus_serialization_context: state.serialization_context(),

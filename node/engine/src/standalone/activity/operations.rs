@@ -9,14 +9,14 @@ use everlog_proto::api::workflowservice::v1::{
     PauseActivityExecutionRequest, ResetActivityExecutionRequest, UnpauseActivityExecutionRequest,
 };
 
-use super::{Stage, options, record};
+use super::{Stage, body_of, options, record};
 use crate::standalone::record::StandaloneRecord;
 use crate::{
     base::{
         reject::Reject,
         time::{Time, set_duration},
     },
-    standalone::{control::in_terminal_state, state::ResetRequest, transaction::Transaction},
+    standalone::{request::in_terminal_state, state::ResetRequest, transaction::Transaction},
     workflow::{execution::Pause, reply::Reply},
 };
 use everlog_state::activity::ActivityRecord;
@@ -29,6 +29,7 @@ pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityExecutionRequest) 
             stage.name()
         )));
     }
+
     let pause = Pause {
         time: tx.ctx.now,
         identity: request.identity.clone(),
@@ -45,7 +46,7 @@ pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseActivityExecutionReque
     let scheduled_time = match Stage::of(&tx.state) {
         Stage::PauseRequested => None,
         Stage::Paused => {
-            let waits_until = tx.state.activity().map_or(now, |body| body.activity.scheduled_time);
+            let waits_until = body_of(&tx.state).activity.scheduled_time;
             (waits_until <= now).then(|| jittered(tx, request.jitter.as_ref()))
         }
         Stage::Closed(status) => return Err(in_terminal_state(tx.state.run.kind, status)),
@@ -54,10 +55,11 @@ pub fn unpause(tx: &mut Transaction<'_>, request: &UnpauseActivityExecutionReque
             return Err(Reject::FailedPrecondition(message));
         }
     };
+
     let mut steps = vec![ActivityRecord::Paused(None)];
-    steps.extend(
-        scheduled_time.map(|scheduled_time| ActivityRecord::Rescheduled { scheduled_time, interval: None }),
-    );
+    if let Some(scheduled_time) = scheduled_time {
+        steps.push(ActivityRecord::Rescheduled { scheduled_time, interval: None });
+    }
     record(tx, steps);
     Ok(Reply::Done)
 }
@@ -71,6 +73,7 @@ pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityExecutionRequest) 
         Stage::ResetRequested => return reject("cannot reset an activity with a pending reset"),
         Stage::Closed(_) => return reject("activity execution is not running"),
     }
+
     let is_paused = matches!(stage, Stage::Paused | Stage::PauseRequested);
     let keeps_pause = is_paused && request.keep_paused;
     if matches!(stage, Stage::Started | Stage::PauseRequested) {
@@ -81,6 +84,7 @@ pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityExecutionRequest) 
         }));
         return Ok(Reply::Done);
     }
+
     if request.restore_original_options {
         options::restore(tx);
     }
@@ -95,8 +99,7 @@ fn jittered(tx: &Transaction<'_>, jitter: Option<&prost_types::Duration>) -> Tim
     let jitter = set_duration(jitter).map_or(0, |jitter| jitter.as_nanos() as u64);
     let offset = if jitter == 0 { 0 } else { tx.ctx.rng() % jitter };
     let at = tx.ctx.now + Duration::from_nanos(offset);
-    match tx.state.activity() {
-        Some(body) if body.activity.last_started_time.is_none() => at.max(body.activity.first_scheduled_time),
-        _ => at,
-    }
+
+    let activity = &body_of(&tx.state).activity;
+    if activity.last_started_time.is_none() { at.max(activity.first_scheduled_time) } else { at }
 }

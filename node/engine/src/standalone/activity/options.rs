@@ -7,7 +7,7 @@ use everlog_proto::api::{
     activity::v1::ActivityOptions, workflowservice::v1::UpdateActivityExecutionOptionsRequest,
 };
 
-use super::{Stage, record, requests_delay};
+use super::{Stage, body_of, record, requests_delay};
 use crate::standalone::record::StandaloneRecord;
 use crate::{
     base::{
@@ -38,11 +38,11 @@ pub fn update(
         let message = format!("Cannot update options for activity in state {}", stage.name());
         return Err(Reject::FailedPrecondition(message));
     }
+
     if request.restore_original {
         restore(tx);
     } else {
-        let Some(body) = tx.state.activity() else { return Err(Reject::Internal("no activity".into())) };
-        let (options, start_delay) = merged(body, stage, request, tx.ctx.now)?;
+        let (options, start_delay) = merged(body_of(&tx.state), stage, request, tx.ctx.now)?;
         change(tx, options, start_delay);
     }
     Ok(current(&tx.state))
@@ -50,11 +50,9 @@ pub fn update(
 
 /// The reply to an update: the options that the activity has now.
 pub fn current(state: &Standalone) -> Reply {
-    let shown = state.activity().map(|body| ActivityOptions {
-        start_delay: body.start_delay.map(proto_duration),
-        ..body.activity.options()
-    });
-    Reply::ActivityOptions(Box::new(shown.unwrap_or_default()))
+    let body = body_of(state);
+    let start_delay = body.start_delay.map(proto_duration);
+    Reply::ActivityOptions(Box::new(ActivityOptions { start_delay, ..body.activity.options() }))
 }
 
 fn merged(
@@ -66,6 +64,7 @@ fn merged(
     let from = request.activity_options.clone().unwrap_or_default();
     let paths = request.update_mask.as_ref().map_or(&[][..], |mask| &mask.paths);
     let fields: BTreeSet<String> = paths.iter().map(|path| camel_case(path)).collect();
+
     let activity = &body.activity;
     let mut start_delay = body.start_delay;
     if fields.contains("startDelay") {
@@ -77,6 +76,7 @@ fn merged(
         }
         start_delay = from.start_delay.map(|delay| duration(Some(&delay)));
     }
+
     let mut options = merge_options(body.activity.options(), &from, &fields)?;
     normalise_timeouts(activity.id(), activity.kind(), &mut options).map_err(Reject::InvalidArgument)?;
     if let Some(policy) = &options.retry_policy {
@@ -87,7 +87,7 @@ fn merged(
 
 /// Restores the options from the start request.
 pub(super) fn restore(tx: &mut Transaction<'_>) {
-    let Some(body) = tx.state.activity() else { return };
+    let body = body_of(&tx.state);
     let Some(original) = body.activity.original_options.clone() else { return };
     let is_untouched = body.activity.last_started_time.is_none();
     let start_delay = if is_untouched { body.original_start_delay } else { body.start_delay };
@@ -95,11 +95,12 @@ pub(super) fn restore(tx: &mut Transaction<'_>) {
 }
 
 fn change(tx: &mut Transaction<'_>, options: ActivityOptions, start_delay: Option<Duration>) {
-    let Some(body) = tx.state.activity() else { return };
+    let body = body_of(&tx.state);
     let activity = &body.activity;
     let first = tx.state.start_time + start_delay.unwrap_or_default();
     let waits = activity.started.is_none();
     let follows_policy = !activity.last_failure.as_deref().is_some_and(requests_delay);
+
     let (scheduled_time, interval) = match (activity.retry_interval, activity.last_attempt_complete_time) {
         (Some(_), Some(ended)) if waits && follows_policy => {
             let policy = options.retry_policy.clone().unwrap_or_default();
@@ -112,6 +113,7 @@ fn change(tx: &mut Transaction<'_>, options: ActivityOptions, start_delay: Optio
         }
         (interval, _) => (activity.scheduled_time, interval),
     };
+
     tx.record(StandaloneRecord::StartDelay(start_delay));
     record(
         tx,

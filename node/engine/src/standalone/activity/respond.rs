@@ -2,7 +2,7 @@
 
 use everlog_proto::api::{
     common::v1::Payloads,
-    failure::v1::Failure,
+    failure::v1::{CanceledFailureInfo, Failure, failure::FailureInfo},
     workflowservice::v1::{
         RespondActivityTaskCanceledRequest, RespondActivityTaskCompletedRequest,
         RespondActivityTaskFailedRequest,
@@ -10,7 +10,7 @@ use everlog_proto::api::{
 };
 use prost::Message;
 
-use super::{Stage, end_attempt, record};
+use super::{Stage, body_of, end_attempt, record};
 use crate::standalone::record::StandaloneRecord;
 use crate::{
     base::{
@@ -20,7 +20,6 @@ use crate::{
         token::TokenTask,
     },
     standalone::{
-        control,
         request::{AttemptRef, invalid_transition, not_found},
         state::{Outcome, Status},
         transaction::Transaction,
@@ -44,6 +43,7 @@ pub fn complete(
     if matches!(reference, AttemptRef::Id { .. }) && is_closed {
         return Err(invalid_transition(tx.state.status));
     }
+
     // Completion by id is allowed without a started attempt; the caller is then recorded as the worker.
     let start = find(tx, reference, &request.identity)?;
     if is_too_large(tx, request.result.as_ref()) {
@@ -51,7 +51,8 @@ pub fn complete(
         fail_attempt(tx, Some(server_failure(RESULT_TOO_LARGE)), &request.identity);
         return Ok(Reply::Done);
     }
-    if tx.state.activity().is_some_and(|body| body.activity.started.is_none()) {
+
+    if body_of(&tx.state).activity.started.is_none() {
         let start = start.unwrap_or_else(|| ActivityStart {
             time: tx.ctx.now,
             identity: request.identity.clone(),
@@ -60,6 +61,7 @@ pub fn complete(
         });
         record_start(tx, start);
     }
+
     record(
         tx,
         [
@@ -83,6 +85,7 @@ pub fn fail(
     {
         record_progress(tx, Some(Proto(details.clone())));
     }
+
     let failure = request.failure.as_ref().map(|failure| reported(failure, tx.ctx.limits));
     fail_attempt(tx, failure, &request.identity);
     Ok(Reply::Done)
@@ -98,13 +101,26 @@ pub fn cancel(
         fail_attempt(tx, Some(server_failure(CANCEL_DETAILS_TOO_LARGE)), &request.identity);
         return Ok(Reply::Done);
     }
+
     if tx.state.cancel.is_none() {
         return Err(Reject::InvalidArgument(
             "unable to mark activity as canceled without activity being request canceled first".into(),
         ));
     }
-    control::cancel(tx, request.details.clone());
+    close_as_canceled(tx, request.details.clone());
     Ok(Reply::Done)
+}
+
+/// Closes the activity as canceled, in the name of the client that requested it.
+pub(in crate::standalone) fn close_as_canceled(tx: &mut Transaction<'_>, details: Option<Payloads>) {
+    let request = tx.state.cancel.as_ref().expect("a cancellation follows its request");
+    let info = CanceledFailureInfo { details, identity: request.identity.clone(), ..Default::default() };
+    let failure = Failure {
+        message: "Activity canceled".into(),
+        failure_info: Some(FailureInfo::CanceledFailureInfo(info)),
+        ..Failure::default()
+    };
+    tx.close(Status::Canceled, Outcome { result: None, failure: Some(Proto(failure)), retry_state: 0 }, "");
 }
 
 /// Records a heartbeat. Its details replace the previous ones, even if they are absent.
@@ -120,6 +136,7 @@ pub fn heartbeat(
         // The attempt has failed, and a cancel request is the only way to stop the worker.
         return Ok(Reply::Heartbeat { cancel_requested: true, paused: false, reset: false });
     }
+
     record_progress(tx, details.cloned());
     let stage = Stage::of(&tx.state);
     Ok(Reply::Heartbeat {
@@ -136,9 +153,12 @@ fn find(
     reference: &AttemptRef,
     identity: &str,
 ) -> Result<Option<ActivityStart>, Reject> {
-    let is_closed = !tx.state.is_running() && !mutant::is(Mutant::StandaloneClosedTwice);
-    let Some(body) = tx.state.activity().filter(|_| !is_closed) else { return Err(unknown(tx)) };
+    if !tx.state.is_running() && !mutant::is(Mutant::StandaloneClosedTwice) {
+        return Err(unknown(tx));
+    }
+    let Some(body) = tx.state.activity() else { return Err(unknown(tx)) };
     let activity = &body.activity;
+
     let AttemptRef::Token(token) = reference else { return Ok(activity.started.clone()) };
     let TokenTask::StandaloneActivity { attempt, started, request_id, generation } = &token.task else {
         return Err(Reject::InvalidArgument("Error deserializing task token.".into()));
@@ -146,6 +166,7 @@ fn find(
     if activity.attempt != *attempt || activity.generation != *generation {
         return Err(unknown(tx));
     }
+
     Ok(Some(match &activity.started {
         Some(start) if start.time == *started && start.request_id == *request_id => start.clone(),
         _ => ActivityStart {
@@ -160,14 +181,14 @@ fn find(
 /// Requires a started attempt. Records its start again if that record was lost in a leader change.
 fn find_started(tx: &mut Transaction<'_>, reference: &AttemptRef, identity: &str) -> Result<(), Reject> {
     let start = find(tx, reference, identity)?.ok_or_else(|| unknown(tx))?;
-    if tx.state.activity().is_some_and(|body| body.activity.started.is_none()) {
+    if body_of(&tx.state).activity.started.is_none() {
         record_start(tx, start);
     }
     Ok(())
 }
 
 fn record_start(tx: &mut Transaction<'_>, start: ActivityStart) {
-    let attempt = tx.state.activity().map_or(1, |body| body.activity.attempt);
+    let attempt = body_of(&tx.state).activity.attempt;
     tx.record(StandaloneRecord::Sdk { name: String::new(), version: String::new() });
     record(tx, [ActivityRecord::Started { attempt, start }]);
 }

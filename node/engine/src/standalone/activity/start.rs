@@ -45,6 +45,7 @@ fn creation(ctx: &DecisionContext<'_>, request: &StartActivityExecutionRequest) 
             .map(|(name, payload)| (name.clone(), Proto(payload.clone())))
             .collect(),
     };
+
     let scheduled = ActivityTaskScheduledEventAttributes {
         activity_id: request.activity_id.clone(),
         activity_type: request.activity_type.clone(),
@@ -57,6 +58,7 @@ fn creation(ctx: &DecisionContext<'_>, request: &StartActivityExecutionRequest) 
         priority: request.priority.clone(),
         ..Default::default()
     };
+
     Creation {
         at: ctx.now,
         request_id: request.request_id.clone(),

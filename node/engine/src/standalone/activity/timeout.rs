@@ -6,7 +6,7 @@ use everlog_proto::api::{
     failure::v1::{Failure, failure::FailureInfo},
 };
 
-use super::{deadlines, end_attempt};
+use super::{body_of, deadlines, end_attempt};
 use crate::{
     base::{codec::Proto, time::Time},
     standalone::{
@@ -19,13 +19,14 @@ use crate::{
 /// Fires the earliest expired timeout.
 pub(in crate::standalone) fn time_out(tx: &mut Transaction<'_>) {
     let now = tx.ctx.now;
-    let Some(body) = tx.state.activity() else { return };
+    let body = body_of(&tx.state);
     // An attempt times out at most once. Ties are broken by `timeout_rank`.
     let due: Option<(Time, u8, TimeoutType)> = deadlines(body)
         .filter(|(_, at)| *at <= now)
         .map(|(kind, at)| (at, timeout_rank(kind), kind))
         .min_by_key(|(at, rank, _)| (*at, *rank));
     let Some((_, _, kind)) = due else { return };
+
     // Only the final failure has the previous one as its cause, so that causes do not pile up.
     let plain = Failure { source: String::new(), ..timed_out(kind) };
     let failure = described(tx, plain.clone());
@@ -36,6 +37,7 @@ pub(in crate::standalone) fn time_out(tx: &mut Transaction<'_>) {
             Err(state) => state,
         },
     };
+
     let is_of_attempt = matches!(kind, TimeoutType::StartToClose | TimeoutType::Heartbeat);
     let failure = if is_of_attempt && retry_state == RetryState::Timeout {
         Failure { cause: failure.cause.clone(), ..described(tx, no_time_to_retry()) }
@@ -48,7 +50,7 @@ pub(in crate::standalone) fn time_out(tx: &mut Transaction<'_>) {
 
 /// Adds the last heartbeat details, and the previous failure as the cause. Temporal sets no source here.
 fn described(tx: &Transaction<'_>, mut failure: Failure) -> Failure {
-    let Some(body) = tx.state.activity() else { return failure };
+    let body = body_of(&tx.state);
     if let Some(FailureInfo::TimeoutFailureInfo(info)) = &mut failure.failure_info {
         info.last_heartbeat_details = body.activity.heartbeat_details.clone().map(|details| details.0);
     }

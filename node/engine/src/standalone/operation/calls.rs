@@ -31,12 +31,13 @@ use crate::{
 
 /// The call that is due at `now`, if any.
 pub fn due_call(state: &Standalone, now: Time) -> Option<Message> {
-    let body = state.operation().filter(|_| state.is_running())?;
+    let body = state.running_operation()?;
     let operation = &body.operation;
     let (pending, from) = operation.pending_call()?;
     if from > now {
         return None;
     }
+
     let run = &state.run.run;
     let callback = OperationRef::for_standalone(run.clone(), &operation.scheduled.request_id);
     let call = match pending {
@@ -67,18 +68,20 @@ pub(super) fn starts_begun(body: &OperationBody, at: Time) -> i32 {
 
 /// The number of cancel calls begun by `at`.
 pub(super) fn cancels_begun(body: &OperationBody, at: Time) -> i32 {
-    let Some(cancel) = body.operation.cancel.as_ref().filter(|_| body.operation.is_started()) else {
+    let Some(cancel) = &body.operation.cancel else { return 0 };
+    if !body.operation.is_started() {
         return 0;
-    };
+    }
     cancel.attempts.made + i32::from(cancel.resolution.is_none() && cancel.attempts.next_time <= at)
 }
 
 /// Records the outcome of a call, unless it belongs to an earlier attempt.
 pub fn called(tx: &mut Transaction<'_>, call: PendingCall, outcome: &Called) {
-    let Some(body) = tx.state.operation().filter(|_| tx.state.is_running()) else { return };
+    let Some(body) = tx.state.running_operation() else { return };
     if body.operation.pending_call().is_none_or(|(pending, _)| pending != call) {
         return;
     }
+
     match call {
         PendingCall::Start(made) => start_called(tx, made, outcome),
         PendingCall::Cancel(made) => cancel_called(tx, made, outcome),
@@ -110,6 +113,7 @@ fn start_called(tx: &mut Transaction<'_>, made: i32, outcome: &Called) {
         Called::TooLate(kind) => (Status::TimedOut, Proto(timed_out(kind.timeout_type()))),
         Called::Accepted => return,
     };
+
     record(tx, OperationRecord::StartEnded { at, failure: Some(failure.clone()) });
     end(tx, status, failure);
 }
@@ -145,6 +149,7 @@ pub fn completed(
         failure: Box::new(Proto(rejection(kind, why, false))),
         retryable: false,
     };
+
     let Some(body) = tx.state.operation() else { return no("NOT_FOUND", "operation not found") };
     let request_id = completion.operation.as_ref().map(|operation| operation.request_id.as_str());
     if request_id != Some(body.operation.scheduled.request_id.as_str()) {
@@ -155,6 +160,7 @@ pub fn completed(
         let is_known = !by_run.is_empty() && body.completed_by == by_run;
         return if is_known { Called::Accepted } else { no("BAD_REQUEST", "bad request") };
     }
+
     let at = tx.ctx.now;
     let backs_off = body.operation.start.is_backing_off(at);
     if !body.operation.is_started() && !backs_off {
@@ -163,6 +169,7 @@ pub fn completed(
         let operation_token = completion.operation_token.clone();
         record(tx, OperationRecord::Started { at, started: completion.started, operation_token });
     }
+
     record(tx, OperationRecord::CompletedBy { run_id: by_run.to_owned() });
     match &completion.end {
         End::Succeeded(payload) => succeed(tx, payload.clone()),
@@ -194,7 +201,8 @@ fn end(tx: &mut Transaction<'_>, status: Status, failure: Proto<Failure>) {
 /// Stores the handler's links.
 fn attach(tx: &mut Transaction<'_>, links: impl Iterator<Item = Link>) {
     let links: Vec<Proto<Link>> = links.map(Proto).collect();
-    if let Some(body) = tx.state.operation().filter(|_| !links.is_empty()) {
+    if !links.is_empty() {
+        let body = tx.state.operation().expect("only an operation has a handler");
         let request_id = body.operation.scheduled.request_id.clone();
         tx.record(StandaloneRecord::LinksAttached { request_id, links });
     }

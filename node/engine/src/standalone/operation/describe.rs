@@ -8,8 +8,7 @@ use everlog_proto::api::{
     nexus::v1::{NexusOperationExecutionCancellationInfo, NexusOperationExecutionInfo},
 };
 
-use super::calls::{cancels_begun, seen_at, starts_begun};
-use crate::standalone::progress;
+use super::calls::{cancels_begun, passed_backoffs, seen_at, starts_begun};
 use crate::{
     base::time::{Time, proto_duration, set_duration},
     standalone::state::{OperationBody, Standalone, Status},
@@ -37,6 +36,7 @@ pub fn info(state: &Standalone, now: Time) -> NexusOperationExecutionInfo {
     let backs_off = pending == State::BackingOff;
     let args = &state.args;
     let fields = &args.search_attributes;
+
     NexusOperationExecutionInfo {
         operation_id: state.id().to_owned(),
         run_id: state.run_id().to_owned(),
@@ -60,7 +60,7 @@ pub fn info(state: &Standalone, now: Time) -> NexusOperationExecutionInfo {
         blocked_reason: String::new(),
         request_id: scheduled.request_id.clone(),
         operation_token: operation.operation_token.clone(),
-        state_transition_count: progress::changes(state, now),
+        state_transition_count: state.transitions + passed_backoffs(state, now),
         search_attributes: Some(SearchAttributes {
             indexed_fields: fields.iter().map(|(name, value)| (name.clone(), value.0.clone())).collect(),
         }),
@@ -73,11 +73,14 @@ pub fn info(state: &Standalone, now: Time) -> NexusOperationExecutionInfo {
 }
 
 fn pending_state(state: &Standalone, body: &OperationBody, at: Time) -> State {
-    match (state.is_running(), body.operation.is_started()) {
-        (false, _) => State::Unspecified,
-        (true, true) => State::Started,
-        (true, false) if body.operation.start.is_backing_off(at) => State::BackingOff,
-        (true, false) => State::Scheduled,
+    if !state.is_running() {
+        State::Unspecified
+    } else if body.operation.is_started() {
+        State::Started
+    } else if body.operation.start.is_backing_off(at) {
+        State::BackingOff
+    } else {
+        State::Scheduled
     }
 }
 
@@ -88,10 +91,11 @@ fn cancellation(
     at: Time,
 ) -> Option<NexusOperationExecutionCancellationInfo> {
     let reason = state.cancel.as_ref()?.reason.clone();
-    let started = body.operation.cancel.as_ref().filter(|_| body.operation.is_started());
-    let Some(cancel) = started else {
+    if !body.operation.is_started() {
         return Some(NexusOperationExecutionCancellationInfo { reason, ..Default::default() });
-    };
+    }
+
+    let cancel = body.operation.cancel.as_ref().expect("a cancel request has its call");
     let attempts = &cancel.attempts;
     let backs_off = cancel.resolution.is_none() && attempts.is_backing_off(at);
     let state = match cancel.resolution {
@@ -100,6 +104,7 @@ fn cancellation(
         None if backs_off => CancelState::BackingOff,
         None => CancelState::Scheduled,
     };
+
     Some(NexusOperationExecutionCancellationInfo {
         requested_time: None,
         state: state as i32,

@@ -49,6 +49,7 @@ fn creation(
             .collect(),
         ..StartArgs::default()
     };
+
     let scheduled = NexusOperationScheduledEventAttributes {
         endpoint: request.endpoint.clone(),
         endpoint_id: endpoint_id.to_owned(),
@@ -63,6 +64,7 @@ fn creation(
         request_id: ctx.uuid(),
         ..Default::default()
     };
+
     Creation {
         at: ctx.now,
         request_id: request.request_id.clone(),

@@ -347,6 +347,7 @@ fn restore_activity(tx: &mut Transaction<'_>, info: &PendingActivityInfo) -> Res
         |time: Option<prost_types::Timestamp>| time.as_ref().map(Time::from_proto).filter(|it| it.0 > 0);
     let past = |at| time(at).map(|at| at.min(now));
     let attempt = info.attempt.max(1);
+    require(attempt >= activity.attempt, "it is listed twice")?;
     if let Some(options) = &info.activity_options {
         let queue = options.task_queue.as_ref().map_or("", |queue| &queue.name);
         check_id("task queue", queue, tx.ctx.limits)?;

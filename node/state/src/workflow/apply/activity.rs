@@ -26,8 +26,10 @@ pub(super) fn scheduled(
     let mut scheduled = attributes.clone();
     let is_input_in_history = is_large(attributes);
     if is_input_in_history {
-        (scheduled.input, scheduled.header) = (None, None);
+        scheduled.input = None;
+        scheduled.header = None;
     }
+
     let activity = Activity {
         scheduled: Proto(scheduled).into(),
         is_input_in_history,

@@ -26,12 +26,14 @@ pub(super) fn completed_task(
         None => attributes.worker_version.as_ref().map_or("", |ctx| &ctx.build_id),
     };
     record_build(execution, attributes, build_id);
+
     let is_same = |known: &Proto<ResetPointInfo>| {
         known.binary_checksum == attributes.binary_checksum && known.build_id == build_id
     };
     if execution.builds.reset_points.iter().any(is_same) {
         return;
     }
+
     let point = ResetPointInfo {
         build_id: build_id.to_owned(),
         binary_checksum: attributes.binary_checksum.clone(),
@@ -59,6 +61,7 @@ fn record_build(
     if has_no_version && execution.builds.latest != build_id {
         execution.builds.latest = build_id.to_owned();
     }
+
     let is_unversioned = attributes.versioning_behavior == VersioningBehavior::Unspecified as i32;
     let of_build = match &attributes.worker_version {
         // The Go SDK sends a stamp beside its deployment options.
@@ -67,6 +70,7 @@ fn record_build(
         }
         _ => (is_unversioned && has_no_version).then(|| format!("unversioned:{build_id}")),
     };
+
     for build in is_unversioned.then_some("unversioned").into_iter().chain(of_build.as_deref()) {
         if !execution.builds.all.iter().any(|known| known == build) {
             execution.builds.all.push(build.to_owned());

@@ -28,7 +28,9 @@ pub(super) fn attach_to_update(
 pub(super) fn update_ended(execution: &mut Execution, update_id: &str, at: Time, end: impl FnOnce() -> End) {
     let waits = |callback: &Callback| callback.waits_for(update_id);
     let Some(first) = execution.nexus.callbacks.iter().position(waits) else { return };
-    let (nexus, key) = (&mut *execution.nexus, first as u32);
+
+    let nexus = &mut *execution.nexus;
+    let key = first as u32;
     nexus.update_ends.insert(key, (at, end()).into());
     for callback in nexus.callbacks.iter_mut().filter(|callback| waits(callback)) {
         callback.update = Some(OfUpdate { id: update_id.to_owned(), end: Some(key) });
@@ -38,8 +40,10 @@ pub(super) fn update_ended(execution: &mut Execution, update_id: &str, at: Time,
 
 pub(super) fn attempted(execution: &mut Execution, result: &DeliveryResult) {
     let nexus = &mut *execution.nexus;
-    let Some(callback) = nexus.callbacks.get_mut(result.index as usize) else { return };
+    let callback =
+        nexus.callbacks.get_mut(result.index as usize).expect("only an attached callback is attempted");
     callback.apply_result(result);
+
     // An outcome is kept until all its callbacks are resolved.
     let end_of = |callback: &Callback| callback.update.as_ref().map(|update| update.end);
     let end = end_of(callback);

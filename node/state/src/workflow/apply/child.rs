@@ -6,7 +6,7 @@ use everlog_proto::api::history::v1::{
 };
 
 use crate::{
-    base::{codec::Proto, time::Time},
+    base::{codec::Proto, shared::Shared, time::Time},
     workflow::execution::{Child, Execution},
 };
 
@@ -29,14 +29,16 @@ pub(super) fn started(
     attributes: &ChildWorkflowExecutionStartedEventAttributes,
     event_id: i64,
 ) {
-    change(execution, attributes.initiated_event_id, |child| {
+    // An imported history may name an unknown child.
+    if let Some(child) = execution.children.get_mut(&attributes.initiated_event_id) {
         runs(child, attributes.workflow_execution.as_ref().map_or("", |child| &child.run_id));
         child.started_event_id = event_id;
-    });
+    }
 }
 
-pub(super) fn runs(child: &mut Child, run_id: &str) {
+pub(super) fn runs(child: &mut Shared<Child>, run_id: &str) {
     child.run_id = run_id.to_owned();
+
     // Only the start needed these.
     child.initiated.0.input = None;
     child.initiated.0.header = None;
@@ -46,14 +48,15 @@ pub(super) fn runs(child: &mut Child, run_id: &str) {
 
 /// Sets a child's started event id, which a buffered event gets only when it is flushed.
 pub(super) fn flushed(execution: &mut Execution, event: &HistoryEvent) {
-    if let Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(a)) = &event.attributes {
-        change(execution, a.initiated_event_id, |child| child.started_event_id = event.event_id);
+    // The child is gone if its close was buffered too.
+    if let Some(Attributes::ChildWorkflowExecutionStartedEventAttributes(a)) = &event.attributes
+        && let Some(child) = execution.children.get_mut(&a.initiated_event_id)
+    {
+        child.started_event_id = event.event_id;
     }
 }
 
-/// Changes a child if it is pending.
-pub(super) fn change(execution: &mut Execution, initiated_event_id: i64, change: impl FnOnce(&mut Child)) {
-    if let Some(child) = execution.children.get_mut(&initiated_event_id) {
-        change(child);
-    }
+/// The child that an internal record names.
+pub(super) fn pending(execution: &mut Execution, initiated_event_id: i64) -> &mut Shared<Child> {
+    execution.children.get_mut(&initiated_event_id).expect("a record changes only a pending child")
 }

@@ -23,6 +23,7 @@ fn drop_last_child_cancels(execution: &mut Execution, close: &HistoryEvent) {
         }
         _ => return,
     };
+
     let cancels = &mut execution.externals.cancels;
     let dropped =
         cancels.iter().filter(|(id, cancel)| **id > last_task && cancel.initiated.child_workflow_only);
@@ -67,13 +68,17 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     execution.close_time = Some(at);
     execution.close_event_id = event.event_id;
     execution.new_run_id = new_run_id;
+
     // Pending activities and children are kept, because descriptions of closed runs include them. Inputs are in the
     // history, and no decision needs them any more: a retry or cron run was started before this event.
     let start = &mut execution.start;
     if start.input.is_some() || start.memo.is_some() || start.search_attributes.is_some() {
-        (start.0.input, start.0.memo, start.0.search_attributes) = (None, None, None);
+        start.0.input = None;
+        start.0.memo = None;
+        start.0.search_attributes = None;
     }
     execution.activities.update_all(|activity| activity.scheduled.0.input = None);
+
     execution.timers.clear();
     execution.tasks.buffered.clear();
     if execution.is_ended_by_reset() {
@@ -86,10 +91,12 @@ pub(super) fn closed(execution: &mut Execution, event: &HistoryEvent, at: Time) 
     if !execution.updates.admitted.is_empty() {
         execution.updates.admitted.clear();
     }
+
     let has_successor = !execution.new_run_id.is_empty() || execution.is_ended_by_reset();
     if !has_successor && execution.start.parent_workflow_execution.is_some() {
         execution.parent.report = Some(Proto(event.clone()).into());
     }
+
     let is_of_workflow = |callback: &Callback| callback.update.is_none();
     if !passes_callbacks_on(execution, event) && execution.nexus.callbacks.iter().any(is_of_workflow) {
         execution.nexus.end = Some(Proto(event.clone()).into());

@@ -11,7 +11,7 @@ use everlog_proto::api::{
 };
 
 use crate::{
-    base::{codec::Proto, event::event_type, time::Time},
+    base::{codec::Proto, event::event_type, shared::Shared, time::Time},
     nexus::{Attempts, NexusCancel, NexusOperation, Resolution},
     workflow::execution::Execution,
 };
@@ -102,9 +102,7 @@ pub(super) fn start_failed(
     failure: Option<&Proto<Failure>>,
     next_time: Time,
 ) {
-    change(execution, scheduled_event_id, |operation| {
-        operation.start.fail(at, failure.cloned(), next_time);
-    });
+    pending(execution, scheduled_event_id).start.fail(at, failure.cloned(), next_time);
 }
 
 /// Records a failed cancel call that will be retried.
@@ -115,12 +113,18 @@ pub(super) fn cancel_failed(
     failure: Option<&Proto<Failure>>,
     next_time: Time,
 ) {
-    change_cancel(execution, scheduled_event_id, |cancel| {
-        cancel.attempts.fail(at, failure.cloned(), next_time);
-    });
+    let operation = pending(execution, scheduled_event_id);
+    let cancel = operation.cancel.as_mut().expect("a cancel call follows its request");
+    cancel.attempts.fail(at, failure.cloned(), next_time);
 }
 
-/// Changes an operation if it is pending.
+/// The operation that an internal record names.
+fn pending(execution: &mut Execution, scheduled_event_id: i64) -> &mut Shared<NexusOperation> {
+    let operation = execution.nexus.operations.get_mut(&scheduled_event_id);
+    operation.expect("a record changes only a pending operation")
+}
+
+/// Changes the operation that an event names, if it is pending.
 fn change(execution: &mut Execution, scheduled_event_id: i64, change: impl FnOnce(&mut NexusOperation)) {
     if let Some(operation) = execution.nexus.operations.get_mut(&scheduled_event_id) {
         change(operation);
@@ -134,6 +138,8 @@ fn change_cancel(
     change_it: impl FnOnce(&mut NexusCancel),
 ) {
     change(execution, scheduled_event_id, |operation| {
-        operation.cancel.as_mut().map(change_it);
+        if let Some(cancel) = &mut operation.cancel {
+            change_it(cancel);
+        }
     });
 }

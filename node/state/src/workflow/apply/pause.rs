@@ -36,9 +36,14 @@ pub(super) fn update_info(execution: &mut Execution) {
     let mut entries: Vec<String> = Vec::new();
     if let Some(pause) = &execution.pauses.workflow {
         entries.push(format!("Workflow:{}", execution.workflow_id()));
-        entries.extend((!pause.reason.is_empty()).then(|| format!("Reason:{}", pause.reason)));
-        entries.extend((pause.request_id == Pause::HISTORY_LIMIT).then(|| pause.request_id.clone()));
+        if !pause.reason.is_empty() {
+            entries.push(format!("Reason:{}", pause.reason));
+        }
+        if pause.request_id == Pause::HISTORY_LIMIT {
+            entries.push(pause.request_id.clone());
+        }
     }
+
     for (_, activity) in execution.activities.flagged(Activity::PAUSED) {
         let entry = format!("property:activityType={}", activity.kind());
         if !entries.contains(&entry) {

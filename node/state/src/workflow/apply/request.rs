@@ -21,6 +21,7 @@ pub(super) fn index(execution: &mut Execution, event: &HistoryEvent) {
         }
         _ => return,
     };
+
     if !request_id.is_empty() {
         attach(execution, request_id, event_type(event) as i32, event.event_id);
     }

@@ -18,20 +18,26 @@ pub(super) fn made(execution: &mut Execution, copied: &[Copied], request_id: &st
     resets.copied = copied.to_vec();
     resets.original_start_time = Some(execution.start_time);
     resets.request_id = request_id.to_owned();
+
     execution.status = WorkflowExecutionStatus::Running as i32;
     execution.pauses.workflow = None;
     pause::update_info(execution);
     callback::drop_completed_updates(execution);
+
     let backoff = execution.execution_time.since(execution.start_time);
     execution.start_time = now;
     execution.execution_time = now + backoff;
+
     let all = set_duration(execution.start.workflow_execution_timeout.as_ref()).map(|timeout| now + timeout);
     let run = set_duration(execution.start.workflow_run_timeout.as_ref()).map(|timeout| now + timeout);
     execution.start.0.workflow_execution_expiration_time = all.map(Time::proto);
     execution.run_expiration = run.map(|run| all.map_or(run, |all| run.min(all)));
+
     execution.children.update_all(|child| child.may_have_closed = true);
     execution.activities.update_all(|activity| {
-        (activity.scheduled_time, activity.first_scheduled_time, activity.reached_time) = (now, now, now);
+        activity.scheduled_time = now;
+        activity.first_scheduled_time = now;
+        activity.reached_time = now;
     });
 }
 

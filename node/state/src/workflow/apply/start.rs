@@ -46,6 +46,8 @@ pub(super) fn started(
         memo: memo.map(|(name, payload)| (name, Proto(payload))).collect(),
         search_attributes: search_attributes.map(|(name, payload)| (name, Proto(payload))).collect(),
     });
+
+    // A retry or the next cron run begins with the original values, whatever this run upserts.
     if runs_again {
         kept.memo.clone_from(&attributes.memo);
         kept.search_attributes.clone_from(&attributes.search_attributes);
@@ -53,23 +55,26 @@ pub(super) fn started(
     } else {
         kept.input = None;
     }
+
     execution.origin.links = links.iter().cloned().map(Proto).collect();
     let points = kept.prev_auto_reset_points.take().into_iter().flat_map(|points| points.points);
     execution.builds.reset_points = points.map(Proto).collect();
     let callbacks = std::mem::take(&mut kept.completion_callbacks).into_iter();
     execution.nexus.callbacks = callbacks.map(|callback| Callback::new(callback, at)).collect();
     versioning::started(&mut execution.versioning, &kept);
+
     execution.status = WorkflowExecutionStatus::Running as i32;
     execution.start_time = at;
     execution.execution_time = at + duration(kept.first_workflow_task_backoff.as_ref());
     execution.run_expiration =
         set_duration(kept.workflow_run_timeout.as_ref()).map(|timeout| execution.execution_time + timeout);
     execution.start = Proto(kept).into();
+
     let attribute = |name: &str| attributes.search_attributes.as_ref()?.indexed_fields.get(name);
     let priority_key = attributes.priority.as_ref().map_or(0, |priority| priority.priority_key);
-    let (kind, since) = (execution.workflow_type(), execution.wall_time(execution.execution_time));
-    let claim =
-        execution.key.as_ref().and_then(|run| Claim::of_workflow(run, kind, attribute, priority_key, since));
+    let since = execution.wall_time(execution.execution_time);
+    let kind = execution.workflow_type();
+    let claim = Claim::of_workflow(execution.key(), kind, attribute, priority_key, since);
     execution.claim = claim.map(Box::new);
 }
 
@@ -79,10 +84,12 @@ pub(super) fn options_updated(
     at: Time,
 ) {
     versioning::options_updated(&mut execution.versioning, attributes);
+
     // An event without a priority leaves it unchanged.
     if attributes.priority.is_some() {
         execution.start.0.priority = attributes.priority.clone();
     }
+
     if !attributes.attached_completion_callbacks.is_empty() {
         let attached = attributes.attached_completion_callbacks.iter();
         execution.nexus.callbacks.extend(attached.map(|callback| Callback {

@@ -25,6 +25,7 @@ pub(super) fn started(
     if attributes.time_skipping_config.is_none() && inherited.is_none() {
         return;
     }
+
     let target = inherited.and_then(|state| state.fast_forward_target_time.as_ref()).map(Time::from_proto);
     let skipped = skipped_before(attributes);
     let start = if begins_ahead(attributes) { at } else { at + skipped };
@@ -46,6 +47,7 @@ pub(super) fn options_updated(
     if !attributes.time_skipping_config_updated {
         return;
     }
+
     let skipping = &mut execution.skipping;
     skipping.target = target_of(attributes.time_skipping_config.as_ref(), at);
     skipping.config = attributes.time_skipping_config.clone().map(Proto);
@@ -64,7 +66,9 @@ pub(super) fn transitioned(
         skipping.skips = skipping.skips.saturating_add(1);
     }
     skipping.is_reached |= attributes.disabled_after_fast_forward;
-    let (skips, is_reached) = (skipping.skips, skipping.is_reached);
+
+    let skips = skipping.skips;
+    let is_reached = skipping.is_reached;
     if let Some(config) = &mut skipping.config {
         let max = config.max_session_skip_count;
         config.0.enabled &= !is_reached && (max <= 0 || skips < max);

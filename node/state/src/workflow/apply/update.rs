@@ -25,6 +25,7 @@ pub(super) fn admitted(
     let admitted = AdmittedUpdate { request: None, time: at };
     execution.updates.admitted.insert(meta.update_id.clone(), admitted);
     keep_context(execution, &meta.update_id, request);
+
     let callbacks = &request.completion_callbacks;
     if !callbacks.is_empty() {
         callback::attach_to_update(execution, &meta.update_id, &request.request_id, callbacks, at);
@@ -39,7 +40,8 @@ pub(super) fn options_updated(
     at: Time,
 ) {
     for options in &attributes.workflow_update_options {
-        let (id, request_id) = (&options.update_id, &options.attached_request_id);
+        let id = &options.update_id;
+        let request_id = &options.attached_request_id;
         if execution.updates.accepted.contains_key(id) || execution.updates.admitted.contains_key(id) {
             callback::attach_to_update(execution, id, request_id, &options.attached_completion_callbacks, at);
         }
@@ -81,6 +83,7 @@ pub(super) fn accepted(
         keep_context(execution, id, request);
         callback::attach_to_update(execution, id, &request.request_id, &request.completion_callbacks, at);
     }
+
     execution.updates.admitted.remove(id);
     execution.updates.accepted.insert(id.clone(), event_id);
 }

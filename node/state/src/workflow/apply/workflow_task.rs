@@ -23,8 +23,9 @@ pub(super) fn scheduled(
     let queue = attributes.task_queue.as_ref();
     let is_sticky = queue.is_some_and(|queue| queue.kind == TaskQueueKind::Sticky as i32);
     let tasks = &mut execution.tasks;
-    let sticky = tasks.sticky.as_ref().filter(|_| is_sticky);
+    let sticky = if is_sticky { tasks.sticky.as_ref() } else { None };
     let sticky_timeout = sticky.map(|sticky| sticky.schedule_to_start_timeout);
+
     tasks.has_first = true;
     tasks.pending = Some(WorkflowTask {
         scheduled_event_id: event_id,
@@ -54,6 +55,7 @@ pub(super) fn transient(execution: &mut Execution, attempt: i32, scheduled_time:
 
 /// Keeps the original scheduled time across a workflow task heartbeat.
 pub(super) fn keep_original_schedule(execution: &mut Execution, since: Time) {
+    // A paused run has got no next task.
     if let Some(task) = &mut execution.tasks.pending {
         task.original_scheduled_time = since;
     }
@@ -61,16 +63,14 @@ pub(super) fn keep_original_schedule(execution: &mut Execution, since: Time) {
 
 /// Moves the task from the sticky queue to the normal one.
 pub(super) fn moved(execution: &mut Execution, queue: &str) {
-    if let Some(task) = &mut execution.tasks.pending {
-        task.queue = queue.to_owned();
-        task.sticky_timeout = None;
-    }
+    let task = execution.tasks.pending.as_mut().expect("only a pending task is moved");
+    task.queue = queue.to_owned();
+    task.sticky_timeout = None;
 }
 
 pub(super) fn unbuffered(execution: &mut Execution, index: usize) {
-    if index < execution.tasks.buffered.len() {
-        execution.tasks.buffered.remove(index);
-    }
+    assert!(index < execution.tasks.buffered.len(), "only a buffered event is removed");
+    execution.tasks.buffered.remove(index);
 }
 
 pub(super) fn completed(
@@ -87,6 +87,7 @@ pub(super) fn completed(
     tasks.close_attempted = false;
     tasks.awaits_transition = false;
     tasks.problems = Problems::default();
+
     build::completed_task(execution, attributes, event_id, at);
     versioning::task_completed(&mut execution.versioning, attributes);
 }

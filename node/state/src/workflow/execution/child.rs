@@ -41,6 +41,18 @@ impl Child {
     /// Flags of the [`Summary`]: the child needs a message from its parent while that is open, or once it is closed.
     pub(crate) const AWAITS_OPEN_PARENT: u8 = 1;
     pub(crate) const AWAITS_CLOSED_PARENT: u8 = 2;
+
+    pub fn workflow(&self) -> WorkflowKey {
+        WorkflowKey::new(&self.initiated.namespace_id, &self.initiated.workflow_id)
+    }
+
+    pub fn policy(&self) -> ParentClosePolicy {
+        self.initiated.parent_close_policy()
+    }
+
+    pub fn is_started(&self) -> bool {
+        !self.run_id.is_empty()
+    }
 }
 
 impl Item for Child {
@@ -51,6 +63,7 @@ impl Item for Child {
         let is_left_alone =
             initiated.parent_close_policy() == ParentClosePolicy::Abandon && self.started_event_id != 0;
         let if_closed = !self.close_policy_applied && !is_left_alone;
+
         Summary {
             heap_bytes: initiated.encoded_len()
                 + heap::input_overhead(initiated.input.as_ref(), initiated.header.as_ref())
@@ -70,18 +83,4 @@ pub struct Parent {
     pub awaits_release: bool,
     /// The close event, kept until the parent has acknowledged it.
     pub report: Option<Shared<Proto<HistoryEvent>>>,
-}
-
-impl Child {
-    pub fn workflow(&self) -> WorkflowKey {
-        WorkflowKey::new(&self.initiated.namespace_id, &self.initiated.workflow_id)
-    }
-
-    pub fn policy(&self) -> ParentClosePolicy {
-        self.initiated.parent_close_policy()
-    }
-
-    pub fn is_started(&self) -> bool {
-        !self.run_id.is_empty()
-    }
 }

@@ -28,7 +28,9 @@ impl ExternalPayloads {
     }
 
     fn add_all<'a, T: HasPayloads + 'a>(&mut self, items: impl Iterator<Item = &'a T>) {
-        items.for_each(|item| item.add_to(self));
+        for item in items {
+            item.add_to(self);
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! The storage format of the mutable state: the core, followed by each part that differs from its default.
 //!
-//! Each part has a one-letter tag and a format version. To change a part, give it a new version and keep a match arm
-//! that decodes the old one. A new part needs only a new tag: older states get its default, which is never written.
+//! Each part has a one-letter tag and a format version. A new field needs neither: see [`codec`]. For any other change,
+//! give the part a new version and keep a match arm that decodes the old one. A new part needs only a new tag: older
+//! states get its default, which is never written.
 
 use std::mem::take;
 
@@ -83,6 +84,7 @@ impl StoredState for Execution {
         let visible = self.visible.memo.iter().chain(&self.visible.search_attributes);
         let visible =
             visible.map(|(name, value)| name.len() + value.encoded_len() + heap::overhead([&value.0]));
+
         let parts = maps.iter().map(|map| map.heap_bytes).chain(visible).sum::<usize>();
         size_of::<Execution>() + EMPTY_PARTS_BYTES + self.start_bytes() + parts + self.undelivered_bytes()
     }
@@ -91,7 +93,10 @@ impl StoredState for Execution {
     /// covers the events from which they are copied.
     fn digest(&self) -> u64 {
         let mut rest = self.clone();
-        (rest.start, rest.origin, rest.visible) = Default::default();
+        rest.start = Default::default();
+        rest.origin = Default::default();
+        rest.visible = Default::default();
+
         let maps = [
             take(&mut rest.activities).digest(),
             take(&mut rest.timers).digest(),
@@ -156,6 +161,7 @@ impl Execution {
         let mut bytes = Vec::with_capacity(1024);
         bytes.extend([KIND, VERSION]);
         codec::append_framed(&mut bytes, self);
+
         codec::append_part(&mut bytes, b'S', 1, &*self.start);
         codec::append_part(&mut bytes, b'O', 1, &*self.origin);
         codec::append_part(&mut bytes, b'W', 1, &self.tasks);
@@ -181,6 +187,7 @@ impl Execution {
     pub fn decode(bytes: &[u8]) -> Result<Execution, CodecError> {
         let mut rest = codec::body(KIND, VERSION, bytes)?;
         let mut execution: Execution = codec::decode_body(codec::take_framed(&mut rest)?)?;
+
         while !rest.is_empty() {
             let (part, version, body) = codec::take_part(&mut rest)?;
             match (part, version) {

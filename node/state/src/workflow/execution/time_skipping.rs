@@ -36,7 +36,7 @@ impl Skipping {
 
     /// The fast-forward target, if it is still to be reached.
     pub fn pending_target(&self) -> Option<Time> {
-        self.target.filter(|_| self.is_on() && !self.is_reached)
+        if self.is_on() && !self.is_reached { self.target } else { None }
     }
 
     pub fn fast_forward(&self) -> Option<TimeSkippingFastForwardInfo> {

@@ -125,6 +125,17 @@ fn imported_run_continues_as_it_would_at_its_source() {
 }
 
 #[test]
+fn activity_that_is_listed_again_with_an_earlier_attempt_is_rejected() {
+    let source = scenario("start w; take w; finish w activity=a; take-activity w; signal w go");
+    let (id, mut run) = export(&source).remove(0);
+    run.activities.push(run.activities[0].clone());
+    run.activities[0].attempt = 3;
+
+    let rejection = format!("{:?}", import(&mut scenario(""), (id, run)));
+    assert!(rejection.contains("listed twice"), "{rejection}");
+}
+
+#[test]
 fn failed_workflow_task_is_scheduled_again() {
     let mut target = scenario("");
     import(&mut target, export(&scenario("start w; take w; fail-task w")).remove(0)).unwrap();
