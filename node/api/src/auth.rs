@@ -16,12 +16,12 @@ use everlog_common::{
     remote::Remote,
     tenant::Tenant,
 };
-use everlog_engine::base::{
-    access::{Permission, Principal, Role},
+use everlog_engine::cluster::ApiKey;
+use everlog_state::base::{
     audit::{AuditEvent, AuditedCall},
     codec,
 };
-use everlog_engine::cluster::ApiKey;
+use everlog_types::access::{Permission, Principal, Role};
 use http::{HeaderMap, header};
 use tokio::sync::Notify;
 use tonic::{

@@ -29,8 +29,11 @@ mod workers;
 use std::sync::Arc;
 
 use everlog_common::time_skipping::TimeSkipping;
-use everlog_engine::base::{audit::AuditEvent, reject::Reject, time::Time};
+use everlog_state::base::{audit::AuditEvent, reject::Reject};
+use everlog_types::time::Time;
 use tonic::Status;
+
+use crate::status;
 
 pub use self::{
     load::Load,
@@ -42,7 +45,6 @@ pub use self::{
     waits::Waits,
     workers::{VersionedQueueStats, Versioning, WorkerFilter, WorkerPage, WorkerShutdown, Workers},
 };
-use crate::status;
 
 /// Handles to the roles of the node behind the API.
 #[derive(Clone)]

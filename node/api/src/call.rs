@@ -3,11 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everlog_engine::{
-    base::{limits::Limits, token::TaskToken},
-    cluster::Namespace,
-};
+use everlog_engine::{base::limits::Limits, cluster::Namespace};
 use everlog_proto::prost::Message;
+use everlog_state::base::token::TaskToken;
 use http::{HeaderMap, HeaderName};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};

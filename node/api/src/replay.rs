@@ -5,7 +5,6 @@
 //! no local activity and drops the run from its cache. An SDK reports the first error: if that names the sentinel, all
 //! real events have replayed.
 
-use everlog_engine::base::event;
 use everlog_proto::{
     api::{
         command::v1::command::Attributes as CommandAttributes,
@@ -17,6 +16,7 @@ use everlog_proto::{
     },
     inspect::v1::ReplayedEvent,
 };
+use everlog_state::base::event;
 
 use crate::checks::version::OWN_SDK;
 

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everlog_common::status::{NOT_APPLIED, not_applied};
-use everlog_engine::base::{key::slot, reject::Reject};
+use everlog_state::base::reject::Reject;
+use everlog_types::key::slot;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, metadata::MetadataValue};

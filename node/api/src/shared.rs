@@ -6,11 +6,10 @@ use everlog_common::{
     remote::Remote,
     tenant::{CallBudgets, Tenant},
 };
-use everlog_engine::{
-    base::{access::Role, codec::Proto, reject::Reject, time::proto_duration},
-    cluster::{Cluster, Namespace, Request},
-};
+use everlog_engine::cluster::{Cluster, Namespace, Request, custom_attributes};
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
+use everlog_state::base::{codec::Proto, reject::Reject};
+use everlog_types::{access::Role, time::proto_duration};
 use http::HeaderMap;
 use tonic::Status;
 
@@ -27,7 +26,6 @@ use crate::{
     },
     status,
 };
-use everlog_engine::cluster::custom_attributes;
 
 /// Long enough to outlast an election in shard 0.
 const SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -212,7 +210,7 @@ impl Shared {
         }
 
         let attributes =
-            custom_attributes(default).into_iter().map(|(name, kind)| (name, kind.api())).collect();
+            custom_attributes(&default).into_iter().map(|(name, kind)| (name, kind.api())).collect();
         self.backend
             .metadata
             .change(Request::AddSearchAttributes { namespace: name.to_owned(), attributes })

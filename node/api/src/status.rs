@@ -3,10 +3,8 @@
 //! SDKs choose their error type by the detail. The engine knows only reasons ([`Reject`]); their gRPC codes are
 //! assigned here.
 
-use everlog_engine::{
-    base::{codec::Proto, reject::Reject},
-    standalone::Kind,
-};
+use everlog_common::status::{RpcStatus, detailed, exhausted};
+use everlog_engine::standalone::Kind;
 use everlog_proto::{
     api::{
         enums::v1::{NamespaceState, ResourceExhaustedCause, ResourceExhaustedScope},
@@ -22,9 +20,8 @@ use everlog_proto::{
     },
     prost::Message as _,
 };
+use everlog_state::base::{codec::Proto, reject::Reject};
 use tonic::{Code, Status};
-
-use everlog_common::status::{RpcStatus, detailed, exhausted};
 
 /// Longer messages are truncated, because they are sent as headers and clients limit the size of those.
 const TEXT_BYTES_MAX: usize = 4000;

@@ -7,10 +7,7 @@
 use std::sync::{Arc, Weak};
 
 use everlog_common::remote::Remote;
-use everlog_engine::{
-    base::codec::Proto,
-    workflow::nexus::{Outcome, REQUEST_TIMEOUT, callback::OperationRef, links},
-};
+use everlog_engine::workflow::nexus::{Outcome, REQUEST_TIMEOUT, callback::OperationRef, links};
 use everlog_proto::{
     api::{
         common::v1::Payload,
@@ -22,6 +19,7 @@ use everlog_proto::{
     },
     prost::{Message as _, Name as _},
 };
+use everlog_state::base::codec::Proto;
 use http::HeaderMap;
 use tonic::{Code, Status};
 

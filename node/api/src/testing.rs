@@ -9,16 +9,9 @@ use std::{
 
 use bytes::{BufMut, Bytes, BytesMut};
 use everlog_engine::{
-    base::{
-        context::DecisionContext,
-        key::{RunKey, WorkflowKey},
-        limits::Limits,
-        reject::Reject,
-        time::Time,
-        token::TaskToken,
-    },
+    base::{context::DecisionContext, limits::Limits},
     cluster::{self, Cluster, Namespace, Record},
-    deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
+    deployment::{DeploymentKey, DeploymentState, WorkerVersion},
     entity::{
         EntityRequest,
         event_log::read::{Page, Query},
@@ -27,14 +20,12 @@ use everlog_engine::{
     standalone::request::StandaloneRequest,
     visibility::Counts,
     workflow::{
-        execution::{Execution, WorkflowTask},
         leader_state::StartedTask,
         nexus::{Outcome as NexusOutcome, callback::Completion},
         reply::{Reply, StateReply, WorkflowTaskReply},
         request::Request as WorkflowRequest,
     },
 };
-use everlog_proto::inspect::v1 as inspect;
 use everlog_proto::{
     api::{
         enums::v1::{NamespaceState, WorkflowExecutionStatus},
@@ -46,7 +37,17 @@ use everlog_proto::{
             PollNexusTaskQueueResponse,
         },
     },
+    inspect::v1 as inspect,
     prost::Message,
+};
+use everlog_state::{
+    base::{reject::Reject, token::TaskToken},
+    deployment::state::PolledQueue,
+    workflow::execution::{Execution, WorkflowTask},
+};
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::Time,
 };
 use http::Request;
 use http_body_util::{BodyExt, Full};

@@ -9,9 +9,9 @@ use std::{
 
 use anyhow::{Context, Result};
 use clap::Args;
-use everlog_engine::base::time::Time;
 use everlog_proto::cluster::{AuditRecord, ReadAuditLogReply, ReadAuditLogRequest};
 use everlog_runtime::services::audit::AuditCursor;
+use everlog_types::time::Time;
 use serde_json::json;
 
 use super::{

@@ -12,7 +12,6 @@ use std::{
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
 use everlog_api::{checks::dynamic_config, proto::EVENT_SERVICE};
-use everlog_engine::base::time::proto_duration;
 use everlog_proto::{
     api::enums::v1::EventType,
     events::v1::{
@@ -20,6 +19,7 @@ use everlog_proto::{
     },
 };
 use everlog_server::http::json_of_event;
+use everlog_types::time::proto_duration;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 

@@ -4,8 +4,10 @@ use std::{path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
-use everlog_engine::base::time::Time;
+use everlog_api::auth::api_key;
+use everlog_common::clock::Clock;
 use everlog_proto::cluster::{ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest};
+use everlog_types::time::Time;
 use serde_json::{Value, json};
 
 use super::{
@@ -14,8 +16,6 @@ use super::{
     output::Output,
     server::runtime,
 };
-use everlog_api::auth::api_key;
-use everlog_common::clock::Clock;
 
 /// The name of the key that `everlog init` generates.
 pub(super) const ADMINISTRATOR: &str = "admin";

@@ -4,10 +4,12 @@
 //! increasing precedence. An unknown key is an error in every layer: a misspelt limit that is silently ignored is worse
 //! than a node that does not start.
 
-use std::collections::BTreeMap;
-use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::path::PathBuf;
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    net::{SocketAddr, ToSocketAddrs as _},
+    path::PathBuf,
+    time::Duration,
+};
 
 use everlog_raft_store::Options;
 use everlog_types::limits::REPLICAS_DEFAULT;

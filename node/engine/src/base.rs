@@ -1,31 +1,9 @@
 //! The inputs and helpers that all decisions share: their context, limits, deduplication and texts.
 
-pub use everlog_state::base::audit;
-pub use everlog_state::base::backup_mark;
-pub use everlog_state::base::codec;
-pub use everlog_types::access;
-pub use everlog_types::budget;
 pub mod context;
 pub mod dedup;
-pub use everlog_state::base::entity;
-pub use everlog_state::base::event;
-pub use everlog_state::base::fairness;
-pub use everlog_state::base::field;
 pub mod go_duration;
-pub use everlog_state::base::heap;
-pub use everlog_types::key;
 pub mod limits;
-pub use everlog_types::mutant;
 pub mod nesting;
 pub(crate) mod outputs;
-pub use everlog_state::base::overflow;
-pub use everlog_state::base::payload;
-pub use everlog_state::base::reject;
-pub use everlog_state::base::rows;
-pub use everlog_state::base::shared;
-pub use everlog_state::base::standalone_key;
 pub mod text;
-pub use everlog_state::base::token;
-pub use everlog_state::base::trie;
-pub use everlog_state::base::usage;
-pub use everlog_types::time;

@@ -17,10 +17,20 @@ mod members;
 mod namespace;
 mod objects;
 mod placement;
-pub use everlog_state::cluster::rows;
 mod settings;
-use everlog_state::cluster::signing_key;
-use everlog_state::cluster::slots;
+use std::{collections::BTreeMap, time::Duration};
+
+use everlog_proto::api::workflowservice::v1::{
+    RegisterNamespaceRequest, StartBatchOperationRequest, UpdateNamespaceRequest,
+    UpdateTaskQueueConfigRequest,
+};
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    cluster::{signing_key, slots},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::base::context::DecisionContext;
 mod task_queues;
 mod usage;
 pub mod work;
@@ -28,20 +38,10 @@ pub mod work;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeMap, time::Duration};
-
-use everlog_proto::api::workflowservice::v1::{
-    RegisterNamespaceRequest, StartBatchOperationRequest, UpdateNamespaceRequest,
-    UpdateTaskQueueConfigRequest,
-};
-use serde::{Deserialize, Serialize};
-
-use crate::base::{codec::Proto, context::DecisionContext, reject::Reject};
-
 pub use self::{
     api_keys::ApiKey,
     attributes::custom_attributes,
-    describe::{Features, describe_namespace, list_search_attributes, updated_namespace},
+    describe::{Features, describe_namespace, list_search_attributes, namespace_config, updated_namespace},
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeId, NodeInfo, force_new_cluster},
     namespace::{BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},

@@ -11,17 +11,13 @@
 pub mod decide;
 pub mod describe;
 pub mod directory;
-pub use everlog_state::deployment::name;
-pub use everlog_state::deployment::record;
 pub mod request;
-pub use everlog_state::deployment::rows;
-pub use everlog_state::deployment::state;
 
 #[cfg(test)]
 mod scenarios;
 
-pub use self::{
-    directory::{Directory, Placement, Target},
+pub use self::directory::{Directory, Placement, Target};
+pub use everlog_state::deployment::{
     name::{UNVERSIONED, WorkerVersion},
     state::{DeploymentKey, DeploymentState},
 };

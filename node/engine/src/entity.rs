@@ -1,19 +1,16 @@
 //! Code common to all kinds of entities: their requests, applying an entry, and the event log.
 
-pub use everlog_state::entity::entry;
 pub mod event_log;
 pub mod invariants;
 pub mod open;
 pub mod quarantine;
 
+use everlog_state::semaphore::{Holder, SemaphoreKey, Ticket, TicketMessage};
+use everlog_types::key::WorkflowKey;
+
 use crate::{
-    base::key::WorkflowKey,
     deployment::{DeploymentKey, request::DeploymentRequest},
     schedule::{ScheduleKey, request::ScheduleRequest},
-    semaphore::{SemaphoreKey, Ticket, TicketMessage},
-};
-use crate::{
-    semaphore::Holder,
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     workflow::{
         message::{Body, Message},

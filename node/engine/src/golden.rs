@@ -3,29 +3,33 @@
 use std::collections::BTreeSet;
 
 use everlog_proto::api::history::v1::WorkflowExecutionStartedEventAttributes;
+use everlog_state::{
+    base::{
+        codec::{self, Proto},
+        token::TaskToken,
+    },
+    entity::entry::Entry,
+    schedule::state::ScheduleState,
+    semaphore::{self, SemaphoreKey, rows::List},
+    task::Offer,
+    testing::{Sampler, check_golden, check_golden_keys, golden_file},
+    workflow::execution::Execution,
+};
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use crate::{
-    base::{
-        codec::{self, Proto},
-        limits::Limits,
-        time::Time,
-        token::TaskToken,
-    },
+    base::limits::Limits,
     cluster::{self, decode_records, encode_records},
     entity::{
-        entry::Entry,
         event_log,
         quarantine::{self, Quarantine, QuarantineCommand},
     },
-    schedule::state::ScheduleState,
-    semaphore::{self, SemaphoreKey, rows::List},
     standalone::{self, Standalone, StandaloneRun},
-    task::Offer,
-    testing::{MemoryTables, Sampler, Scenario, check_golden, check_golden_keys, golden_file},
+    testing::{MemoryTables, Scenario},
     visibility::{PageToken, Row, index::Tally},
-    workflow::{execution::Execution, nexus::callback::OperationRef},
+    workflow::nexus::callback::OperationRef,
 };
 
 macro_rules! path {
@@ -45,9 +49,9 @@ macro_rules! golden {
 }
 
 golden! {
-    marks_of_backups: crate::base::backup_mark::BackupMark = "backup-mark-1.bin";
-    commands_for_drafts: crate::workflow::draft::DraftCommand = "draft-command-1.bin";
-    audit_records: crate::base::audit::AuditRecord = "audit-record-1.bin";
+    marks_of_backups: everlog_state::base::backup_mark::BackupMark = "backup-mark-1.bin";
+    commands_for_drafts: everlog_state::workflow::draft::DraftCommand = "draft-command-1.bin";
+    audit_records: everlog_state::base::audit::AuditRecord = "audit-record-1.bin";
     heads_of_event_logs: event_log::Head = "event-log-head-1.bin";
     records_of_event_logs: event_log::Record = "event-log-record-1.bin";
     commands_for_event_logs: event_log::EventLogCommand = "event-log-command-1.bin";
@@ -127,13 +131,13 @@ fn keys_of_rows() {
         let place = semaphore::rows::position(&sampler.make());
         vec![
             quarantine::row_key(&sampler.make()),
-            crate::base::audit::row_key(7, at),
+            everlog_state::base::audit::row_key(7, at),
             semaphore::rows::key(&limit, List::Holding, &place),
             semaphore::rows::key(&limit, List::Waiting, &place),
             semaphore::rows::wake_key(&limit),
-            standalone::rows::current_key(&run.key()),
-            standalone::rows::state_key(&run),
-            standalone::rows::wake_key(at, &run),
+            everlog_state::standalone::rows::current_key(&run.key()),
+            everlog_state::standalone::rows::state_key(&run),
+            everlog_state::standalone::rows::wake_key(at, &run),
             standalone::list::list_start(run.slot(), run.kind, "namespace"),
         ]
     };

@@ -17,10 +17,8 @@ pub mod entity;
 mod golden;
 pub mod queue;
 pub mod schedule;
-pub use everlog_state::semaphore;
 pub mod shard;
 pub mod standalone;
-pub use everlog_state::task;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 pub mod usage;

@@ -31,6 +31,11 @@ mod scenarios;
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use everlog_proto::api::{enums::v1::TaskQueueType, taskqueue::v1::TaskQueueStats};
+use everlog_state::{
+    base::fairness::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN},
+    task::Notice,
+};
+use everlog_types::time::{Time, proto_duration};
 
 use self::{
     backlog::{Backlog, Matched},
@@ -39,14 +44,7 @@ use self::{
     scaling::Scaling,
     unoffered::Unoffered,
 };
-use crate::{
-    base::{
-        fairness::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN},
-        time::{Time, proto_duration},
-    },
-    deployment::WorkerVersion,
-    task::Notice,
-};
+use crate::deployment::WorkerVersion;
 
 pub use self::{
     config::Config,

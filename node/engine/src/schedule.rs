@@ -23,13 +23,10 @@ mod month_end;
 pub mod outbound;
 mod overlap;
 mod ranges;
-pub use everlog_state::schedule::record;
 pub mod request;
-pub use everlog_state::schedule::rows;
 mod search;
 pub mod spec;
 pub mod start;
-pub use everlog_state::schedule::state;
 pub mod transaction;
 mod zone;
 
@@ -38,7 +35,8 @@ mod scenarios;
 #[cfg(test)]
 mod spec_scenarios;
 
-pub use self::{error::SpecError, search::Steps, spec::Spec, state::ScheduleKey};
+pub use self::{error::SpecError, search::Steps, spec::Spec};
+pub use everlog_state::schedule::state::ScheduleKey;
 
 /// Maximum encoded size of a specification. It is limited because every search examines every calendar.
 pub const SPEC_BYTES_MAX: usize = 128 * 1024;

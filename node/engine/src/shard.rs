@@ -30,16 +30,16 @@ use std::{
     sync::Arc,
 };
 
-pub use self::{
-    actors::{ACTOR_WAITING_MAX, WAKES_PER_TICK_MAX},
-    proposer::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, ENTRY_RECORDS_MAX, REQUEST_RECORDS_BYTES_MAX},
-    reader::StateReader,
-    workflow::{
-        ACTOR_IDLE_KEPT, TAKEOVER_PAGE_RUNS,
-        drafter::{STEP_BYTES, draft_step},
-        prefetch::{needs_history, prefetch, prefetched_bytes},
-    },
+use everlog_state::{
+    base::{audit::AuditedCall, reject::Reject},
+    entity::entry::Entry,
+    task::{Notice, Offer, OfferedTask},
 };
+use everlog_types::{
+    key::{RunKey, SLOTS, WorkflowKey},
+    time::Time,
+};
+
 use self::{
     actors::{Actor, Actors},
     backlogs::{Backlogs, OFFERED_BYTES_DEFAULT, Source},
@@ -49,17 +49,21 @@ use self::{
     workflow::Workflow,
 };
 use crate::{
-    base::{
-        audit::AuditedCall,
-        key::{RunKey, SLOTS, WorkflowKey},
-        reject::Reject,
-        time::Time,
-    },
-    entity::{Entity, EntityRequest, entry::Entry},
+    entity::{Entity, EntityRequest},
     schedule::outbound::{OutboundReply, OutboundRequest},
     standalone::{Kind, StandaloneKey},
-    task::{Notice, Offer, OfferedTask},
     workflow::{message::Message, reply::Reply},
+};
+
+pub use self::{
+    actors::{ACTOR_WAITING_MAX, WAKES_PER_TICK_MAX},
+    proposer::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, ENTRY_RECORDS_MAX, REQUEST_RECORDS_BYTES_MAX},
+    reader::StateReader,
+    workflow::{
+        ACTOR_IDLE_KEPT, TAKEOVER_PAGE_RUNS,
+        drafter::{STEP_BYTES, draft_step},
+        prefetch::{needs_history, prefetch, prefetched_bytes},
+    },
 };
 
 /// The id of a call, assigned by the driver.

@@ -13,19 +13,14 @@ pub mod control;
 pub mod dedup;
 pub mod list;
 pub mod operation;
-pub use everlog_state::standalone::record;
 pub mod progress;
 pub mod request;
-pub use everlog_state::standalone::rows;
 pub mod start;
-pub use everlog_state::standalone::state;
 pub mod transaction;
 
 #[cfg(test)]
 mod scenarios;
 
-pub use self::state::Standalone;
-pub use crate::base::{
-    key::StandaloneKind as Kind,
-    standalone_key::{StandaloneKey, StandaloneRun},
-};
+pub use everlog_state::base::standalone_key::{StandaloneKey, StandaloneRun};
+pub use everlog_state::standalone::state::Standalone;
+pub use everlog_types::key::StandaloneKind as Kind;

@@ -8,29 +8,27 @@ mod scenario;
 
 use std::{collections::BTreeMap, fmt::Debug, sync::Arc};
 
-pub use self::scenario::{Scenario, check, check_with};
-
-use crate::{
-    base::rows::Applied,
-    derived::{self, Source},
-    semaphore,
-};
-use crate::{
+use everlog_state::{
     base::{
         codec::CodecError,
-        key::RunKey,
-        limits::Limits,
         overflow,
-        rows::{self, ApplyError, Rows, StoredState},
+        rows::{self, Applied, ApplyError, Rows, StoredState},
     },
     deployment,
     entity::entry::{Entry, Part},
-    schedule,
-    shard::StateReader,
-    standalone::{self, Standalone, StandaloneRun},
+    schedule, semaphore, standalone,
     workflow::{execution::Execution, history_rows, record::Change, run_rows},
 };
-pub use everlog_state::testing::{Sampler, check_golden, check_golden_keys, golden_file};
+use everlog_types::key::RunKey;
+
+use crate::{
+    base::limits::Limits,
+    derived::{self, Source},
+    shard::StateReader,
+    standalone::{Standalone, StandaloneRun},
+};
+
+pub use self::scenario::{Scenario, check, check_with};
 
 /// The applied state of one shard.
 #[derive(Clone, Debug, Default)]

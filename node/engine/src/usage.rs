@@ -6,16 +6,16 @@ use std::{
 };
 
 use everlog_proto::inspect::v1::HistorySize;
+use everlog_state::base::{
+    rows::{self, Kind},
+    usage::{self, Account, Amount},
+};
 use serde::{Deserialize, Serialize};
 
-use crate::workflow::read;
 use crate::{
-    base::{
-        rows::{self, Kind},
-        usage::{self, Account, Amount},
-    },
     derived::size::Measure,
     visibility::{Stored, scan},
+    workflow::read,
 };
 
 /// Maximum number of counters that are read for one owner in a block. All but three are those of workflow types.
@@ -125,13 +125,13 @@ pub fn largest_histories(
 mod tests {
     use super::*;
     use crate::{
-        base::{
-            audit::{AuditEvent, Envelope},
-            key::{SLOTS, SLOTS_PER_BLOCK},
-            limits::Limits,
-            time::Time,
-        },
+        base::limits::Limits,
         testing::{MemoryTables, Scenario},
+    };
+    use everlog_state::base::audit::{AuditEvent, Envelope};
+    use everlog_types::{
+        key::{SLOTS, SLOTS_PER_BLOCK},
+        time::Time,
     };
 
     fn blocks() -> Vec<u16> {

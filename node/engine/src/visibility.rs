@@ -16,7 +16,6 @@ mod error;
 mod fields;
 mod filter;
 pub mod index;
-use everlog_state::base::json;
 mod lexer;
 mod order;
 mod page;

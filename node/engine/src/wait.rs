@@ -13,17 +13,20 @@ pub mod sentence;
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::inspect::v1::{Cause, ConcurrencyLimit, Wait};
-use serde::{Deserialize, Serialize};
-
-use crate::workflow::failures::is_benign;
-use crate::{
-    base::{codec::Proto, key::WorkflowKey, text::truncated, time::Time},
-    entity::quarantine::Quarantine,
+use everlog_state::{
+    base::codec::Proto,
     semaphore::{Claim, Ticket},
     task::Offer,
+    workflow::execution::{Activity, Child, Execution, Pause},
+};
+use everlog_types::{key::WorkflowKey, time::Time};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    base::text::truncated,
+    entity::quarantine::Quarantine,
     workflow::{
-        execution::{Activity, Child, Execution, Pause},
-        failures::error_text,
+        failures::{error_text, is_benign},
         leader_state::LeaderState,
         nexus::NexusOperation,
         pending,

@@ -19,10 +19,9 @@ use std::{
 };
 
 use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
+use everlog_types::time::Time;
 use prost::Message;
 use serde::{Deserialize, Serialize};
-
-use crate::base::time::Time;
 
 pub use self::query::WorkerQuery;
 

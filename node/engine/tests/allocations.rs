@@ -11,26 +11,15 @@
 use std::{any::Any, collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_engine::{
-    base::{
-        codec::CodecError,
-        context::DecisionContext,
-        key::{RunKey, WorkflowKey},
-        limits::Limits,
-        rows::{self, Row, Rows, StoredState},
-        time::{Time, proto_duration},
-        token::TaskToken,
-    },
+    base::{context::DecisionContext, limits::Limits},
     entity::{
         EntityRequest,
-        entry::Entry,
         quarantine::{self, LogPosition},
     },
     queue::{Poller, QueueKey, Queues, Task},
     shard::{Input, Output, STEP_BYTES, Shard, StateReader, draft_step, prefetch},
     standalone::{Standalone, StandaloneRun},
-    task::{Offer, OfferedTask},
     workflow::{
-        execution::Execution,
         reply::Reply,
         request::{
             ActivityRef, Namespaces, Request, ResetTo, StartActivityTask, StartQueryTask, StartWorkflowTask,
@@ -50,6 +39,20 @@ use everlog_proto::api::{
         ResetWorkflowExecutionRequest, RespondActivityTaskCompletedRequest, RespondQueryTaskCompletedRequest,
         RespondWorkflowTaskCompletedRequest, StartWorkflowExecutionRequest,
     },
+};
+use everlog_state::{
+    base::{
+        codec::CodecError,
+        rows::{self, Row, Rows, StoredState},
+        token::TaskToken,
+    },
+    entity::entry::Entry,
+    task::{Offer, OfferedTask},
+    workflow::execution::Execution,
+};
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::{Time, proto_duration},
 };
 
 /// The number of operations that are averaged.

@@ -7,17 +7,20 @@
 //!
 //! Every change replaces the identity file atomically, and is durable when the method returns.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-
-use everlog_raft_store::disk::{self, DataDisk, Disk, Lock};
-use everlog_raft_store::threads;
-use everlog_types::feature_level::FEATURE_LEVEL;
-use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+};
 
 use everlog_common::config::Config;
+use everlog_raft_store::{
+    disk::{self, DataDisk, Disk, Lock},
+    threads,
+};
+use everlog_types::feature_level::FEATURE_LEVEL;
+use serde::{Deserialize, Serialize};
 
 mod incarnation;
 mod loss;

@@ -7,24 +7,25 @@
 //! This module never retries: only the caller knows what is idempotent. Its errors distinguish a call that certainly
 //! was not applied from one whose outcome is unknown.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        atomic::{AtomicU32, Ordering},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
-use everlog_common::status::not_applied;
-use everlog_proto::cluster as proto;
-use everlog_proto::cluster::raft_message::Body;
+use everlog_common::{clock::Clock, metrics::Metrics, status::not_applied};
+use everlog_proto::cluster::{self as proto, raft_message::Body};
 use everlog_types::time::Time;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
-use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, metadata::MetadataMap};
 
 use crate::data_dir::DataDir;
-use everlog_common::clock::Clock;
-use everlog_common::metrics::Metrics;
+use fencing::Fencing;
 
 mod connection;
 mod fencing;
@@ -35,8 +36,6 @@ mod server;
 pub use connection::{CONNECTION_WINDOW_BYTES, Dialer, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, endpoint};
 pub use link::{Link, LinkError, Priority};
 pub use server::{Inbox, PeerService, routes};
-
-use fencing::Fencing;
 
 pub use everlog_common::limits::PEER_MESSAGE_BYTES_MAX as MESSAGE_BYTES_MAX;
 

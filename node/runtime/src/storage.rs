@@ -7,9 +7,9 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use everlog_common::config::Config;
-use everlog_engine::{base::rows, workflow::history_rows};
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{Error as StoreError, Options, Store, StoreFault, threads::spawn_blocking};
+use everlog_state::{base::rows, workflow::history_rows};
 use tokio::time::Instant;
 
 /// How long a full disk is tolerated. The node then exits, so that other nodes take over and its supervisor notices.

@@ -13,16 +13,13 @@ use everlog_api::{
     checks::dynamic_config::DynamicConfig,
     nexus::{self, content, failure, header},
 };
-use everlog_engine::{
-    base::codec::Proto,
-    workflow::{
-        decide::nexus::with_namespace,
-        message::{Message, MessageKey},
-        nexus::{
-            CallOf, Outcome, REQUEST_TIMEOUT,
-            callback::{End, HttpCompletion, OPERATION_TOKEN_HEADER, rejection},
-            links, null,
-        },
+use everlog_engine::workflow::{
+    decide::nexus::with_namespace,
+    message::{Message, MessageKey},
+    nexus::{
+        CallOf, Outcome, REQUEST_TIMEOUT,
+        callback::{End, HttpCompletion, OPERATION_TOKEN_HEADER, rejection},
+        links, null,
     },
 };
 use everlog_proto::{
@@ -40,6 +37,7 @@ use everlog_runtime::{
     },
     net::open_files,
 };
+use everlog_state::base::codec::Proto;
 use http::{HeaderMap, StatusCode};
 use reqwest::{Client, Url, dns, redirect::Policy};
 use serde::Deserialize;

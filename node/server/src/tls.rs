@@ -18,8 +18,8 @@ use everlog_common::{
     net::{Socket, Stream},
     tls::Tls,
 };
-use everlog_engine::base::time::Time;
 use everlog_runtime::lifecycle::ports::PortsTls;
+use everlog_types::time::Time;
 use rustls::{
     ClientConfig, CommonState, RootCertStore, ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},

@@ -14,8 +14,8 @@ use everlog_api::{
     proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
 };
 use everlog_common::{audit, limits::OPEN_REQUEST_BYTES_MAX, remote::Remote};
-use everlog_engine::base::access::Role;
 use everlog_proto::PUBLIC_DESCRIPTORS;
+use everlog_types::access::Role;
 use tonic::{Status, codec::CompressionEncoding, server::NamedService, service::Routes};
 use tonic_health::{pb::health_server::HealthServer, server::HealthService};
 

@@ -5,8 +5,12 @@ mod record;
 use std::time::Duration;
 
 use everlog_proto::api::{
-    activity::v1::ActivityOptions, common::v1::Payloads, failure::v1::Failure,
+    activity::v1::ActivityOptions, common::v1::Payloads, enums::v1::TimeoutType, failure::v1::Failure,
     history::v1::ActivityTaskScheduledEventAttributes,
+};
+use everlog_types::{
+    key::RunKey,
+    time::{Time, set_duration},
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +18,7 @@ use crate::{
     base::{
         codec::Proto,
         heap,
-        key::RunKey,
         shared::Shared,
-        time::{Time, set_duration},
         token::{TaskToken, TokenTask},
         trie::{Item, Names, Summary},
     },
@@ -25,7 +27,6 @@ use crate::{
 };
 
 pub use self::record::ActivityRecord;
-use everlog_proto::api::enums::v1::TimeoutType;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Activity {

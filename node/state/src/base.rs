@@ -19,5 +19,3 @@ pub mod standalone_key;
 pub mod token;
 pub mod trie;
 pub mod usage;
-
-pub use everlog_types::{access, key, mutant, time};

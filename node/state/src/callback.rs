@@ -7,10 +7,13 @@ use everlog_proto::api::{
     update::v1::{Outcome as UpdateOutcome, outcome},
     workflow::v1::{CallbackInfo, callback_info},
 };
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{codec::Proto, time::Time};
-use crate::nexus::{Attempts, Resolution};
+use crate::{
+    base::codec::Proto,
+    nexus::{Attempts, Resolution},
+};
 
 /// The callback URL of operations in this cluster.
 pub const SYSTEM_URL: &str = "temporal://system";

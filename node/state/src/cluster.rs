@@ -21,7 +21,14 @@ use std::{
     sync::Arc,
 };
 
+use everlog_types::{feature_level::FIRST_FEATURE_LEVEL, time::Time};
 use serde::{Deserialize, Serialize};
+
+use crate::base::{
+    codec::{self, CodecError},
+    reject::Reject,
+    shared::Shared,
+};
 
 pub use self::{
     api_keys::ApiKey,
@@ -34,13 +41,6 @@ pub use self::{
     slots::SlotMap,
     task_queues::{TaskQueueId, TaskQueueSettings},
 };
-use crate::base::{
-    codec::{self, CodecError},
-    reject::Reject,
-    shared::Shared,
-    time::Time,
-};
-use everlog_types::feature_level::FIRST_FEATURE_LEVEL;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cluster {

@@ -5,10 +5,11 @@ pub mod quarantine;
 
 use std::fmt;
 
+use everlog_types::key::WorkflowKey;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{entity::EntityKey, key::WorkflowKey, rows::Rows},
+    base::{entity::EntityKey, rows::Rows},
     deployment::DeploymentKey,
     schedule::ScheduleKey,
     semaphore::SemaphoreKey,

@@ -8,12 +8,10 @@ use everlog_proto::api::{
     history::v1::NexusOperationScheduledEventAttributes,
     workflow::v1::{NexusOperationCancellationInfo, PendingNexusOperationInfo},
 };
+use everlog_types::time::{Time, set_duration};
 use serde::{Deserialize, Serialize};
 
-use crate::base::{
-    codec::Proto,
-    time::{Time, set_duration},
-};
+use crate::base::codec::Proto;
 
 /// A pending operation. A workflow drops its input once it has started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

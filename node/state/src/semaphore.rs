@@ -18,13 +18,15 @@ pub mod rows;
 use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payload;
+use everlog_types::{
+    key::{RunKey, WorkflowKey, block},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::base::{
     fairness,
     json::{self, Json},
-    key::{RunKey, WorkflowKey, block},
-    time::Time,
 };
 
 /// The maximum limit. A semaphore keeps all its holders in memory.

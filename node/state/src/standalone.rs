@@ -5,7 +5,5 @@ pub mod rows;
 pub mod state;
 
 pub use self::state::Standalone;
-pub use crate::base::{
-    key::StandaloneKind as Kind,
-    standalone_key::{StandaloneKey, StandaloneRun},
-};
+pub use crate::base::standalone_key::{StandaloneKey, StandaloneRun};
+pub use everlog_types::key::StandaloneKind as Kind;

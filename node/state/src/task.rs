@@ -2,12 +2,10 @@
 
 pub mod rows;
 
+use everlog_types::{key::RunKey, time::Time};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    base::{fairness::Fairness, key::RunKey, time::Time},
-    deployment::Placement,
-};
+use crate::{base::fairness::Fairness, deployment::Placement};
 
 /// A pending task, with all that its queue needs to dispatch it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

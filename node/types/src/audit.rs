@@ -1,7 +1,8 @@
 //! The description of a call in the audit log.
 
-use crate::access::Principal;
 use serde::{Deserialize, Serialize};
+
+use crate::access::Principal;
 
 /// Maximum length of the fields that callers control. Longer values are truncated.
 const TEXT_BYTES_MAX: usize = 1_000;

@@ -12,13 +12,14 @@ use serde_json::Value;
 use crate::{process::output, tally::Tally, workspace::Workspace};
 
 const ENGINE: &str = "everlog-engine";
-const SOURCES: &str = "node/engine/src/";
+const SOURCES: [&str; 3] = ["node/engine/src/", "node/state/src/", "node/types/src/"];
 
 /// The dependencies that the engine may declare. Adding one is a deliberate decision, made by changing this list.
 const DIRECT_ALLOWED: &[&str] = &[
-    "bincode",
     "bytes",
     "everlog-proto",
+    "everlog-state",
+    "everlog-types",
     // For its compiled-in time zone database. Without its feature `std` it reads neither clock nor disk.
     "jiff",
     "prost",
@@ -68,6 +69,7 @@ const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "HashMap",
         "the API's own type for a query's results; it goes to a worker and is never stored nor iterated to decide",
     ),
+    ("codec/encoder.rs", "io", "bincode writes through `io::Write`, here only to memory"),
     ("testing/golden.rs", "env", "only tests check whether to rewrite a golden file"),
     ("testing/golden.rs", "fs", "only tests read golden files"),
 ];
@@ -95,9 +97,9 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let files: Vec<String> = workspace
         .files()?
         .into_iter()
-        .filter(|file| file.starts_with(SOURCES) && file.ends_with(".rs"))
+        .filter(|file| SOURCES.iter().any(|directory| file.starts_with(directory)) && file.ends_with(".rs"))
         .collect();
-    tally.check(!files.is_empty(), format!("purity: no sources in {SOURCES}"));
+    tally.check(!files.is_empty(), format!("purity: no sources in {SOURCES:?}"));
     for file in files {
         let found: Vec<String> = impurities(&workspace.read(&file)?)
             .into_iter()

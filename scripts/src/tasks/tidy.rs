@@ -42,7 +42,7 @@ const RULES: &[Rule] = &[
     Rule { name: "no dead files", check: dead::files },
     Rule { name: "every crate takes the lints and the version of the workspace", check: layers::manifests },
     Rule { name: "every crate depends only on what lies below it", check: layers::edges },
-    Rule { name: "no unlisted import cycles between modules", check: cycles::modules },
+    Rule { name: "no import cycles between modules", check: cycles::modules },
     Rule { name: "standard vocabulary", check: vocabulary::words },
     Rule { name: "doc comments start with a noun phrase or a verb", check: vocabulary::doc_comments },
 ];

@@ -1,11 +1,9 @@
 //! Matching: one hot task queue.
 
 use divan::{Bencher, counter::ItemsCount};
-use everlog_engine::{
-    base::{key::WorkflowKey, time::Time},
-    queue::{Output, Poller, QueueKey, QueueKind, Queues, Task, TaskKey},
-    task::OfferedTask,
-};
+use everlog_engine::queue::{Output, Poller, QueueKey, QueueKind, Queues, Task, TaskKey};
+use everlog_state::task::OfferedTask;
+use everlog_types::{key::WorkflowKey, time::Time};
 
 /// The simulated time between two tasks.
 const INTERVAL_NANOS: i64 = 20_000;

@@ -19,7 +19,7 @@ mod world;
 use std::{path::PathBuf, process::ExitCode};
 
 use clap::Parser;
-use everlog_engine::base::mutant::NODE_MUTANTS;
+use everlog_types::mutant::NODE_MUTANTS;
 
 use crate::plan::Plan;
 
@@ -94,7 +94,7 @@ fn main() -> anyhow::Result<ExitCode> {
 }
 
 #[cfg(debug_assertions)]
-use everlog_engine::base::mutant::enable;
+use everlog_types::mutant::enable;
 
 /// Only builds with debug assertions have mutants.
 #[cfg(not(debug_assertions))]

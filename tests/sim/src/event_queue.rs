@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use everlog_engine::{
-    base::{key::RunKey, reject::Reject, time::Time},
     entity::EntityRequest,
     queue::{Match, Poller, QueueKey, Task, TaskKey},
-    task::Notice,
     workflow::{reply::Reply, request::Request},
 };
 use everlog_proto::api::{
     history::v1::HistoryEvent,
     workflowservice::v1::{PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse},
 };
+use everlog_state::{base::reject::Reject, task::Notice};
+use everlog_types::{key::RunKey, time::Time};
 
 /// The virtual time at which a simulation starts.
 pub const BEGIN: Time = Time(1_700_000_000_000_000_000);

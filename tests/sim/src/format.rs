@@ -1,13 +1,13 @@
 //! One-line formatting of records, requests and history events for failure reports.
 
-use everlog_engine::base::event::event_type;
 use std::fmt::Write as _;
 
-use everlog_engine::workflow::{
-    record::{InternalRecord, Record},
-    request::Request,
-};
+use everlog_engine::workflow::request::Request;
 use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
+use everlog_state::{
+    base::event::event_type,
+    workflow::record::{InternalRecord, Record},
+};
 
 use crate::machine::text_of;
 

@@ -9,13 +9,11 @@ use std::{
     sync::Arc,
 };
 
-use everlog_engine::{
-    base::{
-        key::{RunKey, WorkflowKey},
-        time::Time,
-    },
-    entity::entry::Entry,
-    testing::MemoryTables,
+use everlog_engine::testing::MemoryTables;
+use everlog_state::entity::entry::Entry;
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::Time,
 };
 use xxhash_rust::xxh3::Xxh3;
 

@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::{base::event::event_type, base::time::proto_duration};
 use everlog_proto::api::{
     command::v1::{
         CancelTimerCommandAttributes, CancelWorkflowExecutionCommandAttributes, Command,
@@ -28,6 +27,8 @@ use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
     taskqueue::v1::TaskQueue,
 };
+use everlog_state::base::event::event_type;
+use everlog_types::time::proto_duration;
 
 use crate::program::{ActivitySpec, ENDPOINT, Program, Step, activity_id, operation_name, step_of};
 

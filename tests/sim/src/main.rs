@@ -2,10 +2,11 @@
 
 use std::process::ExitCode;
 
-mod arguments;
+use everlog_sim::{Coverage, Outcome, many, one, trace_text};
 
 use arguments::{Arguments, Mode};
-use everlog_sim::{Coverage, Outcome, many, one, trace_text};
+
+mod arguments;
 
 /// A mutant that survives this many seeds counts as not caught.
 const CATCH_SEEDS_MAX: u64 = 2_000;
@@ -30,7 +31,7 @@ fn main() -> ExitCode {
     }
     match &arguments.mode {
         Mode::ListMutants => {
-            for (_, name, what) in everlog_engine::base::mutant::MUTANTS {
+            for (_, name, what) in everlog_types::mutant::MUTANTS {
                 println!("{name:<32} {what}");
             }
             ExitCode::SUCCESS
@@ -45,7 +46,7 @@ fn main() -> ExitCode {
 
 #[cfg(debug_assertions)]
 fn enable_mutant(name: &str) -> Result<(), String> {
-    match everlog_engine::base::mutant::enable(name) {
+    match everlog_types::mutant::enable(name) {
         true => Ok(()),
         false => Err(format!("unknown mutant {name}; see --list-mutants")),
     }

@@ -8,11 +8,12 @@ use std::{
 };
 
 use everlog_engine::{
-    base::{key::SLOTS, limits::Limits, time::Time},
+    base::limits::Limits,
     queue::{PollId, Queues},
     shard::{Call, Input, Shard, ShardMemory},
     testing::MemoryTables,
 };
+use everlog_types::{key::SLOTS, time::Time};
 
 use crate::event_queue::{Caller, PollBy};
 

@@ -1,13 +1,12 @@
 //! The recorded history of requests, replies and executions, which the checkers compare with the committed state.
 
-use everlog_engine::{
-    base::{key::RunKey, reject::Reject, time::Time},
-    workflow::reply::{Reply, UpdateOutcome, UpdateReply},
-};
+use everlog_engine::workflow::reply::{Reply, UpdateOutcome, UpdateReply};
 use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
     update::v1::outcome,
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::{key::RunKey, time::Time};
 use prost::Message;
 use xxhash_rust::xxh3::Xxh3;
 

@@ -22,9 +22,9 @@ pub mod worker;
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_engine::base::{
+use everlog_engine::base::limits::Limits;
+use everlog_types::{
     key::{SLOTS, WorkflowKey},
-    limits::Limits,
     time::Time,
 };
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use everlog_engine::base::time::Time;
+use everlog_types::time::Time;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::event_queue::{BEGIN, Event};

@@ -5,7 +5,8 @@
 use std::sync::Arc;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use everlog_engine::{base::access::Permission, cluster::ApiKey};
+use everlog_engine::cluster::ApiKey;
+use everlog_types::access::Permission;
 use ring::digest::{SHA256, digest};
 use tonic::Status;
 

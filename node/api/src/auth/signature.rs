@@ -4,10 +4,10 @@
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use everlog_engine::{
-    base::token::TaskToken,
     cluster::Cluster,
     workflow::nexus::callback::{OperationRef, SIGNATURE_MARK},
 };
+use everlog_state::base::token::TaskToken;
 use ring::hmac;
 
 const SIGNATURE_BYTES: usize = 32;
@@ -68,10 +68,9 @@ impl Signer {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::{
-        base::{key::WorkflowKey, token::TokenTask},
-        cluster::SigningKey,
-    };
+    use everlog_engine::cluster::SigningKey;
+    use everlog_state::base::token::TokenTask;
+    use everlog_types::key::WorkflowKey;
 
     use super::*;
 

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_engine::{
-    base::codec::Proto,
     deployment::WorkerVersion,
     queue::{Description, QueueKey},
     workflow::reply::WorkflowTaskReply,
@@ -17,6 +16,7 @@ use everlog_proto::api::{
         PollNexusTaskQueueResponse,
     },
 };
+use everlog_state::base::codec::Proto;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everlog_engine::{
-    base::key::RunKey,
     entity::EntityRequest,
     workflow::{
         nexus::{Outcome as NexusOutcome, callback::Completion},
         reply::Reply,
     },
 };
+use everlog_types::key::RunKey;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};

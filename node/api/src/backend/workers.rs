@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use everlog_engine::{
-    base::codec::Proto,
-    deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
+    deployment::{DeploymentKey, DeploymentState, WorkerVersion},
     worker::{self, WorkerQuery},
 };
 use everlog_proto::api::{taskqueue::v1::TaskQueueStats, worker::v1::WorkerHeartbeat};
+use everlog_state::{base::codec::Proto, deployment::state::PolledQueue};
 use serde::{Deserialize, Serialize};
 
 use super::CallError;

@@ -17,7 +17,8 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use everlog_common::tenant::{INCLUDED_BYTES, Permit, SharedBudget, Tenant, bytes_capacity};
-use everlog_engine::base::{budget::is_within_share, reject::Reject};
+use everlog_state::base::reject::Reject;
+use everlog_types::budget::is_within_share;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,

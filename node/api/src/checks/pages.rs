@@ -9,11 +9,10 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::{
-    base::{budget::Budget, key::RunKey, token::TaskToken},
-    shard::REQUEST_RECORDS_BYTES_MAX,
-};
+use everlog_engine::shard::REQUEST_RECORDS_BYTES_MAX;
 use everlog_proto::{api::command::v1::Command, prost::Message};
+use everlog_state::base::token::TaskToken;
+use everlog_types::{budget::Budget, key::RunKey};
 use tokio::task::AbortHandle;
 
 use crate::checks::{dynamic_config::ApiLimits, footprint};
@@ -189,7 +188,8 @@ impl Drop for Buffer {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::base::{key::WorkflowKey, token::TokenTask};
+    use everlog_state::base::token::TokenTask;
+    use everlog_types::key::WorkflowKey;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use everlog_engine::base::time::Time;
+use everlog_types::time::Time;
 
 /// At this many buckets or counters, full buckets and idle counters are evicted.
 const ENTRIES_MAX: usize = 10_000;

@@ -5,23 +5,20 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::{
-        limits::Limits,
-        time::{is_negative, proto_duration},
+use everlog_engine::{base::limits::Limits, schedule::cron, workflow::decide::retry};
+use everlog_proto::{
+    api::{
+        common::v1::{Link, Memo, Priority, RetryPolicy, WorkflowExecution, WorkflowType, link},
+        enums::v1::{
+            EventType, TaskQueueKind, WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
+        },
+        nexus::v1::PropagatedSerializationContext,
+        taskqueue::v1::TaskQueue,
     },
-    schedule::cron,
-    workflow::{apply::is_null, decide::retry},
+    prost::Message,
 };
-use everlog_proto::api::{
-    common::v1::{Link, Memo, Priority, RetryPolicy, WorkflowExecution, WorkflowType, link},
-    enums::v1::{
-        EventType, TaskQueueKind, WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse,
-    },
-    nexus::v1::PropagatedSerializationContext,
-    taskqueue::v1::TaskQueue,
-};
-use everlog_proto::prost::Message;
+use everlog_state::workflow::apply::is_null;
+use everlog_types::time::{is_negative, proto_duration};
 use tonic::Status;
 use uuid::Uuid;
 

@@ -24,7 +24,8 @@ use everlog_common::{
     tenant::{INCLUDED_BYTES, Tenant},
     traces,
 };
-use everlog_engine::{base::access::Role, cluster::Namespace};
+use everlog_engine::cluster::Namespace;
+use everlog_types::access::Role;
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Request, Response, StatusCode};
 use tokio::time::{Instant, timeout, timeout_at};

@@ -4,7 +4,6 @@
 //! payloads are not rejected here: the engine turns them into a failure of the activity.
 
 use everlog_engine::{
-    base::{codec::Proto, key::WorkflowKey, token::TokenTask},
     standalone::{
         Kind, StandaloneKey,
         request::{AttemptRef, StandaloneRequest},
@@ -28,10 +27,11 @@ use everlog_proto::api::{
         RespondActivityTaskFailedRequest, RespondActivityTaskFailedResponse,
     },
 };
+use everlog_state::base::{codec::Proto, token::TokenTask};
+use everlog_types::key::WorkflowKey;
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
@@ -39,6 +39,7 @@ use crate::{
         standalone,
         workflow::{call_local, unexpected},
     },
+    route::{Retry, RouteError, to_leader},
     status,
 };
 

@@ -4,7 +4,6 @@
 //! ([`crate::methods::activity`], [`crate::methods::activity_operations`]).
 
 use everlog_engine::{
-    base::{key::WorkflowKey, time::Time},
     standalone::{
         Kind, Standalone, StandaloneKey,
         activity::{self, Shown},
@@ -27,6 +26,7 @@ use everlog_proto::api::{
         TerminateActivityExecutionResponse, count_activity_executions_response::AggregationGroup,
     },
 };
+use everlog_types::{key::WorkflowKey, time::Time};
 use tonic::Status;
 
 use crate::{

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use everlog_common::random;
 use everlog_engine::{
-    base::{key::WorkflowKey, time},
     standalone::request::StandaloneRequest,
     workflow::{
         decide::activity::{camel_case, check_options},
@@ -29,10 +28,10 @@ use everlog_proto::api::{
         reset_activity_request, unpause_activity_request, update_activity_options_request,
     },
 };
+use everlog_types::{key::WorkflowKey, time};
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::route::{Retry, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     methods::{
@@ -40,6 +39,7 @@ use crate::{
         standalone::{self, check_length, check_named, check_reason, check_run_id, ensure_request_id},
         workflow::{call_local, retry_of_command, unexpected},
     },
+    route::{Retry, to_leader},
 };
 
 pub(crate) async fn pause(scope: Scope, request: PauseActivityRequest) -> CallResult {

@@ -1,7 +1,6 @@
 //! Batch operations: start, stop, describe and list. Their records are part of the cluster state.
 
 use everlog_engine::{
-    base::codec::Proto,
     cluster::{Request, batches},
     visibility,
 };
@@ -17,6 +16,7 @@ use everlog_proto::api::{
         StopBatchOperationResponse, start_batch_operation_request::Operation,
     },
 };
+use everlog_state::base::codec::Proto;
 use tonic::Status;
 
 use crate::{

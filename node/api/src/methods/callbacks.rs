@@ -1,10 +1,8 @@
 //! Validation and authorization of completion callbacks for workflows, updates and activities.
 
-use everlog_engine::{
-    base::access::Role,
-    workflow::nexus::callback::{OperationRef, SYSTEM_URL, TOKEN_HEADER},
-};
+use everlog_engine::workflow::nexus::callback::{OperationRef, SYSTEM_URL, TOKEN_HEADER};
 use everlog_proto::api::common::v1::{Callback, callback};
+use everlog_types::access::Role;
 use tonic::Status;
 
 use crate::{auth::Requirement, call::Scope, checks::addresses::AllowedAddress};

@@ -6,14 +6,11 @@ use std::collections::HashMap;
 
 use everlog_common::random;
 use everlog_engine::{
-    base::reject::Reject,
     deployment::{
         DeploymentKey, DeploymentState, UNVERSIONED, WorkerVersion,
         decide::no_version,
         describe,
-        name::invalid_dotted,
         request::{DeploymentReply, DeploymentRequest, SetCurrent, SetRamping, token_bytes},
-        state::{PolledQueue, Ramp},
     },
     workflow::reply::Reply,
 };
@@ -27,6 +24,13 @@ use everlog_proto::{
         },
     },
     prost::Message,
+};
+use everlog_state::{
+    base::reject::Reject,
+    deployment::{
+        name::invalid_dotted,
+        state::{PolledQueue, Ramp},
+    },
 };
 use serde_bytes::ByteBuf;
 use tonic::Status;

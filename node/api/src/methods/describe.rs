@@ -3,14 +3,9 @@
 use std::collections::HashMap;
 
 use everlog_engine::{
-    base::{
-        key::WorkflowKey,
-        time::{Time, proto_duration},
-    },
     derived::problem,
     workflow::{
         decide::activity::pending_info,
-        execution::{Child, Execution, Pause, WorkflowTask},
         nexus::callback::is_triggered,
         reply::{Reply, StateReply},
         request::Request,
@@ -30,12 +25,17 @@ use everlog_proto::api::{
     },
     workflowservice::v1::{DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse},
 };
+use everlog_state::workflow::execution::{Child, Execution, Pause, WorkflowTask};
+use everlog_types::{
+    key::WorkflowKey,
+    time::{Time, proto_duration},
+};
 
-use crate::route::{Retry, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::workflow::{call_local, unexpected},
+    route::{Retry, to_leader},
 };
 
 /// Go's zero time, the start of year 1, which Temporal reports for "never".

@@ -1,7 +1,6 @@
 //! Disabled features: those that Temporal disables by default, and those that an operator has disabled. The error texts
 //! are Temporal's.
 
-use everlog_engine::base::reject::Reject;
 use everlog_proto::api::{
     operatorservice::v1::{AddOrUpdateRemoteClusterRequest, RemoveRemoteClusterRequest},
     workflowservice::v1::{
@@ -10,6 +9,7 @@ use everlog_proto::api::{
         TriggerWorkflowRuleRequest, UpdateWorkerConfigRequest,
     },
 };
+use everlog_state::base::reject::Reject;
 use tonic::Status;
 
 use crate::{

@@ -4,10 +4,6 @@ use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use everlog_engine::{
-    base::{
-        key::{SLOTS, SLOTS_PER_BLOCK},
-        time::{duration, fault},
-    },
     entity::event_log::{
         Logged, is_logged,
         read::{Cursor, Found, PAGE_EVENTS_MAX, Page, Query, Start},
@@ -20,6 +16,10 @@ use everlog_proto::{
         Event, ReadEventsRequest, ReadEventsResponse, ScheduleAction, UpdateEventLogRequest,
         UpdateEventLogResponse,
     },
+};
+use everlog_types::{
+    key::{SLOTS, SLOTS_PER_BLOCK},
+    time::{duration, fault},
 };
 use prost::{
     Message as _,
@@ -201,7 +201,7 @@ mod tests {
     fn the_cursor_encoding_is_stable() {
         let cursor = LogId::new("cluster", "ns").cursor(&sample()).into_bytes();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-cursor-1.bin");
-        assert_eq!(everlog_engine::testing::golden_file(path, || cursor.clone()), cursor);
+        assert_eq!(everlog_state::testing::golden_file(path, || cursor.clone()), cursor);
     }
 
     #[test]

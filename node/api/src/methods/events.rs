@@ -5,14 +5,10 @@
 //! id are read.
 
 use bytes::Bytes;
-use everlog_engine::{
-    base::{
-        key::RunKey,
-        token::{TaskToken, TokenTask},
-    },
-    workflow::reply::WorkflowTaskReply,
-};
+use everlog_engine::workflow::reply::WorkflowTaskReply;
 use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_state::base::token::{TaskToken, TokenTask};
+use everlog_types::key::RunKey;
 use prost::{
     Message,
     encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field},

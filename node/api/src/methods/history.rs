@@ -10,14 +10,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everlog_engine::{
-    base::key::WorkflowKey,
-    workflow::{
-        decide::{retry::run_timeout_failure, workflow_task::unwritten_events},
-        execution::Execution,
-        reply::{Reply, StateReply},
-        request::{Request, Until},
-    },
+use everlog_engine::workflow::{
+    decide::{retry::run_timeout_failure, workflow_task::unwritten_events},
+    reply::{Reply, StateReply},
+    request::{Request, Until},
 };
 use everlog_proto::api::{
     common::v1::DataBlob,
@@ -30,6 +26,8 @@ use everlog_proto::api::{
         GetWorkflowExecutionHistoryReverseRequest, GetWorkflowExecutionHistoryReverseResponse,
     },
 };
+use everlog_state::workflow::execution::Execution;
+use everlog_types::key::WorkflowKey;
 use prost::Message;
 use tonic::Status;
 

@@ -1,6 +1,6 @@
 //! The token with which a caller requests the next page of a history.
 
-use everlog_engine::base::codec;
+use everlog_state::base::codec;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
@@ -61,7 +61,7 @@ impl Token {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::testing::{Sampler, check_golden};
+    use everlog_state::testing::{Sampler, check_golden};
 
     use super::*;
 

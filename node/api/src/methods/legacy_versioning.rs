@@ -1,7 +1,7 @@
 //! The versioning APIs that preceded worker deployments. They are rejected, as Temporal does by default.
 
-use everlog_engine::base::reject::Reject;
 use everlog_proto::api::workflowservice::v1::*;
+use everlog_state::base::reject::Reject;
 
 use crate::{
     call::{CallResult, Scope},

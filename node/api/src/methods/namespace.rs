@@ -2,14 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_engine::{
-    base::{
-        codec::Proto,
-        reject::Reject,
-        time::{is_negative, proto_duration, set_duration},
-    },
-    cluster::{self, Namespace},
-};
+use everlog_engine::cluster::{self, Namespace, namespace_config};
 use everlog_proto::api::{
     enums::v1::{NamespaceRestoreState, NamespaceState, ReplicationState},
     namespace::v1::{
@@ -28,6 +21,8 @@ use everlog_proto::api::{
         RegisterNamespaceResponse, UpdateNamespaceRequest, UpdateNamespaceResponse,
     },
 };
+use everlog_state::base::{codec::Proto, reject::Reject};
+use everlog_types::time::{is_negative, proto_duration, set_duration};
 use tonic::Status;
 
 use crate::{
@@ -325,7 +320,7 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
             }),
             supports_schedules: settings.api.schedules,
         }),
-        config: Some(namespace.config()),
+        config: Some(namespace_config(namespace)),
         replication_config: Some(NamespaceReplicationConfig {
             active_cluster_name: cluster_name.clone(),
             clusters: vec![ClusterReplicationConfig { cluster_name, ..Default::default() }],

@@ -2,13 +2,10 @@
 //!
 //! All errors in one specification are reported together, as in Temporal (nexus_endpoint_client.go).
 
-use everlog_engine::{
-    base::codec::Proto,
-    cluster::{EndpointSpec, EndpointTarget, Reply, Request},
-};
+use everlog_engine::cluster::{EndpointSpec, EndpointTarget, Reply, Request};
 use everlog_proto::{
     api::{
-        nexus::{v1 as nexus, v1::endpoint_target::Variant},
+        nexus::v1::{self as nexus, endpoint_target::Variant},
         operatorservice::v1::{
             CreateNexusEndpointRequest, CreateNexusEndpointResponse, DeleteNexusEndpointRequest,
             DeleteNexusEndpointResponse, GetNexusEndpointRequest, GetNexusEndpointResponse,
@@ -18,6 +15,7 @@ use everlog_proto::{
     },
     prost::Message,
 };
+use everlog_state::base::codec::Proto;
 use tonic::{Code, Status};
 use uuid::Uuid;
 

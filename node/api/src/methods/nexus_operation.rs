@@ -5,7 +5,6 @@
 //! ([`crate::methods::nexus_task`]).
 
 use everlog_engine::{
-    base::time::{self, Time, duration},
     standalone::{
         Kind, Standalone, StandaloneKey,
         list::operation_entry,
@@ -30,6 +29,7 @@ use everlog_proto::api::{
         poll_nexus_operation_execution_response::Outcome as Polled,
     },
 };
+use everlog_types::time::{self, Time, duration};
 use tonic::Status;
 use uuid::Uuid;
 

@@ -2,7 +2,6 @@
 //!
 //! A response is routed to the owner of the task's queue, where the original request is waiting.
 
-use everlog_engine::base::{codec::Proto, token::TokenTask};
 use everlog_proto::api::{
     failure::v1::failure::FailureInfo,
     nexus::v1::{Failure, Response, response, start_operation_response},
@@ -11,17 +10,16 @@ use everlog_proto::api::{
         RespondNexusTaskFailedResponse,
     },
 };
+use everlog_state::base::{codec::Proto, token::TokenTask};
 use serde_json::Value;
 use tonic::Status;
 
 use crate::{
     backend::NexusTaskOutcome,
-    route::{Retry, RouteError, to_leader},
-};
-use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
     nexus::OPERATION_TOKEN_BYTES_MAX,
+    route::{Retry, RouteError, to_leader},
     status,
 };
 

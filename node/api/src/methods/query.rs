@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::{key::WorkflowKey, reject::Reject, token::TokenTask},
-    workflow::{decide::query::TIMED_OUT, reply::Reply, request::Request},
-};
+use everlog_engine::workflow::{decide::query::TIMED_OUT, reply::Reply, request::Request};
 use everlog_proto::api::{
     enums::v1::{QueryRejectCondition, QueryResultType},
     failure::v1::Failure,
@@ -14,14 +11,16 @@ use everlog_proto::api::{
         RespondQueryTaskCompletedResponse,
     },
 };
+use everlog_state::base::{reject::Reject, token::TokenTask};
+use everlog_types::key::WorkflowKey;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::workflow::{call_local, call_local_within, unexpected},
+    route::{Retry, RouteError, to_leader},
     status,
 };
 

@@ -1,9 +1,6 @@
 //! Workflow reset, and updates of a workflow's execution options.
 
-use everlog_engine::{
-    base::key::WorkflowKey,
-    workflow::{reply::Reply, request::Request, versioning::normalized_override},
-};
+use everlog_engine::workflow::{reply::Reply, request::Request, versioning::normalized_override};
 use everlog_proto::api::{
     workflow::v1::{PostResetOperation, post_reset_operation::Variant},
     workflowservice::v1::{
@@ -11,10 +8,10 @@ use everlog_proto::api::{
         UpdateWorkflowExecutionOptionsResponse,
     },
 };
+use everlog_types::key::WorkflowKey;
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::route::{Retry, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
@@ -22,6 +19,7 @@ use crate::{
         time_skipping,
         workflow::{call_local, unexpected},
     },
+    route::{Retry, to_leader},
 };
 
 pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionRequest) -> CallResult {

@@ -5,7 +5,6 @@
 
 use everlog_common::random;
 use everlog_engine::{
-    base::time::Time,
     schedule::{
         ScheduleKey,
         decide::MATCHING_TIMES_MAX,
@@ -31,6 +30,7 @@ use everlog_proto::{
     },
     prost::{Message as _, encoding::encoded_len_varint},
 };
+use everlog_types::time::Time;
 use tonic::Status;
 
 use crate::{

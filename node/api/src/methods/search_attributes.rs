@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use everlog_engine::workflow::{apply::is_null, decide::attributes::too_large};
+use everlog_engine::{cluster::custom_attributes, workflow::decide::attributes::too_large};
 use everlog_proto::api::common::v1::{Payload, SearchAttributes};
+use everlog_state::workflow::apply::is_null;
 use tonic::Status;
 
 use crate::{
     call::Scope,
     checks::search_attributes::{check_names, check_value, invalid, kind_of},
 };
-use everlog_engine::cluster::custom_attributes;
 
 /// The payload metadata key for the value's type.
 const TYPE_METADATA: &str = "type";

@@ -5,21 +5,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use everlog_common::random;
 use everlog_engine::{
-    base::{codec, limits::Limits, time::Time},
-    standalone::{Kind, Standalone, StandaloneKey, StandaloneRun, request::StandaloneRequest},
+    base::limits::Limits,
+    standalone::{Kind, Standalone, StandaloneKey, StandaloneRun, progress, request::StandaloneRequest},
     workflow::reply::Reply,
 };
 use everlog_proto::{
     api::{common::v1::Payload, sdk::v1::UserMetadata},
     prost::Message as _,
 };
+use everlog_state::base::codec;
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use uuid::Uuid;
 
-use crate::call::{CallResult, Scope};
-use crate::route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader};
-use everlog_engine::standalone::progress;
+use crate::{
+    call::{CallResult, Scope},
+    route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader},
+};
 
 /// A long poll returns this long before the caller's deadline, so that the response arrives in time.
 const POLL_BUFFER: Duration = Duration::from_secs(1);
@@ -181,7 +184,7 @@ pub(crate) fn check_stop_request(
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::testing::{Sampler, check_golden};
+    use everlog_state::testing::{Sampler, check_golden};
 
     use super::*;
 

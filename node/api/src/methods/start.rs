@@ -1,12 +1,9 @@
 //! Workflow start and signal-with-start. Requests are validated and defaulted here, and decided by the workflow.
 
 use everlog_common::random;
-use everlog_engine::{
-    base::key::WorkflowKey,
-    workflow::{
-        reply::{Reply, Started},
-        request::Request,
-    },
+use everlog_engine::workflow::{
+    reply::{Reply, Started},
+    request::Request,
 };
 use everlog_proto::api::{
     common::v1::{Link, link},
@@ -16,6 +13,7 @@ use everlog_proto::api::{
         StartWorkflowExecutionRequest, StartWorkflowExecutionResponse,
     },
 };
+use everlog_types::key::WorkflowKey;
 use tonic::Status;
 
 use crate::{

@@ -2,10 +2,7 @@
 
 mod enhanced;
 
-use everlog_engine::{
-    base::{codec::Proto, key::slot},
-    cluster,
-};
+use everlog_engine::cluster;
 use everlog_proto::api::{
     enums::v1::{DescribeTaskQueueMode, TaskQueueKind, TaskQueueType},
     taskqueue::v1::TaskQueuePartitionMetadata,
@@ -15,6 +12,8 @@ use everlog_proto::api::{
         UpdateTaskQueueConfigResponse,
     },
 };
+use everlog_state::base::codec::Proto;
+use everlog_types::key::slot;
 use tonic::Status;
 
 use crate::{

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use everlog_engine::base::time::{Time, fault, set_duration};
+use everlog_common::time_skipping::{NotLocked, TimeSkipping};
 use everlog_proto::api::testservice::v1::{
     GetCurrentTimeResponse, LockTimeSkippingRequest, LockTimeSkippingResponse, SleepRequest, SleepResponse,
     SleepUntilRequest, UnlockTimeSkippingRequest, UnlockTimeSkippingResponse,
 };
+use everlog_types::time::{Time, fault, set_duration};
 use tonic::Status;
 
 use crate::call::{Call, CallResult, encode};
-use everlog_common::time_skipping::{NotLocked, TimeSkipping};
 
 pub(crate) async fn lock(call: Call, _: LockTimeSkippingRequest) -> CallResult {
     time(&call)?.lock();

@@ -1,12 +1,9 @@
 //! Time skipping for individual workflows, enabled by `frontend.WorkflowTimeSkippingEnabled` as in Temporal.
 
-use everlog_engine::{
-    base::key::WorkflowKey,
-    workflow::{
-        decide::time_skipping::forwarded,
-        reply::{Reply, StateReply},
-        request::{Request, Until},
-    },
+use everlog_engine::workflow::{
+    decide::time_skipping::forwarded,
+    reply::{Reply, StateReply},
+    request::{Request, Until},
 };
 use everlog_proto::api::{
     common::v1::TimeSkippingConfig,
@@ -15,9 +12,9 @@ use everlog_proto::api::{
         PollWorkflowExecutionTimeSkippingRequest, PollWorkflowExecutionTimeSkippingResponse,
     },
 };
+use everlog_types::key::WorkflowKey;
 use tonic::Status;
 
-use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
@@ -25,6 +22,7 @@ use crate::{
         history::LONG_POLL_MARGIN,
         workflow::{call_local_within, unexpected},
     },
+    route::{Retry, RouteError, to_leader},
 };
 
 /// The default limit on skips, so that a workflow that keeps failing stops skipping eventually.

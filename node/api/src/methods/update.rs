@@ -6,15 +6,9 @@
 use std::time::Duration;
 
 use everlog_common::random;
-use everlog_engine::{
-    base::{
-        key::{RunKey, WorkflowKey},
-        reject::Reject,
-    },
-    workflow::{
-        reply::{Reply, UpdateOutcome, UpdateReply},
-        request::Request,
-    },
+use everlog_engine::workflow::{
+    reply::{Reply, UpdateOutcome, UpdateReply},
+    request::Request,
 };
 use everlog_proto::api::{
     common::v1::{Link, WorkflowExecution, link},
@@ -27,11 +21,12 @@ use everlog_proto::api::{
         UpdateWorkflowExecutionRequest, UpdateWorkflowExecutionResponse,
     },
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::key::{RunKey, WorkflowKey};
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     backend::{CallError, HistoryRead},
     call::{CallResult, Scope, encode},
@@ -39,6 +34,7 @@ use crate::{
     methods::{
         callbacks, events::read_page, history::LONG_POLL_MARGIN, links::request_link, workflow::unexpected,
     },
+    route::{Retry, RouteError, to_leader},
     status,
 };
 

@@ -1,19 +1,17 @@
 //! `ExecuteMultiOperation`, whose only supported combination is update-with-start.
 
 use everlog_common::random;
-use everlog_engine::{
-    base::{key::WorkflowKey, reject::Reject},
-    workflow::{reply::UpdateReply, request::Request},
-};
+use everlog_engine::workflow::{reply::UpdateReply, request::Request};
 use everlog_proto::api::workflowservice::v1::{
     ExecuteMultiOperationRequest, ExecuteMultiOperationResponse, StartWorkflowExecutionRequest,
     StartWorkflowExecutionResponse, UpdateWorkflowExecutionRequest,
     execute_multi_operation_request::{Operation, operation::Operation as OperationRequest},
     execute_multi_operation_response::{Response, response::Response as OperationResponse},
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::key::WorkflowKey;
 use tonic::Status;
 
-use crate::route::{Retry, RouteError, to_leader};
 use crate::{
     backend::CallError,
     call::{CallResult, Scope, encode},
@@ -22,6 +20,7 @@ use crate::{
         update::{self, Timeout, stage_of},
         workflow::unexpected,
     },
+    route::{Retry, RouteError, to_leader},
     status::{self, Operation as Done},
 };
 

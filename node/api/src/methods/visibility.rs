@@ -3,7 +3,7 @@
 //! The legacy list methods have filters that the query language can express, so they are rewritten as queries. Queries
 //! are not parsed here.
 
-use everlog_engine::{base::time::Time, visibility::Row};
+use everlog_engine::visibility::Row;
 use everlog_proto::api::{
     enums::v1::WorkflowExecutionStatus,
     filter::v1::StartTimeFilter,
@@ -16,6 +16,7 @@ use everlog_proto::api::{
         list_closed_workflow_executions_request, list_open_workflow_executions_request,
     },
 };
+use everlog_types::time::Time;
 use tonic::Status;
 
 use crate::{
@@ -125,7 +126,7 @@ async fn workflows(
 
 pub(crate) fn check_filter_allowed(scope: &Scope) -> Result<(), Status> {
     if scope.call.shared.api(&scope.namespace.name).list_by_filter_disabled {
-        let rejected = everlog_engine::base::reject::Reject::PermissionDenied(
+        let rejected = everlog_state::base::reject::Reject::PermissionDenied(
             "List is disabled on this namespace.".to_owned(),
         );
         return Err(status::of_reject(rejected));

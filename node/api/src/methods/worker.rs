@@ -1,6 +1,6 @@
 //! Worker heartbeats, and listing and describing workers.
 
-use everlog_engine::{base::codec, worker::WorkerQuery};
+use everlog_engine::worker::WorkerQuery;
 use everlog_proto::api::{
     worker::v1::{WorkerHeartbeat, WorkerInfo, WorkerListInfo},
     workflowservice::v1::{
@@ -8,6 +8,7 @@ use everlog_proto::api::{
         ListWorkersRequest, ListWorkersResponse, RecordWorkerHeartbeatRequest, RecordWorkerHeartbeatResponse,
     },
 };
+use everlog_state::base::codec;
 use tonic::Status;
 
 use crate::{
@@ -105,7 +106,7 @@ mod tests {
     fn the_page_token_encoding_is_stable() {
         let token = response(Vec::new(), Some("worker".to_owned())).next_page_token;
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/worker-token-1.bin");
-        let golden = everlog_engine::testing::golden_file(path, || token.clone());
+        let golden = everlog_state::testing::golden_file(path, || token.clone());
         assert_eq!(golden, token);
         assert_eq!(codec::decode::<String>(TOKEN_KIND, TOKEN_VERSION, &golden).expect("a token"), "worker");
     }

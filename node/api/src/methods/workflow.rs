@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::{key::WorkflowKey, reject::Reject},
-    workflow::{reply::Reply, request::Request},
-};
+use everlog_engine::workflow::{reply::Reply, request::Request};
 use everlog_proto::api::{
     enums::v1::EventType,
     workflowservice::v1::{
@@ -16,13 +13,15 @@ use everlog_proto::api::{
         TerminateWorkflowExecutionResponse,
     },
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::key::WorkflowKey;
 use tonic::Status;
 
-use crate::route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::links::request_link,
+    route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader},
 };
 
 /// The default identity and reason of a termination.

@@ -6,10 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use everlog_engine::{
-    base::{
-        access::Role,
-        token::{TaskToken, TokenTask},
-    },
     deployment::{DeploymentKey, WorkerVersion},
     workflow::{
         nexus::SYSTEM_ENDPOINT,
@@ -27,6 +23,8 @@ use everlog_proto::api::{
         RespondWorkflowTaskFailedResponse,
     },
 };
+use everlog_state::base::token::{TaskToken, TokenTask};
+use everlog_types::access::Role;
 use tonic::Status;
 
 use crate::{

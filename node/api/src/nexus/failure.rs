@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use everlog_engine::base::payload;
 use everlog_proto::api::{
     common::v1::Payloads,
     enums::v1::NexusHandlerErrorRetryBehavior as Retry,
@@ -11,6 +10,7 @@ use everlog_proto::api::{
     },
     nexus::v1::Failure as NexusFailure,
 };
+use everlog_state::base::payload;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

@@ -1,10 +1,6 @@
 //! Admission: namespaces, task tokens, rate limits, and malformed requests.
 
 use everlog_common::status::RpcStatus;
-use everlog_engine::base::{
-    key::WorkflowKey,
-    token::{TaskToken, TokenTask},
-};
 use everlog_proto::{
     api::{
         common::v1::{WorkflowExecution, WorkflowType},
@@ -16,6 +12,8 @@ use everlog_proto::{
     },
     prost::Message,
 };
+use everlog_state::base::token::{TaskToken, TokenTask};
+use everlog_types::key::WorkflowKey;
 use tonic::{Code, Status};
 
 use crate::{

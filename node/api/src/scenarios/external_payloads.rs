@@ -1,6 +1,5 @@
 //! The engine's count of external payloads, against the descriptors of the API.
 
-use everlog_engine::workflow::execution::ExternalPayloads;
 use everlog_proto::{
     api::{
         common::v1::{Payload, payload::ExternalPayloadDetails},
@@ -8,6 +7,7 @@ use everlog_proto::{
     },
     prost::{Message, Name, encoding},
 };
+use everlog_state::workflow::execution::ExternalPayloads;
 use prost_reflect::{Kind, MessageDescriptor};
 
 use crate::proto::POOL;

@@ -8,17 +8,16 @@ use std::{
     },
 };
 
-use everlog_engine::{
-    base::reject::Reject,
-    workflow::{
-        reply::{Reply, Started},
-        request::Request,
-    },
+use everlog_common::status::{NOT_APPLIED, not_applied};
+use everlog_engine::workflow::{
+    reply::{Reply, Started},
+    request::Request,
 };
 use everlog_proto::{
     api::{common::v1::WorkflowExecution, enums::v1::WorkflowExecutionStatus, workflowservice::v1::*},
     prost::Message,
 };
+use everlog_state::base::reject::Reject;
 use tonic::{Code, Status};
 
 use super::admission::start;
@@ -27,7 +26,6 @@ use crate::{
     route::LEADER,
     testing::{Fake, NAMESPACE, done},
 };
-use everlog_common::status::{NOT_APPLIED, not_applied};
 
 fn started(_: &Request) -> Reply {
     Reply::Started(Started {

@@ -3,10 +3,6 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::{
-        key::WorkflowKey,
-        token::{TaskToken, TokenTask},
-    },
     standalone::request::{AttemptRef, StandaloneRequest},
     workflow::{
         reply::{CompletedReply, HistorySpan, Reply, WorkflowTaskReply},
@@ -20,6 +16,8 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflowservice::v1::*,
 };
+use everlog_state::base::token::{TaskToken, TokenTask};
+use everlog_types::key::WorkflowKey;
 use tonic::Code;
 
 use crate::testing::{Fake, NAMESPACE, NAMESPACE_ID, RUN_ID, Server, event, signed};

@@ -1,11 +1,11 @@
 //! `everlog cluster quarantine`: lists, adds, releases and removes quarantined entities.
 
 use clap::{Args, Subcommand};
-use everlog_engine::base::time::Time;
 use everlog_proto::cluster::{
     ChangeQuarantineRequest, EntityName, ListQuarantineRequest, QuarantinedEntity,
     change_quarantine_request::Action,
 };
+use everlog_types::time::Time;
 use serde_json::json;
 
 use super::{call, hex};

@@ -8,11 +8,11 @@ use anyhow::Result;
 use clap::Args;
 use console::{Alignment, Term, pad_str, style, truncate_str};
 use everlog_api::proto::complete_json;
-use everlog_engine::base::time;
 use everlog_proto::inspect::v1::{
     GetTopRequest, GetTopResponse, HistorySize, ListLargestHistoriesRequest, ListLargestHistoriesResponse,
     LoadRates, TaskQueueLoad,
 };
+use everlog_types::time;
 
 use super::Inspector;
 use crate::{

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use anyhow::Result;
-use everlog_engine::base::time;
 use everlog_proto::inspect::v1::{GetUsageRequest, GetUsageResponse, NamespaceUsage, NodeUsage};
+use everlog_types::time;
 
 use crate::{
     format::{bytes, count, duration, table},

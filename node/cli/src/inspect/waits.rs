@@ -8,8 +8,9 @@ use std::{
 use anyhow::Result;
 use clap::Args;
 use everlog_api::checks::dynamic_config;
-use everlog_engine::base::{text::truncated, time::proto_duration};
+use everlog_engine::base::text::truncated;
 use everlog_proto::inspect::v1::*;
+use everlog_types::time::proto_duration;
 
 use super::check_complete;
 use crate::{

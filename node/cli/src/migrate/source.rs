@@ -9,10 +9,6 @@ use std::{
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use everlog_api::proto::{WORKFLOW_SERVICE, message_of_json};
-use everlog_engine::base::{
-    event::{event_type, is_close},
-    time::Time,
-};
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
     enums::v1::{PendingWorkflowTaskState, WorkflowExecutionStatus},
@@ -24,6 +20,8 @@ use everlog_proto::api::{
     },
 };
 use everlog_server::admin::import::EVENTS_MAX;
+use everlog_state::base::event::{event_type, is_close};
+use everlog_types::time::Time;
 
 use crate::{
     client::{Client, TIMEOUT},

@@ -10,10 +10,10 @@ use std::{
 use bytes::Bytes;
 use everlog_cluster_tests::api::with_deadline;
 use everlog_common::config::Config;
-use everlog_engine::base::key;
 use everlog_proto::{PUBLIC_DESCRIPTORS, Raw};
 use everlog_raft_store::{Tables, Traffic};
 use everlog_runtime::lifecycle;
+use everlog_types::key;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
 use tempfile::TempDir;

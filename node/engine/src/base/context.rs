@@ -2,7 +2,9 @@
 
 use std::cell::Cell;
 
-use crate::base::{access::Principal, limits::Limits, time::Time};
+use everlog_types::{access::Principal, time::Time};
+
+use crate::base::limits::Limits;
 
 /// Passed to every decision. The same request, state and context always give the same result.
 #[derive(Debug)]

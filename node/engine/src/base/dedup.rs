@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use everlog_proto::conventions::TIMED_ID_TAG;
+use everlog_types::time::Time;
 
-use super::time::Time;
 pub use everlog_state::base::dedup::{CommandId, RecentCommands};
 
 /// The longest time for which clients are assumed to retry a request. The official SDKs give up sooner.

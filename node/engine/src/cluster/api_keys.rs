@@ -1,7 +1,9 @@
 //! API keys. The cluster keeps only their hashes.
 
+use everlog_state::base::{codec, reject::Reject};
+use everlog_types::access::Permission;
+
 use super::{Cluster, Record, Reply};
-use crate::base::{access::Permission, codec, reject::Reject};
 pub use everlog_state::cluster::api_keys::ApiKey;
 
 const KEYS_MAX: usize = 10_000;

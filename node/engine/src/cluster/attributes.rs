@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use everlog_state::cluster::namespace::{Namespace, SearchAttribute};
+use everlog_state::{
+    base::reject::Reject,
+    cluster::namespace::{Namespace, SearchAttribute},
+    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
+};
 
 use super::{Cluster, Record, Reply, put_namespace};
-use crate::{
-    base::reject::Reject,
-    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
-    visibility::{PROBLEM, QUEUED_TASK, ValueType, predefined_attributes, system_attributes},
-};
+use crate::visibility::{PROBLEM, QUEUED_TASK, ValueType, predefined_attributes, system_attributes};
 
 /// Maximum custom search attributes per type and namespace. Field names end in two digits.
 const PER_TYPE_MAX: usize = 99;

@@ -11,16 +11,19 @@ use everlog_proto::api::{
     enums::v1::{BatchOperationState as State, ExecutionType},
     workflowservice::v1::{StartBatchOperationRequest, start_batch_operation_request::Operation},
 };
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    cluster::batches::{key, kind},
+};
 use serde::{Deserialize, Serialize};
 
-use super::usage::Charged;
-use super::{Cluster, Record, Reply};
-use crate::base::{codec::Proto, context::DecisionContext, reject::Reject};
+use super::{Cluster, Record, Reply, usage::Charged};
+use crate::base::context::DecisionContext;
+
 pub use everlog_state::cluster::batches::{
     Batch, BatchUpdate, Batches, Page, apply_update, delete, find, listed, of_namespace, put,
     standalone_stop, target_type, targets_of,
 };
-use everlog_state::cluster::batches::{key, kind};
 
 /// Maximum batch operations kept per namespace. The oldest closed ones are evicted.
 pub const BATCHES_MAX: usize = 100;

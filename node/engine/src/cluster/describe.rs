@@ -10,9 +10,10 @@ use everlog_proto::api::{
     replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice::v1::{DescribeNamespaceResponse, UpdateNamespaceResponse},
 };
+use everlog_types::time::proto_duration;
 
 use super::{Namespace, namespace::CLUSTER_NAME};
-use crate::{base::time::proto_duration, visibility::predefined_attributes, visibility::system_attributes};
+use crate::visibility::{predefined_attributes, system_attributes};
 
 /// The capabilities that this build advertises. The API layer fills them in, with working features only.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -31,7 +32,7 @@ pub fn describe_namespace(
 ) -> DescribeNamespaceResponse {
     DescribeNamespaceResponse {
         namespace_info: Some(info(namespace, features, limits)),
-        config: Some(config(namespace)),
+        config: Some(namespace_config(namespace)),
         replication_config: Some(replication()),
         ..DescribeNamespaceResponse::default()
     }
@@ -45,7 +46,7 @@ pub fn updated_namespace(
 ) -> UpdateNamespaceResponse {
     UpdateNamespaceResponse {
         namespace_info: Some(info(namespace, features, limits)),
-        config: Some(config(namespace)),
+        config: Some(namespace_config(namespace)),
         replication_config: Some(replication()),
         ..UpdateNamespaceResponse::default()
     }
@@ -83,7 +84,7 @@ fn info(namespace: &Namespace, features: &Features, limits: &crate::base::limits
     }
 }
 
-pub fn config(namespace: &Namespace) -> NamespaceConfig {
+pub fn namespace_config(namespace: &Namespace) -> NamespaceConfig {
     let binaries = namespace.bad_binaries.iter().map(|(checksum, bad)| {
         let info = BadBinaryInfo {
             reason: bad.reason.clone(),

@@ -3,8 +3,10 @@
 //! Workflows refer to an endpoint by name. Its target may change while operations are in flight. The API layer
 //! validates endpoint specs.
 
+use everlog_state::base::reject::Reject;
+
 use super::{Cluster, Record, Reply};
-use crate::base::{context::DecisionContext, reject::Reject};
+use crate::base::context::DecisionContext;
 pub use everlog_state::cluster::endpoints::{Endpoint, EndpointSpec, EndpointTarget};
 
 /// Maximum number of endpoints. Each costs memory on every node.

@@ -6,9 +6,11 @@
 //!
 //! `live` always lists the nodes that responded when the request was made.
 
-use super::{Cluster, FEATURE_LEVEL, MEMBERS_MAX, NODES_MAX, Record, Reply, ShardPlacement};
-use crate::base::{context::DecisionContext, reject::Reject, time::Time};
-use everlog_state::cluster::members::has_same_identity;
+use everlog_state::{base::reject::Reject, cluster::members::has_same_identity};
+use everlog_types::{feature_level::FEATURE_LEVEL, time::Time};
+
+use super::{Cluster, MEMBERS_MAX, NODES_MAX, Record, Reply, ShardPlacement};
+use crate::base::context::DecisionContext;
 pub use everlog_state::cluster::members::{Member, MemberState, NodeId, NodeInfo};
 
 type Decided = Result<(Vec<Record>, Reply), Reject>;

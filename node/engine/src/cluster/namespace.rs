@@ -7,16 +7,15 @@ use everlog_proto::api::{
     replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice::v1::{RegisterNamespaceRequest, UpdateNamespaceRequest},
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::time::{is_negative, set_duration};
 
 use super::{
     Cluster, NAMESPACE_INFO_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, Record, Reply, attributes,
     batches, put_namespace,
 };
-use crate::base::{
-    context::DecisionContext,
-    reject::Reject,
-    time::{is_negative, set_duration},
-};
+use crate::base::context::DecisionContext;
+
 pub use everlog_state::cluster::namespace::{
     BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute,
 };

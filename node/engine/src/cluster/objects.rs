@@ -2,10 +2,10 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use everlog_state::base::reject::Reject;
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Record, Reply, batches, usage::Charged as _};
-use crate::base::reject::Reject;
 
 /// An object of a namespace that Temporal's API cannot delete.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

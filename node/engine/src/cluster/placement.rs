@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everlog_state::cluster::members::NodeId;
+use everlog_state::{base::reject::Reject, cluster::members::NodeId};
 
 use super::{Cluster, Record, Reply};
-use crate::base::reject::Reject;
+
 pub use everlog_state::cluster::placement::ShardPlacement;
 pub use everlog_types::limits::REPLICAS_DEFAULT;
 

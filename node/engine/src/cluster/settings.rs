@@ -5,11 +5,14 @@
 
 use std::{collections::BTreeSet, fmt};
 
+use everlog_state::{
+    base::{codec, reject::Reject},
+    cluster::settings::hash,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, NodeId, Record, Reply};
-use crate::base::{codec, reject::Reject};
-use everlog_state::cluster::settings::hash;
+
 pub use everlog_state::cluster::settings::{SettingName, SettingValues, StoredSettings};
 
 /// Maximum encoded size of one layer.

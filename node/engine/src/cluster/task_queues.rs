@@ -5,12 +5,14 @@ use everlog_proto::api::{
     taskqueue::v1::ConfigMetadata,
     workflowservice::v1::{UpdateTaskQueueConfigRequest, update_task_queue_config_request::RateLimitUpdate},
 };
-
-use super::{Cluster, Record, Reply};
-use crate::{
-    base::{codec::Proto, context::DecisionContext, reject::Reject},
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
     semaphore::{QUEUE_LIMIT_KEY, SLOTS_MAX},
 };
+
+use super::{Cluster, Record, Reply};
+use crate::base::context::DecisionContext;
+
 pub use everlog_state::cluster::task_queues::{RateSetting, TaskQueueId, TaskQueueSettings};
 
 /// Maximum task queues with custom settings per namespace.

@@ -14,11 +14,12 @@ use everlog_proto::api::{
     },
     replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig},
 };
+use everlog_types::time::Time;
 use expect_test::{Expect, expect};
 
 use super::*;
 use crate::base::limits::Limits;
-use crate::base::time::Time;
+use everlog_state::cluster::rows;
 
 /// Runs the requests in order, and checks after each that the entry and the rows round-trip.
 fn check(mut cluster: Cluster, requests: Vec<Request>, expected: Expect) -> Cluster {

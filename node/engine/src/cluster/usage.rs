@@ -3,9 +3,11 @@
 //! A namespace is charged for itself, its task queue settings and its batches. Sizes depend only on the content, so
 //! they are equal on all replicas.
 
+use everlog_state::base::reject::Reject;
+use everlog_types::budget;
+
 use super::{CLUSTER_BYTES_MAX, Cluster, Request};
-use crate::base::{budget, reject::Reject};
-pub use everlog_state::cluster::usage::{Charged, Usage};
+pub(super) use everlog_state::cluster::usage::{Charged, Usage};
 
 /// Maximum metadata of one namespace.
 pub const NAMESPACE_BYTES_MAX: usize = 16 << 20;

@@ -18,20 +18,21 @@ use everlog_proto::api::{
         update_activity_options_request,
     },
 };
+use everlog_state::{
+    base::{codec::Proto, rows, shared::Shared},
+    standalone,
+};
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::batches::{self, Batch, Page};
 use crate::{
-    base::{
-        codec::Proto,
-        key::{RunKey, WorkflowKey},
-        rows,
-        shared::Shared,
-        time::Time,
-    },
     entity::EntityRequest,
     standalone::{
-        self, Kind, StandaloneKey,
+        Kind, StandaloneKey,
         request::{StandaloneRequest, StopRequest},
     },
     workflow::{
@@ -332,7 +333,7 @@ mod tests {
     use everlog_proto::api::batch::v1::BatchOperationTerminateNexusOperations;
 
     use super::*;
-    use crate::base::key::WorkflowKey;
+    use everlog_types::key::WorkflowKey;
 
     /// Temporal has no such batches to compare with.
     #[test]

@@ -2,17 +2,20 @@
 //! (service/worker/workerdeployment).
 
 use everlog_proto::api::enums::v1::VersionDrainageStatus;
-
-use super::{
-    name::dotted_or_unversioned,
-    record::{DeploymentRecord, apply},
-    request::{
-        DeploymentReply, DeploymentRequest, SetCurrent, SetRamping, not_found, token_bytes,
-        version_not_found, workflow_not_found,
+use everlog_state::{
+    base::reject::Reject,
+    deployment::{
+        name::dotted_or_unversioned,
+        record::{DeploymentRecord, apply},
+        state::{DeploymentState, Drainage, Head, PolledQueue, Ramp, Version},
     },
-    state::{DeploymentState, Drainage, Head, PolledQueue, Ramp, Version},
 };
-use crate::base::{context::DecisionContext, limits::Limits, reject::Reject};
+
+use super::request::{
+    DeploymentReply, DeploymentRequest, SetCurrent, SetRamping, not_found, token_bytes, version_not_found,
+    workflow_not_found,
+};
+use crate::base::{context::DecisionContext, limits::Limits};
 
 /// Maximum combined size of the metadata of a deployment's versions. Every node holds it in memory.
 pub const METADATA_BYTES_MAX: usize = 16 << 20;

@@ -9,13 +9,12 @@ use everlog_proto::api::{
     enums::v1::{RoutingConfigUpdateState, VersionDrainageStatus},
     workflowservice::v1::list_worker_deployments_response::WorkerDeploymentSummary,
 };
-use prost::Message;
-
-use super::{
+use everlog_state::deployment::{
     name::{UNVERSIONED, dotted_or_unversioned},
     state::{DeploymentState, Drainage, Version},
 };
-use crate::base::time::Time;
+use everlog_types::time::Time;
+use prost::Message;
 
 pub fn deployment(state: &DeploymentState) -> WorkerDeploymentInfo {
     WorkerDeploymentInfo {

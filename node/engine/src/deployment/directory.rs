@@ -5,11 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use super::{
+use everlog_state::deployment::{
     name::WorkerVersion,
     state::{DeploymentKey, DeploymentState, PolledQueue},
 };
-use crate::base::{budget::Budget, time::Time};
+use everlog_types::{budget::Budget, time::Time};
+
 pub use everlog_state::deployment::routing::{Placement, Target};
 
 /// Maximum memory of all deployments, which every node holds, and of those of one namespace.

@@ -2,11 +2,12 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::state::{DeploymentState, PolledQueue, Ramp};
-use crate::{
-    base::{reject::Reject, time::Time},
+use everlog_state::{
+    base::reject::Reject,
+    deployment::state::{DeploymentState, PolledQueue, Ramp},
     schedule::state::Encoded,
 };
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 /// A request to a deployment. The API layer has validated names and numbers.

@@ -2,16 +2,17 @@
 
 use std::{fmt::Write, sync::Arc};
 
+use everlog_state::deployment::state::{DeploymentKey, DeploymentState, PolledQueue, Ramp};
+use everlog_types::time::Time;
 use expect_test::{Expect, expect};
 
 use super::{
     decide::{DeploymentTransaction, decide},
     describe,
     request::{DeploymentReply, DeploymentRequest, DrainageTimes, SetCurrent, SetRamping, token_bytes},
-    state::{DeploymentKey, DeploymentState, PolledQueue, Ramp},
     *,
 };
-use crate::base::{context::DecisionContext, limits::Limits, time::Time};
+use crate::base::{context::DecisionContext, limits::Limits};
 
 /// Runs a scenario against one deployment, one request per line. The clock advances one second per request.
 fn check(scenario: &str, expected: Expect) {

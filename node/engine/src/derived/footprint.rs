@@ -6,6 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everlog_state::base::{
+    codec::{self, CodecError},
+    entity::catch_panic,
+    rows::{self, Kind, Rows},
+    usage::{self, Amount},
+};
+use everlog_types::mutant::{self, Mutant};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -13,16 +20,7 @@ use super::{
     problem::{self, Group},
     version::Version,
 };
-use crate::{
-    base::{
-        codec::{self, CodecError},
-        entity::catch_panic,
-        mutant::{self, Mutant},
-        rows::{self, Kind, Rows},
-        usage::{self, Amount},
-    },
-    visibility::index,
-};
+use crate::visibility::index;
 
 const KIND: u8 = b'f';
 const VERSION: u8 = 1;
@@ -41,7 +39,8 @@ pub struct Footprint {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Section {
-    keys: Vec<PackedKey>,
+    /// See [`pack`].
+    keys: ByteBuf,
     pub(super) counts: Vec<(ByteBuf, Count)>,
 }
 
@@ -58,15 +57,6 @@ pub(super) enum Count {
     Usage(Amount),
     Tally((bool, i32)),
     Problem(Group),
-}
-
-/// A key without the bytes that it shares with the previous one: usually the namespace, and the run's sort key.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct PackedKey {
-    head: [u8; HEAD_BYTES],
-    shared_prefix: u8,
-    middle: ByteBuf,
-    shared_suffix: u8,
 }
 
 /// The key of a state's footprint, or the prefix of those of all states with a prefix.
@@ -112,7 +102,11 @@ impl Footprint {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        codec::encode(KIND, VERSION, self)
+        // The memtable would copy a value that has spare capacity.
+        let mut bytes = Vec::with_capacity([KIND, VERSION].len() + codec::size(self));
+        bytes.extend([KIND, VERSION]);
+        codec::append(&mut bytes, self);
+        bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Footprint, CodecError> {
@@ -147,32 +141,51 @@ impl Section {
 
     pub(super) fn keys(&self) -> Result<BTreeSet<Vec<u8>>, CodecError> {
         let mut keys = BTreeSet::<Vec<u8>>::new();
-        for packed in &self.keys {
+        let mut packed = &self.keys[..];
+        while !packed.is_empty() {
             let previous = keys.last().map_or(&[][..], |key| &key[HEAD_BYTES..]);
-            let prefix = previous.get(..packed.shared_prefix.into()).ok_or(CodecError::Short)?;
-            let suffix_at =
-                previous.len().checked_sub(packed.shared_suffix.into()).ok_or(CodecError::Short)?;
-            keys.insert([&packed.head[..], prefix, &packed.middle, &previous[suffix_at..]].concat());
+            keys.insert(unpack_next(&mut packed, previous).ok_or(CodecError::Short)?);
         }
         Ok(keys)
     }
 }
 
-/// Packs keys that are in ascending order.
-fn pack<'a>(keys: impl Iterator<Item = &'a Vec<u8>>) -> Vec<PackedKey> {
-    let mut packed = Vec::new();
+/// Encodes ascending keys without the bytes that each shares with the previous one: usually the namespace, and the
+/// run's sort key.
+///
+/// ```text
+/// slot and kind | length of the shared prefix u8 | of the shared suffix u8 | of the middle u32 | the middle
+/// ```
+fn pack<'a>(keys: impl ExactSizeIterator<Item = &'a Vec<u8>>) -> ByteBuf {
+    const TYPICAL_KEY_BYTES: usize = 96;
+    let mut packed = ByteBuf::with_capacity(keys.len() * TYPICAL_KEY_BYTES);
     let mut previous = &[][..];
     for key in keys {
-        let (&head, body) = key.split_first_chunk().expect("a key has a slot and a kind");
+        let (head, body) = key.split_at(HEAD_BYTES);
         let shared_prefix = shared_bytes(body.iter().zip(previous));
         let rest = &body[shared_prefix.into()..];
         let shared_suffix = shared_bytes(rest.iter().rev().zip(previous.iter().rev()));
-        let middle = ByteBuf::from(&rest[..rest.len() - usize::from(shared_suffix)]);
+        let middle = &rest[..rest.len() - usize::from(shared_suffix)];
 
-        packed.push(PackedKey { head, shared_prefix, middle, shared_suffix });
+        packed.extend(head);
+        packed.extend([shared_prefix, shared_suffix]);
+        packed.extend((middle.len() as u32).to_le_bytes());
+        packed.extend(middle);
         previous = body;
     }
     packed
+}
+
+fn unpack_next(packed: &mut &[u8], previous: &[u8]) -> Option<Vec<u8>> {
+    let (head, rest) = packed.split_at_checked(HEAD_BYTES)?;
+    let (&[shared_prefix, shared_suffix], rest) = rest.split_first_chunk()?;
+    let (&length, rest) = rest.split_first_chunk()?;
+    let (middle, rest) = rest.split_at_checked(u32::from_le_bytes(length) as usize)?;
+    *packed = rest;
+
+    let prefix = previous.get(..shared_prefix.into())?;
+    let suffix = &previous[previous.len().checked_sub(shared_suffix.into())?..];
+    Some([head, prefix, middle, suffix].concat())
 }
 
 fn shared_bytes<'a>(pairs: impl Iterator<Item = (&'a u8, &'a u8)>) -> u8 {
@@ -218,5 +231,18 @@ impl Count {
             Count::Problem(group) => problem::rows::add_to_count(rows, key, group, -1)?,
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_packing_of_keys_never_changes() {
+        let keys = BTreeSet::from([b"00Ins-type-run".to_vec(), b"00Vns-run".to_vec()]);
+        let section = Section { keys: pack(keys.iter()), counts: Vec::new() };
+        assert_eq!(section.keys, b"00I\0\0\x0b\0\0\0ns-type-run00V\x03\x03\0\0\0\0");
+        assert_eq!(section.keys().unwrap(), keys);
     }
 }

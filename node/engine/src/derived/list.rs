@@ -3,13 +3,15 @@
 use std::collections::BTreeMap;
 
 use everlog_proto::api::common::v1::{Payload, WorkflowExecution};
+use everlog_state::{
+    base::{codec::Proto, field::overflows, payload},
+    workflow::execution::Execution,
+};
 
 use super::version::Version;
 use crate::{
-    base::{codec::Proto, field::overflows, payload},
     derived::problem::{self, Group},
     visibility::{Closed, PROBLEM, Parent, Row, encode_payloads},
-    workflow::execution::Execution,
 };
 
 impl Row {

@@ -8,21 +8,23 @@ pub mod rows;
 use std::collections::BTreeMap;
 
 use everlog_proto::{api::common::v1::Payload, inspect::v1::Cause};
+use everlog_state::{
+    base::{
+        codec::{self, Proto},
+        payload::keywords,
+    },
+    semaphore::{Claim, Stage},
+    workflow::execution::{Activity, Execution},
+};
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::version::Version;
-use crate::workflow::failures::{ERROR_BYTES_MAX, FAILURES_BEFORE_REPORT, error_text};
 use crate::{
-    base::{
-        codec::{self, Proto},
-        payload::keywords,
-        text::truncated,
-        time::Time,
-    },
-    semaphore::{Claim, Stage},
+    base::text::truncated,
     visibility::{PROBLEM, REPORTED_PROBLEMS},
-    workflow::execution::{Activity, Execution},
+    workflow::failures::{ERROR_BYTES_MAX, FAILURES_BEFORE_REPORT, error_text},
 };
 
 /// The number of a run's failing, paused or waiting activities that are examined, for each of the three.

@@ -3,6 +3,16 @@
 //! The first step only sets the new version, so that every later change uses it. The following steps walk the
 //! footprints, and derive each outdated one again. Their progress is stored, so a new leader continues.
 
+use everlog_state::{
+    base::{
+        codec::{self, CodecError},
+        entity::catch_panic,
+        rows::{self, Kind, Rows},
+    },
+    schedule::state::ScheduleState,
+    workflow::execution::Execution,
+};
+use everlog_types::key::SLOTS_PER_BLOCK;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -11,18 +21,7 @@ use super::{
     source::Source,
     version::{Progress, Version},
 };
-use crate::{
-    base::{
-        codec::{self, CodecError},
-        entity::catch_panic,
-        key::SLOTS_PER_BLOCK,
-        rows::{self, Kind, Rows},
-    },
-    schedule::state::ScheduleState,
-    standalone::Standalone,
-    visibility::Stored,
-    workflow::execution::Execution,
-};
+use crate::{standalone::Standalone, visibility::Stored};
 
 pub const COMMAND_KIND: u8 = b'R';
 const COMMAND_VERSION: u8 = 1;
@@ -87,7 +86,7 @@ impl RebuildStep {
             // An unreadable state keeps its old rows, and its footprint deletes them when it is removed.
             let _ = rows.attempt(|rows| catch_panic(|| derive(rows, key, version)));
         }
-        rows.put(Progress::key(self.block), self.progress.encode());
+        rows.put(Progress::key(self.block).to_vec(), self.progress.encode());
         Ok(())
     }
 

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use super::source;
+use everlog_state::{
+    base::rows::{self, Kind, Rows},
+    workflow::execution::Execution,
+};
+use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK, block};
+
 use super::{
     Source, Version,
     footprint::{self, Footprint},
     rebuild::RebuildStep,
-    verify,
+    source, verify,
 };
-use crate::visibility::Row;
 use crate::{
-    base::{
-        key::{SLOTS, SLOTS_PER_BLOCK, block},
-        limits::Limits,
-        rows::{self, Kind, Rows},
-    },
+    base::limits::Limits,
     testing::{MemoryTables, Scenario},
-    workflow::execution::Execution,
+    visibility::Row,
 };
 
 const NEXT: Version = Version(Version::LATEST.0 + 1);
@@ -30,12 +30,12 @@ pub(crate) fn replace_row(tables: &mut MemoryTables, slot: u16, old: Option<&Row
     section.replace(tables, new).unwrap();
 }
 
-/// A schedule, and enough paused runs in one block for several steps of a rebuild.
+/// A schedule, and enough runs in one block for several steps of a rebuild. The last is paused.
 fn paused_runs() -> Scenario {
     let mut scenario = Scenario::new(Limits::default());
     scenario.step("schedule job every=60s");
-    for _ in 0..40 {
-        scenario.step("start order");
+    for number in 0..40 {
+        scenario.step(&format!("start order request=r{number}"));
         scenario.step("terminate order");
     }
     scenario.step("start order");

@@ -1,28 +1,24 @@
-//! The size of a run: its charge to the [usage counters](crate::base::usage), and the index of large open histories.
+//! The size of a run: its charge to the [usage counters](everlog_state::base::usage), and the index of large open histories.
 //!
 //! ```text
 //! G namespace, measure, rounded size (descending), run      the workflow type
 //! ```
 
-use prost::Message;
+use std::collections::BTreeMap;
 
-use crate::{
+use everlog_proto::api::common::v1::Payload;
+use everlog_state::{
     base::{
-        key::block,
-        rows::{self, Kind},
+        codec::Proto,
+        rows::{self, Kind, StoredState},
         usage::{Account, Amount, Charge},
     },
     workflow::execution::Execution,
 };
+use everlog_types::key::block;
+use prost::Message;
 
-use std::collections::BTreeMap;
-
-use everlog_proto::api::common::v1::Payload;
-
-use crate::{
-    base::{codec::Proto, rows::StoredState},
-    visibility::index,
-};
+use crate::visibility::index;
 
 /// The typical size of a run's state, visibility row and index rows, and the number of its id's copies in them.
 const RUN_BYTES: usize = 1_800;

@@ -1,5 +1,15 @@
 //! The rows that each kind of state derives, and their update after a change.
 
+use everlog_state::{
+    base::{
+        codec::CodecError,
+        rows::{self, Kind, Rows, StoredState},
+        usage::Charge,
+    },
+    schedule::state::ScheduleState,
+    workflow::execution::Execution,
+};
+
 use super::{
     footprint::{self, Count, Derived, Footprint},
     problem,
@@ -7,18 +17,12 @@ use super::{
     version::{Progress, Version},
 };
 use crate::{
-    base::{
-        codec::CodecError,
-        rows::{self, Kind, Rows, StoredState},
-        usage::Charge,
-    },
-    schedule::{self, state::ScheduleState},
+    schedule,
     standalone::{self, Standalone},
     visibility::{
         Row,
         index::{self, Tally},
     },
-    workflow::execution::Execution,
 };
 
 /// A state that has derived rows. The comparisons let most changes skip the derivation.
@@ -129,7 +133,7 @@ impl Source for Standalone {
     }
 
     fn state_key(&self) -> Vec<u8> {
-        standalone::rows::state_key(&self.run)
+        everlog_state::standalone::rows::state_key(&self.run)
     }
 
     fn is_deleted(&self) -> bool {
@@ -159,7 +163,7 @@ impl Source for ScheduleState {
     }
 
     fn state_key(&self) -> Vec<u8> {
-        schedule::rows::state_key(&self.key)
+        everlog_state::schedule::rows::state_key(&self.key)
     }
 
     fn is_deleted(&self) -> bool {

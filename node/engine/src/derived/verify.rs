@@ -2,17 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everlog_state::base::{
+    rows::{self, Kind},
+    usage::{self, Account},
+};
+
 use super::{
     footprint::{self, Footprint},
     version::Version,
 };
-use crate::{
-    base::{
-        rows::{self, Kind},
-        usage::{self, Account},
-    },
-    testing::MemoryTables,
-};
+use crate::testing::MemoryTables;
 
 const STATES: &[Kind] = &[Kind::Execution, Kind::Schedule, Kind::Standalone];
 const COUNTERS: &[Kind] = &[Kind::Usage, Kind::Tally, Kind::ProblemCount];
@@ -29,7 +28,7 @@ const LISTED: &[Kind] = &[
 /// sums. Returns the versions of the footprints.
 pub fn verify(all: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<BTreeSet<Version>, String> {
     let of_kinds = |kinds: &'static [Kind]| {
-        let in_slots = all.range(..rows::slot_start(crate::base::key::SLOTS));
+        let in_slots = all.range(..rows::slot_start(everlog_types::key::SLOTS));
         in_slots.filter(|(key, _)| kinds.iter().any(|kind| key[2] == *kind as u8))
     };
     let mut unclaimed: BTreeSet<_> = of_kinds(STATES).chain(of_kinds(LISTED)).map(|(key, _)| key).collect();

@@ -1,12 +1,11 @@
 //! The version of the rules by which a block derives its rows.
 
-use serde::{Deserialize, Serialize};
-
-use crate::base::{
+use everlog_state::base::{
     codec::{self, CodecError},
-    key::block,
-    rows::{self, Kind},
+    rows::Kind,
 };
+use everlog_types::key::block;
+use serde::{Deserialize, Serialize};
 
 const PROGRESS_KIND: u8 = b'd';
 const PROGRESS_VERSION: u8 = 1;
@@ -17,7 +16,7 @@ pub struct Version(pub u32);
 
 impl Version {
     /// The versions that this build can derive, oldest first.
-    const ALL: &[Version] = &[Version(1)];
+    pub const ALL: &[Version] = &[Version(1)];
 
     pub const FIRST: Version = Version::ALL[0];
     pub const LATEST: Version = Version::ALL[Version::ALL.len() - 1];
@@ -37,8 +36,9 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub(super) fn key(slot: u16) -> Vec<u8> {
-        rows::kind_start(block(slot), Kind::DerivedVersion)
+    pub(super) fn key(slot: u16) -> [u8; 3] {
+        let [high, low] = block(slot).to_be_bytes();
+        [high, low, Kind::DerivedVersion as u8]
     }
 
     /// Reads the row of the block of `slot` with `get`.

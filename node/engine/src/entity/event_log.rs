@@ -18,34 +18,34 @@ use everlog_proto::{
     api::enums::v1::{EventType, WorkflowExecutionStatus},
     encode_ordered,
 };
-use serde::{Deserialize, Serialize};
-use serde_bytes::ByteBuf;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
-
-use crate::derived::Version;
-use crate::{
+use everlog_state::{
     base::{
         codec::{self, CodecError},
         event::is_close,
-        key::block,
-        mutant::{self, Mutant},
         payload,
         rows::{self, Kind, Rows},
-        time::Time,
         usage::{self, Account, Charge},
     },
     schedule::{
-        self,
         record::{ScheduleChange, ScheduleRecord},
         state::{Action, ScheduleState},
     },
-    visibility::Row,
     workflow::{
         execution::Execution,
         history_rows,
         record::{self, Change},
     },
 };
+use everlog_types::{
+    key::block,
+    mutant::{self, Mutant},
+    time::Time,
+};
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{derived::Version, schedule, visibility::Row};
 
 pub const COMMAND_KIND: u8 = b'L';
 const HEAD_KIND: u8 = b'h';
@@ -298,11 +298,11 @@ pub(super) fn of_schedule(rows: &mut impl Rows, at: Time, change: &ScheduleChang
     }
 
     // Only the state that the records were decided on can take them. Applying the change reports a mismatch.
-    let state = rows.state::<ScheduleState>(&schedule::rows::state_key(key))?;
+    let state = rows.state::<ScheduleState>(&everlog_state::schedule::rows::state_key(key))?;
     let Some(state) = state.filter(|state| state.version == change.version) else { return Ok(()) };
     let mut state = ScheduleState::clone(&state);
     for record in &change.records {
-        schedule::record::apply(&mut state, record);
+        everlog_state::schedule::record::apply(&mut state, record);
         if matches!(record, ScheduleRecord::Launched { .. }) {
             let action = state.recent.last().expect("a launch adds an action");
             let event =
@@ -362,6 +362,9 @@ mod tests {
     #[test]
     fn keys_match_the_golden_file() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-log-keys-1.bin");
-        crate::testing::check_golden_keys(path, [head_key(64, "namespace"), record_key(64, "namespace", 7)]);
+        everlog_state::testing::check_golden_keys(
+            path,
+            [head_key(64, "namespace"), record_key(64, "namespace", 7)],
+        );
     }
 }

@@ -5,19 +5,22 @@ mod scenarios;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use crate::{
-    base::{
-        key::{RunKey, WorkflowKey},
-        rows::{Rows, StoredState, execution_key},
-        time::Time,
-    },
+use everlog_state::{
+    base::rows::{Rows, StoredState, execution_key},
     entity::entry::{Entry, Part},
-    schedule::{self, ScheduleKey, state::ScheduleState},
-    standalone::{self, StandaloneRun, state::Standalone},
-    workflow::{
-        execution::{Activity, Execution},
-        pending,
-    },
+    schedule::{self, state::ScheduleState},
+    standalone::state::Standalone,
+    workflow::execution::{Activity, Execution},
+};
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::Time,
+};
+
+use crate::{
+    schedule::ScheduleKey,
+    standalone::{self, StandaloneRun},
+    workflow::pending,
 };
 
 /// The applied states of all open entities.
@@ -44,7 +47,10 @@ impl OpenEntities {
                 }
                 Part::Standalone(changes) => {
                     for change in changes {
-                        let state = state::<Standalone>(rows, &standalone::rows::state_key(&change.run));
+                        let state = state::<Standalone>(
+                            rows,
+                            &everlog_state::standalone::rows::state_key(&change.run),
+                        );
                         put(&mut self.standalones, &change.run, state.filter(|it| it.is_running()));
                     }
                 }

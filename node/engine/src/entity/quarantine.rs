@@ -12,27 +12,31 @@ mod scenarios;
 
 use std::sync::Arc;
 
-pub use crate::base::entity::catch_panic;
-use crate::{base::rows::Applied, derived, schedule, semaphore, standalone};
-use crate::{
+use everlog_state::{
     base::{
-        rows::{self, ApplyError, Rows},
-        time::Time,
+        rows::{self, Applied, ApplyError, Rows},
         token::TaskToken,
     },
-    deployment::{self, DeploymentState},
+    deployment,
     entity::{
-        Entity,
         entry::{Entry, Frame, Part},
-        event_log, invariants,
+        quarantine::{stored_tasks, wake_rows},
     },
-    task,
+    schedule, semaphore, standalone, task,
     workflow::run_rows,
 };
+use everlog_types::time::Time;
+
+use crate::{
+    deployment::DeploymentState,
+    derived,
+    entity::{Entity, event_log, invariants},
+};
+
+pub use everlog_state::base::entity::catch_panic;
 pub use everlog_state::entity::quarantine::{
     COMMAND_KIND, Quarantine, QuarantineCommand, row_key, write_quarantine,
 };
-use everlog_state::entity::quarantine::{stored_tasks, wake_rows};
 
 /// The position of an entry in its shard's log, and the shard's properties needed to apply it.
 #[derive(Clone, Copy, Debug)]

@@ -2,13 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use everlog_state::base::fairness::PRIORITY_MAX;
+use everlog_types::time::Time;
+
 use super::{
     MATCH_REMEMBERED, MATCHES_REMEMBERED_MAX, TASK_LEASE,
     config::Config,
     fairness::StrideScheduler,
     task::{Task, TaskKey},
 };
-use crate::base::{fairness::PRIORITY_MAX, time::Time};
 
 /// Queries rank before every priority.
 const RANK_QUERY: i32 = 0;

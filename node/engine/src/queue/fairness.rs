@@ -7,9 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everlog_state::base::fairness::Fairness;
+use everlog_types::time::Time;
+
 use super::{config::Config, rate::RateLimit};
-use crate::base::fairness::Fairness;
-use crate::base::time::Time;
 
 /// The stride of a task with weight 1.
 const PASS_PER_TASK: f64 = 1e6;

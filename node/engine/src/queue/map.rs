@@ -9,15 +9,16 @@ use std::{
 };
 
 use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
+use everlog_state::task::Notice;
+use everlog_types::{budget::Budget, time::Time};
 
 use super::{
     Config, Output, PRIORITY_DEFAULT, PollId, Poller, Queue, QueueKey, QueueKind, Rejection,
     SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Status, Summary, Task, place,
 };
 use crate::{
-    base::{budget::Budget, outputs::take_next, time::Time},
+    base::outputs::take_next,
     deployment::{Directory, WorkerVersion},
-    task::Notice,
 };
 
 /// A poller is listed only if the namespace could still grow by its memory divided by this.

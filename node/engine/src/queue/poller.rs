@@ -8,10 +8,10 @@ use std::{
 use everlog_proto::api::{
     common::v1::WorkerVersionCapabilities, deployment::v1::WorkerDeploymentOptions, taskqueue::v1::PollerInfo,
 };
+use everlog_types::time::Time;
 use prost::Message;
 
 use super::{LONG_POLL, LONG_POLL_MARGIN};
-use crate::base::time::Time;
 
 /// Maximum pollers listed per queue.
 const POLLERS_LISTED_MAX: usize = 1_000;

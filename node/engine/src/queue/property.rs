@@ -3,12 +3,14 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::*;
-use crate::{
-    base::{context::DecisionContext, fairness::Fairness, key::WorkflowKey},
-    deployment::Placement,
+use everlog_state::{
+    base::fairness::Fairness,
     task::{Notice, OfferedTask},
 };
+use everlog_types::key::WorkflowKey;
+
+use super::*;
+use crate::{base::context::DecisionContext, deployment::Placement};
 
 const SEEDS: u64 = 300;
 const CALLS: usize = 400;

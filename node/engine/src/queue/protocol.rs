@@ -1,17 +1,18 @@
 //! Conversions between a queue and the shard of a pending task: offers come in, matches and rejections go back.
 
+use everlog_state::{
+    base::token::{TaskToken, TokenTask},
+    task::{Offer, OfferedTask},
+};
+use everlog_types::key::RunKey;
+
 use super::{Match, QueueKey, QueueKind, Rejection, Task, TaskKey};
 use crate::{
-    base::{
-        key::RunKey,
-        token::{TaskToken, TokenTask},
-    },
     entity::EntityRequest,
     standalone::{
         Kind, StandaloneKey,
         request::{StandaloneRequest, StartStandaloneTask},
     },
-    task::{Offer, OfferedTask},
     workflow::request::{Request, StartActivityTask, StartQueryTask, StartWorkflowTask, TaskRouting},
 };
 

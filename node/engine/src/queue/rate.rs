@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use crate::base::{
-    fairness::{PRIORITY_MAX, PRIORITY_MIN},
-    time::Time,
-};
+use everlog_state::base::fairness::{PRIORITY_MAX, PRIORITY_MIN};
+use everlog_types::time::Time;
 
 const NANOS_PER_SECOND: f64 = 1e9;
 

@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
+use everlog_types::time::Time;
+
 use super::rate::RateLimit;
-use crate::base::time::Time;
 
 /// `matching.pollerScalingWaitTime`: scale down if a poll waited this long.
 const IDLE_WAIT: Duration = Duration::from_secs(1);

@@ -6,14 +6,15 @@ mod workers;
 
 use std::fmt::Write;
 
+use everlog_state::{
+    base::fairness::Fairness,
+    task::{Notice, OfferedTask},
+};
+use everlog_types::key::WorkflowKey;
 use expect_test::{Expect, expect};
 
 use super::*;
-use crate::{
-    base::{fairness::Fairness, key::WorkflowKey},
-    deployment::Placement,
-    task::{Notice, OfferedTask},
-};
+use crate::deployment::Placement;
 
 /// Runs a scenario. `at <seconds>` advances the clock and fires due timers. The queues are `normal`, `sticky` and
 /// `activity`. A task is a name with options, a poll a number with options.

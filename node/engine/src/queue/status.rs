@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use everlog_proto::inspect::v1::{Cause, QueueState};
+use everlog_types::time::Time;
 
 use super::{QUERY_POLLER_AWAY_MAX, QUEUE_IDLE, Queue, QueueKey, QueueKind, Task, polled_queue};
-use crate::base::time::Time;
 
 /// A worker whose poll has returned empty sends the next one within this time.
 const REPOLL_MAX: Duration = Duration::from_secs(5);

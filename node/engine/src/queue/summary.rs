@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{LONG_POLL, LONG_POLL_MARGIN, Queue};
-use crate::base::time::Time;
 
 /// The sum over the versions of a queue. `TaskQueueLoad` in the API describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,14 +1,15 @@
 //! A queued task: a reference to the task, without its payload.
 
-use crate::{
-    base::{
-        fairness::{self, Fairness},
-        key::{RunKey, WorkflowKey},
-        time::Time,
-    },
-    deployment::Placement,
+use everlog_state::{
+    base::fairness::{self, Fairness},
     task::OfferedTask,
 };
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::Time,
+};
+
+use crate::deployment::Placement;
 
 /// The memory of a queued task, without its strings.
 const TASK_BYTES: usize = 1_000;

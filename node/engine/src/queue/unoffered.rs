@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::base::{fairness::PRIORITY_MAX, time::Time};
+use everlog_state::base::fairness::PRIORITY_MAX;
+use everlog_types::time::Time;
 
 /// A count is dropped if it is not repeated within this time. Shards repeat them every ten seconds.
 const LEASE: Duration = Duration::from_secs(30);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use everlog_proto::api::enums::v1::TaskQueueType;
+use everlog_state::{deployment::state::PolledQueue, task::Offer};
 
 use super::{Match, QueueKey, QueueKind, Task};
 use crate::{
-    deployment::{Directory, WorkerVersion, state::PolledQueue},
-    task::Offer,
+    deployment::{Directory, WorkerVersion},
     workflow::request::TaskRouting,
 };
 
@@ -80,11 +80,11 @@ pub fn polled_queue(name: &str, kind: QueueKind) -> PolledQueue {
 mod tests {
     use super::*;
     use crate::{
-        base::{fairness::Fairness, key::WorkflowKey, time::Time},
         deployment::{DeploymentKey, DeploymentState, Placement},
         queue::TaskKey,
-        task::OfferedTask,
     };
+    use everlog_state::{base::fairness::Fairness, task::OfferedTask};
+    use everlog_types::{key::WorkflowKey, time::Time};
 
     /// Versions 1 and 2 poll for workflow tasks of `orders`; only 2 polls for its activities, and 2 is current.
     fn directory() -> Directory {

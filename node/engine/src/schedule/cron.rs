@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use everlog_proto::api::schedule::v1::{Range, StructuredCalendarSpec};
+use everlog_types::time::Time;
 
 use super::{
     calendar::Calendar,
@@ -16,7 +17,7 @@ use super::{
     spec::LATEST_SECOND,
     zone::Zone,
 };
-use crate::base::{go_duration, time::Time};
+use crate::base::go_duration;
 
 /// Maximum length of a cron schedule. Listing every value of every field takes about 400 bytes.
 pub(crate) const CRON_BYTES_MAX: usize = 4096;

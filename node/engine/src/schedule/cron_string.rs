@@ -4,12 +4,10 @@
 //! trailing comment.
 
 use everlog_proto::api::schedule::v1::{CalendarSpec, IntervalSpec, StructuredCalendarSpec};
+use everlog_types::time::{Time, proto_duration};
 
 use super::{SpecError, month_end::MonthEnd, ranges};
-use crate::base::{
-    go_duration,
-    time::{Time, proto_duration},
-};
+use crate::base::go_duration;
 
 /// A parsed cron string.
 #[derive(Debug)]

@@ -13,16 +13,21 @@ use everlog_proto::{
     },
     encode_ordered,
 };
+use everlog_state::{
+    base::reject::Reject,
+    schedule::{
+        record::{Creation, ScheduleRecord},
+        state::{Action, Backfill, Encoded, Flags},
+    },
+};
+use everlog_types::time::Time;
 use prost::Message;
 
 use super::{
     outbound::{Closed, OutboundReply, is_retryable},
-    record::{Creation, ScheduleRecord},
     request::{self, ScheduleReply, ScheduleRequest, parse_token, token_bytes},
-    state::{Action, Backfill, Encoded, Flags},
     transaction::{Cause, ScheduleTransaction},
 };
-use crate::base::{reject::Reject, time::Time};
 
 /// Maximum number of times in a `ListScheduleMatchingTimes` response.
 pub const MATCHING_TIMES_MAX: usize = 1000;

@@ -8,24 +8,20 @@ use everlog_proto::{
     },
     encode_ordered,
 };
+use everlog_state::{
+    base::{
+        field::overflows,
+        payload,
+        rows::{self, Kind},
+        usage::{Account, Charge},
+    },
+    schedule::state::{Encoded, ScheduleKey, ScheduleState},
+};
+use everlog_types::{key::block, time::Time};
 use prost::Message;
 
-use super::{
-    decide::action_result,
-    start,
-    state::{Encoded, ScheduleState},
-};
-use crate::{
-    base::{field::overflows, payload, time::Time},
-    visibility::{Row, SCHEDULE_ATTRIBUTES},
-};
-
-use super::state::ScheduleKey;
-use crate::base::{
-    key::block,
-    rows::{self, Kind},
-    usage::{Account, Charge},
-};
+use super::{decide::action_result, start};
+use crate::visibility::{Row, SCHEDULE_ATTRIBUTES};
 
 /// The memo key under which the row stores the `ScheduleListInfo`.
 const INFO: &str = "ScheduleInfo";

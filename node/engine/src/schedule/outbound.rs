@@ -6,9 +6,8 @@
 use everlog_proto::api::{
     common::v1::Payloads, failure::v1::Failure, workflowservice::v1::StartWorkflowExecutionRequest,
 };
+use everlog_state::base::{codec::Proto, reject::Reject};
 use serde::{Deserialize, Serialize};
-
-use crate::base::{codec::Proto, reject::Reject};
 
 /// A request from a schedule to a workflow.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

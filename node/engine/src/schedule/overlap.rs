@@ -1,8 +1,7 @@
 //! The overlap policies, which decide about starts that are due while a workflow of the schedule is running.
 
 use everlog_proto::api::enums::v1::ScheduleOverlapPolicy as Policy;
-
-use super::state::BufferedStart;
+use everlog_state::schedule::state::BufferedStart;
 
 /// The decisions for the buffered starts.
 #[derive(Debug, Default, PartialEq)]
@@ -66,7 +65,7 @@ pub(super) fn resolve_overlaps(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::time::Time;
+    use everlog_types::time::Time;
 
     fn plan(policies: &[Policy], is_running: bool) -> OverlapPlan {
         let starts: Vec<BufferedStart> = policies

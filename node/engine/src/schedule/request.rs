@@ -6,8 +6,8 @@ use everlog_proto::api::{
         CreateScheduleRequest, DescribeScheduleResponse, PatchScheduleRequest, UpdateScheduleRequest,
     },
 };
-
-use crate::base::{codec::Proto, reject::Reject, time::Time};
+use everlog_state::base::{codec::Proto, reject::Reject};
+use everlog_types::time::Time;
 
 /// A request to one schedule. Any definition in it has been validated, and its specification is canonical.
 #[derive(Clone, Debug)]

@@ -5,6 +5,7 @@
 //! time by an amount that depends only on the schedule and that time, so the result is deterministic.
 
 use everlog_proto::api::schedule::v1::{IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec};
+use everlog_types::time::{Time, duration};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -15,7 +16,6 @@ use super::{
     search::{Found, Matcher, Steps},
     zone::Zone,
 };
-use crate::base::time::{Time, duration};
 
 /// Maximum length of a calendar's comment.
 const COMMENT_BYTES_MAX: usize = 200;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use everlog_proto::api::schedule::v1::{
     CalendarSpec, IntervalSpec, Range, ScheduleSpec, StructuredCalendarSpec,
 };
+use everlog_types::time::Time;
 use expect_test::expect;
 
 use super::{
@@ -12,7 +13,6 @@ use super::{
     spec::{Due, canonical},
     transaction::STEPS_PER_TX_MAX,
 };
-use crate::base::time::Time;
 
 const SECOND: i64 = 1_000_000_000;
 /// 2026-11-23 17:31:00 UTC, a Monday.

@@ -8,18 +8,17 @@ use everlog_proto::api::{
     workflow::v1::NewWorkflowExecutionInfo,
     workflowservice::v1::StartWorkflowExecutionRequest,
 };
-use prost::Message;
-
-use super::{
-    outbound::{OutboundRequest, StopRequest},
-    state::{Launch, Running, ScheduleState},
+use everlog_state::{
+    base::{codec::Proto, payload},
+    schedule::state::{Launch, Running, ScheduleState},
 };
-use crate::base::{
-    codec::Proto,
+use everlog_types::{
     mutant::{self, Mutant},
-    payload,
     time::Time,
 };
+use prost::Message;
+
+use super::outbound::{OutboundRequest, StopRequest};
 
 pub(crate) const STARTED_BY: &str = "TemporalScheduledById";
 const STARTED_FOR: &str = "TemporalScheduledStartTime";

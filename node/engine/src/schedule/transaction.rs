@@ -9,20 +9,15 @@ use everlog_proto::api::{
     enums::v1::{ScheduleOverlapPolicy as Policy, WorkflowExecutionStatus},
     schedule::v1::{Schedule, SchedulePolicies},
 };
-use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
-
-use super::{
-    Spec, SpecError, Steps, overlap,
+use everlog_state::schedule::{
     record::{ScheduleRecord, apply},
-    spec::Times,
-    start::seconds_text,
     state::{Backfill, BufferedStart, Flags, Launch, ScheduleState},
 };
-use crate::base::{
-    context::DecisionContext,
-    limits::ScheduleLimits,
-    time::{Time, proto_duration, set_duration},
-};
+use everlog_types::time::{Time, proto_duration, set_duration};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use super::{Spec, SpecError, Steps, overlap, spec::Times, start::seconds_text};
+use crate::base::{context::DecisionContext, limits::ScheduleLimits};
 
 /// A running workflow is checked each time its age doubles, at intervals between these two.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_mins(1);

@@ -20,17 +20,21 @@ use std::{
     time::Duration,
 };
 
-pub(super) use self::batch::Batch;
+use everlog_state::{
+    base::{entity::EntityKey, reject::Reject, rows},
+    entity::entry::Part,
+};
+use everlog_types::time::Time;
+
 use super::{
     Call, CallReply, StateReader,
     outgoing::{Outgoing, Parked},
     pins::{Pin, Wait},
     proposer::{Proposer, not_leader},
 };
-use crate::{
-    base::{context::DecisionContext, entity::EntityKey, reject::Reject, rows, time::Time},
-    entity::entry::Part,
-};
+use crate::base::context::DecisionContext;
+
+pub(super) use self::batch::Batch;
 
 /// Maximum waiting requests and long polls per actor.
 pub const ACTOR_WAITING_MAX: usize = 20_000;

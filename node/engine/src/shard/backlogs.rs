@@ -1,4 +1,4 @@
-//! Offers a shard's [stored tasks](crate::task::rows) to their queues, a bounded [window] at a time.
+//! Offers a shard's [stored tasks](everlog_state::task::rows) to their queues, a bounded [window] at a time.
 //!
 //! Actors report each task that begins or ceases to wait. A new task is offered at once if it falls into the window, so
 //! a short backlog reads no rows. When tasks leave, the window slides on. Queues need no backpressure, since a shard
@@ -20,6 +20,19 @@ use std::{
     time::Duration,
 };
 
+use everlog_state::{
+    base::rows::{self, Kind},
+    task::{
+        Notice, Offer,
+        rows::{BacklogId, Position, count_of},
+    },
+};
+use everlog_types::{
+    budget::interleave,
+    key::{RunKey, block},
+    time::Time,
+};
+
 use self::{
     rotation::Rotation,
     window::{TASK_BYTES, Window},
@@ -28,19 +41,7 @@ use super::{
     Output, StateReader,
     proposer::{Proposer, TaskChange},
 };
-use crate::{
-    base::{
-        budget::interleave,
-        key::{RunKey, block},
-        rows::{self, Kind},
-        time::Time,
-    },
-    deployment::directory::percentile,
-    task::{
-        Notice, Offer,
-        rows::{BacklogId, Position, count_of},
-    },
-};
+use crate::deployment::directory::percentile;
 
 /// The default limit of the memory that a shard's offered tasks take, in the shard and in their queues.
 pub(super) const OFFERED_BYTES_DEFAULT: usize = 16 << 20;

@@ -2,26 +2,28 @@
 
 use std::sync::Arc;
 
+use everlog_state::{
+    base::{reject::Reject, rows::Kind},
+    deployment::record::{DeploymentChange, DeploymentRecord},
+    entity::entry::Part,
+};
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
+
 use super::{
     Call, StateReader,
     actors::{Actor, Batch},
     proposer::validate,
 };
 use crate::{
-    base::{
-        context::DecisionContext,
-        mutant::{self, Mutant},
-        reject::Reject,
-        rows::Kind,
-        time::Time,
-    },
+    base::context::DecisionContext,
     deployment::{
         DeploymentKey, DeploymentState,
         decide::{DeploymentTransaction, decide},
-        record::{DeploymentChange, DeploymentRecord},
         request::DeploymentRequest,
     },
-    entity::entry::Part,
     workflow::reply::Reply,
 };
 

@@ -9,11 +9,10 @@ use std::{
     time::Duration,
 };
 
+use everlog_types::{key::slot, time::Time};
+
 use super::{Offer, OfferedTask};
-use crate::{
-    base::{key::slot, time::Time},
-    workflow::message::{Message, MessageKey},
-};
+use crate::workflow::message::{Message, MessageKey};
 
 const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const OFFER_INTERVAL_MAX: Duration = Duration::from_secs(5 * 60);

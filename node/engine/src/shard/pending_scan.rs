@@ -1,10 +1,9 @@
 //! A resumable scan of the index of runs with pending work.
 
+use everlog_state::base::rows::{self, Kind};
+use everlog_types::key::RunKey;
+
 use super::StateReader;
-use crate::base::{
-    key::RunKey,
-    rows::{self, Kind},
-};
 
 /// The position of a scan over a shard's [`Kind::PendingWork`] rows. The default is a finished scan.
 #[derive(Debug, Default)]

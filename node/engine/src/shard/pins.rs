@@ -3,8 +3,10 @@
 //! A request of a few bytes can pin a state of megabytes, so the limits on requests do not cover this. Actors that wait
 //! for a worker are counted apart from the others, so that long polls cannot block the tasks that would end them.
 
+use everlog_state::base::reject::Reject;
+use everlog_types::budget::Budget;
+
 use super::StateReader;
-use crate::base::{budget::Budget, reject::Reject};
 
 /// A namespace may always pin this much, which saves looking up the limit.
 const PINNED_BYTES_MIN: usize = 4 << 20;

@@ -12,31 +12,33 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use everlog_state::{
+    activity::ActivityRecord,
+    base::{
+        audit::{AuditEvent, AuditedCall},
+        codec,
+        reject::Reject,
+    },
+    deployment::record::DeploymentRecord,
+    entity::entry::{Entry, Part},
+    schedule::record::ScheduleRecord,
+    standalone::record::StandaloneRecord,
+    workflow::record::{InternalRecord, Record},
+};
+use everlog_types::key::WorkflowKey;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Call, CallReply, Offer, Output, pins::Pins, workflow_call::WorkflowCall};
 use crate::{
     base::{
-        audit::{AuditEvent, AuditedCall},
-        codec,
-        key::WorkflowKey,
         nesting::{self, is_deeper},
         outputs::take_next,
-        reject::Reject,
     },
-    deployment::record::DeploymentRecord,
-    entity::{
-        Entity,
-        entry::{Entry, Part},
-    },
-    schedule::{ScheduleKey, outbound::OutboundRequest, record::ScheduleRecord},
-    standalone::record::StandaloneRecord,
-    workflow::{
-        record::{InternalRecord, Record},
-        reply::Reply,
-    },
+    entity::Entity,
+    schedule::{ScheduleKey, outbound::OutboundRequest},
+    workflow::reply::Reply,
 };
-use everlog_state::activity::ActivityRecord;
+
 pub use everlog_types::limits::{ENTRY_BYTES_FULL, ENTRY_BYTES_MAX, REQUEST_RECORDS_BYTES_MAX};
 
 /// Soft limit on the records in an entry. A tick that decides more proposes several entries.

@@ -2,19 +2,25 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-use crate::{
+use everlog_state::{
     base::{
         codec::CodecError,
-        key::{RunKey, WorkflowKey},
-        limits::Limits,
         overflow::{self, StateRow},
         rows::{self, Row},
     },
-    deployment::{self, DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
-    schedule::{self, ScheduleKey, state::ScheduleState},
-    standalone::{self, Standalone, StandaloneKey, StandaloneRun},
+    deployment::{self, state::PolledQueue},
+    schedule::{self, state::ScheduleState},
+    standalone,
     task::Offer,
     workflow::{execution::Execution, history_rows, record::EncodedEvent},
+};
+use everlog_types::key::{RunKey, WorkflowKey};
+
+use crate::{
+    base::limits::Limits,
+    deployment::{DeploymentKey, DeploymentState, WorkerVersion},
+    schedule::ScheduleKey,
+    standalone::{Standalone, StandaloneKey, StandaloneRun},
 };
 
 /// Read access to a shard's tables. The storage layer implements the row lookups; the provided methods decode them.

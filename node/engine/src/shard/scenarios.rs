@@ -14,6 +14,20 @@ use everlog_proto::api::{
         StartWorkflowExecutionRequest, UpdateScheduleRequest,
     },
 };
+use everlog_state::{
+    base::{
+        payload::keywords,
+        reject::Reject,
+        rows::{Rows, execution_key},
+    },
+    entity::entry::Entry,
+    schedule::state::{Encoded, ScheduleKey},
+    workflow::execution::Execution,
+};
+use everlog_types::{
+    key::{SLOTS, WorkflowKey},
+    time::Time,
+};
 use expect_test::expect;
 use prost::Message;
 
@@ -23,24 +37,12 @@ use super::{
     proposer::ENTRY_OUTPUT_BYTES_FULL,
 };
 use crate::{
-    base::{
-        key::{SLOTS, WorkflowKey},
-        limits::Limits,
-        nesting,
-        payload::keywords,
-        reject::Reject,
-        rows::{Rows, execution_key},
-        time::Time,
-    },
+    base::{limits::Limits, nesting},
     deployment::{DeploymentKey, request::DeploymentRequest},
-    entity::entry::Entry,
-    schedule::{
-        request::ScheduleRequest,
-        state::{Encoded, ScheduleKey},
-    },
+    schedule::request::ScheduleRequest,
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     testing::{MemoryTables, Scenario, Written},
-    workflow::{execution::Execution, request::Request},
+    workflow::request::Request,
 };
 
 const SIGNAL_BYTES: usize = 1 << 20;
@@ -96,7 +98,7 @@ fn steady_requests_starve_neither_offers_nor_timeouts() {
         workflow_id: "order".into(),
         workflow_type: Some(WorkflowType { name: "Type".into() }),
         task_queue: Some(TaskQueue { name: "q".into(), ..Default::default() }),
-        workflow_run_timeout: Some(crate::base::time::proto_duration(Duration::from_secs(1))),
+        workflow_run_timeout: Some(everlog_types::time::proto_duration(Duration::from_secs(1))),
         ..Default::default()
     };
     let key = WorkflowKey::new("n", "order");
@@ -459,7 +461,7 @@ fn a_change_of_leader_repeats_only_the_offers_to_its_queues() {
     };
     let all = offers_after(Input::BecomeLeader { term: 2, seed: 7 });
     assert_eq!(all.len(), 20);
-    let slot_of = |offer: &Offer| crate::base::key::slot(&offer.run.workflow.namespace_id, &offer.queue);
+    let slot_of = |offer: &Offer| everlog_types::key::slot(&offer.run.workflow.namespace_id, &offer.queue);
     let again = offers_after(Input::QueuesMoved { slots: std::sync::Arc::new([slot_of(&all[3])].into()) });
     assert_eq!(again.iter().map(|offer| &offer.queue).collect::<Vec<_>>(), [&all[3].queue]);
 }

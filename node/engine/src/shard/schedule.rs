@@ -10,6 +10,17 @@ use std::{
     time::Duration,
 };
 
+use everlog_state::{
+    base::{codec, rows::Kind},
+    entity::entry::Part,
+    schedule::{
+        self,
+        record::{ScheduleChange, ScheduleRecord},
+        state::{ScheduleKey, ScheduleState},
+    },
+};
+use everlog_types::{key::WorkflowKey, time::Time};
+
 use super::{
     Call, CallReply, StateReader,
     actors::{Actor, Batch},
@@ -17,15 +28,12 @@ use super::{
     workflow_call::WorkflowCall,
 };
 use crate::{
-    base::{codec, context::DecisionContext, key::WorkflowKey, rows::Kind, time::Time},
-    entity::entry::Part,
+    base::context::DecisionContext,
     schedule::{
-        self, decide,
+        decide,
         outbound::{OutboundReply, OutboundRequest, is_retryable},
-        record::{ScheduleChange, ScheduleRecord},
         request::ScheduleRequest,
         start,
-        state::{ScheduleKey, ScheduleState},
         transaction::{Compiled, ScheduleTransaction},
     },
     workflow::reply::Reply,

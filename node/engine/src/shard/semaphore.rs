@@ -12,31 +12,32 @@ use std::{
     time::Duration,
 };
 
+use everlog_state::{
+    base::rows::{Kind, end_of},
+    entity::entry::Part,
+    semaphore::{
+        SemaphoreChange, SemaphoreKey, SemaphoreRecord as Record, Slot, Ticket, TicketMessage,
+        queue_of_limit,
+        rows::{self, List},
+    },
+};
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
+
 use super::{
     Call, Output, StateReader,
     actors::{Actor, Batch},
     proposer::Proposer,
 };
 use crate::{
-    base::{
-        context::DecisionContext,
-        mutant::{self, Mutant},
-        rows::{Kind, end_of},
-        time::Time,
-    },
-    entity::entry::Part,
-    semaphore::{
-        SemaphoreChange, SemaphoreKey, SemaphoreRecord as Record, Slot, Ticket, TicketMessage,
-        rows::{self, List},
-    },
+    base::{context::DecisionContext, limits::Limits},
     workflow::{
         message::{self, Outcome},
         reply::Reply,
     },
 };
-
-use crate::base::limits::Limits;
-use crate::semaphore::queue_of_limit;
 
 /// The page size for reading waiters. At most two pages are in memory.
 const PAGE_TICKETS: usize = if cfg!(test) { 8 } else { 128 };

@@ -2,6 +2,23 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use everlog_state::{
+    base::{
+        reject::Reject,
+        rows::{self, StoredState},
+    },
+    entity::entry::Part,
+    semaphore::{Stage, Ticket, TicketMessage},
+    standalone::{
+        self,
+        record::{StandaloneChange, StandaloneRecord},
+    },
+};
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
+
 use super::{
     Call, CallReply, Offer, Output, StateReader,
     actors::{Actor, Batch},
@@ -11,21 +28,13 @@ use super::{
     semaphore::Tickets,
     workflow::SOFT_RECORDS_DELAY,
 };
-use crate::standalone::progress;
 use crate::{
     base::{
         context::DecisionContext,
         dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX},
-        mutant::{self, Mutant},
-        reject::Reject,
-        rows::{self, StoredState},
-        time::Time,
     },
-    entity::entry::Part,
-    semaphore::{Stage, Ticket, TicketMessage},
     standalone::{
-        self, Kind, StandaloneKey, activity, callback, control, dedup, operation,
-        record::{StandaloneChange, StandaloneRecord},
+        Kind, StandaloneKey, activity, callback, control, dedup, operation, progress,
         request::{StandaloneRequest, Until},
         transaction::Transaction,
     },

@@ -7,7 +7,17 @@ pub(super) mod prefetch;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use decide::RunChanges;
+use everlog_state::{
+    base::{
+        rows::{self, Kind, StoredState},
+        shared::Shared,
+    },
+    entity::entry::Part,
+    semaphore::{Holder, Ticket},
+    task::Notice,
+    workflow::{execution::Execution, record::Record},
+};
+use everlog_types::{key::WorkflowKey, time::Time};
 
 use super::{
     Call, CallReply, Offer, OfferedTask, Output, StateReader,
@@ -18,28 +28,18 @@ use super::{
     semaphore::{self, Tickets},
 };
 use crate::{
-    base::{
-        context::DecisionContext,
-        key::WorkflowKey,
-        rows::{self, Kind, StoredState},
-        shared::Shared,
-        time::Time,
-    },
-    entity::entry::Part,
-    semaphore::{Holder, Ticket},
-    task::Notice,
+    base::context::DecisionContext,
     workflow::{
         clock_rollback,
         decide::time_skipping,
-        execution::Execution,
         leader_state::{LeaderState, QueryState},
         message, pending,
-        record::Record,
         reply::{Reply, StateReply},
         request::{Request, Until},
         versioning::Versioning,
     },
 };
+use decide::RunChanges;
 
 /// How long an idle workflow stays in memory.
 pub const ACTOR_IDLE_KEPT: Duration = Duration::from_secs(10);

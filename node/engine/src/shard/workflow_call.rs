@@ -6,12 +6,14 @@ use everlog_proto::api::{
     history::v1::{HistoryEvent, history_event::Attributes},
     workflowservice::v1::{RequestCancelWorkflowExecutionRequest, TerminateWorkflowExecutionRequest},
 };
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    workflow::execution::Execution,
+};
 
 use crate::{
-    base::{codec::Proto, reject::Reject},
     schedule::outbound::{Closed, OutboundReply, OutboundRequest},
     workflow::{
-        execution::Execution,
         reply::Reply,
         request::{Request, Until},
     },

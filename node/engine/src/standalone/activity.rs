@@ -14,6 +14,23 @@ mod timeout;
 
 use std::time::Duration;
 
+use everlog_proto::api::{enums::v1::RetryState, failure::v1::Failure};
+use everlog_state::{
+    activity::ActivityRecord,
+    base::codec::Proto,
+    standalone::{
+        record::StandaloneRecord,
+        state::{ActivityBody, Standalone, Status},
+    },
+};
+use everlog_types::time::{Time, set_duration};
+
+use super::transaction::Transaction;
+use crate::workflow::decide::{
+    activity::{is_schedule_timeout, kept},
+    retry::{self, Next},
+};
+
 pub(super) use describe::status;
 pub use describe::{Shown, info, outcome};
 pub(super) use dispatch::end_backoff;
@@ -27,26 +44,7 @@ pub use respond::{cancel, complete, fail, heartbeat};
 pub use start::start;
 pub(super) use timeout::time_out;
 
-use everlog_proto::api::{enums::v1::RetryState, failure::v1::Failure};
-
-use super::{
-    record::StandaloneRecord,
-    state::{ActivityBody, Standalone, Status},
-    transaction::Transaction,
-};
-use crate::{
-    base::{
-        codec::Proto,
-        time::{Time, set_duration},
-    },
-    workflow::decide::{
-        activity::{is_schedule_timeout, kept},
-        retry::{self, Next},
-    },
-};
-
 pub use crate::workflow::decide::activity::must_be_durable_before_dispatch;
-use everlog_state::activity::ActivityRecord;
 pub use everlog_state::standalone::state::{deadlines, dispatch_time};
 
 /// The state of an activity, named as in Temporal's error messages.

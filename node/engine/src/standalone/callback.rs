@@ -5,23 +5,23 @@ use everlog_proto::api::{
     callback::v1::CallbackInfo as CommonInfo,
     common::v1::{Callback as ApiCallback, link},
 };
-
-use super::{
-    record::StandaloneRecord,
-    state::{Standalone, Status},
-    transaction::Transaction,
-};
-use crate::{
-    base::{codec::Proto, reject::Reject, time::Time},
-    workflow::{
-        message::{self, Message, MessageKey},
-        nexus::{
-            Outcome,
-            callback::{self, Delivery, End},
-        },
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    standalone::{
+        record::StandaloneRecord,
+        state::{Standalone, Status, pending_callbacks},
     },
 };
-use everlog_state::standalone::state::pending_callbacks;
+use everlog_types::time::Time;
+
+use super::transaction::Transaction;
+use crate::workflow::{
+    message::{self, Message, MessageKey},
+    nexus::{
+        Outcome,
+        callback::{self, Delivery, End},
+    },
+};
 
 pub(super) fn attach(
     tx: &mut Transaction<'_>,

@@ -2,19 +2,20 @@
 //! execution that no worker or handler has started.
 
 use everlog_proto::api::failure::v1::{Failure, TerminatedFailureInfo, failure::FailureInfo};
+use everlog_state::{
+    base::{codec::Proto, payload, reject::Reject},
+    standalone::{
+        record::StandaloneRecord,
+        state::{CancelRequest, Outcome, Status, pending_callbacks},
+    },
+};
 
-use super::state::pending_callbacks;
 use super::{
     Kind, activity, operation,
-    record::StandaloneRecord,
     request::{StopRequest, in_terminal_state, invalid_transition},
-    state::{CancelRequest, Outcome, Status},
     transaction::Transaction,
 };
-use crate::{
-    base::{codec::Proto, payload, reject::Reject},
-    workflow::reply::Reply,
-};
+use crate::workflow::reply::Reply;
 
 pub fn request_cancel(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Reply, Reject> {
     let state = &tx.state;

@@ -1,9 +1,8 @@
 //! Recognizes the retry of a request that a standalone run has already accepted.
 
-use super::{
-    activity, record::StandaloneRecord, request::StandaloneRequest, state::Standalone,
-    transaction::Transaction,
-};
+use everlog_state::standalone::{record::StandaloneRecord, state::Standalone};
+
+use super::{activity, request::StandaloneRequest, transaction::Transaction};
 use crate::{base::dedup::CommandId, workflow::reply::Reply};
 
 /// The request id of a client's request, unless it has none.

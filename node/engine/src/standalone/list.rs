@@ -9,27 +9,25 @@ use everlog_proto::{
     },
     encode_ordered,
 };
-
-use super::{
-    activity, operation,
-    state::{Body, Standalone},
-};
-use crate::{
+use everlog_state::{
     base::{
+        heap::encoded_bytes,
         payload::keyword,
-        time::{Time, proto_duration},
+        rows::{self, Kind},
+        usage::{Account, Charge},
     },
-    visibility::{Closed, NAMESPACE_DIVISION, OperationField, Row},
+    standalone::{
+        rows::kind_start,
+        state::{Body, Standalone},
+    },
+};
+use everlog_types::{
+    key::block,
+    time::{Time, proto_duration},
 };
 
-use super::Kind as StandaloneKind;
-use super::rows::kind_start;
-use crate::base::{
-    heap::encoded_bytes,
-    key::block,
-    rows::{self, Kind},
-    usage::{Account, Charge},
-};
+use super::{Kind as StandaloneKind, activity, operation};
+use crate::visibility::{Closed, NAMESPACE_DIVISION, OperationField, Row};
 
 /// The `TemporalNamespaceDivision` value that Temporal reports for standalone activities.
 const ACTIVITY_DIVISION: &str = "3332429922";

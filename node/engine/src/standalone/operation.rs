@@ -12,10 +12,9 @@ pub(super) use calls::{passed_backoffs, time_out};
 pub use describe::{Ended, info, is_started, outcome, status};
 pub use start::start;
 
-use super::{
-    record::{OperationRecord, StandaloneRecord},
-    transaction::Transaction,
-};
+use everlog_state::standalone::record::{OperationRecord, StandaloneRecord};
+
+use super::transaction::Transaction;
 
 fn record(tx: &mut Transaction<'_>, record: OperationRecord) {
     tx.record(StandaloneRecord::Operation(record));

@@ -1,8 +1,13 @@
 //! The progress of a standalone run at a given time, for long polls and time skipping.
 
-use super::state::{Body, Standalone};
+use everlog_state::{
+    semaphore::Stage,
+    standalone::state::{Body, Standalone},
+    workflow::execution::Activity,
+};
+use everlog_types::time::Time;
+
 use super::{activity, callback, operation};
-use crate::{base::time::Time, semaphore::Stage, workflow::execution::Activity};
 
 /// The state transition count at `now`, for long polls. It includes expired backoffs, which are not logged.
 pub fn changes(state: &Standalone, now: Time) -> i64 {

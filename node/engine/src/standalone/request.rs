@@ -6,16 +6,17 @@ use everlog_proto::api::workflowservice::v1::{
     StartNexusOperationExecutionRequest, UnpauseActivityExecutionRequest,
     UpdateActivityExecutionOptionsRequest,
 };
-use serde::{Deserialize, Serialize};
-
-use super::{Kind, state::Status};
-use crate::{
+use everlog_state::{
     base::{codec::Proto, reject::Reject, token::TaskToken},
     semaphore::{Ticket, TicketMessage},
-    workflow::nexus::{
-        self, PendingCall,
-        callback::{Completion, Delivery},
-    },
+    standalone::state::Status,
+};
+use serde::{Deserialize, Serialize};
+
+use super::Kind;
+use crate::workflow::nexus::{
+    self, PendingCall,
+    callback::{Completion, Delivery},
 };
 
 type Payloads = everlog_proto::api::common::v1::Payloads;

@@ -15,6 +15,14 @@ use everlog_proto::api::{
         UnpauseActivityExecutionRequest,
     },
 };
+use everlog_state::{
+    base::{reject::Reject, token::TaskToken},
+    task::{Offer, OfferedTask},
+};
+use everlog_types::{
+    key::SLOTS,
+    time::{Time, proto_duration},
+};
 use expect_test::{Expect, expect};
 
 use super::{
@@ -23,15 +31,8 @@ use super::{
     request::{AttemptRef, StandaloneRequest, StartStandaloneTask, StopRequest, Until},
 };
 use crate::{
-    base::{
-        key::SLOTS,
-        limits::Limits,
-        reject::Reject,
-        time::{Time, proto_duration},
-        token::TaskToken,
-    },
+    base::limits::Limits,
     shard::{Input, Output, Shard},
-    task::{Offer, OfferedTask},
     testing::MemoryTables,
     workflow::{message::Message, reply::Reply},
 };

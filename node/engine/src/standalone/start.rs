@@ -7,17 +7,16 @@ use everlog_proto::api::{
         NexusOperationIdReusePolicy,
     },
 };
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    standalone::{
+        record::{Creation, StandaloneRecord},
+        state::{Standalone, Status},
+    },
+};
 
-use super::{
-    StandaloneKey, callback,
-    record::{Creation, StandaloneRecord},
-    state::{Standalone, Status},
-    transaction::Transaction,
-};
-use crate::{
-    base::{codec::Proto, context::DecisionContext, reject::Reject},
-    workflow::reply::Reply,
-};
+use super::{StandaloneKey, callback, transaction::Transaction};
+use crate::{base::context::DecisionContext, workflow::reply::Reply};
 
 /// The id policies, in a form common to both kinds.
 #[derive(Clone, Copy, Debug)]

@@ -1,9 +1,10 @@
 //! A transaction on a standalone run: a working copy of the state, and the records added so far.
 
-use super::{
+use everlog_state::standalone::{
     record::{Closing, StandaloneRecord, apply},
     state::{Outcome, Standalone, Status},
 };
+
 use crate::base::context::DecisionContext;
 
 #[derive(Debug)]

@@ -31,28 +31,32 @@ use everlog_proto::api::{
     query::v1::{WorkflowQuery, WorkflowQueryResult},
     workflowservice::v1::*,
 };
+use everlog_state::{
+    base::{reject::Reject, token::TaskToken},
+    task::{Offer, OfferedTask},
+    workflow::execution::Execution,
+};
+use everlog_types::{key::WorkflowKey, time::Time};
 use expect_test::Expect;
+
+use super::{MemoryTables, Written};
+use crate::{
+    base::limits::Limits,
+    entity::open::OpenEntities,
+    schedule::outbound::OutboundRequest,
+    shard::{Call, Input, Output, STEP_BYTES, Shard, prefetch},
+    workflow::{
+        message::Message,
+        reply::Reply,
+        request::{ActivityRef, Namespaces, Request, StartActivityTask, StartQueryTask, StartWorkflowTask},
+    },
+};
 use format::{format_reject, name, shown};
 use parse::{
     cancel_child, command, duration, failure, pause_request, payloads, routed, signal_request,
     signal_with_start, start_request, sticky, text_of, unpause_request, word, worker_of,
 };
 use resets::options_request;
-
-use super::{MemoryTables, Written};
-use crate::{
-    base::{key::WorkflowKey, limits::Limits, reject::Reject, time::Time, token::TaskToken},
-    entity::open::OpenEntities,
-    schedule::outbound::OutboundRequest,
-    shard::{Call, Input, Output, STEP_BYTES, Shard, prefetch},
-    task::{Offer, OfferedTask},
-    workflow::{
-        execution::Execution,
-        message::Message,
-        reply::Reply,
-        request::{ActivityRef, Namespaces, Request, StartActivityTask, StartQueryTask, StartWorkflowTask},
-    },
-};
 
 /// Runs a scenario and compares its output. `UPDATE_EXPECT=1` rewrites the expectation.
 pub fn check(scenario: &str, expect: Expect) {
@@ -111,7 +115,7 @@ pub struct Scenario {
     /// The entries that were committed, as they are in the log.
     pub log: Vec<Vec<u8>>,
     hold: bool,
-    held: Vec<(u64, crate::entity::entry::Entry)>,
+    held: Vec<(u64, everlog_state::entity::entry::Entry)>,
     output: String,
     pending: OpenEntities,
     /// The size above which a reset is drafted.
@@ -122,7 +126,7 @@ impl Scenario {
     pub fn new(limits: Limits) -> Scenario {
         let tables = MemoryTables { limits: Arc::new(limits), ..MemoryTables::default() };
         let mut scenario = Scenario {
-            shard: Shard::new((0..crate::base::key::SLOTS).collect()),
+            shard: Shard::new((0..everlog_types::key::SLOTS).collect()),
             tables,
             now: START,
             term: 1,
@@ -349,7 +353,7 @@ impl Scenario {
     }
 
     /// Entries that wait until they are committed.
-    pub fn held(&self) -> impl Iterator<Item = &crate::entity::entry::Entry> {
+    pub fn held(&self) -> impl Iterator<Item = &everlog_state::entity::entry::Entry> {
         self.held.iter().map(|(_, entry)| entry)
     }
 
@@ -459,7 +463,7 @@ impl Scenario {
         self.shard.handle(self.now, Input::request(call, (workflow, request)), &self.tables);
     }
 
-    fn commit(&mut self, proposal: u64, entry: &crate::entity::entry::Entry) {
+    fn commit(&mut self, proposal: u64, entry: &everlog_state::entity::entry::Entry) {
         self.log.push(entry.encode());
         self.tables.apply(entry).expect("a committed entry applies");
         self.pending.apply(entry, &self.tables);
@@ -696,7 +700,7 @@ impl Scenario {
             },
             _ => Request::HeartbeatActivity {
                 reference,
-                details: Some(Box::new(crate::base::codec::Proto(payloads(text)))),
+                details: Some(Box::new(everlog_state::base::codec::Proto(payloads(text)))),
                 identity,
             },
         };

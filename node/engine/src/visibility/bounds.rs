@@ -3,15 +3,11 @@
 use std::{cell::Cell, collections::BTreeMap, fmt::Write};
 
 use everlog_proto::{api::common::v1::Payload, encode_ordered};
+use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK, slot};
 use expect_test::{Expect, expect};
 
 use super::{row::Bytes, *};
-use crate::derived::scenarios::replace_row;
-use crate::{
-    base::key::{SLOTS, SLOTS_PER_BLOCK, slot},
-    testing::MemoryTables,
-    visibility::ValueType,
-};
+use crate::{derived::scenarios::replace_row, testing::MemoryTables, visibility::ValueType};
 
 const NAMESPACE: &str = "n";
 const PAGE: usize = 100;
@@ -157,7 +153,7 @@ fn a_run_has_few_short_index_rows_and_is_found_by_every_keyword() {
     let names: Vec<String> = (0..13).map(|number| format!("a{number}{}", "n".repeat(900))).collect();
     let list = |words: usize| {
         let words = (0..words).map(|word| format!("w{word}"));
-        Bytes::from(encode_ordered(&crate::base::payload::keywords(words)))
+        Bytes::from(encode_ordered(&everlog_state::base::payload::keywords(words)))
     };
     let mut tables = MemoryTables::default();
     // No list of the first run overflows, some of the second do, and all of the third.

@@ -1,8 +1,9 @@
 //! Parsing of RFC 3339 timestamps as Temporal does it, and of relative times.
 
+use everlog_types::time::Time;
 use jiff::civil::Date;
 
-use crate::base::{go_duration, time::Time};
+use crate::base::go_duration;
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
 const EPOCH: Date = jiff::civil::date(1970, 1, 1);

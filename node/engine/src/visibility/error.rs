@@ -1,7 +1,8 @@
 //! Errors of parsing and of executing a query.
 
+use everlog_state::base::{codec::CodecError, reject::Reject};
+
 use super::{GROUPS_BYTES_MAX, GROUPS_MAX};
-use crate::base::{codec::CodecError, reject::Reject};
 
 /// The prefix of syntax errors.
 const MALFORMED: &str = "malformed SQL query: ";

@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 
 use everlog_proto::api::enums::v1::ActivityExecutionStatus;
+use everlog_state::base::json::{self, Json};
 
 use super::{
     ValueType,
     attributes::{PROBLEM, QUEUED_TASK},
-    predefined_attributes, system_attributes,
-};
-use super::{
-    datetime, json,
-    json::Json,
+    datetime, predefined_attributes,
     row::{OperationField, Row},
+    system_attributes,
     value::Value,
 };
 

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
+use everlog_state::base::reject::Reject;
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -19,10 +21,7 @@ use super::{
     syntax::{self, Expr},
     value::Value,
 };
-use crate::{
-    base::{go_duration, reject::Reject, time::Time},
-    visibility::ValueType,
-};
+use crate::{base::go_duration, visibility::ValueType};
 
 /// A parsed and type-checked query.
 #[derive(Clone, Debug)]

@@ -18,22 +18,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use everlog_state::base::{
+    codec::{self, CodecError},
+    json::{self, Json},
+    rows::{Kind, Rows, kind_start, namespace_start, push_text, take_text},
+};
+use everlog_types::key::block;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{
-    fields::NAMESPACE_DIVISION,
-    json::{self, Json},
-    row::Row,
-};
-use crate::{
-    base::{
-        codec::{self, CodecError},
-        key::block,
-        rows::{Kind, Rows, kind_start, namespace_start, push_text, take_text},
-    },
-    visibility::{REPORTED_PROBLEMS, predefined_attributes},
-};
+use super::{fields::NAMESPACE_DIVISION, row::Row};
+use crate::visibility::{REPORTED_PROBLEMS, predefined_attributes};
 
 /// Maximum number of attribute values of one run that get an index row.
 pub(super) const INDEXED_TEXTS_MAX: usize = 256;

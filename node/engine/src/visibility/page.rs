@@ -9,6 +9,8 @@ use everlog_proto::api::{
         CountWorkflowExecutionsResponse, count_workflow_executions_response::AggregationGroup,
     },
 };
+use everlog_state::base::{codec, payload::keyword, reject::Reject};
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -18,7 +20,6 @@ use super::{
     row::Row,
     value::Value,
 };
-use crate::base::{codec, payload::keyword, reject::Reject, time::Time};
 
 /// Maximum page size: Temporal's `frontend.visibilityMaxPageSize`.
 pub const PAGE_ROWS_MAX: usize = 1_000;

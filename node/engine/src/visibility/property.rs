@@ -10,21 +10,20 @@ use everlog_proto::{
     },
     encode_ordered,
 };
+use everlog_state::workflow::execution::Execution;
+use everlog_types::{
+    key::{SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
+    time::Time,
+};
 
 use super::{plan::AccessPath, row::Bytes, *};
-use crate::derived::Version;
-use crate::derived::scenarios::replace_row;
 use crate::{
-    base::{
-        context::DecisionContext,
-        key::{SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
-        limits::Limits,
-        time::Time,
-    },
+    base::{context::DecisionContext, limits::Limits},
+    derived::{Version, scenarios::replace_row},
     testing::MemoryTables,
     visibility::ValueType,
-    workflow::execution::Execution,
 };
+use everlog_state::base::json;
 
 const SEEDS: u64 = 400;
 const ROWS: usize = 40;
@@ -264,7 +263,7 @@ fn plain(dice: &Dice) -> Plain {
 
 /// The plain row as it is stored.
 fn stored(plain: &Plain, number: usize, dice: &Dice) -> Row {
-    let quoted = |text: &String| crate::base::payload::quoted(text);
+    let quoted = |text: &String| everlog_state::base::payload::quoted(text);
     let listed = |list: &Vec<String>| format!("[{}]", list.iter().map(quoted).collect::<Vec<_>>().join(", "));
     let values = [
         ("Kw", plain.keyword.as_ref().map(quoted)),
@@ -624,7 +623,8 @@ fn a_keyword_is_found_whatever_type_its_payload_claims() {
     for claim in claims {
         let key = Some(WorkflowKey::new(NAMESPACE, &format!("id-{claim}")).run("run"));
         let mut execution = Execution { key, ..Execution::default() };
-        let value = crate::base::codec::Proto(crate::base::payload::attribute(claim, "\"nightly\""));
+        let value =
+            everlog_state::base::codec::Proto(everlog_state::base::payload::attribute(claim, "\"nightly\""));
         execution.visible.search_attributes.insert("TemporalScheduledById".into(), value);
         replace_row(&mut tables, 0, None, Some(&Row::of(&execution, Version::FIRST)));
     }

@@ -9,18 +9,17 @@ use everlog_proto::{
     },
     encode_ordered,
 };
+use everlog_state::base::{
+    codec::{self, CodecError, Proto},
+    json::{self, Json},
+    payload,
+};
+use everlog_types::time::{Time, proto_duration};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    attributes::{FAIRNESS_KEY, PRIORITY_KEY, PROBLEM, QUEUED_TASK},
-    json::{self, Json},
-};
-use crate::base::{
-    codec::{self, CodecError, Proto},
-    payload,
-    time::{Time, proto_duration},
-};
+use super::attributes::{FAIRNESS_KEY, PRIORITY_KEY, PROBLEM, QUEUED_TASK};
+
 pub use everlog_state::base::overflow::MEMO_TAG;
 
 const ROW_KIND: u8 = b'V';

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use everlog_state::base::rows::{self, Kind};
+
 use super::{Rows, Stored};
-use crate::base::rows::{self, Kind};
 
 pub(crate) fn with_prefix<'a>(stored: &'a dyn Stored, prefix: &[u8]) -> Rows<'a> {
     stored.scan(prefix.to_vec(), rows::end_of(prefix))

@@ -9,10 +9,11 @@ use everlog_proto::{
     api::{common::v1::Payload, enums::v1::WorkflowExecutionStatus},
     encode_ordered,
 };
+use everlog_types::time::Time;
 use expect_test::{ExpectFile, expect, expect_file};
 
 use super::{row::Bytes, *};
-use crate::{base::time::Time, visibility::ValueType};
+use crate::visibility::ValueType;
 
 const SECOND: i64 = 1_000_000_000;
 const START: i64 = 1_795_434_391 * SECOND;

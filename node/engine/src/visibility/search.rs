@@ -13,6 +13,9 @@ use std::{
     sync::Arc,
 };
 
+use everlog_state::base::{codec::CodecError, rows::end_of};
+use everlog_types::key;
+
 use super::{
     attributes::QUEUED_TASK,
     error::SearchError,
@@ -24,7 +27,6 @@ use super::{
     row::Row,
     sort_key::{SortKeys, is_closed},
 };
-use crate::base::{codec::CodecError, key, rows::end_of};
 
 /// Maximum number of workflow types in a block for which the type index is used. With more, all rows are scanned.
 const TYPES_MERGED_MAX: usize = 256;

@@ -4,10 +4,10 @@
 //! is encoded in the bytes of a sort key, so the tables store rows in list order.
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
+use everlog_types::mutant::{self, Mutant};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::row::Row;
-use crate::base::mutant::{self, Mutant};
 
 /// The key prefix of open runs, which sorts before all closed runs.
 const OPEN: [u8; 8] = [0; 8];

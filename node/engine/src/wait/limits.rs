@@ -3,15 +3,15 @@
 use std::{cmp::Reverse, collections::BTreeSet};
 
 use everlog_proto::inspect::v1::{ConcurrencyLimit, SlotRequest};
-
-use crate::{
+use everlog_state::{
     base::rows::{Kind, namespace_start},
     semaphore::{
         Holder, SemaphoreKey, Slot, Ticket,
         rows::{self, List},
     },
-    visibility::{Stored, scan},
 };
+
+use crate::visibility::{Stored, scan};
 
 /// The number of holders and waiters that are named in an overview, and for a single limit.
 pub const FEW_TICKETS: usize = 5;

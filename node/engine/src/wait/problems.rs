@@ -7,19 +7,21 @@ use std::{
 };
 
 use everlog_proto::inspect::v1::{Cause, Problem, Wait};
+use everlog_state::base::{
+    codec::Proto,
+    rows::{self, Kind},
+};
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::queued;
-use crate::derived::Progress;
 use crate::{
-    base::{
-        codec::Proto,
-        rows::{self, Kind},
-        time::Time,
-    },
-    derived::problem::{
-        self, Group,
-        rows::{GroupCount, group_key},
+    derived::{
+        Version,
+        problem::{
+            self, Group,
+            rows::{GroupCount, group_key},
+        },
     },
     entity::{Entity, quarantine::Quarantine},
     queue::{QueueKey, QueueKind, Status},
@@ -212,8 +214,9 @@ fn with_oldest(
     // The run may have gone on since its row was read.
     let wait = oldest.as_ref().and_then(|run| {
         let run = read::execution(stored, run)?;
-        let version = Progress::read(run.key().workflow.slot(), |key| stored.get(key)).ok()?.version;
-        super::of_problem(&run, group.cause, problem::of(&run, version).get(&group)?.event_id)
+        // During a rebuild, the run may be in the group of any version.
+        let oldest = Version::ALL.iter().find_map(|version| problem::of(&run, *version).remove(&group))?;
+        super::of_problem(&run, group.cause, oldest.event_id)
     });
 
     Problem {

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use crate::derived::Version;
-use crate::{
-    base::{
-        fairness::{self, PRIORITY_MIN},
-        key::WorkflowKey,
-    },
-    deployment::Directory,
-    queue::{QueueKey, QueueKind, Task, place},
+use everlog_state::{
+    base::fairness::{self, PRIORITY_MIN},
     task::{
         Offer,
         rows::{BacklogId, Position, count_of, counts_start},
     },
+};
+use everlog_types::key::WorkflowKey;
+
+use crate::{
+    deployment::Directory,
+    derived::Version,
+    queue::{QueueKey, QueueKind, Task, place},
     visibility::{Row, Rows, Stored, scan},
     workflow::{pending, read},
 };

@@ -3,14 +3,12 @@
 use std::{cell::Cell, collections::BTreeSet};
 
 use everlog_proto::inspect::v1::Cause;
+use everlog_state::base::rows::Kind;
+use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK};
 
 use super::{problems::Found, *};
 use crate::{
-    base::{
-        key::{SLOTS, SLOTS_PER_BLOCK},
-        limits::Limits,
-        rows::Kind,
-    },
+    base::limits::Limits,
     testing::Scenario,
     visibility::bounds::Counted,
     workflow::{reply::Reply, request::Request},

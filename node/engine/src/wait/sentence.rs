@@ -4,15 +4,11 @@ use everlog_proto::{
     api::enums::v1::TaskQueueType,
     inspect::v1::{Cause, ConcurrencyLimit, Explanation, QueueState, SlotRequest, Wait},
 };
+use everlog_state::semaphore::{QUEUE_LIMIT_KEY, queue_of_limit};
+use everlog_types::time::Time;
 
 use super::{CHILDREN_MAX, HISTORY_LIMIT, WAITS_PER_CAUSE_MAX};
-use crate::{
-    base::{
-        text::{count, duration, shell_word},
-        time::Time,
-    },
-    semaphore::{QUEUE_LIMIT_KEY, queue_of_limit},
-};
+use crate::base::text::{count, duration, shell_word};
 
 /// Writes the sentences about one workflow.
 #[derive(Clone, Copy)]

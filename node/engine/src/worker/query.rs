@@ -4,13 +4,12 @@
 //! or an unsupported operator, only when it evaluates a worker, and then that worker does not match. We do the same.
 
 use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
+use everlog_state::base::reject::Reject;
+use everlog_types::time::Time;
 
-use crate::{
-    base::{reject::Reject, time::Time},
-    visibility::{
-        pattern::Pattern,
-        syntax::{self, Expr},
-    },
+use crate::visibility::{
+    pattern::Pattern,
+    syntax::{self, Expr},
 };
 
 /// A parsed filter for workers.

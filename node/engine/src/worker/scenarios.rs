@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
+use everlog_types::time::Time;
 
 use super::{
     HEARTBEAT_BYTES_MAX, NAMESPACE_BYTES_MAX, PART_WORKERS_MAX, Selection, WORKER_TTL, WORKERS_BYTES_MAX,
     WorkerQuery, Workers, merge,
 };
-use crate::base::time::Time;
 
 const START: Time = Time(1_700_000_000_000_000_000);
 

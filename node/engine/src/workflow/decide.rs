@@ -41,25 +41,29 @@ pub mod workflow_task;
 mod scenarios;
 
 use everlog_proto::api::enums::v1::WorkflowTaskFailedCause;
-
-use crate::{
+use everlog_state::{
+    activity::ActivityRecord,
     base::{
         event::{self, event_type},
         reject::Reject,
         token::TokenTask,
     },
+    workflow::{
+        execution::Execution,
+        record::{InternalRecord, Record},
+    },
+};
+
+use crate::{
     deployment::WorkerVersion,
     workflow::{
         SERVER_IDENTITY,
-        execution::Execution,
         leader_state::LeaderState,
-        record::{InternalRecord, Record},
         reply::Reply,
         request::{Namespaces, Request},
         transaction::Transaction,
     },
 };
-use everlog_state::activity::ActivityRecord;
 
 /// The result of a handler: the reply, or `None` if the caller waits for a later one (a query, an update).
 pub type Decided = Result<Option<Reply>, Reject>;

@@ -1,10 +1,13 @@
 //! Failures: which are worth reporting, their texts, and those with which the server ends an update.
 
-use everlog_proto::api::failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo};
+use std::time::Duration;
+
+use everlog_proto::api::{
+    enums::v1::ApplicationErrorCategory,
+    failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo},
+};
 
 use crate::base::text::truncated;
-use everlog_proto::api::enums::v1::ApplicationErrorCategory;
-use std::time::Duration;
 
 /// A call is reported as a problem after this many failures, and an activity also once its backoff is this long.
 pub const FAILURES_BEFORE_REPORT: i32 = 3;

@@ -10,16 +10,15 @@ use everlog_proto::api::{
     history::v1::workflow_execution_options_updated_event_attributes::WorkflowUpdateOptionsUpdate,
     query::v1::WorkflowQuery, update::v1::Request as UpdateRequest,
 };
+use everlog_state::{
+    base::{codec::Proto, heap, reject::Reject, shared::Shared},
+    workflow::execution::{AdmittedUpdate, Updates, WorkflowTask},
+};
+use everlog_types::time::Time;
+
+use crate::workflow::{replay::Replay, reply::Started};
 
 pub use super::started_task::StartedTask;
-use crate::{
-    base::{codec::Proto, heap, reject::Reject, shared::Shared, time::Time},
-    workflow::{
-        execution::{AdmittedUpdate, Updates, WorkflowTask},
-        replay::Replay,
-        reply::Started,
-    },
-};
 
 /// The delay after which an admitted update is persisted.
 const PERSIST_AFTER: Duration = Duration::from_millis(100);

@@ -14,31 +14,33 @@ use everlog_proto::api::{
         RequestCancelWorkflowExecutionRequest, SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest,
     },
 };
+use everlog_state::{
+    base::{codec::Proto, fairness, shared::Shared, trie::Names},
+    semaphore::{Ticket, TicketMessage},
+    workflow::{
+        execution::{Child, Execution},
+        worker_command::CancelCommands,
+    },
+};
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::{Time, duration},
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    base::{
-        codec::Proto,
-        context::{uuid_of, uuid_v7},
-        fairness,
-        key::{RunKey, WorkflowKey},
-        shared::Shared,
-        time::{Time, duration},
-        trie::Names,
-    },
-    semaphore::{Ticket, TicketMessage},
+    base::context::{uuid_of, uuid_v7},
     workflow::{
         SERVER_IDENTITY,
-        execution::{Child, Execution},
         nexus::{
             self,
             callback::{self, Callback, Completion, Delivery, HttpCompletion},
         },
         versioning::{Inherited, Override},
-        worker_command::CancelCommands,
     },
 };
+
 pub use everlog_state::workflow::message_key::MessageKey;
 
 /// Temporal's failover version. It is always 0, because there is no multi-cluster replication.

@@ -14,16 +14,12 @@ use everlog_proto::api::{
     common::v1::{Link, Payload},
     failure::v1::Failure,
 };
+use everlog_state::{base::codec::Proto, workflow::execution::Execution};
+use everlog_types::time::{Time, set_duration};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    base::{
-        codec::Proto,
-        context::DecisionContext,
-        time::{Time, set_duration},
-    },
-    workflow::{execution::Execution, nexus::callback::OperationRef},
-};
+use crate::{base::context::DecisionContext, workflow::nexus::callback::OperationRef};
+
 pub use everlog_state::nexus::{Attempts, NexusCancel, NexusOperation, PendingCall, Resolution, TimeoutKind};
 
 /// The endpoint of the server's own operations. It has no id, and its name is reserved.

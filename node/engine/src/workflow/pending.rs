@@ -6,20 +6,24 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::{
-    base::{
-        mutant::{self, Mutant},
-        time::Time,
-    },
+use everlog_state::{
     task::Offer,
     workflow::{
         execution::{Activity, Execution, Externals, WorkflowTask},
-        leader_state::{LeaderState, QueryState, WaitingUpdate},
-        message::MessageKey,
-        nexus::callback,
+        pending::earliest,
     },
 };
-use everlog_state::workflow::pending::earliest;
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
+
+use crate::workflow::{
+    leader_state::{LeaderState, QueryState, WaitingUpdate},
+    message::MessageKey,
+    nexus::callback,
+};
+
 pub use everlog_state::workflow::pending::{
     LeaderView, changed_activities, has_work, is_finished, messages, offer, stored_activity_task,
     stored_tasks, stored_workflow_task, wake_at, workflow_offer,

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use crate::workflow::execution::Execution;
-use crate::{
+use everlog_state::{
     base::{
-        key::RunKey,
         overflow::{self, StateRow},
         rows::execution_key,
     },
-    visibility::{RunState, Stored},
+    workflow::execution::Execution,
 };
+use everlog_types::key::RunKey;
+
+use crate::visibility::{RunState, Stored};
 
 /// Reads the state of a run. One in the memtable is shared.
 pub fn execution(stored: &dyn Stored, run: &RunKey) -> Option<Arc<Execution>> {

@@ -2,10 +2,9 @@
 //!
 //! A replay is a direct query with its own destination, and with only a prefix of the history.
 
-use crate::{
-    deployment::{Placement, WorkerVersion},
-    workflow::execution::Execution,
-};
+use everlog_state::workflow::execution::Execution;
+
+use crate::deployment::{Placement, WorkerVersion};
 
 /// The workers to check.
 #[derive(Clone, Debug, PartialEq)]

@@ -15,18 +15,21 @@ use everlog_proto::api::{
         PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse, RespondWorkflowTaskCompletedResponse,
     },
 };
+use everlog_state::{
+    base::reject::Reject,
+    standalone::Standalone,
+    workflow::execution::{Execution, WorkflowTask},
+};
+use everlog_types::key::RunKey;
 
 use crate::{
-    base::{key::RunKey, reject::Reject},
     deployment::request::DeploymentReply,
     schedule::request::ScheduleReply,
     workflow::{
-        execution::{Execution, WorkflowTask},
         message::{self, Message},
         started_task::StartedTask,
     },
 };
-use everlog_state::standalone::Standalone;
 
 #[derive(Clone, Debug)]
 pub enum Reply {

@@ -23,14 +23,18 @@ use everlog_proto::api::{
         UpdateWorkflowExecutionOptionsRequest, UpdateWorkflowExecutionRequest,
     },
 };
+use everlog_state::{
+    base::{codec::Proto, shared::Shared, token::TaskToken},
+    workflow::{
+        execution::Execution,
+        record::{EncodedEvent, Event},
+    },
+};
+use everlog_types::{key::RunKey, time::Time};
 use serde::{Deserialize, Serialize};
 
-use super::{
-    execution::Execution,
-    record::{EncodedEvent, Event},
-};
 use crate::{
-    base::{codec::Proto, dedup::CommandId, key::RunKey, shared::Shared, time::Time, token::TaskToken},
+    base::dedup::CommandId,
     deployment::WorkerVersion,
     workflow::{
         message::{Body, Message, MessageKey, Outcome},
@@ -226,7 +230,7 @@ pub struct ResetDraft {
     /// The id of the first event that is not copied.
     pub point: i64,
     pub execution: Shared<Execution>,
-    /// The number of commands that have stored it. See [`super::draft`].
+    /// The number of commands that have stored it. See [`everlog_state::workflow::draft`].
     pub steps: u64,
     pub last_copied: Option<EncodedEvent>,
     /// The events that the reset itself has written at the point.

@@ -1,13 +1,12 @@
 //! The started workflow task of a run, which is part of the leader's state and of the replies to reads.
 
-use crate::{
-    base::{
-        mutant::{self, Mutant},
-        time::Time,
-        token::{TaskToken, TokenTask},
-    },
-    deployment::{WorkerVersion, directory::Target},
+use everlog_state::base::token::{TaskToken, TokenTask};
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
 };
+
+use crate::deployment::{WorkerVersion, directory::Target};
 
 /// A started workflow task. Its Started event is written together with the event that ends the task.
 #[derive(Clone, Debug, Default, PartialEq)]

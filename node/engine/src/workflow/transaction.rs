@@ -11,26 +11,29 @@ use everlog_proto::api::{
     sdk::v1::UserMetadata,
     taskqueue::v1::TaskQueue,
 };
-
-use crate::{
+use everlog_state::{
+    activity::ActivityRecord,
     base::{
         codec::Proto,
-        context::DecisionContext,
         event::{is_close, is_completion, started_of, type_of, waits_for_task, wire_started_id},
-        mutant::{self, Mutant},
         reject::Reject,
         shared::Shared,
-        time::{Time, proto_duration},
     },
     workflow::{
         apply::apply,
         execution::{Execution, WorkflowTask},
-        leader_state::LeaderState,
         record::{EncodedEvent, Event, InternalRecord, Record},
-        reply::Reply,
     },
 };
-use everlog_state::activity::ActivityRecord;
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::{Time, proto_duration},
+};
+
+use crate::{
+    base::context::DecisionContext,
+    workflow::{leader_state::LeaderState, reply::Reply},
+};
 
 #[derive(Debug)]
 pub struct Transaction<'a> {

@@ -1,29 +1,28 @@
 //! The services of the peer port: Raft traffic, internal requests, forwarded public calls, and administration.
 
-use std::pin::Pin;
-use std::sync::Arc;
+use std::{pin::Pin, sync::Arc};
 
-use axum::extract::{self, State};
-use axum::middleware::{self, Next};
+use axum::{
+    extract::{self, State},
+    middleware::{self, Next},
+};
 use bytes::Bytes;
-use everlog_proto::cluster as proto;
-use everlog_proto::cluster::raft_message::Body;
+use everlog_common::{limits::FRAME_BYTES_FULL, status::not_applied};
+use everlog_proto::cluster::{self as proto, raft_message::Body};
 use everlog_types::feature_level::FEATURE_LEVEL;
-use futures::future::BoxFuture;
-use futures::stream::{BoxStream, FuturesUnordered, StreamExt as _};
-use futures::{FutureExt as _, Stream};
+use futures::{
+    FutureExt as _, Stream,
+    future::BoxFuture,
+    stream::{BoxStream, FuturesUnordered, StreamExt as _},
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataMap;
-use tonic::service::Routes;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming, metadata::MetadataMap, service::Routes};
 
 use super::{
     CLUSTER_ID, FORWARDED, FROM, INTERNAL_TIMEOUT, Identity, LEVEL, MESSAGE_BYTES_MAX, Peers, TARGET,
     VERSION, connection, link, route,
 };
-use everlog_common::limits::FRAME_BYTES_FULL;
-use everlog_common::status::not_applied;
 
 /// Maximum number of requests in flight on one stream. Beyond it the stream is not read.
 const HANDLING_MAX: usize = 4_096;

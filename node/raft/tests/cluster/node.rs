@@ -1,27 +1,33 @@
 //! The Raft layer of one node, wired as the server wires it, on a simulated disk and an in-memory network.
 
-use std::convert::Infallible;
-use std::future::ready;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everlog_common::net::{Listener, Network as _, memory::Host};
-use everlog_common::{clock::Clock, config::Config, metrics::Metrics, random};
+use everlog_common::{
+    clock::Clock,
+    config::Config,
+    metrics::Metrics,
+    net::{Listener, Network as _, memory::Host},
+    random,
+};
 use everlog_proto::cluster as proto;
-use everlog_raft::data_dir::DataDir;
-use everlog_raft::groups::{self, Bootstrap, Groups, Recovery};
-use everlog_raft::health::NodeHealth;
-use everlog_raft::transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source};
-use everlog_raft_store::{Store, disk::sim::SimDisk};
+use everlog_raft::{
+    data_dir::DataDir,
+    groups::{self, Bootstrap, Groups, Recovery},
+    health::NodeHealth,
+    transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source},
+};
+use everlog_raft_store::{Store, counting_machine::Counting, disk::sim::SimDisk};
 use everlog_types::time::Time;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use hyper_util::{server::conn::auto, service::TowerToHyperService};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+    service::TowerToHyperService,
+};
 use tokio::{sync::watch, task::JoinSet};
 use tonic::{Status, service::Routes};
 
 use crate::time::Stores;
-use everlog_raft_store::counting_machine::Counting;
 
 pub(crate) struct Node {
     pub(crate) dir: Arc<DataDir>,

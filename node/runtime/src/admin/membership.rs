@@ -13,11 +13,7 @@ use std::{
 };
 
 use everlog_common::config::Config;
-use everlog_engine::{
-    base::reject::Reject,
-    cluster::{Cluster, FEATURE_LEVEL, Member, MemberState, NodeId, NodeInfo, Reply, Request},
-    entity::entry::Entry,
-};
+use everlog_engine::cluster::{Cluster, Member, MemberState, NodeId, NodeInfo, Reply, Request};
 use everlog_raft::{
     data_dir::DataDir,
     groups::{Group, Step},
@@ -25,6 +21,8 @@ use everlog_raft::{
     transport::{self, Source},
 };
 use everlog_raft_store::{Payload, threads::spawn_blocking};
+use everlog_state::{base::reject::Reject, entity::entry::Entry};
+use everlog_types::feature_level::FEATURE_LEVEL;
 use futures::future::{join_all, join3};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};

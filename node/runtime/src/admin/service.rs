@@ -1,24 +1,28 @@
 //! The `Admin` gRPC service of `cluster.proto`: node status, bootstrap, and leadership transfer.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
+use everlog_common::{config::Member, metrics::HealthChecks, remote::Remote};
 use everlog_proto::cluster as proto;
+use everlog_raft::{
+    data_dir::DataDir,
+    groups::{self, Group, Groups, Obstacles, TransferError},
+    health::NodeHealth,
+    transport::{Identity, Peers},
+};
 use serde_json::json;
 use tokio::{sync::watch, time::Instant};
 use tonic::{Request, Response, Status};
 
 use super::health::shards_served;
 use crate::storage::disk_space::DiskSpace;
-use everlog_common::config::Member;
-use everlog_common::metrics::HealthChecks;
-use everlog_common::remote::Remote;
-use everlog_raft::data_dir::DataDir;
-use everlog_raft::groups::{self, Group, Groups, Obstacles, TransferError};
-use everlog_raft::health::NodeHealth;
-use everlog_raft::transport::{Identity, Peers};
 
 /// How long `Initialize` waits for the bootstrap before it reports what blocks it.
 const INITIALIZE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -86,7 +90,7 @@ impl proto::admin_server::Admin for Admin {
             not_ready,
             shards_served: shards_served(&self.groups, &self.peers),
             problems: self.cluster_health.failures().into_iter().map(problem).collect(),
-            feature_level: everlog_engine::cluster::FEATURE_LEVEL,
+            feature_level: everlog_types::feature_level::FEATURE_LEVEL,
             disk_free_bytes: self.disk_space.local().free,
             disk_size_bytes: self.disk_space.local().all,
             low_disk_space: self.disk_space.is_low_locally(),

@@ -6,10 +6,9 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::reject::Reject,
-    cluster::{FEATURE_LEVEL, Request},
-};
+use everlog_engine::cluster::Request;
+use everlog_state::base::reject::Reject;
+use everlog_types::feature_level::FEATURE_LEVEL;
 use tokio::time::{Instant, sleep};
 
 use crate::drivers::{

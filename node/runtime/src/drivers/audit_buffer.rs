@@ -9,7 +9,8 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::base::{audit::AuditEvent, budget::Budget};
+use everlog_state::base::audit::AuditEvent;
+use everlog_types::budget::Budget;
 use tokio::time::sleep;
 
 const FLUSH_RETRY_EVERY: Duration = Duration::from_millis(50);
@@ -122,7 +123,7 @@ impl AuditBuffer {
 mod tests {
     use std::{cell::Cell, future::ready};
 
-    use everlog_engine::base::access::Principal;
+    use everlog_types::access::Principal;
 
     use super::*;
 

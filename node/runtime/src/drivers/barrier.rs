@@ -1,6 +1,6 @@
 //! Read barriers: Raft's read index, on this node or on the leader of a shard.
 
-use everlog_engine::base::reject::Reject;
+use everlog_state::base::reject::Reject;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -13,17 +13,16 @@ use std::{
 use everlog_api::backend::DEFAULT_NAMESPACE;
 use everlog_common::{audit, limits::ENTRY_BYTES_MAX};
 use everlog_engine::{
-    base::{
-        audit::{AuditEvent, AuditedCall, Envelope, variant},
-        codec::Proto,
-        context::DecisionContext,
-        limits::Limits,
-        reject::Reject,
-    },
-    cluster::{self, Cluster, Reply, Request, SigningKey},
+    base::{context::DecisionContext, limits::Limits},
+    cluster::{self, Cluster, Reply, Request, SigningKey, custom_attributes},
 };
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
 use everlog_raft_store::Payload;
+use everlog_state::base::{
+    audit::{AuditEvent, AuditedCall, Envelope, variant},
+    codec::Proto,
+    reject::Reject,
+};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
@@ -36,7 +35,6 @@ use super::{
     retry::Retry,
     rpc::{Handlers, rpcs},
 };
-use everlog_engine::cluster::custom_attributes;
 
 /// The shard that stores the cluster metadata.
 pub const CLUSTER_SHARD: u16 = 0;

@@ -8,16 +8,14 @@ use std::{
 
 use everlog_api::checks::{dynamic_config::DynamicConfig, quota::Quotas};
 use everlog_common::{clock::Clock, metrics::Metrics};
-use everlog_engine::{
-    base::{key::RunKey, reject::Reject},
-    entity::EntityRequest,
-    workflow::reply::Reply,
-};
+use everlog_engine::{entity::EntityRequest, workflow::reply::Reply};
 use everlog_raft::{
     groups::{Group, Groups},
     transport::Peers,
 };
 use everlog_raft_store::{Payload, Tables};
+use everlog_state::base::reject::Reject;
+use everlog_types::key::RunKey;
 
 use super::{
     audit_buffer::AuditBuffer,

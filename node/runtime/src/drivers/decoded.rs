@@ -2,12 +2,12 @@
 
 use std::{any::Any, sync::Arc};
 
-use everlog_engine::base::{
+use everlog_raft_store::{Deferred, Tables, Value};
+use everlog_state::base::{
     codec::CodecError,
     overflow::{self, StateRow},
     rows::StoredState,
 };
-use everlog_raft_store::{Deferred, Tables, Value};
 
 /// A state that stays decoded in the memtable, and is encoded only when it is flushed.
 pub struct Decoded<S> {

@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use everlog_api::backend::{HistoryRead, Order};
-use everlog_engine::{
-    base::{key::RunKey, reject::Reject, rows},
-    workflow::{execution::Execution, history_rows, record::Event},
-};
+use everlog_engine::workflow::read::execution_core;
 use everlog_raft_store::Tables;
+use everlog_state::{
+    base::{reject::Reject, rows},
+    workflow::{history_rows, record::Event},
+};
+use everlog_types::key::RunKey;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -18,7 +20,6 @@ use super::{
     rpc::{Handlers, rpcs},
     scan::CountingReader,
 };
-use everlog_engine::workflow::read::execution_core;
 
 /// A read for another node is dropped after this time.
 const REMOTE_READ_TIMEOUT: Duration = Duration::from_secs(10);

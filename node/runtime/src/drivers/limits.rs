@@ -7,9 +7,10 @@ use std::{
 
 use everlog_api::checks::dynamic_config::DynamicConfig;
 use everlog_engine::{
-    base::{limits::Limits, time::DURATION_MAX},
+    base::limits::Limits,
     cluster::{TaskQueueId, TaskQueueSettings},
 };
+use everlog_types::time::DURATION_MAX;
 
 use super::context::NodeContext;
 

@@ -11,15 +11,12 @@ use std::{
 };
 
 use everlog_engine::{
-    base::key::{WorkflowKey, slot},
-    entity::{EntityRequest, entry::Entry},
-    queue::Match,
-    schedule::request::ScheduleRequest,
-    shard::Shard,
-    standalone::request::StandaloneRequest,
-    workflow::{record::Record, request::Request},
+    entity::EntityRequest, queue::Match, schedule::request::ScheduleRequest, shard::Shard,
+    standalone::request::StandaloneRequest, workflow::request::Request,
 };
 use everlog_proto::api::enums::v1::EventType;
+use everlog_state::{entity::entry::Entry, workflow::record::Record};
+use everlog_types::key::{WorkflowKey, slot};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 

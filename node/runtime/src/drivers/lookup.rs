@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use everlog_engine::base::reject::Reject;
 use everlog_raft_store::Tables;
+use everlog_state::base::reject::Reject;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 

@@ -15,11 +15,12 @@ use everlog_common::{
     traces::{self, ShardSpan},
 };
 use everlog_engine::{
-    base::{audit::AuditedCall, key::RunKey, reject::Reject},
     entity::{Entity, EntityRequest},
     shard::{Call, needs_history},
     workflow::reply::Reply,
 };
+use everlog_state::base::{audit::AuditedCall, reject::Reject};
+use everlog_types::key::RunKey;
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, timeout_at},
@@ -207,7 +208,8 @@ fn stopped() -> Reject {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::{base::key::WorkflowKey, workflow::request::Request};
+    use everlog_engine::workflow::request::Request;
+    use everlog_types::key::WorkflowKey;
     use futures::FutureExt as _;
 
     use super::*;

@@ -25,34 +25,34 @@ use std::{
 use everlog_api::backend::{Delivery, NexusTaskOutcome, WorkerShutdown};
 use everlog_common::{memory::MemoryBudget, time_slice::TimeSlice};
 use everlog_engine::{
-    base::{
-        key::{RunKey, slot},
-        reject::Reject,
-        time::Time,
-        token::TaskToken,
-    },
     cluster::{TaskQueueId, TaskQueueSettings},
     deployment::WorkerVersion,
     queue::{
         BacklogStats, Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues,
         Rejection, Status, Summary, Task, TaskKey, place, routed,
     },
-    task::{Notice, Offer, OfferedTask},
     workflow::{decide::activity::attach_input, reply::WorkflowTaskReply, request::Request},
 };
 use everlog_proto::api::{
     enums::v1::TaskQueueType,
     workflowservice::v1::{PollActivityTaskQueueResponse, PollNexusTaskQueueResponse},
 };
+use everlog_state::{
+    base::{reject::Reject, token::TaskToken},
+    task::{Notice, Offer, OfferedTask},
+};
+use everlog_types::{
+    key::{RunKey, slot},
+    time::Time,
+};
 use tokio::{
     sync::{oneshot, watch},
     time::Instant,
 };
 
-use self::partitions::Partitions;
-pub use self::queue_rpc::QueueName;
 use self::{
     nexus::NexusRequests,
+    partitions::Partitions,
     queue_rpc::OfferTask,
     shard_rpc::{ReportNoPoller, RequestOffer, ReturnTask, StartTask, StartedTask},
 };
@@ -64,6 +64,8 @@ use super::{
     rpc::Handlers,
     shares::{self, Receiver, Sender, SharedBudget},
 };
+
+pub use self::queue_rpc::QueueName;
 
 /// The number of drivers on a node.
 const PARTITIONS: usize = 8;

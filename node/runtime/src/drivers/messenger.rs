@@ -11,13 +11,7 @@ use std::{
 use everlog_api::SystemEndpoint;
 use everlog_common::audit;
 use everlog_engine::{
-    base::{
-        audit::AuditedCall,
-        codec::{self, Proto},
-        reject::Reject,
-    },
     cluster::EndpointTarget,
-    semaphore::TicketMessage,
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
     workflow::{
         message::{Body, Message, MessageKey, Outcome, external_completion},
@@ -32,6 +26,14 @@ use everlog_engine::{
 use everlog_proto::api::enums::v1::{
     CancelExternalWorkflowExecutionFailedCause, SignalExternalWorkflowExecutionFailedCause,
     StartChildWorkflowExecutionFailedCause,
+};
+use everlog_state::{
+    base::{
+        audit::AuditedCall,
+        codec::{self, Proto},
+        reject::Reject,
+    },
+    semaphore::TicketMessage,
 };
 use serde::{Deserialize, Serialize};
 

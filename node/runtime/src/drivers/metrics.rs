@@ -4,23 +4,30 @@
 
 use std::{sync::Arc, time::Duration};
 
+use everlog_api::grpc::metrics::ApiMetrics;
+use everlog_common::metrics::{
+    Durations, Metrics, durations,
+    limited::{LimitedFamily, UNKNOWN, Value, sanitized},
+    sample::Sample,
+    seconds_histogram,
+};
 use everlog_engine::{
-    base::{budget::interleave, time::Time},
     cluster::Cluster,
-    entity::entry::{Entry, Part},
     queue::{BacklogStats, Match, QueueKey, QueueKind},
-    schedule::record::{ScheduleChange, ScheduleRecord},
-    semaphore::{SemaphoreChange, SemaphoreRecord},
     shard::ShardMemory,
-    workflow::{
-        nexus::Outcome,
-        record::{Change, Event, Record},
-    },
+    workflow::nexus::Outcome,
 };
 use everlog_proto::api::{
     enums::v1::{EventType, TimeoutType},
     history::v1::history_event::Attributes,
 };
+use everlog_state::{
+    entity::entry::{Entry, Part},
+    schedule::record::{ScheduleChange, ScheduleRecord},
+    semaphore::{SemaphoreChange, SemaphoreRecord},
+    workflow::record::{Change, Event, Record},
+};
+use everlog_types::{budget::interleave, time::Time};
 use prometheus_client::metrics::{
     counter::Counter,
     family::Family,
@@ -29,13 +36,6 @@ use prometheus_client::metrics::{
 };
 
 use super::state_machine::ClusterView;
-use everlog_api::grpc::metrics::ApiMetrics;
-use everlog_common::metrics::{
-    Durations, Metrics, durations,
-    limited::{LimitedFamily, UNKNOWN, Value, sanitized},
-    sample::Sample,
-    seconds_histogram,
-};
 
 type Label = [(&'static str, &'static str); 1];
 

@@ -8,16 +8,14 @@ pub mod worker_commands;
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::{codec::Proto, reject::Reject},
-    queue::{QueueKey, QueueKind},
-};
+use everlog_api::backend::NexusTaskOutcome;
+use everlog_engine::queue::{QueueKey, QueueKind};
 use everlog_proto::api::nexus::v1::Request;
+use everlog_state::base::{codec::Proto, reject::Reject};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{context::NodeContext, retry::Retry, rpc::rpcs};
-use everlog_api::backend::NexusTaskOutcome;
 
 /// Allowance for the round trip to the queue's owner, in addition to the request's own timeout.
 const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -4,10 +4,10 @@
 //! registered. So a rejection stands only if it is repeated after the copy has caught up.
 
 use everlog_engine::{
-    base::reject::Reject,
     entity::EntityRequest,
     workflow::{decide::child::INVALID_OVERRIDE, message::Outcome, reply::Reply},
 };
+use everlog_state::base::reject::Reject;
 
 use super::{cluster, context::NodeContext};
 

@@ -5,8 +5,8 @@
 
 use std::sync::{Arc, Weak};
 
-use everlog_engine::base::reject::Reject;
 use everlog_raft_store::{Tables, threads::spawn_blocking};
+use everlog_state::base::reject::Reject;
 
 use super::permits::PermitPool;
 

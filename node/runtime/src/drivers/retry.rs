@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use everlog_engine::base::reject::Reject;
+use everlog_state::base::reject::Reject;
 use tokio::time::{Instant, sleep};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);

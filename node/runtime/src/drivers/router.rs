@@ -2,8 +2,9 @@
 //!
 //! Workflow ids and task queue names follow the same rule. The node that leads a task queue's shard is its *owner*.
 
-use everlog_engine::{base::key::slot, queue::QueueKey};
+use everlog_engine::queue::QueueKey;
 use everlog_raft::groups::Groups;
+use everlog_types::key::slot;
 
 use super::state_machine::ClusterView;
 

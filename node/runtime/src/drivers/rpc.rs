@@ -19,11 +19,11 @@ use std::{
 
 use bytes::Bytes;
 use everlog_api::status::NO_LEADER;
-use everlog_engine::base::{
+use everlog_raft::transport::{InternalHandler, Peers};
+use everlog_state::base::{
     codec::{self, CodecError},
     reject::Reject,
 };
-use everlog_raft::transport::{InternalHandler, Peers};
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -56,8 +56,8 @@ macro_rules! rpcs {
 
         #[test]
         fn wire_formats_are_stable() {
-            use everlog_engine::base::codec;
-            use everlog_engine::testing::{Sampler, check_golden};
+            use everlog_state::base::codec;
+            use everlog_state::testing::{Sampler, check_golden};
             use $crate::drivers::rpc::{KIND, VERSION};
 
             $(check_golden(

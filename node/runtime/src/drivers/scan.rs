@@ -2,12 +2,9 @@
 
 use std::cell::Cell;
 
-use everlog_engine::{
-    base::overflow::StateRow,
-    visibility::{Rows, RunState, Stored},
-    workflow::execution::Execution,
-};
+use everlog_engine::visibility::{Rows, RunState, Stored};
 use everlog_raft_store::Tables;
+use everlog_state::{base::overflow::StateRow, workflow::execution::Execution};
 
 use super::decoded::state_row;
 

@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use everlog_api::backend::HistoryRead;
 use everlog_engine::{
-    base::{key::WorkflowKey, reject::Reject, rows},
     schedule::outbound::{OutboundReply, OutboundRequest},
-    workflow::{execution::Execution, history_rows, reply::Reply},
+    workflow::reply::Reply,
 };
 use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_state::{
+    base::{reject::Reject, rows},
+    workflow::{execution::Execution, history_rows},
+};
+use everlog_types::key::WorkflowKey;
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -20,22 +20,23 @@ use everlog_common::{
     traces::{Commit, ShardSpan},
 };
 use everlog_engine::{
-    base::{audit::Envelope, reject::Reject, time::Time},
-    entity::entry::Entry,
     schedule::outbound::OutboundReply,
     shard::{Call, Input, Output, Shard, ShardMemory},
     workflow::reply::Reply,
 };
 use everlog_raft::groups::{Group, Leadership, ProposeError};
 use everlog_raft_store::{Payload, blocking};
+use everlog_state::{
+    base::{audit::Envelope, reject::Reject},
+    entity::entry::Entry,
+};
+use everlog_types::time::Time;
 use futures::{
     StreamExt,
     future::BoxFuture,
     stream::{FuturesOrdered, FuturesUnordered},
 };
-pub use prefetcher::Prefetcher;
 use tokio::{sync::oneshot, time::Instant};
-pub use world::NodeWorld;
 
 use super::{
     context::NodeContext,
@@ -45,6 +46,9 @@ use super::{
     messenger::Messenger,
     schedule_calls,
 };
+
+pub use prefetcher::Prefetcher;
+pub use world::NodeWorld;
 
 /// Maximum number of messages handled before the shard proposes.
 const BATCH_MESSAGES_MAX: usize = 4096;

@@ -1,11 +1,11 @@
-//! Budgets and channels of which each namespace can fill only its [share](everlog_engine::base::budget).
+//! Budgets and channels of which each namespace can fill only its [share](everlog_types::budget).
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
-use everlog_engine::base::budget::Budget;
+use everlog_types::budget::Budget;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 /// Messages are charged only while a channel holds more than its capacity divided by this. So a receiver that keeps up

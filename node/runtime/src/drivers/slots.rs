@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use everlog_engine::{
-    base::{key::SLOTS_PER_BLOCK, rows},
-    cluster::{self, Cluster},
-};
+use everlog_engine::cluster::Cluster;
 use everlog_raft_store::KeyRange;
+use everlog_state::{base::rows, cluster};
+use everlog_types::key::SLOTS_PER_BLOCK;
 
 /// The slots of every shard, fixed for the lifetime of a cluster. Cheap to clone.
 #[derive(Clone)]

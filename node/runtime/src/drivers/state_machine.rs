@@ -14,39 +14,42 @@ mod written;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
+use everlog_common::metrics::Metrics;
 use everlog_engine::{
+    cluster::Cluster,
+    derived::rebuild::{self, RebuildStep},
+    entity::{
+        Entity, event_log,
+        quarantine::{self, LogPosition, Outcome, QuarantineCommand},
+    },
+};
+use everlog_raft_store::{Batch, KeyRange, Machine, Payload, Tables, Value};
+use everlog_state::{
     base::{
         audit::{ENVELOPE_KIND, Envelope},
         backup_mark::{self, BackupMark},
         codec::{self, CodecError},
         overflow,
         rows::{self, Rows, StoredState},
-        time::Time,
     },
-    cluster::{self, Cluster},
-    entity::{
-        Entity,
-        entry::{ENTRY_KIND, Entry},
-        event_log,
-        quarantine::{self, LogPosition, Outcome, QuarantineCommand},
-    },
+    cluster,
+    entity::entry::{ENTRY_KIND, Entry},
     workflow::draft::{self, DraftCommand},
 };
-use everlog_raft_store::{Batch, KeyRange, Machine, Payload, Tables, Value};
+use everlog_types::time::Time;
 use tokio::sync::watch;
 
-pub use self::{
-    deployments::Deployments, forwarded_polls::ForwardedPolls, quarantine_index::QuarantineIndex,
-};
 use super::{
     decoded::{Decoded, state_row},
     scan::CountingReader,
     slots::ShardSlots,
     time_skipping::TestClock,
 };
-use everlog_common::metrics::Metrics;
-use everlog_engine::derived::rebuild::{self, RebuildStep};
 use written::Written;
+
+pub use self::{
+    deployments::Deployments, forwarded_polls::ForwardedPolls, quarantine_index::QuarantineIndex,
+};
 
 /// The cluster metadata, as applied on this node.
 pub type ClusterView = watch::Receiver<Arc<Cluster>>;

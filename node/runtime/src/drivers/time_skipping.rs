@@ -7,19 +7,17 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::{
-    base::{rows::Rows, time::Time},
-    entity::{entry::Entry, open::OpenEntities},
-    workflow::execution::Activity,
-};
-use tokio::{sync::Notify, time::Instant};
-
-use super::mailbox::ShardHandle;
 use everlog_common::{
     clock::Clock,
     time_skipping::{Skips, TimeSkipping},
 };
+use everlog_engine::entity::open::OpenEntities;
 use everlog_raft::groups::Groups;
+use everlog_state::{base::rows::Rows, entity::entry::Entry, workflow::execution::Activity};
+use everlog_types::time::Time;
+use tokio::{sync::Notify, time::Instant};
+
+use super::mailbox::ShardHandle;
 
 /// Nothing signals that a query was answered or that the last entry was handled, so the skipper polls, with
 /// exponential backoff between these two intervals.

@@ -10,9 +10,8 @@ use everlog_api::backend::{
 };
 use everlog_common::time_skipping::TimeSkipping;
 use everlog_engine::{
-    base::{codec::Proto, key::RunKey, reject::Reject, time::Time},
     cluster::{self as engine_cluster, Namespace, TaskQueueSettings},
-    deployment::{DeploymentKey, DeploymentState, WorkerVersion, state::PolledQueue},
+    deployment::{DeploymentKey, DeploymentState, WorkerVersion},
     entity::{EntityRequest, event_log},
     queue::{Description, Poller, QueueKey, QueueKind, RATE_PER_SECOND_DEFAULT, polled_queue},
     visibility::{Counts, Purpose},
@@ -22,21 +21,28 @@ use everlog_engine::{
         request::Request as RunRequest,
     },
 };
-use everlog_proto::api::{
-    common::v1::WorkerVersionCapabilities,
-    enums::v1::{RateLimitSource, TaskQueueKind},
-    nexus::v1::Request as NexusRequest,
-    taskqueue::v1::{PollerScalingDecision, TaskQueueStatus},
-    worker::v1::WorkerHeartbeat,
-    workflowservice::v1::{
-        DescribeTaskQueueRequest, DescribeTaskQueueResponse, PollActivityTaskQueueResponse,
-        PollNexusTaskQueueResponse, describe_task_queue_response::EffectiveRateLimit,
+use everlog_proto::{
+    api::{
+        common::v1::WorkerVersionCapabilities,
+        enums::v1::{RateLimitSource, TaskQueueKind},
+        nexus::v1::Request as NexusRequest,
+        taskqueue::v1::{PollerScalingDecision, TaskQueueStatus},
+        worker::v1::WorkerHeartbeat,
+        workflowservice::v1::{
+            DescribeTaskQueueRequest, DescribeTaskQueueResponse, PollActivityTaskQueueResponse,
+            PollNexusTaskQueueResponse, describe_task_queue_response::EffectiveRateLimit,
+        },
+    },
+    inspect::v1::{
+        Explanation, GetTimeSeriesResponse, GetTopResponse, GetUsageResponse, ListConcurrencyLimitsResponse,
+        ListLargestHistoriesResponse, ListProblemsResponse,
     },
 };
-use everlog_proto::inspect::v1::{
-    Explanation, GetTimeSeriesResponse, GetTopResponse, GetUsageResponse, ListConcurrencyLimitsResponse,
-    ListLargestHistoriesResponse, ListProblemsResponse,
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    deployment::state::PolledQueue,
 };
+use everlog_types::{key::RunKey, time::Time};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -152,7 +158,7 @@ impl LocalNode for NodeBackend {
         self.time.as_deref()
     }
 
-    fn audit(&self, event: everlog_engine::base::audit::AuditEvent) {
+    fn audit(&self, event: everlog_state::base::audit::AuditEvent) {
         self.context.audit.add(event);
     }
 

@@ -6,10 +6,9 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::base::time::Time;
-use prometheus_client::metrics::{family::Family, gauge::Gauge};
-
 use everlog_common::{clock::Clock, metrics::Metrics, tls::Tls};
+use everlog_types::time::Time;
+use prometheus_client::metrics::{family::Family, gauge::Gauge};
 
 const WARN_BEFORE: Duration = Duration::from_hours(30 * 24);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -12,13 +12,13 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::base::mutant::{self, Mutant};
 use everlog_proto::cluster::StatusReply;
+use everlog_raft::{groups::Groups, health::Cause, transport::Peers};
+use everlog_types::mutant::{self, Mutant};
 use tokio::time::Instant;
 
 use super::Node;
 use crate::admin::health::{LAG_MAX, check_leaders, shards_served, shards_where};
-use everlog_raft::{groups::Groups, health::Cause, transport::Peers};
 
 /// A starting node that has found leaders for some shards waits this long for the rest.
 const START_TIMEOUT: Duration = Duration::from_secs(15);

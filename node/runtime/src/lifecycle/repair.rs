@@ -7,24 +7,26 @@
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
-use everlog_engine::base::mutant::{self, Mutant};
-use everlog_proto::cluster::{GroupStatus, MemberStatus, StatusReply, StatusRequest};
-use everlog_raft_store::{Error as StoreError, Machine, Store, disk, threads};
-use tokio::sync::watch;
-use tonic::service::Routes;
-
-use crate::net::{connections::ConnectionMetrics, grpc, port::Port};
-use crate::storage::{damage, fault_error, is_damage, open_store};
 use everlog_common::{
     config::Config,
     metrics::{HealthChecks, Metrics},
     tls::Tls,
 };
+use everlog_proto::cluster::{GroupStatus, MemberStatus, StatusReply, StatusRequest};
 use everlog_raft::{
     data_dir::{DataDir, LossKind},
     groups::{self, Groups, Survey},
     health::{Cause, Grade},
     transport::Peers,
+};
+use everlog_raft_store::{Error as StoreError, Machine, Store, disk, threads};
+use everlog_types::mutant::{self, Mutant};
+use tokio::sync::watch;
+use tonic::service::Routes;
+
+use crate::{
+    net::{connections::ConnectionMetrics, grpc, port::Port},
+    storage::{damage, fault_error, is_damage, open_store},
 };
 
 /// Interval between two surveys.

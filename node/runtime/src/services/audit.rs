@@ -4,12 +4,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everlog_engine::base::{
+use everlog_raft_store::threads::spawn_blocking;
+use everlog_state::base::{
     audit::{AuditEvent, AuditRecord, Envelope, row_key},
     reject::Reject,
-    time::Time,
 };
-use everlog_raft_store::threads::spawn_blocking;
+use everlog_types::time::Time;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
@@ -63,7 +63,8 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 /// Records an operation of the current call that no shard decides, such as a backup.
 pub async fn record(context: &NodeContext, operation: &str, entity: String) {
     let Some(audited) = everlog_common::audit::current_call() else { return };
-    let event = AuditEvent { operation: operation.to_owned(), entity, ..audited.event }.decided(false, None);
+    let event = AuditEvent { operation: operation.to_owned(), entity, ..audited.event }
+        .decided(false, None::<&Reject>);
     // An operator must be able to act even while shard 0 is unavailable, so fall back to the buffer.
     if timeout(RECORD_TIMEOUT, Box::pin(append(context, vec![event.clone()]))).await != Ok(true) {
         context.audit.add(event);

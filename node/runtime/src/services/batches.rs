@@ -8,11 +8,11 @@ mod job;
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_engine::{
-    base::reject::Reject,
     cluster::{batches, work::Work},
     workflow::reply::Reply,
 };
 use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Operation;
+use everlog_state::base::reject::Reject;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::{

@@ -8,13 +8,14 @@ use std::{collections::BTreeMap, time::Duration};
 use everlog_api::backend::ListKind;
 use everlog_common::metrics::Metrics;
 use everlog_engine::{
-    base::{key::WorkflowKey, reject::Reject},
     cluster::{Request, work::Work},
     entity::EntityRequest,
     schedule::{self, ScheduleKey, request::ScheduleRequest},
     standalone::{self, Kind, StandaloneKey, request::StandaloneRequest},
     visibility::{ALL_DIVISIONS, Part, Row},
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::key::WorkflowKey;
 use futures::{StreamExt as _, stream};
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};

@@ -8,14 +8,15 @@ use std::{sync::Arc, time::Duration};
 use everlog_api::backend::VersionedQueueStats;
 use everlog_common::audit;
 use everlog_engine::{
-    base::{audit::AuditedCall, codec::Proto, reject::Reject, time::Time},
-    deployment::{
-        DeploymentKey, DeploymentState, WorkerVersion, name::dotted_or_unversioned,
-        request::DeploymentRequest, state::PolledQueue,
-    },
+    deployment::{DeploymentKey, DeploymentState, WorkerVersion, request::DeploymentRequest},
     queue::{Description, QueueKey, QueueKind, polled_queue},
 };
 use everlog_proto::api::{enums::v1::TaskQueueType, taskqueue::v1::TaskQueueVersioningInfo};
+use everlog_state::{
+    base::{audit::AuditedCall, codec::Proto, reject::Reject},
+    deployment::{name::dotted_or_unversioned, state::PolledQueue},
+};
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::drainage;

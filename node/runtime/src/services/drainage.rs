@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use everlog_api::backend::ListKind;
 use everlog_engine::{
-    base::reject::Reject,
     deployment::{DeploymentKey, WorkerVersion, request::DeploymentRequest},
     visibility::quoted,
 };
 use everlog_proto::api::enums::v1::VersionDrainageStatus;
+use everlog_state::base::reject::Reject;
 use serde::{Deserialize, Serialize};
 
 use super::visibility::{self, ListQuery};

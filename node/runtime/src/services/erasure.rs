@@ -7,10 +7,11 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use everlog_common::metrics::Metrics;
-use everlog_engine::{base::time::Time, cluster::Cluster};
+use everlog_engine::cluster::Cluster;
 use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Operation;
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::threads::spawn_blocking;
+use everlog_types::time::Time;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, sleep};
 

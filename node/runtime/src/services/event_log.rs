@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::reject::Reject,
+    cluster::custom_attributes,
     entity::event_log::{
         EventLogCommand,
         read::{Page, Query, heads},
@@ -13,6 +13,7 @@ use everlog_engine::{
     visibility::Filter,
 };
 use everlog_raft_store::Tables;
+use everlog_state::base::reject::Reject;
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +27,6 @@ use crate::drivers::{
     rpc::{Handlers, Rpc, rpcs},
     scan::CountingReader,
 };
-use everlog_engine::cluster::custom_attributes;
 
 const EXPIRE_EVERY: Duration = Duration::from_secs(30);
 

@@ -6,7 +6,8 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::{base::reject::Reject, cluster::Namespace, visibility::Stored};
+use everlog_engine::{cluster::Namespace, visibility::Stored};
+use everlog_state::base::reject::Reject;
 use futures::future::join_all;
 use tokio::time::timeout;
 

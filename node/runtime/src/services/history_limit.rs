@@ -8,10 +8,11 @@ use std::{collections::BTreeMap, time::Duration};
 
 use everlog_api::backend::ListKind;
 use everlog_engine::{
-    base::{key::WorkflowKey, reject::Reject},
     visibility::{ALL_DIVISIONS, Row},
-    workflow::{execution::Pause, request::Request},
+    workflow::request::Request,
 };
+use everlog_state::{base::reject::Reject, workflow::execution::Pause};
+use everlog_types::key::WorkflowKey;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};

@@ -8,11 +8,11 @@ use everlog_common::metrics::{
     Metrics,
     limited::{LimitedFamily, Value},
 };
-use everlog_engine::{
+use everlog_raft_store::threads::spawn_blocking;
+use everlog_state::{
     base::rows::{self, Kind},
     semaphore::rows::{List, split_key},
 };
-use everlog_raft_store::threads::spawn_blocking;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 

@@ -7,30 +7,31 @@ use std::time::Duration;
 
 use everlog_api::backend::ListKind;
 use everlog_engine::{
-    base::{
-        key::{RunKey, WorkflowKey},
-        reject::Reject,
-        rows,
-        time::Time,
-    },
     entity::EntityRequest,
     standalone::{
         self, Kind, Standalone, StandaloneKey, StandaloneRun,
         request::{AttemptRef, StandaloneRequest},
     },
     visibility::Row,
-    workflow::{
-        execution::{Activity, Execution},
-        request::{ActivityRef, Request},
+    workflow::request::{ActivityRef, Request},
+};
+use everlog_proto::{
+    api::{
+        enums::v1::TimeoutType,
+        failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo},
+        workflowservice::v1::RespondActivityTaskFailedRequest,
     },
+    conventions::LEFT_OPEN,
 };
-use everlog_proto::api::{
-    enums::v1::TimeoutType,
-    failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo},
-    workflowservice::v1::RespondActivityTaskFailedRequest,
-};
-use everlog_proto::conventions::LEFT_OPEN;
 use everlog_raft_store::Tables;
+use everlog_state::{
+    base::{reject::Reject, rows},
+    workflow::execution::{Activity, Execution},
+};
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::Time,
+};
 use futures::future::join_all;
 
 use super::visibility::{self, ListQuery};
@@ -107,7 +108,7 @@ fn of_workflow(tables: &Tables, run: &RunKey, before: Time) -> Vec<EntityRequest
 
 fn of_standalone(tables: &Tables, run: RunKey, before: Time) -> Option<EntityRequest> {
     let key = StandaloneKey { kind: Kind::Activity, named: run.workflow.clone() };
-    let state_key = standalone::rows::state_key(&StandaloneRun { kind: Kind::Activity, run });
+    let state_key = everlog_state::standalone::rows::state_key(&StandaloneRun { kind: Kind::Activity, run });
 
     let state = read_state::<Standalone>(tables, &state_key).ok()??;
     let reference = AttemptRef::Token(standalone::activity::token(&state)?);

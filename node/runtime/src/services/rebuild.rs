@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::reject::Reject,
-    derived::{Version, rebuild::RebuildStep},
-};
+use everlog_engine::derived::{Version, rebuild::RebuildStep};
+use everlog_state::base::reject::Reject;
 use tokio::time::{Instant, sleep};
 
 use crate::drivers::{context::NodeContext, readers::Class, scan::CountingReader};

@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use everlog_common::audit::on_behalf;
 use everlog_engine::{
-    base::{
-        access::Principal,
-        audit::{AuditEvent, AuditedCall},
-        context::DecisionContext,
-        limits::Limits,
-        reject::Reject,
-    },
+    base::{context::DecisionContext, limits::Limits},
     cluster::{Cluster, NodeId, Request, SettingChange, SettingValues, decide},
 };
+use everlog_state::base::{
+    audit::{AuditEvent, AuditedCall},
+    reject::Reject,
+};
+use everlog_types::access::Principal;
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};

@@ -9,8 +9,8 @@ use std::{
 };
 
 use everlog_common::metrics::sample::{Latencies, Sample};
-use everlog_engine::base::time::Time;
 use everlog_proto::inspect::v1::{GetTimeSeriesResponse, TimeSeriesPoint};
+use everlog_types::time::Time;
 use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,6 @@ use std::{
 };
 
 use everlog_engine::{
-    base::{reject::Reject, time::proto_duration},
     cluster::Namespace,
     queue::{QueueKind, Summary},
 };
@@ -15,6 +14,8 @@ use everlog_proto::{
     api::enums::v1::TaskQueueType,
     inspect::v1::{GetTopResponse, LoadRates, NamespaceLoad, TaskQueueLoad, WorkflowLoad, WorkflowTypeLoad},
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::time::proto_duration;
 use serde::{Deserialize, Serialize};
 
 use crate::drivers::{

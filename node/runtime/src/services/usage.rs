@@ -14,20 +14,20 @@ use std::{
 
 use everlog_common::metrics::Metrics;
 use everlog_engine::{
-    base::{reject::Reject, time::proto_duration, usage::Account},
     cluster::{Cluster, Member, Namespace},
     usage::Usage,
 };
 use everlog_proto::inspect::v1::{GetUsageResponse, NamespaceUsage, NodeUsage, WorkflowTypeUsage};
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{Store, threads::spawn_blocking};
+use everlog_state::base::{reject::Reject, usage::Account};
+use everlog_types::time::proto_duration;
 use futures::future::join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use self::growth::{Disk, Growth, Samples, Series};
-pub use self::{histories::largest_histories, quota::stored_bytes};
 use super::gather;
 use crate::{
     drivers::{
@@ -38,6 +38,8 @@ use crate::{
     },
     storage::disk_space::{self, DiskSpace},
 };
+
+pub use self::{histories::largest_histories, quota::stored_bytes};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval at which a node checks whether a sample is due.

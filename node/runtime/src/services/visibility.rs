@@ -21,11 +21,9 @@ use everlog_api::{
 };
 use everlog_common::metrics::Metrics;
 use everlog_engine::{
-    base::{reject::Reject, time::Time},
-    cluster::Cluster,
+    cluster::{Cluster, custom_attributes},
     schedule,
     standalone::{self, Kind as StandaloneKind},
-    task::Offer,
     visibility::{
         Counts, ExecutionKind, Filter, PageToken, Part, Purpose, QUEUED_TASK, Row, Search, SearchError,
         Stored, merge,
@@ -33,6 +31,8 @@ use everlog_engine::{
     wait::queued::{self, WithQueuedTasks},
 };
 use everlog_raft_store::threads::spawn_blocking;
+use everlog_state::{base::reject::Reject, task::Offer};
+use everlog_types::time::Time;
 use futures::future::try_join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,6 @@ use crate::drivers::{
     rpc::{Handlers, Rpc, rpcs},
     scan::CountingReader,
 };
-use everlog_engine::cluster::custom_attributes;
 
 /// Maximum number of rows that a shard reads in one round.
 const READS_MAX: usize = 16 * 1024;

@@ -8,11 +8,11 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::{
-    base::{reject::Reject, time::Time},
-    worker::{self, Part, Selection, Workers},
-};
+use everlog_api::backend::{WorkerFilter, WorkerPage, WorkerShutdown};
+use everlog_engine::worker::{self, Part, Selection, Workers};
 use everlog_proto::api::worker::v1::WorkerHeartbeat;
+use everlog_state::base::reject::Reject;
+use everlog_types::time::Time;
 use futures::future::join_all;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,6 @@ use crate::drivers::{
     matching::Matching,
     rpc::{Handlers, rpcs},
 };
-use everlog_api::backend::{WorkerFilter, WorkerPage, WorkerShutdown};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of workers in a page.

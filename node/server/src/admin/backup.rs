@@ -24,7 +24,6 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
 use everlog_api::status::of_reject;
 use everlog_common::{config::Config, encryption::Encryption};
-use everlog_engine::base::{backup_mark::MARKS_MAX, reject::Reject};
 use everlog_raft::data_dir::FORMAT_VERSION;
 use everlog_raft_store::threads::{block_on, spawn_blocking};
 use everlog_runtime::{
@@ -32,6 +31,7 @@ use everlog_runtime::{
     drivers::{barrier, context::NodeContext, retry::Retry, rpc::Handlers},
     services::audit,
 };
+use everlog_state::base::{backup_mark::MARKS_MAX, reject::Reject};
 use futures::{
     StreamExt as _, TryStreamExt as _,
     future::{join_all, try_join_all},

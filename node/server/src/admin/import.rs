@@ -5,20 +5,12 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use everlog_api::checks::{nesting, search_attributes::check_value};
 use everlog_common::audit::{current_call, on_behalf};
-use everlog_engine::cluster::custom_attributes;
 use everlog_engine::{
-    base::{
-        audit::{AuditEvent, AuditedCall},
-        key::WorkflowKey,
-        reject::Reject,
-    },
-    cluster::Cluster,
+    cluster::{Cluster, custom_attributes},
     shard::REQUEST_RECORDS_BYTES_MAX,
     visibility::{ValueType, predefined_attributes},
     workflow::{
-        apply::is_null,
         decide::import::{EVENT_BYTES_MAX, Import, namespace_of},
-        record::Event,
         reply::Reply,
         request::Request,
     },
@@ -36,6 +28,14 @@ use everlog_runtime::drivers::{
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
+use everlog_state::{
+    base::{
+        audit::{AuditEvent, AuditedCall},
+        reject::Reject,
+    },
+    workflow::{apply::is_null, record::Event},
+};
+use everlog_types::key::WorkflowKey;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 

@@ -7,19 +7,8 @@ use std::sync::Arc;
 
 use everlog_api::status::{low_disk_space, of_reject};
 use everlog_common::{audit::on_behalf, remote::Remote};
-use everlog_engine::{
-    base::{
-        access::Principal,
-        audit::{AuditEvent, AuditRecord, AuditedCall},
-        reject::Reject,
-        time::Time,
-    },
-    cluster::{ApiKey, Member, MemberState, NodeInfo, ObjectName, Reply, Request as Change},
-};
-use everlog_proto::{
-    cluster as proto,
-    cluster::{member::State, metadata_object::Kind, operator_server},
-};
+use everlog_engine::cluster::{ApiKey, Member, MemberState, NodeInfo, ObjectName, Reply, Request as Change};
+use everlog_proto::cluster::{self as proto, member::State, metadata_object::Kind, operator_server};
 use everlog_runtime::{
     admin::{
         membership::{self, plan},
@@ -32,6 +21,11 @@ use everlog_runtime::{
     },
     storage::disk_space::DiskSpace,
 };
+use everlog_state::base::{
+    audit::{AuditEvent, AuditRecord, AuditedCall},
+    reject::Reject,
+};
+use everlog_types::{access::Principal, time::Time};
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status};
 

@@ -4,12 +4,9 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::reject::Reject,
-    entity::{
-        Entity,
-        quarantine::{Quarantine, QuarantineCommand},
-    },
+use everlog_engine::entity::{
+    Entity,
+    quarantine::{Quarantine, QuarantineCommand},
 };
 use everlog_proto::cluster::{
     EntityName, ListQuarantineReply, QuarantinedEntity, change_quarantine_request::Action,
@@ -23,6 +20,7 @@ use everlog_runtime::{
     },
     services::audit,
 };
+use everlog_state::base::reject::Reject;
 use futures::future::{join, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;

@@ -5,19 +5,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_api::checks::dynamic_config::{Document, defaults, stored_name, stored_value};
-use everlog_engine::{
-    base::reject::Reject,
-    cluster::{Cluster, Reply, Request, SettingChange, SettingName, SettingsEdit, StoredSettings},
+use everlog_engine::cluster::{
+    Cluster, Reply, Request, SettingChange, SettingName, SettingsEdit, StoredSettings,
 };
-use everlog_proto::{
-    cluster as proto,
-    cluster::{change_settings_reply, change_settings_request::Change, setting::Source},
+use everlog_proto::cluster::{
+    self as proto, change_settings_reply, change_settings_request::Change, setting::Source,
 };
 use everlog_runtime::{
     admin::membership,
     drivers::{cluster, context::NodeContext, retry::Retry},
     services::settings,
 };
+use everlog_state::base::reject::Reject;
 
 pub async fn get(context: &NodeContext, name: proto::SettingName) -> Result<proto::Setting, Reject> {
     let name = stored_name(&from_proto(name)).map_err(invalid)?;

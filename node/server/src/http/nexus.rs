@@ -18,7 +18,7 @@ use everlog_api::{
 };
 use everlog_common::{audit::on_behalf, remote::Remote, tenant::Tenant};
 use everlog_engine::{
-    base::{access::Role, audit::AuditedCall, codec::Proto, go_duration, time::Time},
+    base::go_duration,
     cluster::{EndpointTarget, Namespace},
     workflow::nexus::{
         Outcome,
@@ -31,16 +31,15 @@ use everlog_proto::{
         common::v1::Payload,
         enums::v1::{NamespaceState, NexusHandlerErrorRetryBehavior as Retry},
         failure::v1::failure::FailureInfo,
-        nexus::{
-            v1 as api,
-            v1::{
-                CancelOperationRequest, Failure as NexusFailure, StartOperationRequest, request, response,
-                start_operation_response::Variant,
-            },
+        nexus::v1::{
+            self as api, CancelOperationRequest, Failure as NexusFailure, StartOperationRequest, request,
+            response, start_operation_response::Variant,
         },
     },
     prost::Message as _,
 };
+use everlog_state::base::{audit::AuditedCall, codec::Proto};
+use everlog_types::{access::Role, time::Time};
 use http::{HeaderMap, Method, Request, Response, StatusCode, request::Parts};
 use serde_json::json;
 use tonic::{Code, Status};

@@ -4,7 +4,8 @@ use axum::body::Body as Bytes;
 use everlog_api::{
     backend::CallError, checks::dynamic_config::DynamicConfig, grpc::service, proto::POOL, testing::Fake,
 };
-use everlog_engine::{base::reject::Reject, workflow::request::Request as WorkflowRequest};
+use everlog_engine::workflow::request::Request as WorkflowRequest;
+use everlog_state::base::reject::Reject;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MessageDescriptor, Value};

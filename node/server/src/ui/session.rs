@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse as _, Redirect},
 };
 use everlog_api::auth::Caller;
-use everlog_engine::base::access::Role;
+use everlog_types::access::Role;
 use http::{HeaderMap, Response, StatusCode, Uri};
 use serde_json::{Value, json};
 

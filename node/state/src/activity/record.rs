@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use everlog_proto::api::{activity::v1::ActivityOptions, common::v1::Payloads, failure::v1::Failure};
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{Activity, ActivityStart, Pause};
-use crate::{
-    base::{codec::Proto, time::Time},
-    semaphore::Claim,
-};
+use crate::{base::codec::Proto, semaphore::Claim};
 
 /// A change of a pending activity. Stored: append variants, never reorder them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

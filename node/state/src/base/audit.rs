@@ -2,14 +2,15 @@
 //!
 //! An [`Envelope`] wraps that entry. Its events become rows in the shard's first slot, ordered by time.
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use crate::base::{
     codec::{self, CodecError},
     rows::{self, Kind, Rows},
-    time::Time,
     usage::{self, Account, Charge},
 };
+
 pub use everlog_types::audit::{AuditEvent, AuditedCall, variant};
 
 pub const ENVELOPE_KIND: u8 = b'U';

@@ -4,12 +4,12 @@
 //! backup would omit those. A mark is committed after the cut of its backup, so a replica that has it continues that
 //! backup.
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{
     codec::{self, CodecError},
     rows::{self, Kind, Rows},
-    time::Time,
 };
 
 pub const COMMAND_KIND: u8 = b'B';

@@ -31,7 +31,7 @@ pub trait EntityKey: Clone + Ord + fmt::Debug {
 
     fn slot(&self) -> u16 {
         let (_, namespace_id, id) = self.named();
-        super::key::slot(namespace_id, id)
+        everlog_types::key::slot(namespace_id, id)
     }
 }
 

@@ -2,9 +2,10 @@
 //! supplies only the message.
 
 use everlog_proto::api::failure::v1::Failure;
+use everlog_types::key::StandaloneKind;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{codec::Proto, key::StandaloneKind};
+use crate::base::codec::Proto;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reject {

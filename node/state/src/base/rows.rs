@@ -6,12 +6,12 @@
 
 use std::{fmt::Debug, sync::Arc};
 
-use crate::base::{
-    codec::CodecError,
-    field::Visitor,
+use everlog_types::{
     key::{RunKey, WorkflowKey},
     time::Time,
 };
+
+use crate::base::{codec::CodecError, field::Visitor};
 
 /// The kind of a row: the key byte that follows the slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

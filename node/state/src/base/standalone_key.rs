@@ -2,9 +2,8 @@
 
 use std::fmt;
 
+use everlog_types::key::{RunKey, StandaloneKind, WorkflowKey};
 use serde::{Deserialize, Serialize};
-
-use super::key::{RunKey, StandaloneKind, WorkflowKey};
 
 /// The id of a standalone execution, shared by all its runs. It is hashed to a slot like a workflow id.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -3,15 +3,14 @@
 //! A token identifies the run, the event, the attempt and one particular start of that attempt. It is opaque to workers
 //! and carries a checksum, so a corrupt token does not decode. The API layer signs tokens before it returns them.
 
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::base::{
-    codec,
-    key::{RunKey, WorkflowKey},
-    reject::Reject,
-    time::Time,
-};
+use crate::base::{codec, reject::Reject};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct TaskToken {

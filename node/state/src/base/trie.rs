@@ -12,10 +12,11 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser::SerializeMap};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::{codec, shared::Shared, time::Time};
+use super::{codec, shared::Shared};
 
 /// A key, identified and ordered by its bits. Numbers keep their order; strings are hashed.
 pub trait Key {

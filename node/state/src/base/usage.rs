@@ -6,12 +6,10 @@
 //!
 //! Each block has its own counters.
 
+use everlog_types::key::block;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    key::block,
-    rows::{self, Kind, Rows},
-};
+use super::rows::{self, Kind, Rows};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[repr(u8)]

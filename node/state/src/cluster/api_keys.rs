@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use crate::base::time::Time;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiKey {

@@ -10,6 +10,7 @@ use everlog_proto::api::{
         DescribeBatchOperationResponse, StartBatchOperationRequest, start_batch_operation_request::Operation,
     },
 };
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -19,7 +20,6 @@ use super::{
 use crate::base::{
     codec::{self, Proto},
     reject::Reject,
-    time::Time,
 };
 
 /// By namespace id and job id.

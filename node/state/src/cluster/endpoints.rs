@@ -6,10 +6,11 @@ use everlog_proto::api::{
     common::v1::Payload,
     nexus::v1::{self as nexus, endpoint_target::Variant},
 };
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use crate::base::{codec::Proto, time::Time};
+use crate::base::codec::Proto;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Endpoint {

@@ -1,9 +1,10 @@
 //! The members of the cluster.
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use crate::base::{reject::Reject, time::Time};
+use crate::base::reject::Reject;
 
 pub type NodeId = u64;
 

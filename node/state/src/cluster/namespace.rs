@@ -3,9 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_proto::api::enums::v1::NamespaceState;
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
-
-use crate::base::time::Time;
 
 /// The namespace of Temporal's system workflows. Clients expect it to exist.
 pub const SYSTEM_NAMESPACE: &str = "temporal-system";

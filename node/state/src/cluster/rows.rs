@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, ops::Range};
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -12,7 +13,6 @@ use super::{
 use crate::base::{
     codec::{self, CodecError},
     rows::{end_of, push_text},
-    time::Time,
 };
 
 /// The prefix of all cluster rows in shard 0. It is outside the key range of every slot.

@@ -3,11 +3,9 @@
 use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
-
-use super::{Cluster, MemberState, NodeId};
-
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::{Cluster, MemberState, NodeId};
 use crate::base::codec;
 
 /// A key with its constraints, of which an empty one matches everything.

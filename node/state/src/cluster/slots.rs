@@ -1,8 +1,7 @@
 //! The assignment of slots to shards.
 
+use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK};
 use serde::{Deserialize, Serialize};
-
-use crate::base::key::{SLOTS, SLOTS_PER_BLOCK};
 
 /// Maximum number of shards. Each is a Raft group with its own heartbeats, so more would cost more than they gain.
 pub const SHARDS_MAX: u16 = 64;
@@ -66,7 +65,7 @@ mod tests {
             for slot in 0..SLOTS {
                 assert_eq!(
                     map.shard_of(slot),
-                    map.shard_of(crate::base::key::block(slot)),
+                    map.shard_of(everlog_types::key::block(slot)),
                     "a block is in one shard"
                 );
             }

@@ -8,13 +8,11 @@ use everlog_proto::api::{
         ConcurrencyLimit, ConcurrencyLimitConfig, ConfigMetadata, RateLimit, RateLimitConfig, TaskQueueConfig,
     },
 };
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
-use crate::{
-    base::{codec::Proto, time::Time},
-    semaphore::QUEUE_LIMIT_KEY,
-};
+use crate::{base::codec::Proto, semaphore::QUEUE_LIMIT_KEY};
 
 /// Namespace id, name and the API's `TaskQueueType`.
 pub type TaskQueueId = (String, String, i32);

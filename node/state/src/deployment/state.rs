@@ -6,13 +6,11 @@ use std::{
 };
 
 use everlog_proto::api::enums::v1::{VersionDrainageStatus, WorkerDeploymentVersionStatus as Status};
+use everlog_types::{key::WorkflowKey, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::name::WorkerVersion;
-use crate::{
-    base::{key::WorkflowKey, shared::Shared, time::Time},
-    schedule::state::Encoded,
-};
+use crate::{base::shared::Shared, schedule::state::Encoded};
 
 /// The namespace id and name of a deployment.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

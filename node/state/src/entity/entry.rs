@@ -4,19 +4,21 @@
 
 use std::iter::repeat;
 
-pub use super::Part;
-use crate::activity::ActivityRecord;
+use everlog_types::time::Time;
+
 use crate::{
+    activity::ActivityRecord,
     base::{
         audit::AuditEvent,
         codec::{self, CodecError},
-        time::Time,
         token::{TaskToken, TokenTask},
     },
     entity::Entity,
     standalone::record::StandaloneRecord,
     workflow::record::{Change, InternalRecord, Record},
 };
+
+pub use super::Part;
 
 /// The changes that a shard proposes together.
 #[derive(Clone, Debug, Default)]

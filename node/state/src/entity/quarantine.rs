@@ -1,19 +1,20 @@
 //! The row and the commands that take an entity out of service.
 
-use crate::base::entity::catch_panic;
+use everlog_types::time::Time;
+use serde::{Deserialize, Serialize};
+
 use crate::{
     base::{
         codec::{self, CodecError},
+        entity::catch_panic,
         reject::Reject,
         rows::{self, Kind, Rows},
-        time::Time,
     },
     entity::Entity,
     standalone,
     task::{self, Offer},
     workflow::run_rows,
 };
-use serde::{Deserialize, Serialize};
 
 /// The key of the row that marks an entity as quarantined.
 pub fn row_key(entity: &Entity) -> Vec<u8> {

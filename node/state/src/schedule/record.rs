@@ -6,13 +6,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::state::{
     Action, Backfill, BufferedStart, Encoded, Flags, Launch, RECENT_ACTIONS_MAX, REQUEST_IDS_MAX, Running,
     ScheduleKey, ScheduleState, Stop,
 };
-use crate::base::time::Time;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ScheduleRecord {

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
+use everlog_types::time::Time;
+
 use super::{
     record::{ScheduleChange, apply_change},
     state::{ScheduleKey, ScheduleState},
 };
-use crate::base::rows::Applied;
 use crate::base::{
     entity::EntityKey,
     overflow,
-    rows::{self, ApplyError, Kind, Rows},
-    time::Time,
+    rows::{self, Applied, ApplyError, Kind, Rows},
 };
 
 /// Applies one committed change to the rows.

@@ -10,17 +10,19 @@ use std::{
 };
 
 use everlog_proto::api::schedule::v1::Schedule;
+use everlog_types::{
+    key::WorkflowKey,
+    mutant::{self, Mutant},
+    time::Time,
+};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use crate::base::overflow::MEMO_TAG;
 use crate::base::{
     codec::{self, CodecError},
     field::{Visitor, Whole, fields},
-    key::WorkflowKey,
-    mutant::{self, Mutant},
+    overflow::MEMO_TAG,
     rows::StoredState,
-    time::Time,
 };
 
 const SCHEDULE_KIND: u8 = b'S';

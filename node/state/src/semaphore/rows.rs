@@ -1,11 +1,12 @@
 //! Storage layout of a semaphore: one row per ticket, in waiting order.
 
+use everlog_types::time::Time;
+
 use super::{Holder, SemaphoreChange, SemaphoreKey, SemaphoreRecord, Slot, Ticket};
 use crate::base::{
     codec::{self, CodecError},
     entity::EntityKey,
     rows::{self, Kind, Rows},
-    time::Time,
 };
 
 const SLOT_KIND: u8 = b's';

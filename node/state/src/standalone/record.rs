@@ -9,6 +9,7 @@ use everlog_proto::api::{
     failure::v1::Failure,
     history::v1::{ActivityTaskScheduledEventAttributes, NexusOperationScheduledEventAttributes},
 };
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -18,9 +19,9 @@ use super::{
         Status,
     },
 };
-use crate::activity::ActivityRecord;
 use crate::{
-    base::{codec::Proto, dedup::CommandId, shared::Shared, time::Time},
+    activity::ActivityRecord,
+    base::{codec::Proto, dedup::CommandId, shared::Shared},
     callback::{Callback, DeliveryResult},
     nexus::{Attempts, NexusCancel, NexusOperation, Resolution},
     workflow::execution::Activity,

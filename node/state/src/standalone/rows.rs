@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use everlog_types::{key::WorkflowKey, time::Time};
+
 use super::{
     Kind as StandaloneKind, StandaloneKey, StandaloneRun,
     record::{StandaloneChange, apply_change},
@@ -10,16 +12,13 @@ use super::{
 use crate::{
     base::{
         entity::EntityKey,
-        key::WorkflowKey,
+        fairness::Fairness,
         overflow,
-        rows::{self, ApplyError, Kind, Rows},
-        time::Time,
+        rows::{self, Applied, ApplyError, Kind, Rows},
     },
-    task::{self, Offer},
+    deployment::Placement,
+    task::{self, Offer, OfferedTask},
 };
-
-use crate::base::rows::Applied;
-use crate::{base::fairness::Fairness, deployment::Placement, task::OfferedTask};
 
 /// Applies one committed change, like [`crate::workflow::run_rows::apply`].
 pub fn apply(rows: &mut impl Rows, change: &StandaloneChange) -> Result<Applied<Standalone>, ApplyError> {

@@ -1,42 +1,37 @@
 //! The mutable state of a standalone run: its accessors, deadlines and encoding.
 
-use everlog_proto::api::nexus::v1::PropagatedSerializationContext;
-use prost::Message;
-
-use super::{Kind, StandaloneRun};
-use crate::{
-    base::{
-        codec::{self, CodecError},
-        field::{Visitor, Whole, fields},
-        heap,
-        mutant::{self, Mutant},
-        rows::StoredState,
-        shared::Shared,
-        time::Time,
-        trie::Item,
-    },
-    semaphore::{Claim, Stage},
-};
-
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_proto::api::{
     common::v1::{Header, Link, Payload, Payloads},
+    enums::v1::TimeoutType,
     failure::v1::Failure,
+    nexus::v1::PropagatedSerializationContext,
     sdk::v1::UserMetadata,
 };
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
+use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::{Kind, StandaloneRun};
 use crate::{
-    base::{codec::Proto, dedup::RecentCommands},
-    callback::Callback,
+    activity::{Activity, all_deadlines},
+    base::{
+        codec::{self, CodecError, Proto},
+        dedup::RecentCommands,
+        field::{Visitor, Whole, fields},
+        heap,
+        rows::StoredState,
+        shared::Shared,
+        trie::Item,
+    },
+    callback::{Callback, Delivery},
     nexus::NexusOperation,
+    semaphore::{Claim, Stage},
 };
-
-use everlog_proto::api::enums::v1::TimeoutType;
-
-use crate::activity::{Activity, all_deadlines};
-use crate::callback::Delivery;
 
 const STANDALONE_KIND: u8 = b'x';
 const STANDALONE_VERSION: u8 = 1;

@@ -9,14 +9,16 @@
 //! fairness keys. All names are hashed, so that keys have a fixed size. The rows are an index: they are derived from
 //! the states, and written with them.
 
+use everlog_types::{
+    key::{WorkflowKey, block},
+    mutant::{self, Mutant},
+};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
 
 use super::{Offer, OfferedTask};
 use crate::base::{
     codec::{self, CodecError},
     fairness,
-    key::{WorkflowKey, block},
-    mutant::{self, Mutant},
     rows::{self, Kind, Rows},
 };
 

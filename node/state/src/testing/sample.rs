@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::base::codec;
 use serde::{
     Deserialize, Deserializer, Serialize,
     de::{
@@ -16,6 +15,8 @@ use serde::{
     },
     forward_to_deserialize_any,
 };
+
+use crate::base::codec;
 
 /// The names of variants and fields, which bincode does not store.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

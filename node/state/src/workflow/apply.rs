@@ -25,15 +25,12 @@ mod update;
 mod workflow_task;
 
 use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
+use everlog_types::time::Time;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-pub use self::attributes::is_null;
-use crate::activity::ActivityRecord;
 use crate::{
-    base::{
-        event::{event_type, finished_activity, finished_child, finished_operation, is_close},
-        time::Time,
-    },
+    activity::ActivityRecord,
+    base::event::{event_type, finished_activity, finished_child, finished_operation, is_close},
     callback::End,
     semaphore::Holder,
     workflow::{
@@ -41,6 +38,8 @@ use crate::{
         record::{Change, Event, InternalRecord, Record},
     },
 };
+
+pub use self::attributes::is_null;
 
 /// Applies all records of one change and increments the version.
 pub(super) fn apply_change(execution: &mut Execution, change: &Change) {

@@ -1,7 +1,9 @@
 //! The callbacks of a run that are ready for delivery.
 
-use crate::callback::{Callback, Delivery};
-use crate::workflow::execution::Execution;
+use crate::{
+    callback::{Callback, Delivery},
+    workflow::execution::Execution,
+};
 
 /// Whether the outcome that a callback waits for exists. An update ends with its run at the latest, unless a reset
 /// moves it to another run.

@@ -4,7 +4,9 @@
 //! if its latest event had happened just now. Deadlines that were set before the clock jumped are unchanged, because
 //! firing late is safer than firing early.
 
-use crate::{base::time::Time, nexus::Attempts, workflow::execution::Execution};
+use everlog_types::time::Time;
+
+use crate::{nexus::Attempts, workflow::execution::Execution};
 
 impl Execution {
     /// Rebases the run's times on `now`, which is before its latest event.

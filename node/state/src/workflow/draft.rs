@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
+use everlog_types::key::{RunKey, WorkflowKey, block};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     base::{
         codec::{self, CodecError},
         field::Visitor,
-        key::{RunKey, WorkflowKey, block},
         rows::{self, ApplyError, Kind, Rows, StoredState, check_version},
     },
     workflow::{apply::apply, execution::Execution, history_rows, record::Record},

@@ -29,7 +29,23 @@ use everlog_proto::api::{
     history::v1::{HistoryEvent, WorkflowExecutionStartedEventAttributes},
     workflow::v1::ResetPointInfo,
 };
+use everlog_types::{
+    key::RunKey,
+    mutant::{self, Mutant},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
+
+use crate::{
+    base::{
+        codec::Proto,
+        payload::keywords,
+        shared::Shared,
+        trie::{Names, Trie},
+    },
+    semaphore::{Claim, Holder, Stage},
+    workflow::versioning::{self, Versioning},
+};
 
 pub use self::{
     attributes::Visible,
@@ -48,19 +64,6 @@ pub use self::{
     workflow_task::{Problems, Sticky, Tasks, WorkflowTask},
 };
 pub use crate::activity::{Activity, ActivityStart, Pause};
-use crate::{
-    base::{
-        codec::Proto,
-        key::RunKey,
-        mutant::{self, Mutant},
-        payload::keywords,
-        shared::Shared,
-        time::Time,
-        trie::{Names, Trie},
-    },
-    semaphore::{Claim, Holder, Stage},
-    workflow::versioning::{self, Versioning},
-};
 
 /// Task ids only have to increase; Temporal's also start far from zero.
 const TASK_ID_BASE: i64 = 1 << 20;

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use everlog_proto::api::enums::v1::EventType;
+use everlog_types::key::RunKey;
 use prost::Message;
 
 use crate::{
     base::{
         event::is_close,
-        key::RunKey,
         rows::{self, Rows},
     },
     workflow::record::{EncodedEvent, Event, Record},

@@ -1,24 +1,22 @@
 //! The tasks, messages and timers that follow from the state of a run. Their rows are written with it.
 
 use everlog_proto::api::{common::v1::Priority, enums::v1::ParentClosePolicy};
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
 
-use crate::workflow::callbacks;
 use crate::{
-    base::{
-        fairness::Fairness,
-        mutant::{self, Mutant},
-        time::Time,
-    },
+    base::fairness::Fairness,
     nexus::{Attempts, PendingCall},
     task::{Offer, OfferedTask},
     workflow::{
-        execution::{Child, Execution, WorkflowTask},
+        callbacks,
+        execution::{Activity, Child, Execution, WorkflowTask},
         message_key::MessageKey,
         worker_command,
     },
 };
-
-use crate::workflow::execution::Activity;
 
 /// The offer of a task that has waited `since` a time on the run's clock.
 pub fn offer(

@@ -11,12 +11,13 @@ use everlog_proto::api::{
     enums::v1::EventType, failure::v1::Failure, history::v1::HistoryEvent, sdk::v1::UserMetadata,
     update::v1::Request as UpdateRequest,
 };
+use everlog_types::{key::RunKey, time::Time};
 use prost::Message;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::activity::ActivityRecord;
 use crate::{
-    base::{codec::Proto, key::RunKey, shared::Shared, time::Time},
+    activity::ActivityRecord,
+    base::{codec::Proto, shared::Shared},
     callback::DeliveryResult,
     semaphore::{Claim, Holder},
     workflow::execution::{Copied, Execution, MadeByReset, Problems, Sticky},

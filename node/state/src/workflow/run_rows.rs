@@ -2,17 +2,19 @@
 
 use std::sync::Arc;
 
-use crate::base::rows::Applied;
+use everlog_types::{
+    key::WorkflowKey,
+    mutant::{self, Mutant},
+};
+
 use crate::{
     base::{
         codec::CodecError,
         entity::{EntityKey, catch_panic},
-        key::WorkflowKey,
-        mutant::{self, Mutant},
         overflow,
         rows::{
-            self, ApplyError, Kind, Rows, check_version, current_key, execution_key, history_start, run_row,
-            wake_key,
+            self, Applied, ApplyError, Kind, Rows, check_version, current_key, execution_key, history_start,
+            run_row, wake_key,
         },
     },
     task::{self, Offer},

@@ -1,4 +1,4 @@
-//! Rejects import cycles between sibling modules, at every level of every crate, unless [`KNOWN`] lists them.
+//! Rejects import cycles between sibling modules, at every level of every crate.
 //!
 //! The compiler allows them, but a module in a cycle cannot be read, tested or moved on its own. An import counts for
 //! the two siblings that contain its ends, also if their parent re-exports the item under its own name. Globs are not
@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Findings, Text};
 
-const KNOWN: &str = "scripts/src/tasks/tidy/known_cycles.txt";
 const TEST_ATTRIBUTES: &[&str] = &["#[cfg(test)]", "#[cfg(any(test, feature = \"testing\"))]"];
 
 type Path<'a> = Vec<&'a str>;
@@ -18,29 +17,23 @@ type Crate<'a> = BTreeMap<Path<'a>, &'a Text>;
 type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
 
 pub fn modules(texts: &[Text]) -> Findings {
-    let list = texts.iter().find(|text| text.path == KNOWN).map_or("", |text| &text.content);
-    let mut known: BTreeSet<&str> = list.lines().filter(|line| !line.starts_with('#')).collect();
-
     let mut findings = Findings::new();
     for (root, files) in crates(texts) {
         for (parent, graph) in graphs(&files) {
             let directory = [vec![root], parent].concat().join("/");
             for cycle in cycles(&graph) {
                 let entry = format!("{directory}: {}", cycle.join(" "));
-                if !known.remove(entry.as_str()) {
-                    findings.push(describe(&entry, &cycle, &graph));
-                }
+
+                findings.push(describe(&entry, &cycle, &graph));
             }
         }
     }
-
-    findings.extend(known.iter().map(|entry| format!("{KNOWN}: `{entry}` matches no cycle")));
     findings
 }
 
 /// The finding for a cycle, with a line for each import in it.
 fn describe(entry: &str, cycle: &[&str], graph: &Graph<'_>) -> String {
-    let mut lines = vec![format!("unlisted cycle `{entry}`")];
+    let mut lines = vec![format!("cycle `{entry}`")];
     for (to, place) in cycle.iter().flat_map(|from| &graph[from]) {
         if cycle.contains(to) {
             lines.push(place.clone());
@@ -229,8 +222,8 @@ mod tests {
     const A_USES_B: (&str, &str) = ("a.rs", "use crate::b;");
     const B_USES_A: (&str, &str) = ("b.rs", "use crate::a;");
 
-    fn found(known: &str, files: &[(&str, &str)]) -> Vec<String> {
-        let mut texts = vec![Text { path: KNOWN.into(), content: known.into() }];
+    fn found(files: &[(&str, &str)]) -> Vec<String> {
+        let mut texts = Vec::new();
         for (path, content) in files {
             texts.push(Text { path: format!("any/src/{path}"), content: (*content).into() });
         }
@@ -249,13 +242,13 @@ mod tests {
             LIBRARY,
         ];
         let expected = [
-            "unlisted cycle `any/src/x/y: a b c`",
+            "cycle `any/src/x/y: a b c`",
             "any/src/x/y/a.rs:1: a uses b",
             "any/src/x/y/b/inner.rs:2: b uses c",
             "any/src/x/y/c/inner.rs:1: c uses a",
         ];
-        assert_eq!(found("", &files), expected);
-        assert!(found("", &files[1..]).is_empty());
+        assert_eq!(found(&files), expected);
+        assert!(found(&files[1..]).is_empty());
     }
 
     #[test]
@@ -266,32 +259,17 @@ mod tests {
             ("bin/x/a.rs", "use crate::b;"),
             ("bin/x/b.rs", "use crate::a;"),
         ];
-        assert_eq!(found("", &files)[0], "unlisted cycle `any/src/bin/x: a b`");
+        assert_eq!(found(&files)[0], "cycle `any/src/bin/x: a b`");
     }
 
     #[test]
     fn follows_a_re_export() {
         let files = [("lib.rs", "mod a;\npub use a::One;"), A_USES_B, ("b.rs", "use crate::One;")];
-        assert_eq!(found("", &files)[0], "unlisted cycle `any/src: a b`");
+        assert_eq!(found(&files)[0], "cycle `any/src: a b`");
     }
 
     #[test]
     fn exempts_a_test_module() {
-        assert!(found("", &[("lib.rs", "#[cfg(test)]\nmod b;"), A_USES_B, B_USES_A]).is_empty());
-    }
-
-    #[test]
-    fn allows_a_listed_cycle_until_it_grows() {
-        let known = "any/src: a b";
-        assert!(found(known, &[LIBRARY, A_USES_B, B_USES_A]).is_empty());
-
-        let grown = [LIBRARY, A_USES_B, ("b.rs", "use crate::{a, c};"), ("c.rs", "use crate::a;")];
-        assert_eq!(found(known, &grown)[0], "unlisted cycle `any/src: a b c`");
-    }
-
-    #[test]
-    fn rejects_a_stale_entry() {
-        let findings = found("any/src: a b", &[LIBRARY, A_USES_B, ("b.rs", "")]);
-        assert_eq!(findings, [format!("{KNOWN}: `any/src: a b` matches no cycle")]);
+        assert!(found(&[("lib.rs", "#[cfg(test)]\nmod b;"), A_USES_B, B_USES_A]).is_empty());
     }
 }

@@ -16,11 +16,11 @@ use everlog_common::{
     metrics::HealthChecks,
     random,
 };
-use everlog_engine::base::time::Time;
 use everlog_proto::api::enums::v1::IndexedValueType;
 use everlog_raft_store::{Store, disk::sim::SimDisk, threads::lock};
 use everlog_runtime::{drivers::cluster::Bootstrap, lifecycle};
 use everlog_server::join;
+use everlog_types::time::Time;
 use tokio::{runtime::Handle, sync::oneshot, time::sleep};
 use turmoil::Sim;
 

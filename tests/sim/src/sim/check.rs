@@ -26,19 +26,17 @@ mod workflow_tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everlog_engine::{
-    base::{event::event_type, key::RunKey},
-    shard::StateReader,
-    workflow::execution::Execution,
-};
+use everlog_engine::shard::StateReader;
 use everlog_proto::api::{enums::v1::EventType, history::v1::HistoryEvent};
-
-pub use online::{online, op_ended};
+use everlog_state::{base::event::event_type, workflow::execution::Execution};
+use everlog_types::key::RunKey;
 
 use crate::{
     record::{Op, OpKind},
     sim::{Sim, Violation},
 };
+
+pub use online::{online, op_ended};
 
 /// The committed state and the recorded calls of a simulation that has reached quiescence.
 pub struct Evidence<'a> {

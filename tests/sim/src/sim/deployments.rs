@@ -3,7 +3,6 @@
 //! requests have no effect.
 
 use everlog_engine::{
-    base::reject::Reject,
     deployment::{
         DeploymentKey, DeploymentState,
         request::{DeploymentReply, DeploymentRequest, SetCurrent, token_bytes},
@@ -11,6 +10,7 @@ use everlog_engine::{
     shard::StateReader,
     workflow::reply::Reply,
 };
+use everlog_state::base::reject::Reject;
 
 use crate::{
     event_queue::{Caller, Event, Message},

@@ -4,17 +4,20 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::{reject::Reject, time::Time, token::TaskToken},
     entity::EntityRequest,
     queue::{self, Match, Poller, QueueKey, Task},
     shard::{Input, Output, StateReader, prefetch},
-    task::Offer,
     workflow::{
         reply::{HistorySpan, Reply},
         request::{Request, TaskRouting},
     },
 };
 use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_state::{
+    base::{reject::Reject, token::TaskToken},
+    task::Offer,
+};
+use everlog_types::time::Time;
 
 use crate::{
     event_queue::{Answer, Caller, Event, Message, PollBy, PolledTask},
@@ -336,7 +339,7 @@ impl Sim {
 
     /// The owner of a queue, in this node's view.
     fn owner_of(&self, node: usize, key: &QueueKey) -> Option<usize> {
-        let slot = everlog_engine::base::key::slot(&key.namespace_id, &key.name);
+        let slot = everlog_types::key::slot(&key.namespace_id, &key.name);
         self.nodes[node].drivers[self.shard_of_slot(slot)].known_leader
     }
 
@@ -347,11 +350,11 @@ impl Sim {
             self.nodes[node].drivers.iter().map(|driver| driver.known_leader).collect();
         let shards = self.settings.shards;
         self.nodes[node].queues.close_where(clock, |key| {
-            let slot = everlog_engine::base::key::slot(&key.namespace_id, &key.name);
-            leaders[usize::from(slot) * shards / usize::from(everlog_engine::base::key::SLOTS)] != Some(node)
+            let slot = everlog_types::key::slot(&key.namespace_id, &key.name);
+            leaders[usize::from(slot) * shards / usize::from(everlog_types::key::SLOTS)] != Some(node)
         });
         self.drain_queues(node);
-        let slots = std::sync::Arc::new((0..everlog_engine::base::key::SLOTS).collect());
+        let slots = std::sync::Arc::new((0..everlog_types::key::SLOTS).collect());
         for shard in 0..shards {
             if self.nodes[node].drivers[shard].leader_term.is_some() {
                 self.push_input(node, shard, Input::QueuesMoved { slots: std::sync::Arc::clone(&slots) });

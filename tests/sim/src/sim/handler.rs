@@ -3,17 +3,14 @@
 //! The operation's name encodes the handler's behaviour. Handlers are idempotent: the id of the workflow that they
 //! start is derived from the request id. Calls and replies are lost and duplicated like all other messages.
 
-use everlog_engine::{
-    base::{codec::Proto, key::WorkflowKey, reject::Reject},
-    workflow::{
-        message::{Body, Message as WorkflowMessage, MessageKey, Outcome},
-        nexus::{
-            Call, CallOf, Outcome as NexusOutcome,
-            callback::{SYSTEM_URL, TOKEN_HEADER},
-        },
-        reply::Reply,
-        request::Request,
+use everlog_engine::workflow::{
+    message::{Body, Message as WorkflowMessage, MessageKey, Outcome},
+    nexus::{
+        Call, CallOf, Outcome as NexusOutcome,
+        callback::{SYSTEM_URL, TOKEN_HEADER},
     },
+    reply::Reply,
+    request::Request,
 };
 use everlog_proto::api::{
     common::v1::{Callback, Payload, WorkflowType, callback},
@@ -22,6 +19,8 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflowservice::v1::StartWorkflowExecutionRequest,
 };
+use everlog_state::base::{codec::Proto, reject::Reject};
+use everlog_types::key::WorkflowKey;
 
 use crate::{
     event_queue::{Answer, Caller, Event, Message},

@@ -1,7 +1,8 @@
 //! Invariant, checked whenever a task is dispatched: its run is not paused.
 
-use everlog_engine::{base::key::WorkflowKey, shard::StateReader, workflow::reply::Reply};
+use everlog_engine::{shard::StateReader, workflow::reply::Reply};
 use everlog_proto::{api::common::v1::WorkflowExecution, prost_types::Timestamp};
+use everlog_types::key::WorkflowKey;
 
 use crate::sim::{NAMESPACE, Sim};
 

@@ -6,11 +6,8 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use everlog_engine::{
-    entity::{entry::Entry, quarantine},
-    shard::Input,
-    testing::MemoryTables,
-};
+use everlog_engine::{entity::quarantine, shard::Input, testing::MemoryTables};
+use everlog_state::entity::entry::Entry;
 
 use crate::{
     event_queue::Event,

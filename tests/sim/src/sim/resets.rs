@@ -1,13 +1,14 @@
 //! The reset workload: clients reset the current run to any completed workflow task.
 
 use everlog_engine::{
-    base::{event::event_type, key::WorkflowKey},
     shard::StateReader,
     workflow::request::{Request, ResetTo},
 };
 use everlog_proto::api::{
     common::v1::WorkflowExecution, enums::v1::EventType, workflowservice::v1::ResetWorkflowExecutionRequest,
 };
+use everlog_state::base::event::event_type;
+use everlog_types::key::WorkflowKey;
 
 use crate::sim::{NAMESPACE, Sim};
 

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::{key::WorkflowKey, reject::Reject},
-    workflow::request::Request,
-};
+use everlog_engine::workflow::request::Request;
+use everlog_state::base::reject::Reject;
+use everlog_types::key::WorkflowKey;
 
 use crate::{
     event_queue::{Answer, Caller, Event, Message},

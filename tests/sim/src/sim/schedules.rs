@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::{reject::Reject, time::proto_duration},
     schedule::{
         ScheduleKey,
         outbound::{OutboundReply, OutboundRequest},
@@ -25,6 +24,8 @@ use everlog_proto::api::{
     workflow::v1::NewWorkflowExecutionInfo,
     workflowservice::v1::CreateScheduleRequest,
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::time::proto_duration;
 
 use crate::{
     event_queue::{Answer, Caller, Event, Message},
@@ -120,7 +121,7 @@ impl Sim {
         node: usize,
         shard: usize,
         call_id: u64,
-        workflow: everlog_engine::base::key::WorkflowKey,
+        workflow: everlog_types::key::WorkflowKey,
         request: OutboundRequest,
     ) {
         let timeout = match &request {

@@ -5,11 +5,12 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use everlog_engine::{base::reject::Reject, semaphore::LIMIT_ATTRIBUTE, workflow::reply::Reply};
 use everlog_engine::{
-    base::{key::WorkflowKey, time::proto_duration},
     shard::StateReader,
-    workflow::request::{Request, Until},
+    workflow::{
+        reply::Reply,
+        request::{Request, Until},
+    },
 };
 use everlog_proto::api::{
     common::v1::{Payload, RetryPolicy, SearchAttributes, WorkflowExecution, WorkflowType},
@@ -27,6 +28,8 @@ use everlog_proto::api::{
         UpdateWorkflowExecutionRequest,
     },
 };
+use everlog_state::{base::reject::Reject, semaphore::LIMIT_ATTRIBUTE};
+use everlog_types::{key::WorkflowKey, time::proto_duration};
 
 use crate::{
     event_queue::Event,

@@ -4,12 +4,10 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::{reject::Reject, time::proto_duration, token::TaskToken},
     shard::StateReader,
     standalone::{
         Kind, Standalone, StandaloneKey,
         request::{AttemptRef, StandaloneRequest, StopRequest, Until},
-        state::Status,
     },
     workflow::reply::Reply,
 };
@@ -21,6 +19,11 @@ use everlog_proto::api::{
         RespondActivityTaskCompletedRequest, RespondActivityTaskFailedRequest, StartActivityExecutionRequest,
     },
 };
+use everlog_state::{
+    base::{reject::Reject, token::TaskToken},
+    standalone::state::Status,
+};
+use everlog_types::time::proto_duration;
 
 use crate::{
     event_queue::{CallKind, Caller, Event, Message},

@@ -4,12 +4,10 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::{codec::Proto, reject::Reject, time::Time},
     shard::StateReader,
     standalone::{
         Kind, Standalone, StandaloneKey,
         request::{StandaloneRequest, StopRequest, Until},
-        state::Status,
     },
     workflow::{
         message::{Message as WorkflowMessage, Outcome},
@@ -23,6 +21,11 @@ use everlog_engine::{
 use everlog_proto::api::{
     common::v1::Payload, failure::v1::Failure, workflowservice::v1::StartNexusOperationExecutionRequest,
 };
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    standalone::state::Status,
+};
+use everlog_types::time::Time;
 
 use crate::{
     event_queue::{CallKind, Caller, Event, Message},

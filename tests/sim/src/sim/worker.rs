@@ -4,11 +4,6 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_engine::{
-    base::{
-        codec::Proto,
-        time::proto_duration,
-        token::{TaskToken, TokenTask},
-    },
     queue::{Poller, QueueKey, QueueKind},
     workflow::{
         reply::Reply,
@@ -28,6 +23,11 @@ use everlog_proto::api::{
         RespondWorkflowTaskFailedRequest, respond_workflow_task_completed_request::Capabilities,
     },
 };
+use everlog_state::base::{
+    codec::Proto,
+    token::{TaskToken, TokenTask},
+};
+use everlog_types::time::proto_duration;
 
 use crate::{
     event_queue::{Event, Message, PollBy, PolledTask},

@@ -2,7 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_engine::base::{limits::Limits, shared::Shared};
+use everlog_engine::base::limits::Limits;
+use everlog_state::base::shared::Shared;
 
 use crate::checks::{addresses::AllowedAddress, rate::RateLimit};
 

@@ -2,10 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_engine::base::{
-    limits::{RetryDefaults, ScheduleLimits},
-    time::DURATION_MAX,
-};
+use everlog_engine::base::limits::{RetryDefaults, ScheduleLimits};
+use everlog_types::time::DURATION_MAX;
 use serde_json::{Value, json};
 
 use crate::checks::addresses::{AllowedAddress, allowed};

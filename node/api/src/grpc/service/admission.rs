@@ -5,10 +5,7 @@
 
 use std::sync::Arc;
 
-use everlog_engine::{
-    base::{access::Role, audit::AuditedCall, token::TaskToken},
-    cluster::{Namespace, batches},
-};
+use everlog_engine::cluster::{Namespace, batches};
 use everlog_proto::{
     api::{
         enums::v1::{CommandType, NamespaceState},
@@ -19,6 +16,8 @@ use everlog_proto::{
     inspect::v1::*,
     prost::Message,
 };
+use everlog_state::base::{audit::AuditedCall, token::TaskToken};
+use everlog_types::access::Role;
 use tonic::Status;
 
 use crate::{

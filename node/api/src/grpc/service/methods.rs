@@ -7,7 +7,7 @@
 use std::{collections::HashMap, future::Future, sync::LazyLock};
 
 use everlog_common::audit::on_behalf;
-use everlog_engine::base::access::Role;
+use everlog_types::access::Role;
 use futures::future::BoxFuture;
 use prost::Message;
 use tonic::Status;

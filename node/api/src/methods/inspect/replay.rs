@@ -6,10 +6,6 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::{
-        key::{RunKey, WorkflowKey},
-        reject::Reject,
-    },
     deployment::WorkerVersion,
     workflow::{
         decide::query::NO_POLLER,
@@ -26,6 +22,8 @@ use everlog_proto::{
     },
     inspect::v1::{ReplayOutcome, ReplayWorkflowRequest, ReplayWorkflowResponse, ReplayedEvent},
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::key::{RunKey, WorkflowKey};
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Status;

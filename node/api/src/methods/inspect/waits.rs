@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use everlog_engine::base::time::duration;
 use everlog_proto::{
     api::common::v1::WorkflowExecution,
     inspect::v1::{
@@ -10,6 +9,7 @@ use everlog_proto::{
         ListProblemsRequest,
     },
 };
+use everlog_types::time::duration;
 use tonic::Status;
 
 use crate::{

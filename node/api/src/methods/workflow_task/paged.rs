@@ -5,16 +5,14 @@
 
 use bytes::Bytes;
 use everlog_common::{status::detailed, tenant::Tenant};
-use everlog_engine::{
-    base::{reject::Reject, token::TaskToken},
-    workflow::{leader_state::StartedTask, reply::Reply, request::Request},
-};
+use everlog_engine::workflow::{leader_state::StartedTask, reply::Reply, request::Request};
 use everlog_proto::api::{
     errordetails::v1::WorkflowTaskCompletionBufferLostFailure,
     workflowservice::v1::{
         RespondWorkflowTaskCompletedRequest as Page, RespondWorkflowTaskCompletedResponse,
     },
 };
+use everlog_state::base::{reject::Reject, token::TaskToken};
 use tonic::{Code, Status};
 
 use crate::{

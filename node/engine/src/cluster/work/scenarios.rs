@@ -6,14 +6,11 @@ use everlog_proto::api::{
     common::v1::Priority,
     workflow::v1::WorkflowExecutionOptions,
 };
+use everlog_state::base::reject::Reject;
 use prost_types::FieldMask;
 
 use super::*;
-use crate::{
-    base::{limits::Limits, reject::Reject},
-    shard::StateReader as _,
-    testing::Scenario,
-};
+use crate::{base::limits::Limits, shard::StateReader as _, testing::Scenario};
 
 fn reset(target: Target) -> Operation {
     let options = Some(ResetOptions { target: Some(target), ..Default::default() });

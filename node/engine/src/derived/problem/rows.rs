@@ -5,15 +5,17 @@
 //! P namespace, cause, group, since, run     empty
 //! ```
 
+use everlog_state::base::{
+    codec::{self, CodecError},
+    rows::{self, Kind, Rows},
+};
+use everlog_types::{
+    key::{RunKey, block},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Group;
-use crate::base::{
-    codec::{self, CodecError},
-    key::{RunKey, block},
-    rows::{self, Kind, Rows},
-    time::Time,
-};
 
 const KIND: u8 = b'p';
 const VERSION: u8 = 1;

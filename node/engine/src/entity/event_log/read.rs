@@ -3,19 +3,17 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use everlog_state::base::{
+    codec::{self, CodecError},
+    reject::Reject,
+    rows::{self, Kind},
+};
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{EventLogCommand, Head, Logged, Record, body_key, head_key, record_key};
-use crate::{
-    base::{
-        codec::{self, CodecError},
-        reject::Reject,
-        rows::{self, Kind},
-        time::Time,
-    },
-    visibility::{Filter, Row, Stored},
-};
+use crate::visibility::{Filter, Row, Stored};
 
 pub const PAGE_EVENTS_MAX: usize = 2_048;
 /// Maximum page size, exceeded only by a single larger event. gRPC clients accept 4 MiB.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use everlog_state::base::reject::Reject;
+use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK};
 use expect_test::expect;
 
 use super::{
@@ -9,11 +11,7 @@ use super::{
     *,
 };
 use crate::{
-    base::{
-        key::{SLOTS, SLOTS_PER_BLOCK},
-        limits::Limits,
-        reject::Reject,
-    },
+    base::limits::Limits,
     entity::quarantine::{self, LogPosition},
     testing::{MemoryTables, Scenario},
     visibility::Filter,
@@ -66,8 +64,8 @@ impl Replica {
     fn apply(&mut self, entries: usize) {
         for bytes in self.entries.by_ref().take(entries) {
             self.now = self.now + Duration::from_secs(1);
-            let entry = crate::entity::entry::Entry::decode(&bytes).unwrap();
-            let bytes = crate::entity::entry::Entry { at: self.now, ..entry }.encode();
+            let entry = everlog_state::entity::entry::Entry::decode(&bytes).unwrap();
+            let bytes = everlog_state::entity::entry::Entry { at: self.now, ..entry }.encode();
             let position = LogPosition { slot: 0, index: 0, term: 0, has_event_log: true };
             assert_eq!(
                 quarantine::apply(&mut self.tables, position, &bytes, None, |_| false).quarantined,

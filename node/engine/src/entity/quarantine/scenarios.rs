@@ -1,17 +1,14 @@
 //! Tests of entries that fail to apply, and of the operator's commands.
 
+use everlog_state::workflow::record::{Change, Event, Record};
+use everlog_types::key::{RunKey, WorkflowKey};
+
 use super::*;
 use crate::{
-    base::{
-        key::{RunKey, WorkflowKey},
-        limits::Limits,
-    },
+    base::limits::Limits,
     shard::StateReader,
     testing::{MemoryTables, Scenario},
-    workflow::{
-        record::{Change, Event, Record},
-        request::Request,
-    },
+    workflow::request::Request,
 };
 
 const NAMESPACE: &str = "ns";

@@ -2,9 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use everlog_state::base::audit::{AuditEvent, AuditedCall};
+
 use super::STEPS_PER_TICK_MAX;
 use crate::{
-    base::audit::{AuditEvent, AuditedCall},
     shard::{Call, CallReply, proposer::Weight},
     workflow::reply::Reply,
 };

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use everlog_state::base::rows;
+use everlog_types::time::Time;
+
 use super::{Actor, Actors, Asleep, Sleeping, WAKES_PER_TICK_MAX, WOKEN_MAX, WOKEN_TIMEOUT};
-use crate::{
-    base::{rows, time::Time},
-    shard::{Output, StateReader, proposer::Proposer},
-};
+use crate::shard::{Output, StateReader, proposer::Proposer};
 
 /// Rows that are due within the same interval of this length are read slot by slot, since a slot's rows share storage
 /// blocks.

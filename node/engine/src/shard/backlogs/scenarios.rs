@@ -14,17 +14,23 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{StartActivityExecutionRequest, StartWorkflowExecutionRequest},
 };
+use everlog_state::{
+    base::{
+        fairness::Fairness,
+        reject::Reject,
+        rows::{self, Kind, Row, Rows},
+    },
+    task::Offer,
+    workflow::execution::Execution,
+};
+use everlog_types::{
+    key::{RunKey, SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
+    time::{Time, proto_duration},
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    base::{
-        fairness::Fairness,
-        key::{RunKey, SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
-        limits::Limits,
-        reject::Reject,
-        rows::{self, Kind, Row, Rows},
-        time::{Time, proto_duration},
-    },
+    base::limits::Limits,
     deployment::{WorkerVersion, directory::percentile},
     entity::{
         Entity, EntityRequest,
@@ -33,9 +39,8 @@ use crate::{
     queue::{self, Config, Poller, QueueKey, QueueKind, Queues, Task},
     shard::{Input, Output, Shard, ShardMemory, StateReader},
     standalone::{self, Standalone, StandaloneKey, StandaloneRun, request::StandaloneRequest},
-    task::Offer,
     testing::{MemoryTables, Scenario},
-    workflow::{execution::Execution, reply::Reply, request::Request},
+    workflow::{reply::Reply, request::Request},
 };
 
 const NAMESPACE: &str = "ns";

@@ -7,14 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Context, Source, rotation::Rotation};
-use crate::{
-    shard::{Output, outgoing::Offered},
-    task::{
-        Notice, Offer,
-        rows::{BacklogId, Position, Rank},
-    },
+use everlog_state::task::{
+    Notice, Offer,
+    rows::{BacklogId, Position, Rank},
 };
+
+use super::{Context, Source, rotation::Rotation};
+use crate::shard::{Output, outgoing::Offered};
 
 /// Maximum offered tasks of one flow. It is refilled when half are left.
 pub(super) const FLOW_TASKS_MAX: usize = 256;

@@ -2,9 +2,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{
-    base::{limits::Limits, rows::Kind},
+use everlog_state::{
+    base::rows::Kind,
     semaphore::{Ticket, TicketMessage},
+};
+
+use crate::{
+    base::limits::Limits,
     testing::Scenario,
     workflow::{
         message::{self, Outcome},

@@ -9,34 +9,37 @@ use std::{
 };
 
 use everlog_proto::api::{taskqueue::v1::TaskQueue, workflow::v1::VersioningOverride};
+use everlog_state::{
+    base::{reject::Reject, shared::Shared},
+    entity::entry::Part,
+    workflow::{
+        apply::apply,
+        execution::Execution,
+        record::{Change, InternalRecord, Record},
+    },
+};
+use everlog_types::{
+    key::RunKey,
+    mutant::{self, Mutant},
+    time::Time,
+};
 
 use super::{
     super::{Call, CallReply, StateReader, actors::Batch, proposer::validate},
     Run, Watcher, Workflow, dedup,
 };
-use crate::derived::size;
 use crate::{
-    base::{
-        context::DecisionContext,
-        key::RunKey,
-        mutant::{self, Mutant},
-        reject::Reject,
-        shared::Shared,
-        time::Time,
-    },
-    entity::entry::Part,
+    base::context::DecisionContext,
+    derived::size,
     workflow::{
-        apply::apply,
         clock_rollback,
         decide::{
             self, Before, child, deliver,
             start::{self, StartDecided},
             update::{self, WithStart},
         },
-        execution::Execution,
         leader_state::LeaderState,
         message::{self, Body, Message, MessageKey, Outcome},
-        record::{Change, InternalRecord, Record},
         reply::Reply,
         request::{ActivityRef, HistoryPrefix, Request, ResetDraft},
         transaction::{NewRun, Transaction},

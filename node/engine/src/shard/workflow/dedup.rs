@@ -9,18 +9,17 @@
 use std::sync::Arc;
 
 use everlog_proto::api::workflowservice::v1::UpdateWorkflowExecutionRequest;
+use everlog_state::{base::reject::Reject, workflow::execution::Execution};
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
 
 use super::{super::StateReader, Workflow, prefetch::HOPS_MAX};
 use crate::{
-    base::{
-        dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX, creation_time},
-        mutant::{self, Mutant},
-        reject::Reject,
-        time::Time,
-    },
+    base::dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX, creation_time},
     workflow::{
         decide::{repeated_command, reset, start, update},
-        execution::Execution,
         message::{Body, Message},
         reply::{Reply, UpdateReply},
         request::Request,

@@ -1,18 +1,19 @@
-//! Decides most of a long reset before it reaches the shard, and so produces its [draft](crate::workflow::draft).
+//! Decides most of a long reset before it reaches the shard, and so produces its [draft](everlog_state::workflow::draft).
 //!
 //! Nothing here is final. The shard decides the reset on the state that it has by then, and adopts the draft only if
 //! that is the beginning of the run that it would create.
+
+use everlog_state::{base::reject::Reject, workflow::draft::DraftCommand};
 
 use super::{
     super::{StateReader, proposer::validate},
     prefetch::base_of_reset,
 };
 use crate::{
-    base::{context::DecisionContext, reject::Reject},
+    base::context::DecisionContext,
     entity::EntityRequest,
     workflow::{
         decide::reset::{self, Base, Reapplied},
-        draft::DraftCommand,
         request::{Request, ResetDraft, ResetTo},
     },
 };

@@ -15,21 +15,23 @@ use everlog_proto::api::{
     enums::v1::{ResetReapplyExcludeType, WorkflowExecutionStatus as Status},
     workflowservice::v1::ResetWorkflowExecutionRequest,
 };
+use everlog_state::workflow::{
+    apply::hash_event,
+    execution::Execution,
+    history_rows,
+    record::{EncodedEvent, Event},
+};
+use everlog_types::key::{RunKey, WorkflowKey};
 
 use super::{
     super::{StateReader, actors::Actor},
     Workflow,
 };
 use crate::{
-    base::key::{RunKey, WorkflowKey},
     entity::EntityRequest,
     workflow::{
-        apply::hash_event,
         decide::reset,
-        execution::Execution,
-        history_rows,
         message::Body,
-        record::{EncodedEvent, Event},
         request::{HistoryPrefix, Request, ResetTo},
     },
 };

@@ -5,12 +5,10 @@ use everlog_proto::api::{
     common::v1::SearchAttributes,
     enums::v1::{ActivityExecutionStatus, PendingActivityState},
 };
+use everlog_state::standalone::state::{Standalone, Status};
+use everlog_types::time::{Time, proto_duration};
 
 use super::Stage;
-use crate::{
-    base::time::{Time, proto_duration},
-    standalone::state::{Standalone, Status},
-};
 
 /// The optional fields that a description includes.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,22 +1,24 @@
 //! Dispatch of activity attempts to workers.
 
 use everlog_proto::api::{common::v1::WorkflowExecution, workflowservice::v1::PollActivityTaskQueueResponse};
-
-use super::record;
-use crate::standalone::record::StandaloneRecord;
-use crate::workflow::decide::claim::lacking_claim;
-use crate::{
+use everlog_state::{
+    activity::ActivityRecord,
     base::token::{TaskToken, TokenTask},
     semaphore::{Holder, Ticket, TicketMessage},
-    standalone::{request::StartStandaloneTask, state::Standalone, transaction::Transaction},
+    standalone::{record::StandaloneRecord, state::Standalone},
+    workflow::{execution::ActivityStart, worker_command::CancelCommands},
+};
+
+use super::record;
+use crate::{
+    standalone::{request::StartStandaloneTask, transaction::Transaction},
     workflow::{
-        execution::ActivityStart,
+        decide::claim::lacking_claim,
         message::{self, Message, MessageKey, Outcome},
         reply::Reply,
-        worker_command::CancelCommands,
     },
 };
-use everlog_state::activity::ActivityRecord;
+
 pub use everlog_state::standalone::rows::stored_task;
 
 /// Adds the attempt to the backlog if its backoff or start delay has expired.

@@ -8,18 +8,19 @@ use std::time::Duration;
 use everlog_proto::api::workflowservice::v1::{
     PauseActivityExecutionRequest, ResetActivityExecutionRequest, UnpauseActivityExecutionRequest,
 };
+use everlog_state::{
+    activity::ActivityRecord,
+    base::reject::Reject,
+    standalone::{record::StandaloneRecord, state::ResetRequest},
+    workflow::execution::Pause,
+};
+use everlog_types::time::{Time, set_duration};
 
 use super::{Stage, body_of, options, record};
-use crate::standalone::record::StandaloneRecord;
 use crate::{
-    base::{
-        reject::Reject,
-        time::{Time, set_duration},
-    },
-    standalone::{request::in_terminal_state, state::ResetRequest, transaction::Transaction},
-    workflow::{execution::Pause, reply::Reply},
+    standalone::{request::in_terminal_state, transaction::Transaction},
+    workflow::reply::Reply,
 };
-use everlog_state::activity::ActivityRecord;
 
 pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityExecutionRequest) -> Result<Reply, Reject> {
     let stage = Stage::of(&tx.state);

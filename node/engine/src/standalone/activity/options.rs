@@ -6,19 +6,19 @@ use std::{collections::BTreeSet, time::Duration};
 use everlog_proto::api::{
     activity::v1::ActivityOptions, workflowservice::v1::UpdateActivityExecutionOptionsRequest,
 };
+use everlog_state::{
+    activity::ActivityRecord,
+    base::{codec::Proto, reject::Reject},
+    standalone::{
+        record::StandaloneRecord,
+        state::{ActivityBody, Standalone},
+    },
+};
+use everlog_types::time::{Time, duration, proto_duration};
 
 use super::{Stage, body_of, record, requests_delay};
-use crate::standalone::record::StandaloneRecord;
 use crate::{
-    base::{
-        codec::Proto,
-        reject::Reject,
-        time::{Time, duration, proto_duration},
-    },
-    standalone::{
-        state::{ActivityBody, Standalone},
-        transaction::Transaction,
-    },
+    standalone::transaction::Transaction,
     workflow::{
         decide::{
             activity::{camel_case, merge_options, normalise_timeouts},
@@ -27,7 +27,6 @@ use crate::{
         reply::Reply,
     },
 };
-use everlog_state::activity::ActivityRecord;
 
 pub fn update(
     tx: &mut Transaction<'_>,

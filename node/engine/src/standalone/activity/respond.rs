@@ -8,31 +8,31 @@ use everlog_proto::api::{
         RespondActivityTaskFailedRequest,
     },
 };
+use everlog_state::{
+    activity::ActivityRecord,
+    base::{codec::Proto, reject::Reject, token::TokenTask},
+    standalone::{
+        record::StandaloneRecord,
+        state::{Outcome, Status},
+    },
+    workflow::execution::ActivityStart,
+};
+use everlog_types::mutant::{self, Mutant};
 use prost::Message;
 
 use super::{Stage, body_of, end_attempt, record};
-use crate::standalone::record::StandaloneRecord;
 use crate::{
-    base::{
-        codec::Proto,
-        mutant::{self, Mutant},
-        reject::Reject,
-        token::TokenTask,
-    },
     standalone::{
         request::{AttemptRef, invalid_transition, not_found},
-        state::{Outcome, Status},
         transaction::Transaction,
     },
     workflow::{
         decide::activity::{
             CANCEL_DETAILS_TOO_LARGE, HEARTBEAT_TOO_LARGE, RESULT_TOO_LARGE, reported, server_failure,
         },
-        execution::ActivityStart,
         reply::Reply,
     },
 };
-use everlog_state::activity::ActivityRecord;
 
 pub fn complete(
     tx: &mut Transaction<'_>,

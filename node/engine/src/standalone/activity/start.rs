@@ -3,14 +3,20 @@
 use everlog_proto::api::{
     history::v1::ActivityTaskScheduledEventAttributes, workflowservice::v1::StartActivityExecutionRequest,
 };
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    standalone::{
+        record::{Creation, Spec},
+        state::{Standalone, StartArgs},
+    },
+};
+use everlog_types::time::duration;
 
 use crate::{
-    base::{codec::Proto, context::DecisionContext, reject::Reject, time::duration},
+    base::context::DecisionContext,
     standalone::{
         StandaloneKey,
-        record::{Creation, Spec},
         start::{self, Policies, Start, Started},
-        state::{Standalone, StartArgs},
     },
 };
 

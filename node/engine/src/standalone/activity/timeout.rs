@@ -5,14 +5,15 @@ use everlog_proto::api::{
     enums::v1::{RetryState, TimeoutType},
     failure::v1::{Failure, failure::FailureInfo},
 };
+use everlog_state::{
+    base::codec::Proto,
+    standalone::state::{Outcome, Status},
+};
+use everlog_types::time::Time;
 
 use super::{body_of, deadlines, end_attempt};
 use crate::{
-    base::{codec::Proto, time::Time},
-    standalone::{
-        state::{Outcome, Status},
-        transaction::Transaction,
-    },
+    standalone::transaction::Transaction,
     workflow::decide::activity::{no_time_to_retry, timed_out, timeout_rank},
 };
 

@@ -4,27 +4,28 @@ use everlog_proto::api::{
     common::v1::{Link, Payload, Payloads},
     failure::v1::Failure,
 };
-
-use super::record;
-use crate::workflow::nexus::Call;
-use crate::workflow::nexus::null;
-use crate::{
-    base::{
-        codec::Proto,
-        mutant::{self, Mutant},
-        time::Time,
-    },
+use everlog_state::{
+    base::codec::Proto,
     standalone::{
         record::{OperationRecord, StandaloneRecord},
         state::{OperationBody, Outcome, Standalone, Status},
-        transaction::Transaction,
     },
+};
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::Time,
+};
+
+use super::record;
+use crate::{
+    standalone::transaction::Transaction,
     workflow::{
         decide::nexus::{next_time, timed_out, with_namespace},
         message::{self, Message, MessageKey},
         nexus::{
-            Outcome as Called, PendingCall,
+            Call, Outcome as Called, PendingCall,
             callback::{Completion, End, OperationRef, rejection},
+            null,
         },
     },
 };

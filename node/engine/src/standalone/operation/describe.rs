@@ -2,18 +2,18 @@
 
 use everlog_proto::api::{
     common::v1::{Payload, SearchAttributes},
-    enums::v1::PendingNexusOperationState as State,
-    enums::v1::{NexusOperationCancellationState as CancelState, NexusOperationExecutionStatus},
+    enums::v1::{
+        NexusOperationCancellationState as CancelState, NexusOperationExecutionStatus,
+        PendingNexusOperationState as State,
+    },
     failure::v1::Failure,
     nexus::v1::{NexusOperationExecutionCancellationInfo, NexusOperationExecutionInfo},
 };
+use everlog_state::standalone::state::{OperationBody, Standalone, Status};
+use everlog_types::time::{Time, proto_duration, set_duration};
 
 use super::calls::{cancels_begun, passed_backoffs, seen_at, starts_begun};
-use crate::{
-    base::time::{Time, proto_duration, set_duration},
-    standalone::state::{OperationBody, Standalone, Status},
-    workflow::nexus::Resolution,
-};
+use crate::workflow::nexus::Resolution;
 
 /// The result or failure of a closed operation.
 #[derive(Clone, Debug, PartialEq)]

@@ -4,14 +4,19 @@ use everlog_proto::api::{
     history::v1::NexusOperationScheduledEventAttributes,
     workflowservice::v1::StartNexusOperationExecutionRequest,
 };
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    standalone::{
+        record::{Creation, Spec},
+        state::{Standalone, StartArgs},
+    },
+};
 
 use crate::{
-    base::{codec::Proto, context::DecisionContext, reject::Reject},
+    base::context::DecisionContext,
     standalone::{
         StandaloneKey,
-        record::{Creation, Spec},
         start::{self, Policies, Start, Started},
-        state::{Standalone, StartArgs},
     },
 };
 

@@ -5,14 +5,15 @@ use std::time::Duration;
 use everlog_proto::api::{
     common::v1::Payload, failure::v1::Failure, workflowservice::v1::StartNexusOperationExecutionRequest,
 };
+use everlog_state::base::{codec::Proto, reject::Reject};
+use everlog_types::time::proto_duration;
 use expect_test::{Expect, expect};
 
 use super::{NAMESPACE, World, stop_request, text};
-use crate::standalone::progress;
 use crate::{
-    base::{codec::Proto, limits::Limits, reject::Reject, time::proto_duration},
+    base::limits::Limits,
     standalone::{
-        Kind, StandaloneKey, operation,
+        Kind, StandaloneKey, operation, progress,
         request::{StandaloneRequest, Until},
     },
     workflow::{

@@ -4,8 +4,7 @@ use everlog_proto::api::{
     failure::v1::Failure,
     history::v1::{HistoryEvent, history_event::Attributes},
 };
-
-use crate::base::{event::event_type, reject::Reject};
+use everlog_state::base::{event::event_type, reject::Reject};
 
 pub(super) fn name(event: &HistoryEvent) -> String {
     format!("{:?}", event_type(event))

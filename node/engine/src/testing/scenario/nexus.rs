@@ -4,19 +4,17 @@ use everlog_proto::api::{
     common::v1::{Callback, Payload, callback},
     failure::v1::Failure,
 };
+use everlog_state::base::{codec::Proto, reject::Reject};
 
 use super::{NAMESPACE, Scenario, start_request, word};
-use crate::{
-    base::{codec::Proto, reject::Reject},
-    workflow::{
-        message::{Body, Message, Outcome},
-        nexus::{
-            CallOf, Outcome as Called,
-            callback::{SYSTEM_URL, TOKEN_HEADER},
-        },
-        reply::Reply,
-        request::Request,
+use crate::workflow::{
+    message::{Body, Message, Outcome},
+    nexus::{
+        CallOf, Outcome as Called,
+        callback::{SYSTEM_URL, TOKEN_HEADER},
     },
+    reply::Reply,
+    request::Request,
 };
 
 /// The endpoint that scenarios know, and its id.

@@ -28,14 +28,14 @@ use everlog_proto::api::{
         SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest,
     },
 };
+use everlog_state::{
+    base::payload,
+    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
+};
+use everlog_types::time::proto_duration;
 
 use super::nexus::ENDPOINT;
-use crate::{
-    base::{payload, time::proto_duration},
-    deployment::WorkerVersion,
-    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
-    workflow::request::TaskRouting,
-};
+use crate::{deployment::WorkerVersion, workflow::request::TaskRouting};
 
 pub(super) fn word<'a>(words: &[&'a str], key: &str) -> Option<&'a str> {
     words.iter().find_map(|word| word.strip_prefix(key)?.strip_prefix('='))

@@ -12,6 +12,7 @@ use everlog_proto::api::{
     },
     workflowservice::v1::{ResetWorkflowExecutionRequest, UpdateWorkflowExecutionOptionsRequest},
 };
+use everlog_state::workflow::{draft::DraftCommand, execution::Execution};
 use prost::Message as _;
 use prost_types::FieldMask;
 
@@ -20,7 +21,7 @@ use crate::{
     base::context::DecisionContext,
     entity::EntityRequest,
     shard::{draft_step, prefetch},
-    workflow::{draft::DraftCommand, execution::Execution, request::Request},
+    workflow::request::Request,
 };
 
 impl Scenario {

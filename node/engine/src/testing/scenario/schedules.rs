@@ -17,14 +17,17 @@ use everlog_proto::api::{
         CreateScheduleRequest, DescribeScheduleResponse, PatchScheduleRequest, UpdateScheduleRequest,
     },
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::{
+    key::WorkflowKey,
+    time::{Time, proto_duration},
+};
 
-use super::{NAMESPACE, START, Scenario, parse::duration, parse::word};
+use super::{
+    NAMESPACE, START, Scenario,
+    parse::{duration, word},
+};
 use crate::{
-    base::{
-        key::WorkflowKey,
-        reject::Reject,
-        time::{Time, proto_duration},
-    },
     schedule::{
         ScheduleKey,
         outbound::OutboundRequest,

@@ -17,18 +17,16 @@ use everlog_proto::api::{
         respond_workflow_task_completed_request::Capabilities,
     },
 };
+use everlog_state::base::reject::Reject;
 use prost::Name;
 
 use super::{
     Scenario,
     parse::{failure, payloads, start_request, text_of, word},
 };
-use crate::{
-    base::reject::Reject,
-    workflow::{
-        reply::{Reply, UpdateOutcome, UpdateReply},
-        request::Request,
-    },
+use crate::workflow::{
+    reply::{Reply, UpdateOutcome, UpdateReply},
+    request::Request,
 };
 
 /// The long-poll timeout of callers, as in Temporal.

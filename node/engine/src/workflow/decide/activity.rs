@@ -51,14 +51,15 @@ use everlog_proto::api::{
     failure::v1::{Failure, failure::FailureInfo},
     history::v1::{ActivityTaskStartedEventAttributes, history_event::Attributes},
 };
+use everlog_state::{
+    base::codec::Proto,
+    workflow::execution::{Activity, ActivityStart},
+};
+use everlog_types::time::Time;
 
-use crate::{
-    base::{codec::Proto, time::Time},
-    workflow::{
-        decide::retry::{self, Next},
-        execution::{Activity, ActivityStart},
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    decide::retry::{self, Next},
+    transaction::Transaction,
 };
 
 /// Whether the start must be committed before the worker receives the task, because the attempt must not run twice.

@@ -6,12 +6,10 @@ use everlog_proto::api::{
     common::v1::{Payload, SearchAttributes},
     enums::v1::WorkflowTaskFailedCause as Cause,
 };
+use everlog_state::workflow::{apply::is_null, execution::Execution};
 use prost::Message;
 
-use crate::{
-    base::limits::Limits,
-    workflow::{apply::is_null, decide::BadCommand, execution::Execution},
-};
+use crate::{base::limits::Limits, workflow::decide::BadCommand};
 
 /// The payload metadata key for the value's type. The server adds it, so it does not count.
 const TYPE_METADATA: &str = "type";

@@ -1,16 +1,15 @@
 //! Limits on completion callbacks, and the outcomes of their delivery.
 
 use everlog_proto::api::common::v1::Callback;
+use everlog_state::{base::reject::Reject, workflow::record::InternalRecord};
 use prost::Message as _;
 
-use crate::workflow::nexus::callback;
-use crate::{
-    base::reject::Reject,
-    workflow::{
-        nexus::{Outcome, callback::Delivery},
-        record::InternalRecord,
-        transaction::Transaction,
+use crate::workflow::{
+    nexus::{
+        Outcome,
+        callback::{self, Delivery},
     },
+    transaction::Transaction,
 };
 
 /// Checks that `more` callbacks fit. Those of the run and of all its updates count together, including updates that are

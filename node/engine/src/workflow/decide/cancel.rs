@@ -5,15 +5,12 @@ use everlog_proto::api::{
     history::v1::{WorkflowExecutionCancelRequestedEventAttributes, history_event::Attributes},
     workflowservice::v1::RequestCancelWorkflowExecutionRequest,
 };
+use everlog_state::{base::reject::Reject, workflow::record::InternalRecord};
 
-use crate::{
-    base::reject::Reject,
-    workflow::{
-        decide::{Decided, workflow_task},
-        record::InternalRecord,
-        reply::Reply,
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    decide::{Decided, workflow_task},
+    reply::Reply,
+    transaction::Transaction,
 };
 
 pub fn request_cancel(tx: &mut Transaction<'_>, request: &RequestCancelWorkflowExecutionRequest) -> Decided {

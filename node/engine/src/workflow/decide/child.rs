@@ -21,19 +21,18 @@ use everlog_proto::api::{
     },
     taskqueue::v1::TaskQueue,
 };
+use everlog_state::workflow::{execution::Child, record::InternalRecord};
+use everlog_types::time::{self, duration, proto_duration, set_duration};
 use prost::Message as _;
 
 use crate::{
-    base::time::{self, duration, proto_duration, set_duration},
     schedule::cron,
     workflow::{
         decide::{
             BadCommand, CompletedTask, activity, attributes, external::target, retry, start, time_skipping,
             validate, workflow_task,
         },
-        execution::Child,
         message::{self, Message, Outcome},
-        record::InternalRecord,
         transaction::Transaction,
         versioning::{normalized_override, validate::check_fields},
     },

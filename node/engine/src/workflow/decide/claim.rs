@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use crate::{
+use everlog_state::{
     semaphore::{Claim, Holder, Stage, Ticket, TicketMessage},
     workflow::{
         apply::apply,
         execution::{Activity, Execution},
-        message::Outcome,
         record::{InternalRecord, Record},
-        transaction::Transaction,
     },
 };
+use everlog_types::key::RunKey;
 
-use crate::base::{key::RunKey, limits::Limits};
+use crate::{
+    base::limits::Limits,
+    workflow::{message::Outcome, transaction::Transaction},
+};
 
 /// The time for which a versioned attempt that no worker starts may keep a contended slot.
 const UNUSED_SLOT_KEPT: Duration = Duration::from_secs(10);

@@ -17,24 +17,19 @@ use everlog_proto::api::{
         history_event::Attributes,
     },
 };
+use everlog_state::{base::reject::Reject, workflow::apply::is_null};
+use everlog_types::mutant::{self, Mutant};
 use prost::{Message, encoding::encoded_len_varint};
 
-use crate::{
-    base::{
-        mutant::{self, Mutant},
-        reject::Reject,
+use crate::workflow::{
+    decide::{
+        BadCommand, CompletedTask, activity, attributes, child, continue_as_new, external, nexus,
+        retry::{self, Next},
+        terminate, timer,
+        update::Messages,
+        validate::{check_size, too_long},
     },
-    workflow::{
-        apply::is_null,
-        decide::{
-            BadCommand, CompletedTask, activity, attributes, child, continue_as_new, external, nexus,
-            retry::{self, Next},
-            terminate, timer,
-            update::Messages,
-            validate::{check_size, too_long},
-        },
-        transaction::Transaction,
-    },
+    transaction::Transaction,
 };
 
 /// Checks that every command has a known type, and that none follows a close command.

@@ -16,14 +16,14 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflow::v1::{ResetPointInfo, ResetPoints},
 };
+use everlog_state::workflow::execution::Execution;
+use everlog_types::time::{self, Time, duration, proto_duration, set_duration};
 use prost::Message;
 
 use crate::{
-    base::time::{self, Time, duration, proto_duration, set_duration},
     schedule::cron,
     workflow::{
         decide::{BadCommand, attributes, claim, retry, start, terminate, time_skipping, validate},
-        execution::Execution,
         transaction::Transaction,
     },
 };

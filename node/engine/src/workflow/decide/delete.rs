@@ -2,16 +2,15 @@
 
 use std::time::Duration;
 
-use crate::{
-    base::{reject::Reject, time::Time},
-    workflow::{
-        SERVER_IDENTITY,
-        decide::{Decided, query, terminate},
-        pending,
-        record::InternalRecord,
-        reply::Reply,
-        transaction::Transaction,
-    },
+use everlog_state::{base::reject::Reject, workflow::record::InternalRecord};
+use everlog_types::time::Time;
+
+use crate::workflow::{
+    SERVER_IDENTITY,
+    decide::{Decided, query, terminate},
+    pending,
+    reply::Reply,
+    transaction::Transaction,
 };
 
 /// The time for which a deleted run is kept if calls are waiting for it, because they need its history.

@@ -8,23 +8,21 @@ use everlog_proto::api::{
     },
     workflowservice::v1::RequestCancelWorkflowExecutionRequest,
 };
-
-use crate::{
-    base::{codec::Proto, key::RunKey, reject::Reject},
-    workflow::{
-        SERVER_IDENTITY,
-        decide::{
-            Decided, callback, cancel, child, claim, external, nexus, signal, terminate, workflow_task,
-        },
-        execution::Execution,
-        message::{self, Body, Message, MessageKey, Outcome},
-        nexus::{Outcome as Called, PendingCall, callback::rejection},
-        record::InternalRecord,
-        reply::Reply,
-        transaction::Transaction,
-    },
+use everlog_state::{
+    activity::ActivityRecord,
+    base::{codec::Proto, reject::Reject},
+    workflow::{execution::Execution, record::InternalRecord},
 };
-use everlog_state::activity::ActivityRecord;
+use everlog_types::key::RunKey;
+
+use crate::workflow::{
+    SERVER_IDENTITY,
+    decide::{Decided, callback, cancel, child, claim, external, nexus, signal, terminate, workflow_task},
+    message::{self, Body, Message, MessageKey, Outcome},
+    nexus::{Outcome as Called, PendingCall, callback::rejection},
+    reply::Reply,
+    transaction::Transaction,
+};
 
 const BY_PARENT_CLOSE_POLICY: &str = "by parent close policy";
 

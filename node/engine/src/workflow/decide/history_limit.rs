@@ -4,7 +4,9 @@
 //! pending work are added to the history: requests that could be repeated without end are rejected. A wake-up unpauses
 //! the run if it is within its limits again; the node sends one when they change.
 
-use crate::{base::reject::Reject, workflow::transaction::Transaction};
+use everlog_state::base::reject::Reject;
+
+use crate::workflow::transaction::Transaction;
 
 /// Whether the run is exempt from termination. Disabling the setting does not terminate the runs that it has paused.
 pub(super) fn applies(tx: &Transaction<'_>) -> bool {

@@ -10,34 +10,40 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflow::v1::{PendingActivityInfo, pending_activity_info::pause_info::PausedBy},
 };
+use everlog_state::{
+    activity::ActivityRecord,
+    base::{
+        codec::Proto,
+        event::{event_type, finished_activity, finished_child, finished_operation, type_of},
+        reject::Reject,
+    },
+    workflow::{
+        execution::{ActivityStart, Copied, Execution, Pause},
+        record::{EncodedEvent, Event, InternalRecord},
+    },
+};
+use everlog_types::{
+    key::RunKey,
+    time::{Time, duration, set_duration},
+};
 use prost::Message as _;
 
 use super::activity::records;
-pub use crate::workflow::request::Import;
 use crate::{
-    base::{
-        codec::Proto,
-        context::DecisionContext,
-        event::{event_type, finished_activity, finished_child, finished_operation, type_of},
-        key::RunKey,
-        limits::Limits,
-        reject::Reject,
-        time::{Time, duration, set_duration},
-    },
+    base::{context::DecisionContext, limits::Limits},
     schedule::cron,
     workflow::{
         decide::{attributes::too_large, reset::RESETTER_IDENTITY, retry, terminate, workflow_task},
-        execution::{ActivityStart, Copied, Execution, Pause},
         leader_state::LeaderState,
         nexus::{
             Resolution,
             callback::{self, DeliveryResult},
         },
-        record::{EncodedEvent, Event, InternalRecord},
         transaction::{NewRun, Transaction},
     },
 };
-use everlog_state::activity::ActivityRecord;
+
+pub use crate::workflow::request::Import;
 
 /// Maximum size of an event: it must fit into a gRPC response.
 pub const EVENT_BYTES_MAX: usize = 4 << 20;

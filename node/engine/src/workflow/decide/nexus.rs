@@ -18,25 +18,23 @@ use everlog_proto::api::{
         history_event::Attributes,
     },
 };
+use everlog_state::{
+    base::{codec::Proto, event::finished_operation},
+    workflow::record::InternalRecord,
+};
+use everlog_types::time::{self, Time, duration, proto_duration};
 use prost::Message as _;
 
-pub use crate::workflow::nexus::next_time;
-use crate::{
-    base::{
-        codec::Proto,
-        event::finished_operation,
-        time::{self, Time, duration, proto_duration},
+use crate::workflow::{
+    decide::{BadCommand, CompletedTask, workflow_task},
+    nexus::{
+        NexusOperation, Outcome, PendingCall, TimeoutKind,
+        callback::{Completion, End, rejection},
     },
-    workflow::{
-        decide::{BadCommand, CompletedTask, workflow_task},
-        nexus::{
-            NexusOperation, Outcome, PendingCall, TimeoutKind,
-            callback::{Completion, End, rejection},
-        },
-        record::InternalRecord,
-        transaction::Transaction,
-    },
+    transaction::Transaction,
 };
+
+pub use crate::workflow::nexus::next_time;
 
 /// Headers reserved for the server, which commands may not set.
 pub const RESERVED_HEADERS: [&str; 5] =

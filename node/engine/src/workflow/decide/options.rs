@@ -16,16 +16,13 @@ use everlog_proto::api::{
     },
     workflowservice::v1::UpdateWorkflowExecutionOptionsRequest,
 };
+use everlog_state::{base::reject::Reject, workflow::execution::Execution};
 
-use crate::{
-    base::reject::Reject,
-    workflow::{
-        decide::{Decided, history_limit, time_skipping},
-        execution::Execution,
-        reply::Reply,
-        transaction::Transaction,
-        versioning::{Override, normalized_override},
-    },
+use crate::workflow::{
+    decide::{Decided, history_limit, time_skipping},
+    reply::Reply,
+    transaction::Transaction,
+    versioning::{Override, normalized_override},
 };
 
 pub fn update(tx: &mut Transaction<'_>, request: &UpdateWorkflowExecutionOptionsRequest) -> Decided {

@@ -12,17 +12,19 @@ use everlog_proto::api::{
     },
     workflowservice::v1::{PauseWorkflowExecutionRequest, UnpauseWorkflowExecutionRequest},
 };
-
-use crate::{
+use everlog_state::{
     base::{event::event_type, reject::Reject},
     workflow::{
-        SERVER_IDENTITY,
-        decide::{Decided, history_limit, workflow_task},
         execution::Pause,
         record::{InternalRecord, Record},
-        reply::Reply,
-        transaction::Transaction,
     },
+};
+
+use crate::workflow::{
+    SERVER_IDENTITY,
+    decide::{Decided, history_limit, workflow_task},
+    reply::Reply,
+    transaction::Transaction,
 };
 
 /// Temporal's error for pausing a run that has never had a workflow task.

@@ -14,25 +14,25 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{PollWorkflowTaskQueueResponse, RespondQueryTaskCompletedRequest},
 };
-
-use crate::{
+use everlog_state::{
     base::{
         codec::Proto,
         reject::Reject,
-        time::Time,
         token::{TaskToken, TokenTask},
     },
     semaphore::{Holder, Stage},
-    workflow::{
-        decide::Decided,
-        leader_state::{QueryState, WaitingQuery},
-        pending,
-        record::InternalRecord,
-        replay::Replay,
-        reply::{HistorySpan, Reply, WorkflowTaskReply},
-        request::StartQueryTask,
-        transaction::Transaction,
-    },
+    workflow::record::InternalRecord,
+};
+use everlog_types::time::Time;
+
+use crate::workflow::{
+    decide::Decided,
+    leader_state::{QueryState, WaitingQuery},
+    pending,
+    replay::Replay,
+    reply::{HistorySpan, Reply, WorkflowTaskReply},
+    request::StartQueryTask,
+    transaction::Transaction,
 };
 
 pub const NO_POLLER: &str = "no poller seen for task queue recently, worker may be down";

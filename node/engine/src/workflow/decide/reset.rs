@@ -17,26 +17,27 @@ use everlog_proto::api::{
     },
     workflowservice::v1::ResetWorkflowExecutionRequest,
 };
-pub use point::{of_build as point_of_build, of_task as point_of_task};
-pub use reapply::{Reapplied, excludes_all, is_reappliable};
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    workflow::{
+        execution::{Copied, Execution, MadeByReset},
+        record::{EncodedEvent, InternalRecord, Record},
+    },
+};
+use everlog_types::mutant::{self, Mutant};
 
 use crate::{
-    base::{
-        codec::Proto,
-        context::DecisionContext,
-        mutant::{self, Mutant},
-        reject::Reject,
-    },
+    base::context::DecisionContext,
     workflow::{
         SERVER_IDENTITY,
         decide::{terminate, workflow_task},
-        execution::{Copied, Execution, MadeByReset},
         leader_state::LeaderState,
-        record::{EncodedEvent, InternalRecord, Record},
         request::ResetDraft,
         transaction::{NewRun, Transaction},
     },
 };
+pub use point::{of_build as point_of_build, of_task as point_of_task};
+pub use reapply::{Reapplied, excludes_all, is_reappliable};
 
 /// The identity in the termination event of a run that a reset replaces.
 pub const RESETTER_IDENTITY: &str = "history-resetter";

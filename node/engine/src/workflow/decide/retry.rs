@@ -10,11 +10,9 @@ use everlog_proto::api::{
     enums::v1::{RetryState, TimeoutType},
     failure::v1::{Failure, TimeoutFailureInfo, failure::FailureInfo},
 };
+use everlog_types::time::{self, Time, duration, proto_duration, set_duration};
 
-use crate::base::{
-    limits::RetryDefaults,
-    time::{self, Time, duration, proto_duration, set_duration},
-};
+use crate::base::limits::RetryDefaults;
 
 /// Fills in the defaults of a policy. Invalid values are left for [`validate`] to report.
 pub fn with_defaults(policy: Option<&RetryPolicy>, defaults: &RetryDefaults) -> RetryPolicy {

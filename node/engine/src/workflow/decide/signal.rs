@@ -5,17 +5,13 @@ use everlog_proto::api::{
     history::v1::{WorkflowExecutionSignaledEventAttributes, history_event::Attributes},
     workflowservice::v1::SignalWorkflowExecutionRequest,
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::mutant::{self, Mutant};
 
-use crate::{
-    base::{
-        mutant::{self, Mutant},
-        reject::Reject,
-    },
-    workflow::{
-        decide::{Decided, history_limit, workflow_task},
-        reply::Reply,
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    decide::{Decided, history_limit, workflow_task},
+    reply::Reply,
+    transaction::Transaction,
 };
 
 pub fn signal(tx: &mut Transaction<'_>, request: &SignalWorkflowExecutionRequest) -> Decided {

@@ -23,27 +23,28 @@ use everlog_proto::api::{
         StartWorkflowExecutionRequest,
     },
 };
+use everlog_state::{
+    base::{codec::Proto, payload, reject::Reject},
+    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
+    workflow::{
+        execution::{Execution, begins_ahead, skipped_before},
+        record::InternalRecord,
+    },
+};
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    mutant::{self, Mutant},
+    time::{duration, proto_duration, set_duration},
+};
 
 use crate::{
-    base::{
-        codec::Proto,
-        context::DecisionContext,
-        key::{RunKey, WorkflowKey},
-        limits::Limits,
-        mutant::{self, Mutant},
-        payload,
-        reject::Reject,
-        time::{duration, proto_duration, set_duration},
-    },
+    base::{context::DecisionContext, limits::Limits},
     schedule::cron,
-    semaphore::{KEY_ATTRIBUTE, LIMIT_ATTRIBUTE},
     workflow::{
         SERVER_IDENTITY,
         decide::{retry, signal, terminate, time_skipping, workflow_task},
-        execution::{Execution, begins_ahead, skipped_before},
         leader_state::LeaderState,
         message::{Message, Outcome, StartChild},
-        record::InternalRecord,
         reply::{Reply, Started},
         transaction::{NewRun, Transaction},
         versioning::Override,

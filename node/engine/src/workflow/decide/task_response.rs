@@ -15,14 +15,16 @@ use everlog_proto::api::{
         RespondWorkflowTaskFailedRequest,
     },
 };
+use everlog_state::{
+    base::{reject::Reject, token::TaskToken},
+    workflow::{execution::Sticky, record::InternalRecord},
+};
+use everlog_types::{
+    mutant::{self, Mutant},
+    time::{DURATION_MAX, Time, set_duration},
+};
 
 use crate::{
-    base::{
-        mutant::{self, Mutant},
-        reject::Reject,
-        time::{DURATION_MAX, Time, set_duration},
-        token::TaskToken,
-    },
     deployment::WorkerVersion,
     workflow::{
         SERVER_IDENTITY,
@@ -33,9 +35,7 @@ use crate::{
             update::{self, MessageKind, Messages},
             workflow_task::{self, check_token},
         },
-        execution::Sticky,
         leader_state::StartedTask,
-        record::InternalRecord,
         reply::{CompletedReply, Reply},
         request::{Namespaces, TaskEnd},
         transaction::Transaction,

@@ -6,19 +6,14 @@ use everlog_proto::api::{
     history::v1::{WorkflowExecutionTerminatedEventAttributes, history_event::Attributes},
     workflowservice::v1::TerminateWorkflowExecutionRequest,
 };
+use everlog_state::{base::reject::Reject, workflow::record::InternalRecord};
+use everlog_types::mutant::{self, Mutant};
 
-use crate::{
-    base::{
-        mutant::{self, Mutant},
-        reject::Reject,
-    },
-    workflow::{
-        SERVER_IDENTITY,
-        decide::{Decided, cancel::check_chain, workflow_task},
-        record::InternalRecord,
-        reply::Reply,
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    SERVER_IDENTITY,
+    decide::{Decided, cancel::check_chain, workflow_task},
+    reply::Reply,
+    transaction::Transaction,
 };
 
 pub fn terminate(tx: &mut Transaction<'_>, request: &TerminateWorkflowExecutionRequest) -> Decided {

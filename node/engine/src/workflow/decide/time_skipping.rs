@@ -12,11 +12,10 @@ use everlog_proto::api::{
         history_event::Attributes,
     },
 };
+use everlog_state::workflow::execution::Execution;
+use everlog_types::time::{Time, proto_duration};
 
-use crate::{
-    base::time::{Time, proto_duration},
-    workflow::{execution::Execution, transaction::Transaction},
-};
+use crate::workflow::transaction::Transaction;
 
 /// Skips to the next deadline if the transaction left the run idle.
 pub fn finish_transaction(tx: &mut Transaction<'_>) {

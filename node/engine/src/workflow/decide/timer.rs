@@ -8,17 +8,12 @@ use everlog_proto::api::{
         history_event::Attributes,
     },
 };
+use everlog_state::{base::event::event_type, workflow::record::InternalRecord};
+use everlog_types::time::{DURATION_MAX, duration, is_negative, proto_duration};
 
-use crate::{
-    base::{
-        event::event_type,
-        time::{DURATION_MAX, duration, is_negative, proto_duration},
-    },
-    workflow::{
-        decide::{BadCommand, validate::too_long},
-        record::InternalRecord,
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    decide::{BadCommand, validate::too_long},
+    transaction::Transaction,
 };
 
 pub fn start(

@@ -18,29 +18,26 @@ use everlog_proto::api::{
     enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, update::v1::Request as UpdateRequest,
     workflowservice::v1::UpdateWorkflowExecutionRequest,
 };
-pub use messages::{MessageKind, Messages, reject_unanswered};
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    workflow::record::InternalRecord,
+};
+use everlog_types::mutant::{self, Mutant};
 use prost::Message as _;
+
+use crate::workflow::{
+    decide::{
+        Decided,
+        cancel::check_chain,
+        update_delivery::{count, waiting},
+        workflow_task,
+    },
+    leader_state::WaitingUpdate,
+    transaction::Transaction,
+};
+pub use messages::{MessageKind, Messages, reject_unanswered};
 pub use wait::finish_transaction;
 pub use with_start::{WithStart, completed, final_reply, with_start};
-
-use crate::{
-    base::{
-        codec::Proto,
-        mutant::{self, Mutant},
-        reject::Reject,
-    },
-    workflow::{
-        decide::{
-            Decided,
-            cancel::check_chain,
-            update_delivery::{count, waiting},
-            workflow_task,
-        },
-        leader_state::WaitingUpdate,
-        record::InternalRecord,
-        transaction::Transaction,
-    },
-};
 
 /// From this workflow task attempt on, new updates are rejected. Admitted ones are sent with each further attempt.
 const TASK_ATTEMPTS_BEFORE_REJECTION: i32 = 3;

@@ -6,21 +6,19 @@ use everlog_proto::api::{
     enums::v1::{RetryState, WorkflowTaskFailedCause},
     history::v1::{WorkflowExecutionTimedOutEventAttributes, history_event::Attributes},
 };
+use everlog_state::workflow::record::InternalRecord;
+use everlog_types::time::Time;
 
-use crate::{
-    base::time::Time,
-    workflow::{
-        SERVER_IDENTITY,
-        decide::{
-            Decided, activity, continue_as_new, delete, nexus, pause, query,
-            retry::{self, Next},
-            terminate, time_skipping, timer, workflow_task,
-        },
-        pending,
-        record::InternalRecord,
-        reply::Reply,
-        transaction::Transaction,
+use crate::workflow::{
+    SERVER_IDENTITY,
+    decide::{
+        Decided, activity, continue_as_new, delete, nexus, pause, query,
+        retry::{self, Next},
+        terminate, time_skipping, timer, workflow_task,
     },
+    pending,
+    reply::Reply,
+    transaction::Transaction,
 };
 
 /// The delay before a deletion is retried while retention is suspended because the clock is not trusted.

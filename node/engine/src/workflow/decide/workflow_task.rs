@@ -22,18 +22,17 @@ use everlog_proto::api::{
     },
     taskqueue::v1::TaskQueue,
 };
-
-use crate::{
-    base::{reject::Reject, time::proto_duration},
+use everlog_state::{
+    base::reject::Reject,
     workflow::{
-        SERVER_IDENTITY,
-        decide::Decided,
         execution::{Execution, WorkflowTask},
-        leader_state::StartedTask,
         record::InternalRecord,
-        reply::Reply,
-        transaction::Transaction,
     },
+};
+use everlog_types::time::proto_duration;
+
+use crate::workflow::{
+    SERVER_IDENTITY, decide::Decided, leader_state::StartedTask, reply::Reply, transaction::Transaction,
 };
 
 /// The request id in the Started event of a task that no poller started.

@@ -12,19 +12,17 @@ use everlog_proto::api::{
     },
     history::v1::{HistoryEvent, history_event::Attributes},
 };
+use everlog_state::{
+    base::codec::{self, Proto},
+    workflow::execution::Execution,
+};
+use everlog_types::{key::RunKey, time::Time};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Outcome, Resolution, next_time};
-use crate::{
-    base::{
-        codec::{self, Proto},
-        context::DecisionContext,
-        key::RunKey,
-        time::Time,
-    },
-    workflow::{execution::Execution, failures::abandoned_update},
-};
+use crate::{base::context::DecisionContext, workflow::failures::abandoned_update};
+
 pub use everlog_state::callback::{Callback, Delivery, DeliveryResult, End, OfUpdate, SYSTEM_URL};
 pub use everlog_state::workflow::callbacks::{is_triggered, pending};
 
@@ -262,7 +260,7 @@ pub fn rejection_parts(failure: &Failure) -> (&str, &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::key::WorkflowKey;
+    use everlog_types::key::WorkflowKey;
 
     #[test]
     fn in_flight_callbacks_are_limited_and_retries_queue_last() {

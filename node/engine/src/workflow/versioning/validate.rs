@@ -7,12 +7,13 @@ use everlog_proto::api::{
         versioning_override::{Override as ApiOverride, PinnedOverrideBehavior},
     },
 };
+use everlog_state::{
+    base::reject::Reject,
+    deployment::{name::invalid_dotted, state::PolledQueue},
+};
 
 use super::Override;
-use crate::{
-    base::reject::Reject,
-    deployment::{WorkerVersion, name::invalid_dotted, state::PolledQueue},
-};
+use crate::deployment::WorkerVersion;
 
 /// Checks that the version of an override polls the workflow's task queue. The oldest form is not checked.
 #[allow(deprecated, reason = "older clients send the older form")]

@@ -1,9 +1,6 @@
 //! The sending side of a snapshot transfer.
 
-use std::convert::Infallible;
-use std::io;
-use std::sync::Arc;
-use std::time::Duration;
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, bail, ensure};
 use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
@@ -13,18 +10,23 @@ use everlog_raft_store::{
 };
 use everlog_types::mutant::{self, Mutant};
 use futures::Stream;
-use openraft::RaftLogReader as _;
-use openraft::raft::{AppendEntriesRequest, AppendError};
-use openraft::storage::RaftLogStorage as _;
-use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
-use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use openraft::{
+    RaftLogReader as _,
+    raft::{AppendEntriesRequest, AppendError},
+    storage::RaftLogStorage as _,
+    type_config::alias::{LogIdOf, SnapshotOf, VoteOf},
+};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 use tonic::{Request, Streaming};
 
 use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, RETAINED_FOR, Transfers};
-use crate::groups::connection::Connection;
-use crate::groups::{C, wire};
-use crate::transport::Priority;
+use crate::{
+    groups::{C, connection::Connection, wire},
+    transport::Priority,
+};
 
 /// Interval of the empty chunks that a sender emits while it has no data.
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(5);

@@ -6,14 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use everlog_engine::{
-    base::{
-        mutant::{self, Mutant},
-        reject::Reject,
-    },
-    cluster::{Cluster, Member, MemberState, NodeId, NodeInfo, Request},
-};
+use everlog_engine::cluster::{Cluster, Member, MemberState, NodeId, NodeInfo, Request};
 use everlog_raft::groups::Wanted;
+use everlog_state::base::reject::Reject;
+use everlog_types::mutant::{self, Mutant};
 
 use crate::{admin::health::QUORUM_ADVICE, drivers::cluster::CLUSTER_SHARD};
 
@@ -166,7 +162,7 @@ pub fn raft_member(node: &NodeInfo) -> everlog_raft_store::Member {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::base::time::Time;
+    use everlog_types::time::Time;
 
     use super::*;
 

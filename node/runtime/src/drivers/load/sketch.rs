@@ -11,7 +11,7 @@ use std::{
 };
 
 use everlog_common::random;
-use everlog_engine::base::budget::interleave;
+use everlog_types::budget::interleave;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Maximum items of one period.

@@ -6,23 +6,22 @@ use std::{
     time::Duration,
 };
 
+use everlog_api::backend::NexusTaskOutcome;
 use everlog_common::random;
 use everlog_engine::{
-    base::{
-        fairness::Fairness,
-        key::WorkflowKey,
-        time::Time,
-        token::{TaskToken, TokenTask},
-    },
     deployment::Placement,
     queue::{QueueKey, Rejection, Task, TaskKey},
 };
 use everlog_proto::api::workflowservice::v1::PollNexusTaskQueueResponse;
+use everlog_state::base::{
+    fairness::Fairness,
+    token::{TaskToken, TokenTask},
+};
+use everlog_types::{key::WorkflowKey, time::Time};
 use prost::Message as _;
 use tokio::sync::oneshot;
 
 use crate::drivers::nexus::{NexusDispatch, format_timeout};
-use everlog_api::backend::NexusTaskOutcome;
 
 /// The memory of a request and of the task that waits for it, besides its encoded size.
 const REQUEST_BYTES: usize = 4 << 10;

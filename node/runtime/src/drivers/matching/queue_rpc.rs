@@ -1,8 +1,8 @@
 //! RPCs to the owner of a task queue.
 
-use everlog_engine::{
+use everlog_engine::queue::{QueueKey, QueueKind};
+use everlog_state::{
     base::reject::Reject,
-    queue::{QueueKey, QueueKind},
     task::{Notice, Offer},
 };
 use serde::{Deserialize, Serialize};

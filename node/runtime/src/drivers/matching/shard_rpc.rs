@@ -1,12 +1,6 @@
 //! RPCs from the owner of a task queue to the leader of a task's shard.
 
 use everlog_engine::{
-    base::{
-        codec::Proto,
-        key::{RunKey, WorkflowKey},
-        reject::Reject,
-        token::TaskToken,
-    },
     entity::EntityRequest,
     queue,
     standalone::{
@@ -22,6 +16,8 @@ use everlog_proto::api::{
     history::v1::HistoryEvent,
     workflowservice::v1::{PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse},
 };
+use everlog_state::base::{codec::Proto, reject::Reject, token::TaskToken};
+use everlog_types::key::{RunKey, WorkflowKey};
 use serde::{Deserialize, Serialize};
 
 use super::DispatchedTask;

@@ -9,7 +9,7 @@ use everlog_api::{
     nexus::{failure, written_link},
 };
 use everlog_engine::{
-    base::{codec::Proto, limits::Limits},
+    base::limits::Limits,
     cluster::EndpointTarget,
     workflow::{
         message::{Message, MessageKey},
@@ -34,6 +34,7 @@ use everlog_proto::{
     },
     prost::Message as _,
 };
+use everlog_state::base::codec::Proto;
 
 use super::{NexusDispatch, dispatch, format_timeout};
 use crate::drivers::{cluster, context::NodeContext};

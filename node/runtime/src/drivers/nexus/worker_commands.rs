@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use everlog_api::auth::signature::Signer;
-use everlog_engine::{base::codec::Proto, workflow::worker_command::CancelCommands};
 use everlog_proto::api::{
     common::v1::Payload,
     nexus::v1::{Request, StartOperationRequest, request::Variant},
     worker::v1::{CancelActivityCommand, WorkerCommand, worker_command::Type},
 };
+use everlog_state::{base::codec::Proto, workflow::worker_command::CancelCommands};
 
 use super::{NexusDispatch, dispatch};
 use crate::drivers::{context::NodeContext, permits::PermitPool};

@@ -1,5 +1,5 @@
 //! Prepares the requests that need history, outside their shard's task: reads the histories within a memory budget,
-//! and commits the [draft](everlog_engine::workflow::draft) of a long reset.
+//! and commits the [draft](everlog_state::workflow::draft) of a long reset.
 //!
 //! Invariant: a workflow is locked from the first entry of its draft until the shard has replied, and whenever a draft
 //! is discarded. So this node never discards a draft that it is about to adopt.
@@ -8,17 +8,19 @@ use std::{sync::Arc, time::Duration};
 
 use everlog_common::random;
 use everlog_engine::{
+    base::context::DecisionContext,
+    entity::{Entity, EntityRequest},
+    shard::{STEP_BYTES, StateReader as _, draft_step, prefetch, prefetched_bytes},
+    workflow::reply::Reply,
+};
+use everlog_state::{
     base::{
-        access::Principal,
-        context::DecisionContext,
-        key::RunKey,
         reject::Reject,
         rows::{self, Kind},
     },
-    entity::{Entity, EntityRequest},
-    shard::{STEP_BYTES, StateReader as _, draft_step, prefetch, prefetched_bytes},
-    workflow::{draft::DraftCommand, reply::Reply},
+    workflow::draft::DraftCommand,
 };
+use everlog_types::{access::Principal, key::RunKey};
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit, oneshot};
 
 use super::world::NodeWorld;

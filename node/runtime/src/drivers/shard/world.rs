@@ -3,20 +3,24 @@
 use std::{fmt::Debug, sync::Arc};
 
 use everlog_engine::{
+    base::limits::Limits,
+    deployment::{DeploymentState, WorkerVersion},
+    queue,
+    shard::StateReader,
+    standalone::{Standalone, StandaloneRun},
+};
+use everlog_raft_store::Tables;
+use everlog_state::{
     base::{
-        key::RunKey,
-        limits::Limits,
         overflow::StateRow,
         rows::{self, Row},
     },
-    deployment::{DeploymentState, WorkerVersion, state::PolledQueue},
-    queue,
-    shard::StateReader,
-    standalone::{self, Standalone, StandaloneRun},
+    deployment::state::PolledQueue,
+    standalone,
     task::Offer,
     workflow::execution::Execution,
 };
-use everlog_raft_store::Tables;
+use everlog_types::key::RunKey;
 
 use crate::drivers::{
     decoded::{read_state, state_row},

@@ -5,15 +5,16 @@ use std::{
     sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
 };
 
-use everlog_engine::{
+use everlog_engine::deployment::{DeploymentKey, DeploymentState, Directory};
+use everlog_raft_store::Tables;
+use everlog_state::{
     base::{
         codec::CodecError,
         rows::{self, Kind},
     },
-    deployment::{self, DeploymentKey, DeploymentState, Directory},
+    deployment,
     entity::entry::Entry,
 };
-use everlog_raft_store::Tables;
 use tokio::sync::watch;
 
 #[derive(Default)]
@@ -89,7 +90,7 @@ impl Deployments {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::deployment::state::Head;
+    use everlog_state::deployment::state::Head;
     use futures::FutureExt as _;
 
     use super::*;

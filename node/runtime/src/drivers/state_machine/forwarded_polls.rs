@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::base::token::TaskToken;
+use everlog_state::base::token::TaskToken;
 use tokio::{sync::Notify, time::Instant};
 
 /// Time for which a failed poll is remembered. A task that starts for it later has to time out.
@@ -117,10 +117,10 @@ impl Drop for ForwardedPoll {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::base::{
+    use everlog_state::base::token::TokenTask;
+    use everlog_types::{
         key::{RunKey, WorkflowKey},
         time::Time,
-        token::TokenTask,
     };
 
     use super::*;

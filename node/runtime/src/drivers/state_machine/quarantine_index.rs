@@ -8,11 +8,9 @@ use std::{
 };
 
 use everlog_common::metrics::Metrics;
-use everlog_engine::{
-    base::rows::{self, Kind},
-    entity::{Entity, quarantine::Quarantine},
-};
+use everlog_engine::entity::{Entity, quarantine::Quarantine};
 use everlog_raft_store::Tables;
+use everlog_state::base::rows::{self, Kind};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 

@@ -1,9 +1,8 @@
 //! Metrics of the rows that the state machine writes, by kind of row.
 
-use everlog_engine::base::rows::Kind;
-use prometheus_client::metrics::{counter::Counter, family::Family};
-
 use everlog_common::metrics::{KindLabel, Metrics};
+use everlog_state::base::rows::Kind;
+use prometheus_client::metrics::{counter::Counter, family::Family};
 
 /// The last label counts all other rows.
 const KINDS: [(&str, &[Kind]); 7] = [

@@ -12,7 +12,6 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use bytes::Bytes;
 use everlog_api::backend::ListKind;
 use everlog_engine::{
-    base::reject::Reject,
     cluster::{
         Cluster, Request,
         batches::{self, Batch, Page, Progress, Step},
@@ -21,6 +20,7 @@ use everlog_engine::{
     visibility::{Part, Purpose, Row},
 };
 use everlog_proto::api::enums::v1::ExecutionType;
+use everlog_state::base::reject::Reject;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::services::visibility::ListQuery;
@@ -254,13 +254,15 @@ fn interval(batch: &Batch) -> Duration {
 #[cfg(test)]
 mod tests {
     use everlog_engine::{
-        base::{codec::Proto, context::DecisionContext, limits::Limits, time::Time},
+        base::{context::DecisionContext, limits::Limits},
         cluster,
     };
     use everlog_proto::api::{
         common::v1::Execution, enums::v1::BatchOperationState as State,
         workflowservice::v1::StartBatchOperationRequest,
     };
+    use everlog_state::base::codec::Proto;
+    use everlog_types::time::Time;
 
     use super::*;
 
@@ -290,7 +292,7 @@ mod tests {
             keep_until: None,
         };
         let mut cluster = Cluster::initial(1);
-        cluster::rows::apply(&mut cluster, &cluster::Record::Batch(Box::new(batch)));
+        everlog_state::cluster::rows::apply(&mut cluster, &cluster::Record::Batch(Box::new(batch)));
         cluster
     }
 
@@ -303,7 +305,7 @@ mod tests {
         let decided =
             cluster::decide(cluster, &request, &DecisionContext::new(Time(2), 0, &Limits::default()));
         Input::Committed(decided.map(|(records, _)| {
-            records.iter().for_each(|record| drop(cluster::rows::apply(cluster, record)));
+            records.iter().for_each(|record| drop(everlog_state::cluster::rows::apply(cluster, record)));
         }))
     }
 

@@ -14,10 +14,11 @@ use std::{
 
 use everlog_api::{backend::ListKind, checks::dynamic_config::DynamicConfig};
 use everlog_engine::{
-    base::{reject::Reject, time::Time},
     cluster::{Cluster, Namespace},
     visibility::{ALL_DIVISIONS, Part},
 };
+use everlog_state::base::reject::Reject;
+use everlog_types::time::Time;
 
 use crate::services::visibility::ListQuery;
 
@@ -202,10 +203,11 @@ mod tests {
     use std::sync::Arc;
 
     use everlog_engine::{
-        base::{codec::Proto, context::DecisionContext, limits::Limits},
+        base::{context::DecisionContext, limits::Limits},
         cluster::{self, Request},
     };
     use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
+    use everlog_state::base::codec::Proto;
 
     use super::*;
 
@@ -235,7 +237,11 @@ mod tests {
                     &request,
                     &DecisionContext::new(Time(1), seed, &Limits::default()),
                 );
-                decided.unwrap().0.iter().for_each(|record| drop(cluster::rows::apply(&mut cluster, record)));
+                decided
+                    .unwrap()
+                    .0
+                    .iter()
+                    .for_each(|record| drop(everlog_state::cluster::rows::apply(&mut cluster, record)));
             }
             let (dynamic, _) = DynamicConfig::read([("retention.applyToClosedWorkflows", "true")]).unwrap();
             let mut node = Node {

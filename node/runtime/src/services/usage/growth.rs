@@ -2,11 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use everlog_engine::{
-    base::{codec, time::Time, usage::Account},
-    usage::Usage,
-};
+use everlog_engine::usage::Usage;
 use everlog_proto::inspect::v1::NodeUsage;
+use everlog_state::base::{codec, usage::Account};
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -123,7 +122,8 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
-    use everlog_engine::{base::usage::Amount, usage::Owned};
+    use everlog_engine::usage::Owned;
+    use everlog_state::base::usage::Amount;
 
     use super::*;
 

@@ -2,8 +2,9 @@
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
-use everlog_engine::{base::codec::Proto, cluster::Namespace, derived::size::Measure, usage};
+use everlog_engine::{cluster::Namespace, derived::size::Measure, usage};
 use everlog_proto::inspect::v1::{HistorySize, ListLargestHistoriesResponse};
+use everlog_state::base::codec::Proto;
 use serde::{Deserialize, Serialize};
 
 use crate::{

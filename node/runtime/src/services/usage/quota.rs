@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
+use everlog_raft_store::{Tables, threads::spawn_blocking};
+use everlog_state::{
     base::{
-        key::SLOTS_PER_BLOCK,
         overflow,
         reject::Reject,
         rows::{self, Kind},
@@ -12,7 +12,7 @@ use everlog_engine::{
     standalone, task,
     workflow::execution::Execution,
 };
-use everlog_raft_store::{Tables, threads::spawn_blocking};
+use everlog_types::key::SLOTS_PER_BLOCK;
 use serde::{Deserialize, Serialize};
 
 use crate::drivers::{

@@ -3,18 +3,21 @@
 use bytes::Bytes;
 use everlog_api::backend::ListKind;
 use everlog_engine::{
+    schedule::ScheduleKey,
+    visibility::{MEMO_TAG, Row},
+};
+use everlog_raft_store::Tables;
+use everlog_state::{
     base::{
         codec::{self, CodecError},
-        key::{RunKey, WorkflowKey},
         overflow,
         reject::Reject,
         rows::{self, StoredState},
     },
-    schedule::{self, ScheduleKey, state::ScheduleState},
-    visibility::{MEMO_TAG, Row},
+    schedule::{self, state::ScheduleState},
     workflow::execution::Execution,
 };
-use everlog_raft_store::Tables;
+use everlog_types::key::{RunKey, WorkflowKey};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 

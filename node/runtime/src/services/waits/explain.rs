@@ -3,18 +3,17 @@
 use std::time::Duration;
 
 use everlog_engine::{
-    base::{
-        codec::Proto,
-        key::{RunKey, WorkflowKey},
-        reject::Reject,
-    },
     cluster::Namespace,
     entity::Entity,
-    task::Offer,
     wait::{self, Lookup, RunWait, queued, sentence::Narrator},
     workflow::{reply::Reply, request::Request},
 };
 use everlog_proto::inspect::v1::{Cause, Explanation, QueueState, Wait};
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    task::Offer,
+};
+use everlog_types::key::{RunKey, WorkflowKey};
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;

@@ -3,14 +3,16 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use everlog_engine::{
-    base::{codec::Proto, reject::Reject},
     cluster::{Cluster, Namespace},
-    semaphore::{Ticket, limit_of_queue, queue_of_limit},
     wait::limits::{FEW_TICKETS, Reader, keep_busiest},
 };
 use everlog_proto::{
     api::enums::v1::TaskQueueType,
     inspect::v1::{ConcurrencyLimit, ListConcurrencyLimitsResponse, Wait},
+};
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    semaphore::{Ticket, limit_of_queue, queue_of_limit},
 };
 use serde::{Deserialize, Serialize};
 

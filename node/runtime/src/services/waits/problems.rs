@@ -3,12 +3,12 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use everlog_engine::{
-    base::{codec::Proto, reject::Reject},
     cluster::Namespace,
     queue::QueueKey,
     wait::{problems::Found, sentence::Narrator},
 };
 use everlog_proto::inspect::v1::ListProblemsResponse;
+use everlog_state::base::{codec::Proto, reject::Reject};
 use serde::{Deserialize, Serialize};
 
 use super::gather;

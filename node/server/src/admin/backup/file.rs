@@ -14,12 +14,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use everlog_engine::{
-    base::{backup_mark::BackupMark, time::Time},
-    cluster::FEATURE_LEVEL,
-};
 use everlog_raft::data_dir::FORMAT_VERSION;
 use everlog_raft_store::{ChunkReader, Verifier};
+use everlog_state::base::backup_mark::BackupMark;
+use everlog_types::{feature_level::FEATURE_LEVEL, time::Time};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -238,7 +236,7 @@ mod tests {
     #[test]
     fn a_backup_round_trips() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/backup-2.bin");
-        for bytes in [everlog_engine::testing::golden_file(path, || written(true)), written(true)] {
+        for bytes in [everlog_state::testing::golden_file(path, || written(true)), written(true)] {
             assert_eq!(read(&bytes).unwrap(), content());
         }
     }

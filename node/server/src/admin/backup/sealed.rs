@@ -9,9 +9,8 @@
 use std::io::{self, Cursor, Read, Write};
 
 use anyhow::Result;
-use everlog_raft_store::Key;
-
 use everlog_common::encryption::{self, Encryption, WRAPPED_BYTES};
+use everlog_raft_store::Key;
 
 const MAGIC: &[u8; 8] = b"EVERENC1";
 const CHUNK_BYTES_MAX: usize = 16 << 10;
@@ -100,7 +99,7 @@ mod tests {
         };
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/sealed-1.bin");
         assert_eq!(
-            read(&everlog_engine::testing::golden_file(path, || written(1)), keys("A")).unwrap(),
+            read(&everlog_state::testing::golden_file(path, || written(1)), keys("A")).unwrap(),
             "secret"
         );
         let mut bytes = written(9_000);

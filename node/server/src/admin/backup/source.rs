@@ -9,7 +9,6 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use everlog_engine::base::{backup_mark::BackupMark, reject::Reject};
 use everlog_raft_store::{
     Export, View,
     threads::{block_on, spawn_blocking},
@@ -18,6 +17,7 @@ use everlog_runtime::drivers::{
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
+use everlog_state::base::{backup_mark::BackupMark, reject::Reject};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,

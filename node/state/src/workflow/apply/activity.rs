@@ -3,14 +3,15 @@
 use everlog_proto::api::history::v1::{
     ActivityTaskCancelRequestedEventAttributes, ActivityTaskScheduledEventAttributes,
 };
+use everlog_types::time::Time;
+use prost::Message;
 
 use super::pause;
-use crate::activity::ActivityRecord;
 use crate::{
-    base::{codec::Proto, time::Time},
+    activity::ActivityRecord,
+    base::codec::Proto,
     workflow::execution::{Activity, Execution},
 };
-use prost::Message;
 
 /// The size up to which an input stays in the state, which saves a read at each dispatch. Part of the stored format.
 const INLINE_INPUT_BYTES_MAX: usize = 2 << 10;

@@ -4,11 +4,9 @@ use everlog_proto::api::{
     enums::v1::VersioningBehavior, history::v1::WorkflowTaskCompletedEventAttributes,
     workflow::v1::ResetPointInfo,
 };
+use everlog_types::time::Time;
 
-use crate::{
-    base::{codec::Proto, time::Time},
-    workflow::execution::Execution,
-};
+use crate::{base::codec::Proto, workflow::execution::Execution};
 
 /// Maximum number of reset points per run; the oldest are dropped.
 const RESET_POINTS_MAX: usize = 20;

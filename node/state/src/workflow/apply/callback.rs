@@ -1,9 +1,9 @@
 //! Completion callbacks of the workflow and of its updates.
 
 use everlog_proto::api::common::v1::Callback as ApiCallback;
+use everlog_types::time::Time;
 
 use crate::{
-    base::time::Time,
     callback::{Callback, DeliveryResult, End, OfUpdate},
     workflow::execution::Execution,
 };

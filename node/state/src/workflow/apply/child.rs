@@ -4,9 +4,10 @@ use everlog_proto::api::history::v1::{
     ChildWorkflowExecutionStartedEventAttributes, HistoryEvent,
     StartChildWorkflowExecutionInitiatedEventAttributes, history_event::Attributes,
 };
+use everlog_types::time::Time;
 
 use crate::{
-    base::{codec::Proto, shared::Shared, time::Time},
+    base::{codec::Proto, shared::Shared},
     workflow::execution::{Child, Execution},
 };
 

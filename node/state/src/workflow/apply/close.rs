@@ -4,9 +4,10 @@ use everlog_proto::api::{
     enums::v1::{RetryState, WorkflowExecutionStatus as Status},
     history::v1::{HistoryEvent, history_event::Attributes},
 };
+use everlog_types::time::Time;
 
 use crate::{
-    base::{codec::Proto, time::Time},
+    base::codec::Proto,
     callback::Callback,
     workflow::execution::{Execution, Externals},
 };

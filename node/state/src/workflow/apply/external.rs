@@ -4,9 +4,10 @@ use everlog_proto::api::history::v1::{
     RequestCancelExternalWorkflowExecutionInitiatedEventAttributes,
     SignalExternalWorkflowExecutionInitiatedEventAttributes,
 };
+use everlog_types::time::Time;
 
 use crate::{
-    base::{codec::Proto, time::Time},
+    base::codec::Proto,
     workflow::execution::{Execution, ExternalCancel, ExternalSignal},
 };
 

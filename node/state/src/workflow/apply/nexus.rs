@@ -9,9 +9,10 @@ use everlog_proto::api::{
         NexusOperationScheduledEventAttributes, NexusOperationStartedEventAttributes,
     },
 };
+use everlog_types::time::Time;
 
 use crate::{
-    base::{codec::Proto, event::event_type, shared::Shared, time::Time},
+    base::{codec::Proto, event::event_type, shared::Shared},
     nexus::{Attempts, NexusCancel, NexusOperation, Resolution},
     workflow::execution::Execution,
 };

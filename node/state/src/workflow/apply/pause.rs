@@ -3,11 +3,9 @@
 use everlog_proto::api::{
     enums::v1::WorkflowExecutionStatus, history::v1::WorkflowExecutionPausedEventAttributes,
 };
+use everlog_types::time::Time;
 
-use crate::{
-    base::time::Time,
-    workflow::execution::{Activity, Execution, Pause},
-};
+use crate::workflow::execution::{Activity, Execution, Pause};
 
 pub(super) fn paused(
     execution: &mut Execution,

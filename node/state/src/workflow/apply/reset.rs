@@ -1,12 +1,10 @@
 //! Applies a reset to the new run and to its base run.
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
+use everlog_types::time::{Time, set_duration};
 
 use super::{callback, pause};
-use crate::{
-    base::time::{Time, set_duration},
-    workflow::execution::{Copied, Execution, MadeByReset},
-};
+use crate::workflow::execution::{Copied, Execution, MadeByReset};
 
 /// Maximum number of resets that a base run keeps for deduplication; the oldest are dropped.
 const RESETS_REMEMBERED_MAX: usize = 20;

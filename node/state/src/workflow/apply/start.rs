@@ -6,14 +6,11 @@ use everlog_proto::api::{
     history::v1::{WorkflowExecutionOptionsUpdatedEventAttributes, WorkflowExecutionStartedEventAttributes},
     sdk::v1::UserMetadata,
 };
+use everlog_types::time::{Time, duration, set_duration};
 
 use super::request;
 use crate::{
-    base::{
-        codec::Proto,
-        shared::Shared,
-        time::{Time, duration, set_duration},
-    },
+    base::{codec::Proto, shared::Shared},
     callback::Callback,
     semaphore::Claim,
     workflow::{

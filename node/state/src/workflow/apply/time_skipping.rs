@@ -7,12 +7,10 @@ use everlog_proto::api::{
         WorkflowExecutionTimeSkippingTransitionedEventAttributes,
     },
 };
+use everlog_types::time::{Time, duration};
 
 use crate::{
-    base::{
-        codec::Proto,
-        time::{Time, duration},
-    },
+    base::codec::Proto,
     workflow::execution::{Execution, Skipping, begins_ahead, skipped_before},
 };
 

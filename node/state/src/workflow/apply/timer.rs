@@ -1,11 +1,9 @@
 //! Timers.
 
 use everlog_proto::api::history::v1::TimerStartedEventAttributes;
+use everlog_types::time::{Time, duration};
 
-use crate::{
-    base::time::{Time, duration},
-    workflow::execution::{Execution, Timer},
-};
+use crate::workflow::execution::{Execution, Timer};
 
 pub(super) fn started(
     execution: &mut Execution,

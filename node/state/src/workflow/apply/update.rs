@@ -8,10 +8,11 @@ use everlog_proto::api::{
     },
     update::v1::Request,
 };
+use everlog_types::time::Time;
 
 use super::{callback, request};
 use crate::{
-    base::{codec::Proto, shared::Shared, time::Time},
+    base::{codec::Proto, shared::Shared},
     callback::End,
     workflow::execution::{AdmittedUpdate, Execution},
 };

@@ -4,14 +4,12 @@ use everlog_proto::api::{
     enums::v1::TaskQueueKind,
     history::v1::{WorkflowTaskCompletedEventAttributes, WorkflowTaskScheduledEventAttributes},
 };
+use everlog_types::time::{Time, duration};
 
 use super::build;
-use crate::{
-    base::time::{Time, duration},
-    workflow::{
-        execution::{Execution, Problems, WorkflowTask},
-        versioning,
-    },
+use crate::workflow::{
+    execution::{Execution, Problems, WorkflowTask},
+    versioning,
 };
 
 pub(super) fn scheduled(

@@ -5,6 +5,7 @@ use everlog_proto::api::{
     history::v1::{HistoryEvent, StartChildWorkflowExecutionInitiatedEventAttributes},
     sdk::v1::UserMetadata,
 };
+use everlog_types::{key::WorkflowKey, time::Time};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -12,11 +13,8 @@ use crate::base::{
     codec::Proto,
     heap,
     shared::Shared,
-    time::Time,
     trie::{Item, Names, Summary},
 };
-
-use crate::base::key::WorkflowKey;
 
 /// A child workflow. Its input is dropped from the state once it has started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

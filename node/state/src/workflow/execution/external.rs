@@ -4,6 +4,7 @@ use everlog_proto::api::history::v1::{
     RequestCancelExternalWorkflowExecutionInitiatedEventAttributes,
     SignalExternalWorkflowExecutionInitiatedEventAttributes,
 };
+use everlog_types::time::Time;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,6 @@ use crate::base::{
     codec::Proto,
     heap,
     shared::Shared,
-    time::Time,
     trie::{Item, Summary, Trie},
 };
 

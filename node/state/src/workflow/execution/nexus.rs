@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_types::time::Time;
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    base::{codec::Proto, shared::Shared, time::Time},
+    base::{codec::Proto, shared::Shared},
     callback::{Callback, End},
     nexus::NexusOperation,
 };

@@ -1,7 +1,8 @@
 //! The pause state of a run.
 
-use crate::activity::Pause;
 use serde::{Deserialize, Serialize};
+
+use crate::activity::Pause;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Pauses {

@@ -1,8 +1,7 @@
 //! The reset state of a run. It is empty for most runs.
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
-
-use crate::base::time::Time;
 
 /// The reset that created this run, and the runs created by resetting it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

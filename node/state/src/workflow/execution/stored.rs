@@ -6,6 +6,7 @@
 
 use std::mem::take;
 
+use everlog_types::key::RunKey;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -14,7 +15,6 @@ use crate::base::{
     codec::{self, CodecError},
     field::{PerItem, Visitor, Whole, fields},
     heap,
-    key::RunKey,
     overflow::{self, MEMO_TAG},
     rows::{StoredState, execution_key},
 };
@@ -220,7 +220,8 @@ impl Execution {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{base::key::WorkflowKey, workflow::execution::Pauses};
+    use crate::workflow::execution::Pauses;
+    use everlog_types::key::WorkflowKey;
 
     fn execution() -> Execution {
         Execution::fresh(WorkflowKey::new("namespace", "workflow").run("run"))

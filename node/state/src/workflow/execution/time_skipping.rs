@@ -7,13 +7,11 @@ use everlog_proto::api::{
     enums::v1::ContinueAsNewInitiator,
     history::v1::WorkflowExecutionStartedEventAttributes,
 };
+use everlog_types::time::{Time, duration};
 use serde::{Deserialize, Serialize};
 
 use super::Execution;
-use crate::base::{
-    codec::Proto,
-    time::{Time, duration},
-};
+use crate::base::codec::Proto;
 
 /// The run's clock. All times in the mutable state are on this clock.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

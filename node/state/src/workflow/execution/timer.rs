@@ -1,11 +1,9 @@
 //! A timer that a workflow has started.
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{
-    time::Time,
-    trie::{Item, Summary},
-};
+use crate::base::trie::{Item, Summary};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Timer {

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use everlog_proto::api::{nexus::v1::PropagatedSerializationContext, update::v1::Request as UpdateRequest};
+use everlog_types::time::Time;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use crate::base::{
     codec::Proto,
     shared::Shared,
-    time::Time,
     trie::{Item, Summary, Trie},
 };
 

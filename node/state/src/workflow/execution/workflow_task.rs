@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
-use crate::base::{codec::Proto, shared::Shared, time::Time};
+use crate::base::{codec::Proto, shared::Shared};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Tasks {

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everlog_engine::base::event::finished_activity;
 use everlog_proto::api::{enums::v1::EventType, history::v1::history_event::Attributes};
+use everlog_state::base::event::finished_activity;
 
 use super::{Checked, Evidence, violated};
 use crate::{machine::text_of, record::CallStatus};

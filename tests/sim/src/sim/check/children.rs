@@ -52,7 +52,7 @@ fn check_child(evidence: &Evidence<'_>, parent: &Run, initiated: i64, child: Opt
             {
                 started.extend(a.workflow_execution.as_ref().map(|child| child.run_id.clone()));
             }
-            _ => ends += u32::from(everlog_engine::base::event::finished_child(event) == Some(initiated)),
+            _ => ends += u32::from(everlog_state::base::event::finished_child(event) == Some(initiated)),
         }
     }
     if started.len() > 1 || ends > 1 {

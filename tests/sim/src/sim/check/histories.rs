@@ -1,11 +1,11 @@
 //! Invariant (I3): a history has the events 1 to n, starts with Started and has exactly one close event, the last.
 //! Every event follows those that it refers to. Chains of runs are unbroken.
 
-use everlog_engine::{base::event::event_type, base::event::is_close};
 use everlog_proto::api::{
     enums::v1::EventType,
     history::v1::{HistoryEvent, history_event::Attributes},
 };
+use everlog_state::base::event::{event_type, is_close};
 
 use super::{Checked, Evidence, Run, violated};
 

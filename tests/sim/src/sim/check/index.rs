@@ -1,23 +1,27 @@
 //! Invariant (I8, I17): the index rows are exactly those derived from the state. A pending timer has a wake-up row, a
 //! waiting task has its row, visibility rows are current, and no other row exists.
 
+use std::collections::BTreeMap;
+
 use everlog_engine::{
+    derived::{self, Source},
+    shard::StateReader,
+    standalone,
+    testing::MemoryTables,
+    workflow::pending,
+};
+use everlog_state::{
     base::{
         overflow,
         rows::{self, Kind, StoredState},
     },
     deployment, schedule,
-    shard::StateReader,
-    standalone,
     task::rows::Position,
-    testing::MemoryTables,
-    workflow::{execution::Execution, pending},
+    workflow::execution::Execution,
 };
-use std::collections::BTreeMap;
 
 use super::{Checked, Evidence};
 use crate::sim::{Violation, standalone::SimActivity};
-use everlog_engine::derived::{self, Source};
 
 const INVARIANT: &str = "the index rows are exactly those derived from the state (I8, I17)";
 
@@ -58,9 +62,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
                 tasks.extend(standalone::activity::stored_task(&state));
                 derive(&mut fresh, &*state);
                 let run_id = state.run_id().as_bytes().to_vec();
-                expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
-                expected.extend(state_rows(standalone::rows::state_key(&state.run), &*state));
-                expected.extend(standalone::rows::wake_row(&state).map(|(key, row)| (key, Some(row))));
+                expected.insert(everlog_state::standalone::rows::current_key(&wanted.key), Some(run_id));
+                expected.extend(state_rows(everlog_state::standalone::rows::state_key(&state.run), &*state));
+                expected.extend(
+                    everlog_state::standalone::rows::wake_row(&state).map(|(key, row)| (key, Some(row))),
+                );
             }
         }
         for wanted in &evidence.sim.operations {
@@ -70,9 +76,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             if let Some(state) = evidence.sim.operation_state(wanted) {
                 derive(&mut fresh, &*state);
                 let run_id = state.run_id().as_bytes().to_vec();
-                expected.insert(standalone::rows::current_key(&wanted.key), Some(run_id));
-                expected.extend(state_rows(standalone::rows::state_key(&state.run), &*state));
-                expected.extend(standalone::rows::wake_row(&state).map(|(key, row)| (key, Some(row))));
+                expected.insert(everlog_state::standalone::rows::current_key(&wanted.key), Some(run_id));
+                expected.extend(state_rows(everlog_state::standalone::rows::state_key(&state.run), &*state));
+                expected.extend(
+                    everlog_state::standalone::rows::wake_row(&state).map(|(key, row)| (key, Some(row))),
+                );
             }
         }
         expected.extend(fresh.rows().iter().map(|(key, row)| (key.clone(), Some(row.clone()))));
@@ -115,7 +123,7 @@ fn is_here(evidence: &Evidence<'_>, wanted: &SimActivity, shard: usize) -> bool 
     evidence.sim.shard_of_slot(wanted.key.slot()) == shard
 }
 
-fn pending_key(run: &everlog_engine::base::key::RunKey) -> Vec<u8> {
+fn pending_key(run: &everlog_types::key::RunKey) -> Vec<u8> {
     let mut key = rows::execution_key(run);
     key[2] = Kind::PendingWork as u8;
     key

@@ -1,6 +1,6 @@
 //! Invariant, checked at every commit: under a concurrency limit of N, at most N run at once.
 
-use everlog_engine::{semaphore::LIMIT_ATTRIBUTE, workflow::record::Change};
+use everlog_state::{semaphore::LIMIT_ATTRIBUTE, workflow::record::Change};
 
 use crate::sim::Sim;
 

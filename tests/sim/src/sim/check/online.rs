@@ -1,15 +1,17 @@
 //! Invariants checked during the simulation: a workflow id has at most one open run, and reads are linearizable (a read
 //! sees everything that was committed before it was invoked).
 
-use everlog_engine::base::event::event_type;
-use everlog_engine::workflow::record::{Change, InternalRecord, Record};
 use everlog_proto::api::{
     enums::v1::{EventType, TimeoutType, WorkflowTaskFailedCause},
     history::v1::{HistoryEvent, history_event::Attributes},
 };
+use everlog_state::{
+    activity::ActivityRecord,
+    base::event::event_type,
+    workflow::record::{Change, InternalRecord, Record},
+};
 
 use crate::{record::CallStatus, sim::Sim};
-use everlog_state::activity::ActivityRecord;
 
 const ONE_OPEN: &str = "a workflow id has at most one open run (I5)";
 const FRESH: &str = "a read sees all that was committed before it (I15)";

@@ -1,11 +1,12 @@
 //! Invariant: a Nexus operation starts and closes once in the caller's history, despite lost and duplicated messages.
 //! Its outcome is that of the handler workflow, which is started once.
 
-use everlog_engine::{base::event::finished_operation, workflow::nexus::Resolution};
+use everlog_engine::workflow::nexus::Resolution;
 use everlog_proto::api::{
     enums::v1::{EventType, WorkflowExecutionStatus as Status},
     history::v1::history_event::Attributes,
 };
+use everlog_state::base::event::finished_operation;
 
 use super::{Checked, Evidence, Run, violated};
 use crate::{machine::text_of, sim::handler::workflow_of};

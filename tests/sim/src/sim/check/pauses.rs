@@ -1,8 +1,8 @@
 //! Invariant: no workflow task of a paused run is scheduled, started or completed. A task that was already started is
 //! recorded before the pause event.
 
-use everlog_engine::base::event::event_type;
 use everlog_proto::api::enums::v1::EventType;
+use everlog_state::base::event::event_type;
 
 use super::{Checked, Evidence, violated};
 

@@ -3,10 +3,8 @@
 
 use std::time::Duration;
 
-use everlog_engine::{
-    base::time::Time,
-    queue::{QueueKey, QueueKind},
-};
+use everlog_engine::queue::{QueueKey, QueueKind};
+use everlog_types::time::Time;
 
 use super::{Checked, Evidence};
 use crate::{
@@ -37,7 +35,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             }
         }
         // On other nodes a late offer may remain until its lease expires.
-        let slot = everlog_engine::base::key::slot(NAMESPACE, QUEUE);
+        let slot = everlog_types::key::slot(NAMESPACE, QUEUE);
         if node.drivers[sim.shard_of_slot(slot)].known_leader != Some(node.id) {
             continue;
         }

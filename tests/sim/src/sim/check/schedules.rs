@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use everlog_engine::{base::time::Time, shard::StateReader};
+use everlog_engine::shard::StateReader;
+use everlog_types::time::Time;
 
 use super::{Checked, Evidence, violated};
 

@@ -1,7 +1,7 @@
 //! Invariant: an acknowledged standalone activity closes once, with the outcome that its client and workers
 //! observed. If it is limited to one attempt, it has at most one.
 
-use everlog_engine::standalone::state::Status;
+use everlog_state::standalone::state::Status;
 
 use super::{Checked, Evidence, violated};
 use crate::machine::text_of;

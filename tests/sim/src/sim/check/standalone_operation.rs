@@ -1,10 +1,8 @@
 //! Invariant: an acknowledged standalone Nexus operation closes once, with the outcome that its client and
 //! handler observed.
 
-use everlog_engine::standalone::{
-    operation::{self, Ended},
-    state::Status,
-};
+use everlog_engine::standalone::operation::{self, Ended};
+use everlog_state::standalone::state::Status;
 
 use super::{Checked, Evidence, violated};
 

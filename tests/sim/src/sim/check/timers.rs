@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use everlog_engine::base::time::{Time, duration};
 use everlog_proto::api::history::v1::history_event::Attributes;
+use everlog_types::time::{Time, duration};
 
 use super::{Checked, Evidence, violated};
 

@@ -1,14 +1,14 @@
 //! Invariant: after every commit, `everlog why` has a reason for each open run that agrees with its pending work.
 
 use everlog_engine::{
-    derived::problem,
+    derived::{Version, problem},
     wait::{self, Lookup},
-    workflow::{pending, record::Change, reply::StateReply},
+    workflow::{pending, reply::StateReply},
 };
 use everlog_proto::inspect::v1::Cause;
+use everlog_state::workflow::record::Change;
 
 use crate::sim::Sim;
-use everlog_engine::derived::Version;
 
 const INVARIANT: &str = "every open workflow has a reason to wait";
 

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use everlog_engine::base::event::event_type;
 use everlog_proto::api::{
     command::v1::{Command, command::Attributes as Attrs},
     enums::v1::{CommandType, EventType},
     history::v1::{HistoryEvent, history_event::Attributes},
 };
+use everlog_state::base::event::event_type;
 
 use super::{Checked, Evidence, Run, violated};
 use crate::{

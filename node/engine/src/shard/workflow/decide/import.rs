@@ -1,8 +1,16 @@
 //! Imports a run, and determines its position among the runs of its workflow id.
 
+use everlog_state::{
+    base::reject::Reject,
+    workflow::{
+        apply::apply,
+        record::{InternalRecord, Record},
+    },
+};
+
 use super::{RunChanges, current_transaction, find_run};
 use crate::{
-    base::{context::DecisionContext, reject::Reject},
+    base::context::DecisionContext,
     shard::{
         StateReader,
         actors::Batch,
@@ -10,13 +18,11 @@ use crate::{
         workflow::{Run, Workflow},
     },
     workflow::{
-        apply::apply,
         decide::{
             import::{self, Import},
             reset,
         },
         leader_state::LeaderState,
-        record::{InternalRecord, Record},
         reply::Reply,
         transaction::Transaction,
     },

@@ -3,10 +3,18 @@
 use std::sync::Arc;
 
 use everlog_proto::api::workflowservice::v1::ResetWorkflowExecutionRequest;
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    workflow::{
+        draft,
+        record::{EncodedEvent, Record},
+    },
+};
+use everlog_types::key::RunKey;
 
 use super::{RunChanges, current_transaction, find_run};
 use crate::{
-    base::{codec::Proto, context::DecisionContext, key::RunKey, reject::Reject},
+    base::context::DecisionContext,
     shard::{
         StateReader,
         actors::Batch,
@@ -21,9 +29,7 @@ use crate::{
             self,
             reset::{self, Base, Reapplied},
         },
-        draft,
         message::{self, Outcome},
-        record::{EncodedEvent, Record},
         reply::Reply,
         request::{HistoryPrefix, ResetDraft, ResetTo},
         transaction::Transaction,

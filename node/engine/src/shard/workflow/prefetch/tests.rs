@@ -7,23 +7,24 @@ use everlog_proto::api::{
     update::v1::{Meta, Request as Update},
     workflowservice::v1::*,
 };
+use everlog_state::{
+    base::rows::{Kind, Row},
+    workflow::{execution::Execution, record::Event},
+};
+use everlog_types::{
+    key::{RunKey, SLOTS, WorkflowKey},
+    time::Time,
+};
 
 use super::{needs_history, prefetch};
 use crate::{
-    base::{
-        key::{RunKey, SLOTS, WorkflowKey},
-        limits::Limits,
-        rows::{Kind, Row},
-        time::Time,
-    },
+    base::limits::Limits,
     entity::EntityRequest,
     shard::{Input, Output, Shard, StateReader},
     standalone::{Standalone, StandaloneRun},
     testing::{MemoryTables, Scenario},
     workflow::{
         decide::import::Import,
-        execution::Execution,
-        record::Event,
         request::{Request, ResetTo},
     },
 };

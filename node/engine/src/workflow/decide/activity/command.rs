@@ -16,14 +16,12 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflowservice::v1::StartActivityExecutionRequest,
 };
+use everlog_state::base::payload;
+use everlog_types::time::{self, duration, proto_duration};
 use prost::Message;
 
 use crate::{
-    base::{
-        limits::Limits,
-        payload,
-        time::{self, duration, proto_duration},
-    },
+    base::limits::Limits,
     workflow::{
         decide::{BadCommand, retry},
         transaction::Transaction,

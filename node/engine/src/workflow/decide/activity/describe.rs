@@ -9,13 +9,11 @@ use everlog_proto::api::{
         pending_activity_info::{PauseInfo, pause_info},
     },
 };
+use everlog_state::workflow::execution::{Activity, Pause};
+use everlog_types::time::{Time, proto_duration, set_duration};
 
 use super::records;
-use crate::{
-    base::time::{Time, proto_duration, set_duration},
-    deployment::WorkerVersion,
-    workflow::execution::{Activity, Pause},
-};
+use crate::deployment::WorkerVersion;
 
 /// Describes a pending activity at `now`.
 #[allow(deprecated, reason = "older clients read the version's text")]

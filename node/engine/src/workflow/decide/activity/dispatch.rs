@@ -4,22 +4,26 @@ use everlog_proto::api::{
     common::v1::WorkflowExecution, history::v1::history_event::Attributes,
     workflowservice::v1::PollActivityTaskQueueResponse,
 };
-
-use crate::workflow::decide::claim::lacking_claim;
-use crate::{
+use everlog_state::{
+    activity::ActivityRecord,
     base::token::{TaskToken, TokenTask},
-    deployment::WorkerVersion,
     semaphore::Holder,
     workflow::{
-        decide::{Decided, workflow_task},
         execution::{ActivityStart, Execution},
         record::{Event, InternalRecord, Record},
+    },
+};
+
+use crate::{
+    deployment::WorkerVersion,
+    workflow::{
+        decide::{Decided, claim::lacking_claim, workflow_task},
         reply::Reply,
         request::{StartActivityTask, TaskRouting},
         transaction::Transaction,
     },
 };
-use everlog_state::activity::ActivityRecord;
+
 pub use everlog_state::workflow::pending::priority;
 
 /// Records an offered attempt as started by a poller. Idempotent by the poll's request id.

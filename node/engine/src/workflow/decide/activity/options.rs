@@ -12,17 +12,21 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{UpdateActivityOptionsRequest, update_activity_options_request},
 };
+use everlog_state::{
+    base::reject::Reject,
+    workflow::execution::{Activity, Execution},
+};
+use everlog_types::time::Time;
 
-use super::records;
 use super::{
     command::{normalised, priority_error},
+    records,
     select::{Selector, find},
 };
 use crate::{
-    base::{limits::Limits, reject::Reject, time::Time},
+    base::limits::Limits,
     workflow::{
         decide::{Decided, retry},
-        execution::{Activity, Execution},
         reply::Reply,
         transaction::Transaction,
     },

@@ -7,14 +7,13 @@
 use everlog_proto::api::workflowservice::v1::{
     PauseActivityRequest, UnpauseActivityRequest, pause_activity_request, unpause_activity_request,
 };
+use everlog_state::{activity::ActivityRecord, base::reject::Reject, workflow::execution::Pause};
 
-use super::records;
-use super::select::{Selector, find, reschedule};
-use crate::{
-    base::reject::Reject,
-    workflow::{decide::Decided, execution::Pause, reply::Reply, transaction::Transaction},
+use super::{
+    records,
+    select::{Selector, find, reschedule},
 };
-use everlog_state::activity::ActivityRecord;
+use crate::workflow::{decide::Decided, reply::Reply, transaction::Transaction};
 
 pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityRequest) -> Decided {
     let selector = match &request.activity {

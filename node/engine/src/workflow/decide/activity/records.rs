@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use everlog_proto::api::{activity::v1::ActivityOptions, failure::v1::Failure};
-use everlog_state::activity::{Activity, ActivityRecord};
-
-use crate::{
-    base::{codec::Proto, time::Time},
-    workflow::{failures, transaction::Transaction},
+use everlog_state::{
+    activity::{Activity, ActivityRecord},
+    base::codec::Proto,
 };
+use everlog_types::time::Time;
+
+use crate::workflow::{failures, transaction::Transaction};
 
 /// A failed attempt, and the one that follows it.
 pub(crate) struct Retry {

@@ -5,14 +5,13 @@
 //! retry comes when it times out, as in Temporal.
 
 use everlog_proto::api::workflowservice::v1::{ResetActivityRequest, reset_activity_request};
+use everlog_state::{activity::ActivityRecord, base::codec::Proto};
 
-use super::records;
-use super::select::{Selector, find, reschedule};
-use crate::{
-    base::codec::Proto,
-    workflow::{decide::Decided, reply::Reply, transaction::Transaction},
+use super::{
+    records,
+    select::{Selector, find, reschedule},
 };
-use everlog_state::activity::ActivityRecord;
+use crate::workflow::{decide::Decided, reply::Reply, transaction::Transaction};
 
 pub fn reset(tx: &mut Transaction<'_>, request: &ResetActivityRequest) -> Decided {
     let selector = match &request.activity {

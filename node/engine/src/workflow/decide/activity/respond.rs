@@ -12,25 +12,25 @@ use everlog_proto::api::{
         RespondActivityTaskFailedRequest,
     },
 };
-use prost::Message;
-
-use super::{failure, records};
-use crate::{
+use everlog_state::{
+    activity::ActivityRecord,
     base::{
         codec::Proto,
-        mutant::{self, Mutant},
         reject::Reject,
         token::{TaskToken, TokenTask},
     },
-    workflow::{
-        decide::{Decided, workflow_task::schedule_if_needed},
-        execution::ActivityStart,
-        reply::Reply,
-        request::ActivityRef,
-        transaction::Transaction,
-    },
+    workflow::execution::ActivityStart,
 };
-use everlog_state::activity::ActivityRecord;
+use everlog_types::mutant::{self, Mutant};
+use prost::Message;
+
+use super::{failure, records};
+use crate::workflow::{
+    decide::{Decided, workflow_task::schedule_if_needed},
+    reply::Reply,
+    request::ActivityRef,
+    transaction::Transaction,
+};
 
 pub fn complete(
     tx: &mut Transaction<'_>,

@@ -1,10 +1,10 @@
 //! Selection of activities for pause, unpause, reset and option updates.
 
+use everlog_state::base::reject::Reject;
+use everlog_types::time::set_duration;
+
 use super::records;
-use crate::{
-    base::{reject::Reject, time::set_duration},
-    workflow::transaction::Transaction,
-};
+use crate::workflow::transaction::Transaction;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Selector<'a> {

@@ -30,32 +30,32 @@ use everlog_proto::api::{
         RespondWorkflowTaskCompletedRequest,
     },
 };
+use everlog_state::{
+    activity::ActivityRecord,
+    base::{codec::Proto, reject::Reject, shared::Shared, token::TaskToken},
+    workflow::{
+        apply::apply,
+        execution::{Activity, Execution},
+        record::{InternalRecord, Record},
+    },
+};
+use everlog_types::{
+    key::WorkflowKey,
+    time::{Time, proto_duration},
+};
 use expect_test::Expect;
 
 use crate::{
-    base::{
-        codec::Proto,
-        context::DecisionContext,
-        key::WorkflowKey,
-        limits::Limits,
-        reject::Reject,
-        shared::Shared,
-        time::{Time, proto_duration},
-        token::TaskToken,
-    },
+    base::{context::DecisionContext, limits::Limits},
     workflow::{
-        apply::apply,
         decide,
-        execution::{Activity, Execution},
         leader_state::LeaderState,
         pending,
-        record::{InternalRecord, Record},
         reply::{CompletedReply, Reply},
         request::{ActivityRef, Namespaces, Request, StartActivityTask, StartWorkflowTask, TaskRouting},
         transaction::Transaction,
     },
 };
-use everlog_state::activity::ActivityRecord;
 
 /// The start time of every scenario.
 const BEGIN: Time = Time(1_700_000_000_000_000_000);
@@ -438,7 +438,7 @@ fn line(previous: Option<&Record>, record: &Record) -> Option<String> {
 }
 
 fn describe(event: &HistoryEvent) -> String {
-    let name = crate::base::event::event_type(event).as_str_name();
+    let name = everlog_state::base::event::event_type(event).as_str_name();
     let name = name.trim_start_matches("EVENT_TYPE_");
     let rest = match event.attributes.as_ref().expect("every event has attributes") {
         Attributes::ActivityTaskScheduledEventAttributes(a) => a.activity_id.clone(),

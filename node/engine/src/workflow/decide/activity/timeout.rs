@@ -8,13 +8,14 @@ use everlog_proto::api::{
     failure::v1::failure::FailureInfo,
     history::v1::{ActivityTaskTimedOutEventAttributes, history_event::Attributes},
 };
+use everlog_state::{
+    activity::{ActivityRecord, all_deadlines},
+    workflow::execution::Activity,
+};
+use everlog_types::time::Time;
 
 use super::{failure, records};
-use crate::{
-    base::time::Time,
-    workflow::{execution::Activity, transaction::Transaction},
-};
-use everlog_state::activity::{ActivityRecord, all_deadlines};
+use crate::workflow::transaction::Transaction;
 
 /// An expired timeout of one attempt. Timeouts fire ordered by time, then activity, then type
 /// (service/history/workflow/timer_sequence.go).

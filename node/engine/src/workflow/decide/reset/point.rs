@@ -7,8 +7,7 @@ use everlog_proto::api::{
     enums::v1::EventType,
     history::v1::{HistoryEvent, history_event::Attributes},
 };
-
-use crate::{
+use everlog_state::{
     base::{
         event::{event_type, finished_activity, finished_child, is_close, started_of},
         reject::Reject,
@@ -138,7 +137,7 @@ fn is_delayed(started: &HistoryEvent) -> bool {
     matches!(
         &started.attributes,
         Some(Attributes::WorkflowExecutionStartedEventAttributes(a))
-            if !crate::base::time::duration(a.first_workflow_task_backoff.as_ref()).is_zero()
+            if !everlog_types::time::duration(a.first_workflow_task_backoff.as_ref()).is_zero()
     )
 }
 

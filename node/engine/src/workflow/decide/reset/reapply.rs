@@ -9,18 +9,15 @@ use everlog_proto::api::{
     workflow::v1::{PostResetOperation, post_reset_operation::Variant},
     workflowservice::v1::SignalWorkflowExecutionRequest,
 };
+use everlog_state::{
+    base::{event::finished_child, reject::Reject},
+    workflow::record::{EncodedEvent, Event},
+};
+use everlog_types::mutant::{self, Mutant};
 
-use crate::{
-    base::{
-        event::finished_child,
-        mutant::{self, Mutant},
-        reject::Reject,
-    },
-    workflow::{
-        decide::{options, signal},
-        record::{EncodedEvent, Event},
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    decide::{options, signal},
+    transaction::Transaction,
 };
 
 /// The events after the reset point, in order, and the types to exclude.

@@ -7,19 +7,21 @@ use everlog_proto::api::{
         ResetWorkflowExecutionRequest, SignalWorkflowExecutionRequest, StartWorkflowExecutionRequest,
     },
 };
-
-use crate::{
+use everlog_state::{
     base::{
-        key::WorkflowKey,
-        limits::Limits,
         reject::Reject,
         rows::{self, Kind},
     },
+    workflow::draft::DraftCommand,
+};
+use everlog_types::key::WorkflowKey;
+
+use crate::{
+    base::limits::Limits,
     entity::EntityRequest,
     shard::StateReader as _,
     testing::Scenario,
     workflow::{
-        draft::DraftCommand,
         reply::Reply,
         request::{Request, ResetTo},
     },

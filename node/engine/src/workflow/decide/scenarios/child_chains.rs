@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use everlog_proto::api::enums::v1::EventType::{self, *};
+use everlog_state::base::event::event_type;
 
-use crate::{
-    base::{event::event_type, limits::Limits},
-    testing::Scenario,
-};
+use crate::{base::limits::Limits, testing::Scenario};
 
 /// The parent `order` has completed a task (event 9) after the start of its child `pay`.
 const BEGINNING: &str =

@@ -1,10 +1,8 @@
 //! Runs that are paused at their history limit.
 
-use crate::{
-    base::limits::Limits,
-    testing::Scenario,
-    workflow::{execution::Execution, request::Request},
-};
+use everlog_state::workflow::execution::Execution;
+
+use crate::{base::limits::Limits, testing::Scenario, workflow::request::Request};
 
 fn pausing(history_events_max: i64) -> Limits {
     Limits { history_events_max, pauses_at_history_limit: true, ..Limits::default() }

@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
+use everlog_state::{base::reject::Reject, workflow::record::Event};
+use everlog_types::time::Time;
 use prost::Message as _;
 
 use crate::{
-    base::{limits::Limits, reject::Reject, time::Time},
+    base::limits::Limits,
     shard::StateReader,
     testing::Scenario,
     visibility::Row,
@@ -14,7 +16,6 @@ use crate::{
         decide::{activity::pending_info, import::Import},
         message::derived_id,
         pending,
-        record::Event,
         reply::Reply,
         request::Request,
     },

@@ -3,10 +3,12 @@
 
 use std::sync::Arc;
 
+use Column::*;
 use everlog_proto::api::enums::v1::EventType;
+use everlog_state::workflow::execution::Execution;
 
 use super::imports::{export, import, run_lines};
-use crate::{base::limits::Limits, testing::Scenario, workflow::execution::Execution};
+use crate::{base::limits::Limits, testing::Scenario};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Column {
@@ -20,7 +22,6 @@ enum Column {
     Import,
     Version,
 }
-use Column::*;
 
 const COLUMNS: [Column; 9] = [Reset, ContinueAsNew, Retry, Cron, Pause, Terminate, Delete, Import, Version];
 

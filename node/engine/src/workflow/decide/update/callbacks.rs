@@ -13,18 +13,17 @@ use everlog_proto::api::{
     },
     update::v1::Request as UpdateRequest,
 };
+use everlog_state::{
+    base::{codec::Proto, reject::Reject},
+    workflow::{execution::Execution, record::InternalRecord},
+};
 
 use super::{id_of, waiting};
-use crate::{
-    base::{codec::Proto, reject::Reject},
-    workflow::{
-        decide::callback::check_capacity,
-        execution::Execution,
-        failures::update_failure,
-        nexus::{Resolution, callback::DeliveryResult},
-        record::InternalRecord,
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    decide::callback::check_capacity,
+    failures::update_failure,
+    nexus::{Resolution, callback::DeliveryResult},
+    transaction::Transaction,
 };
 
 /// Attaches the callbacks of a later request for a known update.

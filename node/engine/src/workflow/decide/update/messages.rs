@@ -16,20 +16,18 @@ use everlog_proto::api::{
     protocol::v1::Message,
     update::v1::{Acceptance, Outcome, Rejection, Request as UpdateRequest, Response, outcome},
 };
+use everlog_state::base::codec::Proto;
 use prost::Message as _;
 
 use super::{callbacks, check_total, remove_persisted, wait, waiting};
-use crate::{
-    base::codec::Proto,
-    workflow::{
-        decide::{
-            BadCommand,
-            update_delivery::{PROTOCOL, message_id},
-        },
-        failures::update_failure,
-        leader_state::WaitingUpdate,
-        transaction::Transaction,
+use crate::workflow::{
+    decide::{
+        BadCommand,
+        update_delivery::{PROTOCOL, message_id},
     },
+    failures::update_failure,
+    leader_state::WaitingUpdate,
+    transaction::Transaction,
 };
 
 const CAUSE: Cause = Cause::BadUpdateWorkflowExecutionMessage;

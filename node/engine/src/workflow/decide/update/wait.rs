@@ -6,17 +6,15 @@ use everlog_proto::api::{
     enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage,
     update::v1::{Outcome, outcome},
 };
+use everlog_state::base::reject::Reject;
 
 use super::{persist, waiting};
-use crate::{
-    base::reject::Reject,
-    workflow::{
-        decide::workflow_task,
-        failures::abandoned_update,
-        leader_state::UpdateWaiter,
-        reply::{Reply, Started, UpdateOutcome, UpdateReply},
-        transaction::Transaction,
-    },
+use crate::workflow::{
+    decide::workflow_task,
+    failures::abandoned_update,
+    leader_state::UpdateWaiter,
+    reply::{Reply, Started, UpdateOutcome, UpdateReply},
+    transaction::Transaction,
 };
 
 /// Maximum number of aborted updates that the leader remembers per run.

@@ -9,13 +9,14 @@ use everlog_proto::api::{
     },
     workflowservice::v1::{StartWorkflowExecutionRequest, UpdateWorkflowExecutionRequest},
 };
+use everlog_state::{base::reject::Reject, workflow::execution::Execution};
+use everlog_types::key::WorkflowKey;
 
 use super::{admit, body_of, finish_transaction, id_of, is_known, stage_of, wait};
 use crate::{
-    base::{context::DecisionContext, key::WorkflowKey, reject::Reject},
+    base::context::DecisionContext,
     workflow::{
         decide::start::{self, StartDecided},
-        execution::Execution,
         reply::{Reply, Started, UpdateOutcome, UpdateReply},
         transaction::{NewRun, Transaction},
     },

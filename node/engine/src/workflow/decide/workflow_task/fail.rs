@@ -10,23 +10,22 @@ use everlog_proto::api::{
         WorkflowTaskFailedEventAttributes, WorkflowTaskTimedOutEventAttributes, history_event::Attributes,
     },
 };
-
-use crate::{
+use everlog_state::{
     base::{
         reject::Reject,
         token::{TaskToken, TokenTask},
     },
-    workflow::{
-        SERVER_IDENTITY,
-        decide::{Decided, cause_name, query, update_delivery},
-        execution::Problems,
-        failures::error_text,
-        pending::speculative_deadline,
-        record::InternalRecord,
-        reply::Reply,
-        request::TaskEnd,
-        transaction::Transaction,
-    },
+    workflow::{execution::Problems, record::InternalRecord},
+};
+
+use crate::workflow::{
+    SERVER_IDENTITY,
+    decide::{Decided, cause_name, query, update_delivery},
+    failures::error_text,
+    pending::speculative_deadline,
+    reply::Reply,
+    request::TaskEnd,
+    transaction::Transaction,
 };
 
 /// Checks that the token belongs to the currently started task.

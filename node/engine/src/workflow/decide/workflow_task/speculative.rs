@@ -5,10 +5,10 @@
 //! results. If the worker only rejects updates, the task is discarded, and the response has the event id to which the
 //! worker must roll back.
 
-use crate::{
-    base::time::duration,
-    workflow::{execution::WorkflowTask, pending, transaction::Transaction},
-};
+use everlog_state::workflow::execution::WorkflowTask;
+use everlog_types::time::duration;
+
+use crate::workflow::{pending, transaction::Transaction};
 
 /// Schedules a task for the admitted updates, unless a pending task will deliver them.
 pub fn schedule_for_updates(tx: &mut Transaction<'_>) {

@@ -7,15 +7,19 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflowservice::v1::PollWorkflowTaskQueueResponse,
 };
+use everlog_state::{
+    base::token::{TaskToken, TokenTask},
+    workflow::{
+        execution::{Execution, WorkflowTask},
+        record::InternalRecord,
+    },
+};
 
 use crate::{
-    base::token::{TaskToken, TokenTask},
     deployment::{WorkerVersion, directory::Target},
     workflow::{
         decide::{Decided, query, update_delivery},
-        execution::{Execution, WorkflowTask},
         leader_state::StartedTask,
-        record::InternalRecord,
         reply::{HistorySpan, Reply, WorkflowTaskReply},
         request::{StartWorkflowTask, TaskRouting},
         transaction::{Transaction, speculative_scheduled},

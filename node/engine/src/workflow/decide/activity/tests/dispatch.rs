@@ -1,9 +1,10 @@
 //! Dispatch of attempts: to pollers, and eagerly to the worker that scheduled them.
 
+use everlog_state::base::token::TokenTask;
 use expect_test::expect;
 
 use super::*;
-use crate::{base::token::TokenTask, workflow::decide::activity::must_be_durable_before_dispatch};
+use crate::workflow::decide::activity::must_be_durable_before_dispatch;
 
 /// Prints a poll response with its token decoded.
 fn output(task: &PollActivityTaskQueueResponse) -> String {
@@ -229,7 +230,8 @@ fn eager(id: &str) -> ScheduleActivityTaskCommandAttributes {
 
 #[test]
 fn eager_activity_gets_a_large_input_that_the_state_does_not_keep() {
-    let (mut scenario, input) = (Scenario::begin(), Some(crate::base::payload::text(&"x".repeat(3_000))));
+    let (mut scenario, input) =
+        (Scenario::begin(), Some(everlog_state::base::payload::text(&"x".repeat(3_000))));
     let large = ScheduleActivityTaskCommandAttributes { input: input.clone(), ..eager("a2") };
     let completed = scenario.complete_task(vec![schedule(plain("a1")), schedule(large)]).unwrap();
     assert_eq!(completed.response.activity_tasks[0].input, input);
