@@ -611,14 +611,14 @@ fn rows_written_by_a_workflow() {
         before = now;
     }
     expect![[r#"
-        start order-1                    11 rows, 2013 bytes,  0 removed
+        start order-1                    11 rows, 1998 bytes,  0 removed
         signal order-1 name=paid          2 rows,  749 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    6 rows, 2002 bytes,  2 removed
+        finish order-1 activity=charge    6 rows, 1987 bytes,  2 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
         complete-activity order-1 charge ok  4 rows, 1171 bytes,  2 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      9 rows, 1917 bytes,  6 removed
+        finish order-1 complete=done      9 rows, 1902 bytes,  6 removed
         delete order-1                    0 rows,    0 bytes, 14 removed
     "#]]
     .assert_eq(&table);
