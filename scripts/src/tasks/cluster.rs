@@ -16,7 +16,7 @@ use crate::{
 /// The tests that mount a tmpfs in a user namespace, which many containers forbid.
 const NEED_USER_NAMESPACES: &str = "test(/^(disk|drill)::/)";
 /// The tests that only `cargo x upgrade` can run.
-const NEED_A_RELEASE: &str = "test(/^upgrade::/)";
+const NEED_A_RELEASE: &str = "(test(/^upgrade::/) | test(/^next_release::/))";
 
 /// Runs all process tests. Arguments are passed on to nextest; a word selects the tests whose names contain it.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {

@@ -1,19 +1,18 @@
 //! `cargo x upgrade`: rolling upgrades of three nodes under load, each with a rollback.
 //!
 //! The first is from the latest release to the working tree. The second, which `--short` omits, is from the working
-//! tree to a build with the engine's feature `next-release`, which adds one record type and one field.
+//! tree to a build with [`NEXT_RELEASE`], which adds a stored field and changes derived rows.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use anyhow::{Result, bail};
 
-use crate::{
-    process::output,
-    tally::Tally,
-    tasks::cluster::campaign,
-    tools::{self, CI_BUILD},
-    workspace::Workspace,
-};
+use crate::{process::output, tally::Tally, tasks::cluster::campaign, tools, workspace::Workspace};
+
+const NEXT_RELEASE: &str = "tests/next-release.patch";
 
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     if !arguments.is_empty() && arguments != ["--short"] {
@@ -30,11 +29,10 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         None => tally.skip("upgrade: from a release", "no earlier commit has a tag such as v0.1.0"),
     }
     if arguments.is_empty() {
-        let arguments = [&CI_BUILD[..], &["--features=everlog-engine/next-release"]].concat();
-        let built = tools::binary(workspace, "everlog", &arguments)?;
-        let next = built.with_file_name("everlog-next");
-        fs::rename(built, &next)?;
-        tally.add(Tally::of("upgrade", campaign(workspace, "drill::").env("EVERLOG_NEXT_BIN", next))?);
+        let next = build_next(workspace)?;
+        for name in ["next_release::", "drill::"] {
+            tally.add(Tally::of("upgrade", campaign(workspace, name).env("EVERLOG_NEXT_BIN", &next))?);
+        }
     }
     Ok(tally)
 }
@@ -52,11 +50,43 @@ fn build_release(workspace: &Workspace, tag: &str) -> Result<PathBuf> {
         output(
             workspace.command("git").args(["clone", "--quiet", "--branch", tag, "."]).arg(&checkout.root),
         )?;
-        // Both trees share the builds of their dependencies. Cargo would mistake their own crates for each other too,
-        // but it caches those of each wrapper separately.
-        let target = format!("--target-dir={}", workspace.path("target").display());
-        let arguments = ["--locked", "--workspace", &target, "--config=build.rustc-workspace-wrapper='env'"];
-        fs::copy(tools::binary(&checkout, "everlog", &arguments)?, &binary)?;
+        build(workspace, &checkout, &binary)?;
     }
     Ok(binary)
+}
+
+/// Builds the server of a patched copy of the working tree.
+fn build_next(workspace: &Workspace) -> Result<PathBuf> {
+    let copy = Workspace { root: workspace.path("target/upgrade/next") };
+    if copy.root.exists() {
+        fs::remove_dir_all(&copy.root)?;
+    }
+    for file in workspace.files()?.iter().filter(|file| workspace.path(file).is_file()) {
+        fs::create_dir_all(copy.path(file).parent().expect("it is in the copy"))?;
+        fs::copy(workspace.path(file), copy.path(file))?;
+    }
+    output(workspace.command("git").args(["apply", "--directory=target/upgrade/next", NEXT_RELEASE]))?;
+
+    let binary = copy.path("everlog");
+    build(workspace, &copy, &binary)?;
+    Ok(binary)
+}
+
+fn build(workspace: &Workspace, other: &Workspace, binary: &Path) -> Result<()> {
+    // Both trees share the builds of their dependencies. Cargo would mistake their own crates for each other too,
+    // but it caches those of each wrapper separately.
+    let target = format!("--target-dir={}", workspace.path("target").display());
+    let arguments = ["--locked", "--workspace", &target, "--config=build.rustc-workspace-wrapper='env'"];
+    fs::rename(tools::binary(other, "everlog", &arguments)?, binary)?;
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_patch_of_the_next_release_applies() -> Result<()> {
+        output(Workspace::find()?.command("git").args(["apply", "--check", NEXT_RELEASE])).map(drop)
+    }
 }

@@ -6,6 +6,7 @@ mod commands;
 mod dir;
 mod histories_in_sled;
 mod kill;
+mod next_release;
 mod rounds;
 mod rounds_of_updates;
 mod why;

@@ -210,12 +210,12 @@ async fn check_problems(api: &Api, address: &str) -> Result<()> {
     Ok(())
 }
 
-async fn command<M: prost::Name + Default>(address: &str, arguments: &[&str]) -> Result<M> {
+pub(super) async fn command<M: prost::Name + Default>(address: &str, arguments: &[&str]) -> Result<M> {
     let output = admin::everlog(&[arguments, &["--json", "--address", address]].concat()).await?;
     everlog_proto::json::from_str(&output).map_err(|error| anyhow!("{error}: {output}"))
 }
 
-async fn list(api: &Api, query: &str) -> Result<Vec<String>> {
+pub(super) async fn list(api: &Api, query: &str) -> Result<Vec<String>> {
     let list: ListWorkflowExecutionsRequest = request(json!({ "query": query }));
     let runs = api.node(2).list_workflow_executions(list).await?.into_inner().executions;
     Ok(runs.into_iter().filter_map(|it| Some(it.execution?.workflow_id)).collect())

@@ -1,6 +1,6 @@
 //! Rebuilds the [derived rows](everlog_engine::derived) of this node's shards after the feature level was raised.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use everlog_engine::derived::{Version, rebuild::RebuildStep};
 use everlog_state::base::reject::Reject;
@@ -11,40 +11,37 @@ use crate::drivers::{context::NodeContext, readers::Class, scan::CountingReader}
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 pub async fn run(context: NodeContext) {
+    // The version that each shard is known to have reached. A version never decreases.
+    let mut reached = BTreeMap::new();
     loop {
         sleep(CHECK_EVERY).await;
         let wanted = Version::at_feature_level(context.cluster.borrow().feature_level);
-        if wanted == Version::FIRST {
-            continue;
-        }
 
         for shard in context.router.shards() {
-            if let Err(reject) = rebuild_shard(&context, shard, wanted).await {
-                tracing::warn!(shard, ?reject, "cannot rebuild derived rows; will retry");
+            let version = reached.entry(shard).or_insert(Version::FIRST);
+            if *version >= wanted || !context.router.is_leader(shard) {
+                continue;
+            }
+            match rebuild_shard(&context, shard, wanted).await {
+                Ok(()) => {
+                    tracing::info!(shard, version = wanted.0, "derived rows are up to date");
+                    *version = wanted;
+                }
+                Err(reject) => tracing::warn!(shard, ?reject, "cannot rebuild derived rows; will retry"),
             }
         }
     }
 }
 
 async fn rebuild_shard(context: &NodeContext, shard: u16, wanted: Version) -> Result<(), Reject> {
-    let mut steps = 0_u64;
     for block in context.slots().blocks(shard) {
-        loop {
-            if !context.router.is_leader(shard) {
-                return Ok(());
-            }
+        while let Some(step) = next_step(context, block, wanted).await? {
             let started = Instant::now();
-            let Some(step) = next_step(context, block, wanted).await? else { break };
             context.propose(shard, step.encode()).await?;
-            steps += 1;
 
             // Leaves the shard at least half of its time.
             sleep(started.elapsed()).await;
         }
-    }
-
-    if steps > 0 {
-        tracing::info!(shard, version = wanted.0, steps, "rebuilt derived rows");
     }
     Ok(())
 }
