@@ -122,9 +122,9 @@ pub(crate) fn oneshot<T>() -> (Sender<T>, Receiver<T>) {
 }
 
 /// The outer `Option` is set once the sender is gone.
-type Slot<T> = Arc<(Mutex<Option<Option<T>>>, Condvar)>;
+type Oneshot<T> = Arc<(Mutex<Option<Option<T>>>, Condvar)>;
 
-pub(crate) struct Sender<T>(Slot<T>);
+pub(crate) struct Sender<T>(Oneshot<T>);
 
 impl<T> Sender<T> {
     pub(crate) fn send(self, value: T) {
@@ -139,17 +139,17 @@ impl<T> Drop for Sender<T> {
     }
 }
 
-pub(crate) struct Receiver<T>(Slot<T>);
+pub(crate) struct Receiver<T>(Oneshot<T>);
 
 impl<T> Receiver<T> {
     /// Returns `None` if the sender was dropped without a value.
     pub(crate) fn recv(self) -> Option<T> {
-        let (slot, changed) = &*self.0;
-        let mut guard = lock(slot);
+        let (mutex, changed) = &*self.0;
+        let mut guard = lock(mutex);
         loop {
             match guard.take() {
                 Some(value) => return value,
-                None => guard = changed.wait(slot, guard, None),
+                None => guard = changed.wait(mutex, guard, None),
             }
         }
     }

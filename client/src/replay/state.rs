@@ -85,7 +85,7 @@ struct Inner {
     commands: Vec<Command>,
     /// Futures dropped or cancelled during the current poll. Their cancel commands precede the next command.
     pending_cancels: BTreeSet<Seq>,
-    slots: BTreeMap<Seq, Slot>,
+    slots: BTreeMap<Seq, FutureSlot>,
     /// Sequence numbers by initiating event id.
     initiated: BTreeMap<i64, Seq>,
     channels: BTreeMap<String, Channel<Signal>>,
@@ -145,7 +145,7 @@ pub(crate) struct LookAhead {
 
 /// A future that waits for the server, or for a local activity.
 #[derive(Debug)]
-struct Slot {
+struct FutureSlot {
     what: String,
     at: CallSite,
     input_hash: u64,
@@ -425,7 +425,7 @@ impl Inner {
     }
 
     fn add_slot(&mut self, seq: Seq, what: String, at: CallSite, input_hash: u64, phase: Phase) {
-        let slot = Slot {
+        let slot = FutureSlot {
             what,
             at,
             input_hash,

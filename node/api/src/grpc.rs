@@ -1,4 +1,4 @@
-//! The gRPC server: framing ([`wire`]), compression, metrics, and admission and dispatch ([`service`]).
+//! The gRPC server: framing ([`wire`]), compression, metrics, and dispatch ([`service`]).
 
 pub mod gzip;
 pub mod metrics;

@@ -2,8 +2,8 @@
 //!
 //! Every call follows the same path:
 //!
-//! 1. [`grpc::service`] authenticates the caller, reads the message, and admits the call (namespace, task token, rate
-//!    limits, quotas).
+//! 1. [`grpc::service`] authenticates the caller, reads the message, resolves its namespace, and passes the call
+//!    through [`admission`].
 //! 2. A handler in [`methods`] validates the request, in Temporal's order and with Temporal's error texts.
 //! 3. [`route`] finds the leader of the request's shard, and forwards the call if that is another node.
 //! 4. On the leader, the handler calls the [`backend`] and encodes the response.
@@ -12,6 +12,7 @@
 //! responses with history are assembled from stored bytes. This crate knows nothing about Raft logs, shard tasks or
 //! queues; it reaches them only through the traits in [`backend`].
 
+pub mod admission;
 pub mod auth;
 pub mod backend;
 pub mod call;
@@ -33,17 +34,14 @@ pub mod testing;
 
 use std::sync::Arc;
 
-use everlog_common::tenant::CallBudgets;
 use tonic::service::Routes;
 
 pub use self::system_endpoint::SystemEndpoint;
 use self::{
+    admission::{Admission, quota::Quotas},
     auth::Authenticator,
     backend::Backend,
-    checks::{
-        addresses::UrlChecker, dynamic_config::DynamicConfig, in_flight::InFlightBytes, pages::PageBuffers,
-        quota::Quotas,
-    },
+    checks::{addresses::UrlChecker, dynamic_config::DynamicConfig},
     grpc::service::{EventApi, InspectApi, OperatorApi, TestApi, WorkflowApi},
     shared::{Observer, Shared},
 };
@@ -65,15 +63,10 @@ impl Frontend {
     ) -> Frontend {
         Frontend {
             shared: Arc::new(Shared {
-                calls: CallBudgets::new(backend.node.request_bytes_max()),
-                in_flight: InFlightBytes::new(backend.node.request_bytes_max()),
-                pages: PageBuffers::new(backend.node.request_bytes_max()),
+                admission: Admission::new(backend.clone(), dynamic.clone(), quotas),
                 backend,
                 dynamic,
                 observer,
-                rates: Default::default(),
-                quotas,
-                large_requests: Default::default(),
                 authenticator,
                 url_checker,
             }),

@@ -1,11 +1,8 @@
-//! State shared by all calls on one node: the backend, the configuration, and the limiters.
+//! State shared by all calls on one node: the backend, the configuration, and admission control.
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_common::{
-    remote::Remote,
-    tenant::{CallBudgets, Tenant},
-};
+use everlog_common::{remote::Remote, tenant::Tenant};
 use everlog_engine::cluster::{Cluster, Namespace, Request, custom_attributes};
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
 use everlog_state::base::{codec::Proto, reject::Reject};
@@ -14,15 +11,12 @@ use http::HeaderMap;
 use tonic::Status;
 
 use crate::{
+    admission::Admission,
     auth::{Authenticator, Caller, Requirement, signature::Signer},
     backend::{Backend, CallError, DEFAULT_NAMESPACE},
     checks::{
         addresses::{NO_HTTP, UrlChecker},
         dynamic_config::{ApiLimits, DynamicConfig},
-        in_flight::{InFlightBytes, LargeRequestLimiter},
-        pages::PageBuffers,
-        quota::Quotas,
-        rate::{Class, RateLimit, RateLimits},
     },
     status,
 };
@@ -60,14 +54,9 @@ pub struct Shared {
     pub backend: Backend,
     pub dynamic: Arc<DynamicConfig>,
     pub observer: Arc<dyn Observer>,
-    pub rates: RateLimits,
-    pub quotas: Arc<Quotas>,
+    pub admission: Admission,
     pub authenticator: Option<Authenticator>,
     pub(crate) url_checker: Option<Box<dyn UrlChecker>>,
-    pub calls: CallBudgets,
-    pub in_flight: InFlightBytes,
-    pub large_requests: LargeRequestLimiter,
-    pub pages: PageBuffers,
 }
 
 impl Shared {
@@ -108,20 +97,20 @@ impl Shared {
         .await?;
 
         // A stream is authenticated again for each page.
-        if remote.account.tenant().is_none() {
+        if remote.call_permits.tenant().is_none() {
             let tenant = caller.tenant();
             if tenant != Some(Tenant::Unauthenticated) {
                 // Without roles, connections have no tenant, and the method identifies an administrator.
-                remote.slot.accept(tenant.as_ref().unwrap_or(&Tenant::Administrator))?;
+                remote.connection_permit.accept(tenant.as_ref().unwrap_or(&Tenant::Administrator))?;
                 let is_admin = requirement == Requirement::Role(Role::Admin);
                 let by_method = if is_admin { Tenant::Administrator } else { Tenant::Unnamed };
-                remote.account.charge(&tenant.unwrap_or(by_method), &self.calls)?;
+                remote.call_permits.charge(&tenant.unwrap_or(by_method), &self.admission.calls)?;
             }
         }
         Ok(caller)
     }
 
-    /// Returns the tenant of a call, and moves its charges there. That is `namespace`, if the caller has a role in it.
+    /// Returns the tenant of a call, and moves its permits there. That is `namespace`, if the caller has a role in it.
     /// `namespace` is empty while it is unknown, and `client` is `None` for a forwarded call.
     pub fn tenant(
         &self,
@@ -129,7 +118,7 @@ impl Shared {
         client: Option<&Remote>,
         namespace: &str,
     ) -> Result<Tenant, Status> {
-        let charged = client.and_then(|client| client.account.tenant());
+        let charged = client.and_then(|client| client.call_permits.tenant());
         let tenant = charged.or_else(|| caller.tenant()).unwrap_or(Tenant::Unnamed);
 
         let stays = tenant == Tenant::Administrator || namespace.is_empty() || !caller.may_read(namespace);
@@ -137,9 +126,9 @@ impl Shared {
             return Ok(tenant);
         }
 
-        let tenant = Tenant::Named(namespace.into());
+        let tenant = Tenant::named(namespace);
         if let Some(client) = client {
-            client.account.charge(&tenant, &self.calls)?;
+            client.call_permits.charge(&tenant, &self.admission.calls)?;
         }
         Ok(tenant)
     }
@@ -215,29 +204,6 @@ impl Shared {
             .metadata
             .change(Request::AddSearchAttributes { namespace: name.to_owned(), attributes })
             .await?;
-        Ok(())
-    }
-
-    /// Counts a call against the rate limits of its namespace and of the node.
-    pub fn check_rates(&self, namespace: &Namespace, class: Class) -> Result<(), Status> {
-        let api = self.api(&namespace.name);
-        let now = self.backend.node.now();
-        let admits = |id: &str, class, limit: &RateLimit| {
-            self.rates.admit(id, class, limit.of_node(|| self.cluster().active_members().count()), now)
-        };
-
-        let limit = match class {
-            Class::Execution => &api.rate,
-            Class::Visibility => &api.visibility_rate,
-        };
-        if !admits(&namespace.id, class, limit) {
-            return Err(status::rate_limited());
-        }
-
-        // The empty name stands for the whole node.
-        if !admits("", Class::Execution, &self.api("").total_rate) {
-            return Err(status::node_rate_limited());
-        }
         Ok(())
     }
 

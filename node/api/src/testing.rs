@@ -57,9 +57,10 @@ use tower::Service;
 
 use crate::{
     Frontend,
+    admission::quota::Quotas,
     auth::signature::Signer,
     backend::*,
-    checks::{dynamic_config::DynamicConfig, quota::Quotas},
+    checks::dynamic_config::DynamicConfig,
     grpc::service::WorkflowApi,
     proto::WORKFLOW_SERVICE,
     shared::{NoObserver, Shared},

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use crate::tenant::{Account, Slot};
+use crate::tenant::{CallPermits, ConnectionPermit};
 
 /// The remote end of a connection. Each request carries it as an extension.
 #[derive(Clone, Debug, Default)]
@@ -12,9 +12,9 @@ pub struct Remote {
     pub names: Arc<[String]>,
     /// Can be upgraded until the connection closes, or starts a graceful shutdown.
     pub connection: std::sync::Weak<()>,
-    pub slot: Arc<Slot>,
-    /// The account of the request that carries this.
-    pub account: Arc<Account>,
+    pub connection_permit: Arc<ConnectionPermit>,
+    /// The permits of the call that carries this.
+    pub call_permits: Arc<CallPermits>,
 }
 
 impl Remote {

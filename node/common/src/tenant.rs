@@ -1,7 +1,7 @@
-//! Accounting of connections and calls by tenant.
+//! The tenants, budgets and permits of admission control. `everlog_api::admission` defines these terms.
 //!
-//! A port creates a [`Slot`] for each connection and an [`Account`] for each call. Both count as unauthenticated until
-//! the API has identified the caller, and charges them to its [`Tenant`].
+//! A port creates an empty [`ConnectionPermit`] for each connection and empty [`CallPermits`] for each call. Both count
+//! as unauthenticated until the API has identified the caller, and charges them to its [`Tenant`].
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -40,6 +40,10 @@ pub enum Tenant {
 }
 
 impl Tenant {
+    pub fn named(namespace: &str) -> Tenant {
+        Tenant::Named(namespace.into())
+    }
+
     fn key(&self) -> &str {
         match self {
             Tenant::Named(name) => name,
@@ -88,16 +92,16 @@ impl Drop for Permit {
 
 /// The place of a connection among the authenticated connections of its port.
 #[derive(Debug, Default)]
-pub struct Slot {
+pub struct ConnectionPermit {
     /// `None` for a call that did not arrive at a port.
     budget: Option<SharedBudget>,
     permit: OnceLock<Permit>,
     accepted: Notify,
 }
 
-impl Slot {
-    pub fn new(budget: SharedBudget) -> Slot {
-        Slot { budget: Some(budget), ..Slot::default() }
+impl ConnectionPermit {
+    pub fn new(budget: SharedBudget) -> ConnectionPermit {
+        ConnectionPermit { budget: Some(budget), ..ConnectionPermit::default() }
     }
 
     /// Marks the connection as authenticated, and charges it to its first tenant. Until then the port may evict it.
@@ -130,7 +134,7 @@ impl Slot {
     }
 }
 
-/// The budgets of a node that each [`Account`] is charged to.
+/// The budgets of a node from which [`CallPermits`] are acquired.
 #[derive(Debug)]
 pub struct CallBudgets {
     calls: SharedBudget,
@@ -172,39 +176,39 @@ impl CallBudgets {
 
 /// The permits of one call, which it holds until its response is written.
 #[derive(Debug, Default)]
-pub struct Account {
+pub struct CallPermits {
     metadata_bytes: usize,
-    charge: Mutex<Option<Charge>>,
+    held: Mutex<Option<Held>>,
 }
 
 #[derive(Debug)]
-struct Charge {
+struct Held {
     tenant: Tenant,
     responses: SharedBudget,
     permits: [Permit; 2],
 }
 
-impl Account {
-    pub fn new(metadata_bytes: usize) -> Account {
-        Account { metadata_bytes, charge: Mutex::default() }
+impl CallPermits {
+    pub fn new(metadata_bytes: usize) -> CallPermits {
+        CallPermits { metadata_bytes, held: Mutex::default() }
     }
 
     /// Returns `None` while the call is unauthenticated.
     pub fn tenant(&self) -> Option<Tenant> {
-        lock(&self.charge).as_ref().map(|charge| charge.tenant.clone())
+        lock(&self.held).as_ref().map(|held| held.tenant.clone())
     }
 
     /// Charges the call and its metadata to `tenant`, instead of to any earlier one.
     pub fn charge(&self, tenant: &Tenant, budgets: &CallBudgets) -> Result<(), Status> {
-        let mut charge = lock(&self.charge);
-        if *tenant == Tenant::Unauthenticated || charge.as_ref().is_some_and(|it| it.tenant == *tenant) {
+        let mut held = lock(&self.held);
+        if *tenant == Tenant::Unauthenticated || held.as_ref().is_some_and(|it| it.tenant == *tenant) {
             return Ok(());
         }
 
         let responses = budgets.responses.clone();
-        let charge = charge.insert(Charge { tenant: tenant.clone(), responses, permits: Default::default() });
+        let held = held.insert(Held { tenant: tenant.clone(), responses, permits: Default::default() });
         let bytes = self.metadata_bytes.saturating_sub(INCLUDED_BYTES);
-        charge.permits = [
+        held.permits = [
             budgets.calls.try_acquire(tenant, 1).ok_or_else(|| too_many("calls"))?,
             budgets
                 .metadata
@@ -216,8 +220,8 @@ impl Account {
 
     /// Acquires the permit for a part of the response of an authenticated call.
     pub fn try_acquire_response(&self, bytes: usize) -> Option<Permit> {
-        let charge = lock(&self.charge);
-        let Charge { tenant, responses, .. } = charge.as_ref()?;
+        let held = lock(&self.held);
+        let Held { tenant, responses, .. } = held.as_ref()?;
         responses.try_acquire(tenant, bytes.saturating_sub(INCLUDED_BYTES))
     }
 }
@@ -240,24 +244,21 @@ mod tests {
     use super::*;
     use crate::status::RpcStatus;
 
-    fn named(name: &str) -> Tenant {
-        Tenant::Named(name.into())
-    }
-
-    fn call(budgets: &CallBudgets, tenant: &Tenant, metadata_bytes: usize) -> Result<Account, Status> {
-        let account = Account::new(metadata_bytes);
-        account.charge(&Tenant::Unnamed, budgets)?;
-        account.charge(tenant, budgets).map(|()| account)
+    fn call(budgets: &CallBudgets, tenant: &Tenant, metadata_bytes: usize) -> Result<CallPermits, Status> {
+        let permits = CallPermits::new(metadata_bytes);
+        permits.charge(&Tenant::Unnamed, budgets)?;
+        permits.charge(tenant, budgets).map(|()| permits)
     }
 
     #[test]
     fn a_tenant_has_a_share_of_the_calls_and_of_their_metadata() {
         for (bytes, share) in [(0, CALLS_MIN * 3 / 4), (INCLUDED_BYTES + (1 << 20), 24)] {
             let budgets = CallBudgets::new(0);
-            let held: Vec<_> = std::iter::from_fn(|| call(&budgets, &named("a"), bytes).ok()).collect();
+            let held: Vec<_> =
+                std::iter::from_fn(|| call(&budgets, &Tenant::named("a"), bytes).ok()).collect();
             assert_eq!(held.len(), share);
-            call(&budgets, &named("b"), bytes).unwrap();
-            let status = call(&budgets, &named("a"), bytes).unwrap_err();
+            call(&budgets, &Tenant::named("b"), bytes).unwrap();
+            let status = call(&budgets, &Tenant::named("a"), bytes).unwrap_err();
             let details = RpcStatus::decode(status.details()).unwrap().details;
             let failure = ResourceExhaustedFailure::decode(details[0].value.as_slice()).unwrap();
             assert_eq!(failure.cause(), ResourceExhaustedCause::ConcurrentLimit);
@@ -269,9 +270,9 @@ mod tests {
     #[test]
     fn waiting_calls_leave_capacity_for_the_calls_that_end_them() {
         let budgets = CallBudgets::new(0);
-        let fill = |is_task_poll| -> Vec<Account> {
+        let fill = |is_task_poll| -> Vec<CallPermits> {
             let wait = || {
-                call(&budgets, &named("a"), 0)
+                call(&budgets, &Tenant::named("a"), 0)
                     .ok()
                     .filter(|_| budgets.check_waiting("a", is_task_poll).is_ok())
             };
@@ -279,26 +280,28 @@ mod tests {
         };
         let (results, polls) = (fill(false), fill(true));
         assert!(results.len() > CALLS_MIN / 2 && polls.len() > CALLS_MIN / 10);
-        call(&budgets, &named("a"), 0).unwrap();
+        call(&budgets, &Tenant::named("a"), 0).unwrap();
     }
 
     #[test]
     fn reads_leave_half_of_the_share_of_responses() {
-        let (budgets, tenant) = (CallBudgets::new(0), named("a"));
-        let account = call(&budgets, &tenant, 0).unwrap();
-        let respond = || account.try_acquire_response(INCLUDED_BYTES + (1 << 20));
+        let (budgets, tenant) = (CallBudgets::new(0), Tenant::named("a"));
+        let permits = call(&budgets, &tenant, 0).unwrap();
+        let respond = || permits.try_acquire_response(INCLUDED_BYTES + (1 << 20));
         let read = || budgets.check_unread(&tenant).ok().and_then(|()| respond());
         let reads: Vec<_> = std::iter::from_fn(read).collect();
         let others: Vec<_> = std::iter::from_fn(respond).collect();
         assert_eq!([reads.len(), others.len()], [25, 23]);
-        budgets.check_unread(&named("b")).unwrap();
+        budgets.check_unread(&Tenant::named("b")).unwrap();
     }
 
     #[test]
     fn administrators_can_connect_when_tenants_cannot() {
         let budget = SharedBudget::new(32);
-        let connect = |tenant| Some(Slot::new(budget.clone())).filter(|slot| slot.accept(&tenant).is_ok());
-        let held: Vec<_> = (0..32).filter_map(|number| connect(named(&number.to_string()))).collect();
+        let connect = |tenant| {
+            Some(ConnectionPermit::new(budget.clone())).filter(|permit| permit.accept(&tenant).is_ok())
+        };
+        let held: Vec<_> = (0..32).filter_map(|number| connect(Tenant::named(&number.to_string()))).collect();
         assert_eq!(held.len(), 29);
         assert!(connect(Tenant::Administrator).is_some());
     }

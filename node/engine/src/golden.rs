@@ -62,7 +62,7 @@ golden! {
     rows_in_lists: Row = "list-row-1.bin";
     tallies: Tally = "tally-1.bin";
     tasks: Offer = "task-1.bin";
-    slots_of_semaphores: semaphore::Slot = "slot-1.bin";
+    slots_of_semaphores: semaphore::SemaphoreSlot = "semaphore-slot-1.bin";
     problem_counts: crate::derived::problem::rows::GroupCount = "problem-count-1.bin";
     footprints: crate::derived::footprint::Footprint = "footprint-1.bin";
     progress_of_rebuilds: crate::derived::Progress = "rebuild-progress-1.bin";

@@ -15,13 +15,10 @@ use axum::{body::Body, response::IntoResponse as _};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use everlog_api::{
+    admission::in_flight::{Receiving, RequestPermit},
     auth::{Caller, Requirement},
     call,
-    checks::{
-        addresses,
-        in_flight::{Receiving, Reservation},
-        version::SERVER_VERSION,
-    },
+    checks::{addresses, version::SERVER_VERSION},
     grpc::service,
     shared::Shared,
 };
@@ -297,10 +294,10 @@ impl Http {
             return Err(Status::invalid_argument("the query is too long for a request without a credential"));
         }
 
-        let mut reservation = self.shared.in_flight.begin(tenant.clone());
+        let mut permit = self.shared.admission.in_flight.begin(tenant.clone());
         let body = match route.body {
             routes::Body::None => Bytes::new(),
-            _ => read(body, &mut reservation).await?,
+            _ => read(body, &mut permit).await?,
         };
 
         let bytes = body.len() + query.len();
@@ -309,8 +306,8 @@ impl Http {
             let values: Vec<&str> = values.iter().map(String::as_str).collect();
             encoded(route, &values, &query, &body, style)
         };
-        let message = self.shared.large_requests.parse(&tenant, bytes, parse).await?;
-        drop(reservation);
+        let message = self.shared.admission.large_requests.parse(&tenant, bytes, parse).await?;
+        drop(permit);
 
         if message.len() > FORWARDED_BYTES_MAX {
             // The body was within its limit, but shorthand payloads grow when they are encoded.
@@ -339,13 +336,13 @@ fn encoded(
     Ok(request::message(route, values, query, text, style.reads_shorthand)?.encode_to_vec())
 }
 
-/// Reads a whole request body, within the size limit and the timeout, reserving the bytes that arrive.
-async fn read(body: Body, reservation: &mut Reservation) -> Result<Bytes, Status> {
+/// Reads a whole request body, within the size limit and the timeout, adding its bytes to `permit`.
+async fn read(body: Body, permit: &mut RequestPermit) -> Result<Bytes, Status> {
     let mut body = Limited::new(body, REQUEST_BYTES_MAX);
     let mut receiving = Receiving::default();
     let collecting = async {
         while let Some(frame) = body.frame().await {
-            receiving.push(&frame?.into_data().unwrap_or_default(), reservation);
+            receiving.push(&frame?.into_data().unwrap_or_default(), permit);
         }
         Ok::<_, tower::BoxError>(())
     };

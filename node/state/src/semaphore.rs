@@ -112,14 +112,14 @@ pub struct SemaphoreChange {
 pub enum SemaphoreRecord {
     Waits(Ticket),
     StopsWaiting(Ticket),
-    Holds(Slot),
+    Holds(SemaphoreSlot),
     Released(Ticket),
     /// Whether the semaphore has messages to send to its holders, so that a new leader must load it.
     Busy(bool),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Slot {
+pub struct SemaphoreSlot {
     pub ticket: Ticket,
     /// Whether the holder has acknowledged the grant.
     pub is_confirmed: bool,

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 use std::rc::Rc;
 
-use super::{Inner, RunState, Slot};
+use super::{FutureSlot, Inner, RunState};
 use crate::error::Severity;
 use crate::replay::command::CallSite;
 use crate::replay::seq::{Seq, Series};
@@ -84,7 +84,7 @@ impl Branches {
         self.is_within(waiter, branch) && !self.options(waiter).is_cancellable
     }
 
-    fn awaits(&self, branch: BranchId, slot: &Slot) -> bool {
+    fn awaits(&self, branch: BranchId, slot: &FutureSlot) -> bool {
         let is_awaited = !slot.abandoned || slot.waker.is_some();
         is_awaited && slot.awaited_by.is_some_and(|waiter| self.depends_on(branch, waiter))
     }

@@ -9,8 +9,8 @@ use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use super::branches::Handled;
 use super::dropped::{Received, hash_input};
 use super::{
-    CARRIED_BYTES_MAX, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded, Resolution, Resolved,
-    RunState, Signal, Slot, Ticket, Until, carried_size,
+    CARRIED_BYTES_MAX, FutureSlot, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded,
+    Resolution, Resolved, RunState, Signal, Ticket, Until, carried_size,
 };
 use crate::activity::ActivityOptions;
 use crate::codec;
@@ -58,7 +58,7 @@ impl RunState {
     pub(crate) fn configure(&self, ticket: Ticket, change: impl FnOnce(&mut Command)) {
         let inner = &mut *self.inner.borrow_mut();
         let command = match inner.slots.get_mut(&ticket.seq) {
-            Some(Slot { phase: Phase::Withheld(command), .. }) => Some(&mut **command),
+            Some(FutureSlot { phase: Phase::Withheld(command), .. }) => Some(&mut **command),
             _ => inner.commands.iter_mut().rfind(|command| command.begins() == Some(ticket.seq)),
         };
         change(command.expect(CONFIGURED_LATE));
@@ -94,7 +94,7 @@ impl RunState {
         }
 
         if matches!(slot.phase, Phase::Done(_)) {
-            let Some(Slot { phase: Phase::Done(resolution), resolved_by, what, at, .. }) =
+            let Some(FutureSlot { phase: Phase::Done(resolution), resolved_by, what, at, .. }) =
                 inner.slots.remove(&ticket.seq)
             else {
                 unreachable!("the slot was just found resolved");
@@ -175,9 +175,9 @@ impl RunState {
         let is_interrupted = inner.cancelled && self.shields.get() == 0;
         match inner.slots.get_mut(&ticket.seq) {
             // The cancellation has ended another branch, and that drops the shielded scope from the outside.
-            Some(slot @ Slot { is_shielded: true, phase: Phase::Queued | Phase::Issued { .. }, .. })
-                if is_interrupted && ticket.seq.series != Series::Timer =>
-            {
+            Some(
+                slot @ FutureSlot { is_shielded: true, phase: Phase::Queued | Phase::Issued { .. }, .. },
+            ) if is_interrupted && ticket.seq.series != Series::Timer => {
                 slot.abandoned = true;
                 slot.waker = None;
                 inner.detached.insert(ticket.seq, Until::Finished);

@@ -7,8 +7,8 @@ use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::{
-    FIRST_EVENT_ID, INBOX_SIGNAL, Inner, Kind, LocalTask, LookAhead, Phase, QueryHandler, Resolution,
-    RunState, Slot, Until, Wait, carried_size, generators,
+    FIRST_EVENT_ID, FutureSlot, INBOX_SIGNAL, Inner, Kind, LocalTask, LookAhead, Phase, QueryHandler,
+    Resolution, RunState, Until, Wait, carried_size, generators,
 };
 use crate::codec;
 use crate::error::Error;
@@ -275,7 +275,9 @@ impl RunState {
     pub(in crate::replay) fn record_event_ids(&self, initiated: Vec<(Seq, i64)>) {
         let inner = &mut *self.inner.borrow_mut();
         for (seq, id) in initiated {
-            if let Some(Slot { phase: Phase::Issued { event_id, kind }, .. }) = inner.slots.get_mut(&seq) {
+            if let Some(FutureSlot { phase: Phase::Issued { event_id, kind }, .. }) =
+                inner.slots.get_mut(&seq)
+            {
                 debug_assert!(event_id.is_none(), "a future is started by one event");
                 *event_id = Some(id);
                 // The event that fires a timer has the timer's own id.
@@ -301,7 +303,8 @@ impl RunState {
 
     /// Whether a local activity is still running.
     pub(in crate::replay) fn has_locals(&self) -> bool {
-        let running = |slot: &Slot| matches!(slot.phase, Phase::LocalRunning(_) | Phase::LocalWaiting(_));
+        let running =
+            |slot: &FutureSlot| matches!(slot.phase, Phase::LocalRunning(_) | Phase::LocalWaiting(_));
         self.inner.borrow().slots.values().any(running)
     }
 
@@ -381,7 +384,7 @@ impl RunState {
     pub(in crate::replay) fn waits(&self) -> Vec<String> {
         let inner = self.inner.borrow();
         let mut lines = Vec::new();
-        for (seq, Slot { what, at, waker, .. }) in &inner.slots {
+        for (seq, FutureSlot { what, at, waker, .. }) in &inner.slots {
             if inner.detached.contains_key(seq) {
                 lines.push(format!("detached {what} at {at}"));
             } else if waker.is_some() || inner.is_compensation_waiting_for(*seq) {
@@ -419,7 +422,8 @@ impl Inner {
     pub(super) fn emit_cancels(&mut self) {
         for seq in std::mem::take(&mut self.pending_cancels) {
             // It may have been resolved since.
-            let Some(Slot { phase: Phase::Issued { kind, event_id }, stopping, .. }) = self.slots.get(&seq)
+            let Some(FutureSlot { phase: Phase::Issued { kind, event_id }, stopping, .. }) =
+                self.slots.get(&seq)
             else {
                 continue;
             };

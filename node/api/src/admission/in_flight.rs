@@ -56,9 +56,9 @@ impl Default for InFlightBytes {
     }
 }
 
-/// The bytes that one request has reserved. They are released on drop.
+/// The permit for the bytes of one request. It grows while they arrive.
 #[derive(Debug)]
-pub struct Reservation {
+pub struct RequestPermit {
     all: InFlightBytes,
     tenant: Tenant,
     bytes: usize,
@@ -76,9 +76,9 @@ impl Default for Receiving {
 }
 
 impl Receiving {
-    pub fn push(&mut self, data: &[u8], reservation: &mut Reservation) {
+    pub fn push(&mut self, data: &[u8], permit: &mut RequestPermit) {
         let Ok(received) = &mut self.0 else { return };
-        match reservation.add(data.len()) {
+        match permit.add(data.len()) {
             Ok(()) => received.extend_from_slice(data),
             Err(status) => self.0 = Err(status),
         }
@@ -104,8 +104,8 @@ impl InFlightBytes {
         self.capacity
     }
 
-    pub fn begin(&self, tenant: Tenant) -> Reservation {
-        Reservation { all: self.clone(), tenant, bytes: 0, permit: None }
+    pub fn begin(&self, tenant: Tenant) -> RequestPermit {
+        RequestPermit { all: self.clone(), tenant, bytes: 0, permit: None }
     }
 }
 
@@ -191,8 +191,8 @@ impl LargeRequestLimiter {
     }
 }
 
-impl Reservation {
-    /// Reserves more bytes. If that exceeds the tenant's share, it releases all and fails with `RESOURCE_EXHAUSTED`.
+impl RequestPermit {
+    /// Acquires more bytes. If that exceeds the tenant's share, it releases all and fails with `RESOURCE_EXHAUSTED`.
     pub fn add(&mut self, bytes: usize) -> Result<(), Status> {
         self.bytes += bytes;
         let InFlightBytes { capacity, any, small } = &self.all;
@@ -233,8 +233,8 @@ mod tests {
         let all = InFlightBytes::new(64 << 20);
         let fill = |tenant: Tenant, bytes| {
             let one = || {
-                let mut reservation = all.begin(tenant.clone());
-                reservation.add(bytes).ok().map(|()| reservation)
+                let mut permit = all.begin(tenant.clone());
+                permit.add(bytes).ok().map(|()| permit)
             };
             std::iter::from_fn(one).collect::<Vec<_>>()
         };
@@ -244,7 +244,7 @@ mod tests {
             fill(Tenant::Named("b".into()), 1 << 20),
             fill(Tenant::Administrator, 1 << 20),
         ];
-        assert_eq!(held.map(|reservations| reservations.len()), [48, 24, 9, 7]);
+        assert_eq!(held.map(|permits| permits.len()), [48, 24, 9, 7]);
         assert_eq!([all.any.total(), all.small.total()], [0, 0]);
     }
 

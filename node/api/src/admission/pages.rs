@@ -15,7 +15,8 @@ use everlog_state::base::token::TaskToken;
 use everlog_types::{budget::Budget, key::RunKey};
 use tokio::task::AbortHandle;
 
-use crate::checks::{dynamic_config::ApiLimits, footprint};
+use super::decoded_size;
+use crate::checks::dynamic_config::ApiLimits;
 
 /// Maximum number of pages of a completion, as in Temporal.
 pub(crate) const PAGES_MAX: i32 = 1024;
@@ -95,7 +96,8 @@ impl PageBuffers {
         limits: &ApiLimits,
     ) -> Result<(), Overflow> {
         let page: Vec<Vec<u8>> = commands.iter().map(Message::encode_to_vec).collect();
-        let decoded_bytes: usize = page.iter().map(|command| footprint::of_encoded::<Command>(command)).sum();
+        let decoded_bytes: usize =
+            page.iter().map(|command| decoded_size::of_encoded::<Command>(command)).sum();
 
         let mut buffers = lock(&self.buffers);
         // The buffer is taken out of the map, so that an overflow drops the earlier pages too.

@@ -85,20 +85,20 @@ struct Usage {
 
 /// Keeps a request charged across measurements, until it is dropped. Small requests, such as long polls, need none.
 #[derive(Default)]
-pub struct Charge {
+pub struct StoragePermit {
     _bytes: Option<Arc<usize>>,
 }
 
 impl Usage {
-    fn charge(&mut self, bytes: usize) -> Charge {
+    fn charge(&mut self, bytes: usize) -> StoragePermit {
         self.admitted += bytes;
         if bytes <= FINISH_BYTES_MAX {
-            return Charge::default();
+            return StoragePermit::default();
         }
 
         let held = Arc::new(bytes);
         self.in_flight.push(Arc::downgrade(&held));
-        Charge { _bytes: Some(held) }
+        StoragePermit { _bytes: Some(held) }
     }
 
     /// Returns the admitted bytes that a measurement which begins now will see.
@@ -133,13 +133,18 @@ impl Quotas {
     }
 
     /// Charges a request of this size to `quota.storedBytes`, or rejects it.
-    pub fn admit_bytes(&self, namespace: &Namespace, growth: Growth, bytes: usize) -> Result<Charge, Status> {
+    pub fn admit_bytes(
+        &self,
+        namespace: &Namespace,
+        growth: Growth,
+        bytes: usize,
+    ) -> Result<StoragePermit, Status> {
         let quota = self.dynamic.api(&namespace.name).stored_bytes_max;
         if quota == 0 || growth == Growth::None {
-            return Ok(Charge::default());
+            return Ok(StoragePermit::default());
         }
 
-        let mut charged = Charge::default();
+        let mut permit = StoragePermit::default();
         let mut used = 0;
         let charge = |usage: &mut Usage| {
             used = usage.measured + usage.admitted;
@@ -150,12 +155,12 @@ impl Quotas {
                 Growth::NewWork => fits && used < quota,
             };
             if is_admitted {
-                charged = usage.charge(bytes);
+                permit = usage.charge(bytes);
             }
             is_admitted
         };
         if self.check(namespace, Resource::StoredBytes, charge) {
-            return Ok(charged);
+            return Ok(permit);
         }
 
         let text = format!(

@@ -9,6 +9,7 @@
 
 mod document;
 mod keys;
+mod rate_limit;
 mod settings;
 mod values;
 
@@ -27,6 +28,7 @@ use tokio::sync::{SetOnce, watch};
 
 pub use self::{
     document::{Document, Error, defaults, stored_name, stored_value},
+    rate_limit::{Rate, RateLimit},
     settings::{ApiLimits, Settings},
     values::duration,
 };

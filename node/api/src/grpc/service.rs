@@ -4,9 +4,9 @@
 //! response. Malformed messages, unknown methods, expired deadlines and handler panics are all turned into a status
 //! here; none of them stops the node. The HTTP API and the system endpoint enter through `invoke`.
 
-mod admission;
 mod foreign_token;
 mod methods;
+mod scope;
 pub mod stream;
 
 use std::{
@@ -32,9 +32,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, body::Body, server::NamedService};
 
 use crate::{
+    admission::decoded_size,
     auth::{Caller, Requirement},
     call::{self, Call, CallResult},
-    checks::{footprint, nesting},
+    checks::nesting,
     grpc::wire::{self, Encoding},
     proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
     shared::{CallLabels, NoObserver, Observer, Shared},
@@ -119,9 +120,10 @@ impl Api {
 
         // Authenticate before reading the body.
         let caller = caller(&self.shared, stream::PATH, &head.headers, &remote).await?;
-        let mut reservation = self.shared.in_flight.begin(self.shared.tenant(&caller, Some(&remote), "")?);
+        let mut permit =
+            self.shared.admission.in_flight.begin(self.shared.tenant(&caller, Some(&remote), "")?);
 
-        let read = wire::read(body, encoding, REQUEST_BYTES_MAX, &mut reservation);
+        let read = wire::read(body, encoding, REQUEST_BYTES_MAX, &mut permit);
         let message = timeout(MESSAGE_WAIT_MAX, read).await.map_err(|_| deadline_exceeded())??;
         stream::pages(self.shared, remote, &head.headers, message).await
     }
@@ -153,8 +155,8 @@ impl Api {
         };
         let read_until =
             arrived + (timeout.unwrap_or(MESSAGE_WAIT_MAX) + LATE_MESSAGE_WAIT).min(MESSAGE_WAIT_MAX);
-        let mut reservation = self.shared.in_flight.begin(tenant);
-        let message = timeout_at(read_until, wire::read(body, encoding, bytes_max, &mut reservation))
+        let mut permit = self.shared.admission.in_flight.begin(tenant);
+        let message = timeout_at(read_until, wire::read(body, encoding, bytes_max, &mut permit))
             .await
             .map_err(|_| deadline_exceeded())??;
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
@@ -162,7 +164,7 @@ impl Api {
         }
 
         // From here on, the message is charged to its namespace.
-        drop(reservation);
+        drop(permit);
         dispatch(self.shared, observed, caller, &head.headers, message, deadline, remote).await
     }
 }
@@ -255,7 +257,7 @@ async fn dispatch(
     let method = observed.method;
     // Both work on the encoded message, before decoding spends stack and memory on it.
     nesting::check(method.path, &message)?;
-    let (namespace, decoded_bytes) = footprint::of_request(method.path, &message);
+    let (namespace, decoded_bytes) = decoded_size::of_request(method.path, &message);
 
     // Only existing namespaces become labels, so that a caller cannot create time series at will.
     let is_labeled = client.is_some() && !namespace.is_empty() && caller.may_read(namespace);
@@ -263,14 +265,14 @@ async fn dispatch(
 
     let tenant = shared.tenant(&caller, client.as_ref(), namespace)?;
     let bytes = message.len() + decoded_bytes;
-    let mut reservation = shared.in_flight.begin(tenant.clone());
-    reservation.add(bytes)?;
+    let mut permit = shared.admission.in_flight.begin(tenant.clone());
+    permit.add(bytes)?;
 
     // The forwarding node applies the limits on large requests and on unread responses.
     let bytes = if client.is_some() { bytes } else { 0 };
     let is_read = client.is_some() && method.is_read();
     if client.is_some() && method.is_task_poll() {
-        shared.calls.check_unread(&tenant)?;
+        shared.admission.calls.check_unread(&tenant)?;
     }
 
     let call = Call {
@@ -291,11 +293,12 @@ async fn dispatch(
         shared.wait_for_settings().await?;
         let response = (method.run)(call)?.await?;
         if is_read && response.len() > INCLUDED_BYTES {
-            shared.calls.check_unread(&tenant)?;
+            shared.admission.calls.check_unread(&tenant)?;
         }
         CallResult::Ok(response)
     };
-    let response = traces::call(method.path, headers, shared.large_requests.handle(&tenant, bytes, run));
+    let response =
+        traces::call(method.path, headers, shared.admission.large_requests.handle(&tenant, bytes, run));
 
     match deadline {
         Some(deadline) => match timeout_at(deadline, response).await {

@@ -12,7 +12,7 @@ use hyper::body::Frame;
 use tonic::{Status, body::Body};
 
 use crate::{
-    checks::in_flight::{Receiving, Reservation},
+    admission::in_flight::{Receiving, RequestPermit},
     grpc::gzip,
     status,
 };
@@ -65,7 +65,7 @@ pub async fn read(
     body: Body,
     encoding: Encoding,
     bytes_max: usize,
-    reservation: &mut Reservation,
+    permit: &mut RequestPermit,
 ) -> Result<Bytes, Status> {
     let mut body = body;
     let mut receiving = Receiving::default();
@@ -89,7 +89,7 @@ pub async fn read(
         if length.is_some_and(|length| received_bytes > PREFIX_BYTES + length) {
             return Err(Status::internal("grpc: a unary call carries one message"));
         }
-        receiving.push(&data, reservation);
+        receiving.push(&data, permit);
     }
 
     if length.is_none_or(|length| received_bytes != PREFIX_BYTES + length) {
@@ -208,9 +208,9 @@ mod tests {
     use tonic::Code;
 
     use super::*;
-    use crate::checks::in_flight::InFlightBytes;
+    use crate::admission::in_flight::InFlightBytes;
 
-    fn reservation() -> Reservation {
+    fn permit() -> RequestPermit {
         InFlightBytes::default().begin(Tenant::Unnamed)
     }
 
@@ -230,7 +230,7 @@ mod tests {
     #[tokio::test]
     async fn a_message_may_be_as_large_as_the_limit_and_no_larger() {
         for (length, allowed) in [(9, true), (10, true), (11, false)] {
-            let read = read(framed(0, &vec![7; length]), Encoding::Identity, 10, &mut reservation()).await;
+            let read = read(framed(0, &vec![7; length]), Encoding::Identity, 10, &mut permit()).await;
             assert_eq!(read.is_ok(), allowed, "{length}");
             if let Err(status) = read {
                 assert_eq!(status.code(), Code::ResourceExhausted);
@@ -242,12 +242,12 @@ mod tests {
     #[tokio::test]
     async fn a_message_over_the_budget_is_rejected_only_at_its_end() {
         let budget = InFlightBytes::new(0);
-        let (mut all, mut reservation) = (budget.begin(Tenant::Unnamed), budget.begin(Tenant::Unnamed));
+        let (mut all, mut permit) = (budget.begin(Tenant::Unnamed), budget.begin(Tenant::Unnamed));
         all.add(budget.capacity() * 3 / 4).unwrap();
         let (sender, frames) = futures::channel::mpsc::unbounded();
         sender.unbounded_send(framed(0, &vec![0; 1 << 20]).frame().await.unwrap()).unwrap();
         let body = Body::new(StreamBody::new(frames));
-        let mut reading = Box::pin(read(body, Encoding::Identity, 1 << 20, &mut reservation));
+        let mut reading = Box::pin(read(body, Encoding::Identity, 1 << 20, &mut permit));
         assert!(futures::poll!(&mut reading).is_pending());
         drop(sender);
         assert_eq!(reading.await.unwrap_err().code(), Code::ResourceExhausted);
@@ -257,10 +257,9 @@ mod tests {
     async fn a_decompression_bomb_is_rejected() {
         let bomb = gzip(&vec![0; 100_000]);
         assert!(bomb.len() < 1000);
-        let read_bomb = read(framed(1, &bomb), Encoding::Gzip, 1000, &mut reservation()).await.unwrap_err();
+        let read_bomb = read(framed(1, &bomb), Encoding::Gzip, 1000, &mut permit()).await.unwrap_err();
         assert_eq!(read_bomb.code(), Code::ResourceExhausted);
-        let read =
-            read(framed(1, &gzip(&vec![5; 1000])), Encoding::Gzip, 1000, &mut reservation()).await.unwrap();
+        let read = read(framed(1, &gzip(&vec![5; 1000])), Encoding::Gzip, 1000, &mut permit()).await.unwrap();
         assert_eq!(read, vec![5; 1000]);
     }
 
@@ -276,10 +275,7 @@ mod tests {
             (framed(7, b"x"), Encoding::Identity),
         ];
         for (body, encoding) in rejected {
-            assert_eq!(
-                read(body, encoding, 100, &mut reservation()).await.unwrap_err().code(),
-                Code::Internal
-            );
+            assert_eq!(read(body, encoding, 100, &mut permit()).await.unwrap_err().code(), Code::Internal);
         }
     }
 
@@ -297,8 +293,7 @@ mod tests {
             assert_eq!(collected.trailers().unwrap()[GRPC_STATUS], "0");
             let bytes = collected.to_bytes();
             assert_eq!(bytes[0], flag);
-            let again =
-                read(Body::new(Full::new(bytes)), encoding, length, &mut reservation()).await.unwrap();
+            let again = read(Body::new(Full::new(bytes)), encoding, length, &mut permit()).await.unwrap();
             assert_eq!(again, message);
         }
     }

@@ -20,8 +20,9 @@ use everlog_state::base::codec::Proto;
 use tonic::Status;
 
 use crate::{
+    admission::decoded_size,
     call::{CallResult, Scope, encode},
-    checks::{footprint, validate},
+    checks::validate,
     methods::{nexus_operation, reset, standalone, time_skipping},
     status,
 };
@@ -59,7 +60,7 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
 
     let start = Request::StartBatch {
         namespace_id: scope.namespace_id().to_owned(),
-        request_bytes: footprint::of_decoded(&request).try_into().unwrap_or(u32::MAX),
+        request_bytes: decoded_size::of_decoded(&request).try_into().unwrap_or(u32::MAX),
         request: Proto(request),
         running_max: scope.call.shared.api(&scope.namespace.name).batches_max,
     };

@@ -280,7 +280,7 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
     let shared = &call.shared;
     let settings = shared.dynamic.settings(&namespace.name);
     let shown = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
-    let completion_bytes_max = crate::checks::pages::task_bytes_max(&settings.api);
+    let completion_bytes_max = crate::admission::pages::task_bytes_max(&settings.api);
     let cluster_name = shared.backend.metadata.info().cluster_name;
 
     DescribeNamespaceResponse {

@@ -71,7 +71,7 @@ pub(crate) async fn completed(scope: Scope, mut request: RespondWorkflowTaskComp
 
     request.worker_control_task_queue = poll::control_queue(&scope, &request.worker_control_task_queue);
     // At the hard limit of the quota, a worker gets no further task.
-    request.return_new_workflow_task &= !scope.call.shared.quotas.is_full(&scope.namespace);
+    request.return_new_workflow_task &= !scope.call.shared.admission.quotas.is_full(&scope.namespace);
 
     let scope = &scope;
     let token = &workflow_token(scope)?;

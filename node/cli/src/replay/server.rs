@@ -31,8 +31,8 @@ use tonic::{
 };
 
 use everlog_api::{
+    admission::in_flight::InFlightBytes,
     call::{CallResult, encode},
-    checks::in_flight::InFlightBytes,
     grpc::wire::{self, Encoding},
     methods::system,
     replay::{CompletedTask, Outline, Technique, Verdict, failure_of_completion},

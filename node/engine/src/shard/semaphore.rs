@@ -16,7 +16,7 @@ use everlog_state::{
     base::rows::{Kind, end_of},
     entity::entry::Part,
     semaphore::{
-        SemaphoreChange, SemaphoreKey, SemaphoreRecord as Record, Slot, Ticket, TicketMessage,
+        SemaphoreChange, SemaphoreKey, SemaphoreRecord as Record, SemaphoreSlot, Ticket, TicketMessage,
         queue_of_limit,
         rows::{self, List},
     },
@@ -70,7 +70,7 @@ pub(super) struct Semaphore {
 
 #[derive(Debug)]
 struct Holding {
-    slot: Slot,
+    slot: SemaphoreSlot,
     /// When the holder sent `Held`. This is not stored, so a loaded holder counts as confirmed long ago: a semaphore
     /// that is evicted repeatedly must still be able to recall its slots.
     confirmed_at: Time,
@@ -79,7 +79,7 @@ struct Holding {
 }
 
 impl Semaphore {
-    fn hold(&mut self, position: Position, slot: Slot) {
+    fn hold(&mut self, position: Position, slot: SemaphoreSlot) {
         self.unconfirmed += usize::from(!slot.is_confirmed);
         self.grants.insert((Time(0), position.clone()));
 
@@ -95,11 +95,12 @@ impl Semaphore {
         after: &[u8],
         limit: usize,
         reader: &dyn StateReader,
-    ) -> Vec<(Position, Option<Slot>)> {
+    ) -> Vec<(Position, Option<SemaphoreSlot>)> {
         let start = rows::key(&self.key, list, &[]);
         let found = reader.first_rows([&start[..], after, &[0][..]].concat(), end_of(&start), limit);
-        let slot =
-            |row: &[u8]| Slot::decode(row).inspect_err(|error| reader.unreadable(&self.key, error)).ok();
+        let slot = |row: &[u8]| {
+            SemaphoreSlot::decode(row).inspect_err(|error| reader.unreadable(&self.key, error)).ok()
+        };
         found.into_iter().map(|(key, row)| (key[start.len()..].to_vec(), slot(&row))).collect()
     }
 
@@ -245,7 +246,7 @@ impl Actor for Semaphore {
             && self.holders.len() < limit_of(first.get(), ctx.limits)
         {
             let (position, ticket) = first.remove_entry();
-            let slot = Slot { ticket: ticket.clone(), is_confirmed: false };
+            let slot = SemaphoreSlot { ticket: ticket.clone(), is_confirmed: false };
             records.extend([Record::StopsWaiting(ticket), Record::Holds(slot.clone())]);
             self.hold(position, slot);
         }

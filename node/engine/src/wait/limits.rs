@@ -6,7 +6,7 @@ use everlog_proto::inspect::v1::{ConcurrencyLimit, SlotRequest};
 use everlog_state::{
     base::rows::{Kind, namespace_start},
     semaphore::{
-        Holder, SemaphoreKey, Slot, Ticket,
+        Holder, SemaphoreKey, SemaphoreSlot, Ticket,
         rows::{self, List},
     },
 };
@@ -69,7 +69,8 @@ impl<'a> Reader<'a> {
         let mut counts_are_partial = false;
         let [(holders, holder_count), (waiters, waiter_count)] = [List::Holding, List::Waiting].map(|list| {
             let mut all = scan::with_prefix(self.stored, &rows::key(key, list, &[])).fuse();
-            let first = all.by_ref().take(tickets_max).filter_map(|(_, row)| Slot::decode(&row).ok());
+            let first =
+                all.by_ref().take(tickets_max).filter_map(|(_, row)| SemaphoreSlot::decode(&row).ok());
             let first: Vec<Ticket> = first.map(|slot| slot.ticket).collect();
 
             let more = all.by_ref().take(self.rows_left).count();

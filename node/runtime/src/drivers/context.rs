@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_api::checks::{dynamic_config::DynamicConfig, quota::Quotas};
+use everlog_api::{admission::quota::Quotas, checks::dynamic_config::DynamicConfig};
 use everlog_common::{clock::Clock, metrics::Metrics};
 use everlog_engine::{entity::EntityRequest, workflow::reply::Reply};
 use everlog_raft::{

@@ -23,7 +23,11 @@ use std::{
 };
 
 use everlog_api::backend::{Delivery, NexusTaskOutcome, WorkerShutdown};
-use everlog_common::{memory::MemoryBudget, time_slice::TimeSlice};
+use everlog_common::{
+    memory::MemoryBudget,
+    tenant::{SharedBudget, Tenant},
+    time_slice::TimeSlice,
+};
 use everlog_engine::{
     cluster::{TaskQueueId, TaskQueueSettings},
     deployment::WorkerVersion,
@@ -62,7 +66,7 @@ use super::{
     nexus::NexusDispatch,
     retry::Retry,
     rpc::Handlers,
-    shares::{self, Receiver, Sender, SharedBudget},
+    shares::{self, Receiver, Sender},
 };
 
 pub use self::queue_rpc::QueueName;
@@ -262,10 +266,12 @@ impl Matching {
                     failed(&self.context);
                 }
             }
-            Ok(owner) if let Some(charge) = self.remote_offers.try_charge(&namespace_id, 1) => {
+            Ok(owner)
+                if let Some(permit) = self.remote_offers.try_acquire(&Tenant::named(&namespace_id), 1) =>
+            {
                 let context = self.context.clone();
                 tokio::spawn(async move {
-                    let _charge = charge;
+                    let _permit = permit;
                     // An overloaded owner gets the task again with the shard's periodic offer.
                     if let Err(Reject::Unavailable(_)) = context.rpc.call(owner, offer).await {
                         failed(&context);
@@ -342,10 +348,11 @@ impl Matching {
         let within = dispatch.within;
         let inbox = self.inbox(&dispatch.key());
         let (reply, response) = oneshot::channel();
-        let charge = self.nexus_bytes.try_charge(&dispatch.namespace_id, nexus::bytes_of(&dispatch));
+        let permit =
+            self.nexus_bytes.try_acquire(&Tenant::named(&dispatch.namespace_id), nexus::bytes_of(&dispatch));
         let dispatch = Arc::new(dispatch);
         let message = Message::Nexus { dispatch: Arc::downgrade(&dispatch), reply };
-        if charge.is_none() || inbox.try_send(&dispatch.namespace_id, message).is_err() {
+        if permit.is_none() || inbox.try_send(&dispatch.namespace_id, message).is_err() {
             return NexusTaskOutcome::Moved;
         }
 

@@ -9,7 +9,10 @@ use std::{
 };
 
 use everlog_api::SystemEndpoint;
-use everlog_common::audit;
+use everlog_common::{
+    audit,
+    tenant::{SharedBudget, Tenant},
+};
 use everlog_engine::{
     cluster::EndpointTarget,
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
@@ -44,7 +47,6 @@ use super::{
     overrides,
     permits::PermitPool,
     rpc::{Handlers, rpcs},
-    shares::SharedBudget,
 };
 
 /// Maximum number of messages in flight from one node. Others wait for a permit.
@@ -113,11 +115,15 @@ impl Messenger {
     pub fn send(&self, message: Message) {
         let budget = if message.key.is_call() { &self.call_bytes } else { &self.bytes };
         let bytes = codec::size(&message).saturating_add(MESSAGE_BYTES);
-        let Some(charge) = budget.try_charge(&message.from.workflow.namespace_id, bytes) else { return };
+        let Some(bytes_permit) =
+            budget.try_acquire(&Tenant::named(&message.from.workflow.namespace_id), bytes)
+        else {
+            return;
+        };
 
         let messenger = self.clone();
         tokio::spawn(async move {
-            let _charge = charge;
+            let _bytes_permit = bytes_permit;
             let permit = match messenger.permits_for(&message.body) {
                 Some(permits) => Some(permits.acquire(&message.from.workflow.namespace_id).await),
                 None => None,

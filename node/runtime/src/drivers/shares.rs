@@ -1,11 +1,8 @@
-//! Budgets and channels of which each namespace can fill only its [share](everlog_types::budget).
+//! Channels of which each namespace can fill only its [share](everlog_types::budget).
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
-use everlog_types::budget::Budget;
+use everlog_common::tenant::{Permit, SharedBudget, Tenant};
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 /// Messages are charged only while a channel holds more than its capacity divided by this. So a receiver that keeps up
@@ -14,40 +11,8 @@ const UNCHARGED_DIVISOR: usize = 16;
 /// The pause of a sender that waits for its share.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A [`Budget`] for concurrent tasks. Clones share it.
-#[derive(Clone)]
-pub(super) struct SharedBudget(Arc<Mutex<Budget>>);
-
-/// An amount that a namespace holds until this is dropped.
-pub(super) struct Charge {
-    budget: SharedBudget,
-    namespace_id: Box<str>,
-    amount: usize,
-}
-
-impl SharedBudget {
-    pub(super) fn new(capacity: usize) -> SharedBudget {
-        SharedBudget(Arc::new(Mutex::new(Budget::new(capacity))))
-    }
-
-    pub(super) fn try_charge(&self, namespace_id: &str, amount: usize) -> Option<Charge> {
-        let is_acquired = self.lock().try_acquire(namespace_id, amount);
-        is_acquired.then(|| Charge { budget: self.clone(), namespace_id: namespace_id.into(), amount })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Budget> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.budget.lock().release(&self.namespace_id, self.amount);
-    }
-}
-
-/// A message, which counts against its namespace until the receiver drops the second part.
-type Charged<M> = (M, Option<Box<Charge>>);
+/// A message, which counts against its namespace until the receiver drops its permit.
+type Charged<M> = (M, Option<Box<Permit>>);
 pub(super) type Receiver<M> = mpsc::Receiver<Charged<M>>;
 
 /// The sending end of a bounded channel. The node's own messages may use the reserve, which namespaces cannot fill.
@@ -84,13 +49,13 @@ impl<M> Sender<M> {
 
     /// Waits until the namespace's share allows the message. Drops it if the receiver is gone.
     pub(super) async fn send(&self, namespace_id: &str, message: M) {
-        let charge = loop {
+        let permit = loop {
             match self.charge(namespace_id) {
-                Ok(charge) => break charge,
+                Ok(permit) => break permit,
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
-        let _ = self.channel.send((message, charge)).await;
+        let _ = self.channel.send((message, permit)).await;
     }
 
     pub(super) async fn send_reserved(&self, message: M) {
@@ -101,12 +66,12 @@ impl<M> Sender<M> {
         self.channel.closed().await;
     }
 
-    fn charge(&self, namespace_id: &str) -> Result<Option<Box<Charge>>, SendError> {
+    fn charge(&self, namespace_id: &str) -> Result<Option<Box<Permit>>, SendError> {
         let capacity = self.channel.max_capacity();
         if capacity - self.channel.capacity() < capacity / UNCHARGED_DIVISOR {
             return Ok(None);
         }
-        Ok(Some(Box::new(self.budget.try_charge(namespace_id, 1).ok_or(SendError::Full)?)))
+        Ok(Some(Box::new(self.budget.try_acquire(&Tenant::named(namespace_id), 1).ok_or(SendError::Full)?)))
     }
 
     fn push(&self, message: Charged<M>) -> Result<(), SendError> {

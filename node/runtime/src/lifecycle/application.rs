@@ -11,11 +11,9 @@ use std::{
 
 use everlog_api::{
     Frontend,
+    admission::quota::Quotas,
     backend::Backend,
-    checks::{
-        dynamic_config::{Document, DynamicConfig},
-        quota::Quotas,
-    },
+    checks::dynamic_config::{Document, DynamicConfig},
 };
 use everlog_common::{
     clock::Clock,

@@ -14,7 +14,7 @@ use std::{
 use bytes::Bytes;
 use everlog_common::{
     remote::Remote,
-    tenant::{Account, Permit},
+    tenant::{CallPermits, Permit},
 };
 use futures::future::Either;
 use http::{Request, Response, Version};
@@ -22,7 +22,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::Notify;
 use tower::BoxError;
 
-use super::unauthenticated::{Lease, Usage};
+use super::unauthenticated::{EvictablePermit, Usage};
 
 /// The memory of an unauthenticated call without its metadata: its task, its buffers and its small message.
 const CALL_BYTES: usize = 16 << 10;
@@ -52,12 +52,12 @@ where
         + uri.path_and_query().map_or(0, |path| path.as_str().len());
     let is_health_check = HEALTH_CHECKS.contains(&uri.path());
 
-    let account = Arc::new(Account::new(metadata_bytes));
-    request.extensions_mut().get_or_insert_default::<Remote>().account = account.clone();
+    let call_permits = Arc::new(CallPermits::new(metadata_bytes));
+    request.extensions_mut().get_or_insert_default::<Remote>().call_permits = call_permits.clone();
     let usage: Arc<Usage> = request.extensions_mut().remove().expect("the connection adds its usage");
     let in_flight = usage.arrive(request.version() >= Version::HTTP_2);
     let call = handler(request);
-    let payer = Payer { usage, account };
+    let payer = Payer { usage, call_permits };
 
     async move {
         let call = match in_flight {
@@ -74,13 +74,13 @@ where
 #[derive(Clone)]
 struct Payer {
     usage: Arc<Usage>,
-    account: Arc<Account>,
+    call_permits: Arc<CallPermits>,
 }
 
-/// The charge for bytes of a response, which is released on drop.
-enum Charge {
-    Tenant { _bytes: Permit, _call: Arc<Account> },
-    Unauthenticated { _bytes: Lease },
+/// The permit for bytes of a response, which is released on drop.
+enum ResponsePermit {
+    Tenant { _bytes: Permit, _call: Arc<CallPermits> },
+    Unauthenticated { _bytes: EvictablePermit },
 }
 
 impl Payer {
@@ -90,7 +90,7 @@ impl Payer {
         let mut eviction = None;
         poll_fn(|context| {
             let polled = call.as_mut().poll(context);
-            if polled.is_ready() || self.account.tenant().is_some() {
+            if polled.is_ready() || self.call_permits.tenant().is_some() {
                 eviction = None;
                 return polled.map(Some);
             }
@@ -105,7 +105,7 @@ impl Payer {
 
     async fn evicted(&self, bytes: usize) {
         let evict = Arc::new(Notify::new());
-        let _lease = self.usage.hold_request(bytes, evict.clone());
+        let _permit = self.usage.hold_request(bytes, evict.clone());
         evict.notified().await;
     }
 
@@ -119,18 +119,20 @@ impl Payer {
             0 => None,
             bytes => Some((bytes, self.charge_bytes(bytes)?)),
         };
-        let lease = self.account.tenant().is_none().then(|| self.usage.hold_response(CALL_BYTES));
-        Some(response.map(|body| Charged { body, payer: Some(self.clone()), prepaid, _call: lease }))
+        let permit = self.call_permits.tenant().is_none().then(|| self.usage.hold_response(CALL_BYTES));
+        Some(response.map(|body| Charged { body, payer: Some(self.clone()), prepaid, _call: permit }))
     }
 
-    fn charge_bytes(&self, bytes: usize) -> Option<Charge> {
-        Some(match self.account.tenant() {
-            Some(_) => Charge::Tenant {
-                _bytes: self.account.try_acquire_response(bytes)?,
-                _call: self.account.clone(),
+    fn charge_bytes(&self, bytes: usize) -> Option<ResponsePermit> {
+        Some(match self.call_permits.tenant() {
+            Some(_) => ResponsePermit::Tenant {
+                _bytes: self.call_permits.try_acquire_response(bytes)?,
+                _call: self.call_permits.clone(),
             },
             // A queued frame keeps the state of its stream in memory.
-            None => Charge::Unauthenticated { _bytes: self.usage.hold_response(bytes.max(CALL_BYTES / 8)) },
+            None => ResponsePermit::Unauthenticated {
+                _bytes: self.usage.hold_response(bytes.max(CALL_BYTES / 8)),
+            },
         })
     }
 }
@@ -139,14 +141,14 @@ impl Payer {
 pub struct Charged<B> {
     body: B,
     payer: Option<Payer>,
-    /// The size and the charge of a body that is already in memory.
-    prepaid: Option<(usize, Charge)>,
-    _call: Option<Lease>,
+    /// The size and the permit of a body that is already in memory.
+    prepaid: Option<(usize, ResponsePermit)>,
+    _call: Option<EvictablePermit>,
 }
 
 struct ChargedData {
     data: Bytes,
-    _charge: Charge,
+    _permit: ResponsePermit,
 }
 
 impl AsRef<[u8]> for ChargedData {
@@ -177,10 +179,10 @@ impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin> Body for Charged<B> {
                 return Ok(frame);
             };
 
-            let prepaid = prepaid.take().filter(|(paid, _)| *paid >= bytes).map(|(_, charge)| charge);
-            let charge =
+            let prepaid = prepaid.take().filter(|(paid, _)| *paid >= bytes).map(|(_, permit)| permit);
+            let permit =
                 prepaid.or_else(|| payer.charge_bytes(bytes)).ok_or_else(|| axum::Error::new(UNREAD))?;
-            Ok(frame.map_data(|data| Bytes::from_owner(ChargedData { data, _charge: charge })))
+            Ok(frame.map_data(|data| Bytes::from_owner(ChargedData { data, _permit: permit })))
         }))
     }
 

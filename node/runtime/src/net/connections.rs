@@ -1,13 +1,13 @@
 //! Connection admission for one port: limits, handshake timeouts, and load shedding.
 //!
-//! A port has a fixed number of slots. A connection is *pending* until its preamble has arrived: the TLS handshake, if
-//! any, and the HTTP/2 preface or the first HTTP/1 header. A pending connection keeps its slot for at most ten seconds,
-//! and is evicted when the port is full and a new one arrives. So idle connections, as in a Slowloris attack, cannot
-//! lock clients out; nor can unauthenticated ones (see [`super::unauthenticated`]). When all slots are held by
+//! A port has a fixed budget of permits. A connection is *pending* until its preamble has arrived: the TLS handshake,
+//! if any, and the HTTP/2 preface or the first HTTP/1 header. A pending connection keeps its permit for at most ten
+//! seconds, and is evicted when the port is full and a new one arrives. So idle connections, as in a Slowloris attack,
+//! cannot lock clients out; nor can unauthenticated ones (see [`super::unauthenticated`]). When all permits are held by
 //! established connections, a new client receives an error in its own protocol.
 //!
-//! Handshakes are polled one step at a time, at low priority (`Slots::throttle`). A flood of handshakes therefore slows
-//! down other handshakes, but not the requests on established connections.
+//! Handshakes are polled one step at a time, at low priority (`PortBudget::throttle`). A flood of handshakes therefore
+//! slows down other handshakes, but not the requests on established connections.
 //!
 //! An established connection may stay idle, since a worker can wait for hours. HTTP/2 and TCP keepalives detect dead
 //! peers.
@@ -73,12 +73,12 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Minimum interval between two log lines about the same kind of connection error.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A listening port with its connection slots.
+/// A listening port with its connection budget.
 pub struct Connections {
     tls: Option<Arc<dyn Tls>>,
     age: Duration,
     listener: Box<dyn Listener>,
-    slots: Arc<Slots>,
+    budget: Arc<PortBudget>,
 }
 
 /// The state needed to serve a connection.
@@ -88,11 +88,11 @@ struct ConnectionServer<Handler> {
     age: Duration,
     http: Builder<TokioExecutor>,
     handler: Handler,
-    slots: Arc<Slots>,
+    budget: Arc<PortBudget>,
     stop: watch::Receiver<bool>,
 }
 
-struct Slots {
+struct PortBudget {
     /// The port's name in the configuration.
     port: &'static str,
     max: usize,
@@ -123,9 +123,9 @@ struct PortLabel {
     port: &'static str,
 }
 
-/// The slot of a pending connection. Dropping this signals eviction to the connection's task.
+/// The permit of a pending connection. Dropping this signals eviction to the connection's task.
 struct Pending {
-    slot: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
     _evict: oneshot::Sender<()>,
 }
 
@@ -147,12 +147,12 @@ impl ConnectionMetrics {
         Self { metrics, open, max, rejected }
     }
 
-    fn report(&self, slots: Arc<Slots>) {
-        let label = PortLabel { port: slots.port };
-        self.max.get_or_create(&label).set(slots.max as i64);
+    fn report(&self, budget: Arc<PortBudget>) {
+        let label = PortLabel { port: budget.port };
+        self.max.get_or_create(&label).set(budget.max as i64);
         let open = self.open.get_or_create(&label).clone();
         self.metrics.on_scrape(move || {
-            open.set(slots.max.saturating_sub(slots.free.available_permits()) as i64);
+            open.set(budget.max.saturating_sub(budget.free.available_permits()) as i64);
         });
     }
 }
@@ -164,7 +164,7 @@ impl Connections {
         max: usize,
         connection_metrics: &ConnectionMetrics,
     ) -> Self {
-        let slots = Slots {
+        let budget = PortBudget {
             port,
             max,
             free: Arc::new(Semaphore::new(max)),
@@ -177,9 +177,9 @@ impl Connections {
             protocol_error_log: LogLimiter::default(),
             accept_error_log: LogLimiter::default(),
         };
-        let slots = Arc::new(slots);
-        connection_metrics.report(slots.clone());
-        Self { listener, slots, age: Duration::ZERO, tls: None }
+        let budget = Arc::new(budget);
+        connection_metrics.report(budget.clone());
+        Self { listener, budget, age: Duration::ZERO, tls: None }
     }
 
     pub(crate) fn with_tls(self, tls: Option<Arc<dyn Tls>>) -> Self {
@@ -188,7 +188,7 @@ impl Connections {
 
     /// Sets whether the CPU time of unauthenticated connections is limited.
     pub(crate) fn with_cpu_limit(self, is_limited: bool) -> Self {
-        self.slots.unauthenticated.limit_cpu(is_limited);
+        self.budget.unauthenticated.limit_cpu(is_limited);
         self
     }
 
@@ -211,17 +211,18 @@ impl Connections {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
-        let Self { mut listener, slots, age, tls } = self;
+        let Self { mut listener, budget, age, tls } = self;
         let rejecting = move |_: Request<Incoming>| ready(Ok::<_, Infallible>(rejection()));
         let rejecting = ConnectionServer {
             http: http.clone(),
             age,
             tls: tls.clone(),
             handler: rejecting,
-            slots: slots.clone(),
+            budget: budget.clone(),
             stop: stop.clone(),
         };
-        let serving = ConnectionServer { http, handler, age, tls, slots: slots.clone(), stop: stop.clone() };
+        let serving =
+            ConnectionServer { http, handler, age, tls, budget: budget.clone(), stop: stop.clone() };
 
         for number in 0.. {
             let accepted = tokio::select! {
@@ -231,16 +232,16 @@ impl Connections {
             let (socket, from) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    slots.accept_failed(&error).await;
+                    budget.accept_failed(&error).await;
                     continue;
                 }
             };
 
-            if let Some(evicted_signal) = slots.acquire(number) {
+            if let Some(evicted_signal) = budget.acquire(number) {
                 tokio::spawn(serving.clone().handshake_and_run(number, evicted_signal, socket, from));
             } else {
-                slots.rejected(from);
-                if let Ok(rejection) = slots.rejections.clone().try_acquire_owned() {
+                budget.rejected(from);
+                if let Ok(rejection) = budget.rejections.clone().try_acquire_owned() {
                     let rejecting = rejecting.clone();
                     tokio::spawn(async move {
                         let reject = async {
@@ -258,7 +259,7 @@ impl Connections {
 
         // New connections now fail immediately, so clients fail over to another node.
         drop(listener);
-        let _ = slots.free.acquire_many(u32::try_from(slots.max).unwrap_or(u32::MAX)).await;
+        let _ = budget.free.acquire_many(u32::try_from(budget.max).unwrap_or(u32::MAX)).await;
     }
 }
 
@@ -277,7 +278,7 @@ where
         from: SocketAddr,
     ) {
         let mut stop = self.stop.clone();
-        let handshake = self.slots.throttle(Box::pin(self.handshake(socket, from)));
+        let handshake = self.budget.throttle(Box::pin(self.handshake(socket, from)));
         let established = tokio::select! {
             _ = evicted_signal => None,
             () = wait_until_set(&mut stop) => None,
@@ -285,13 +286,13 @@ where
         };
 
         // `None` if the connection has just been evicted.
-        let slot = self.slots.pending_connections().remove(&number);
-        if let (Some((stream, remote)), Some(Pending { slot, .. })) = (established, slot) {
+        let permit = self.budget.pending_connections().remove(&number);
+        if let (Some((stream, remote)), Some(Pending { permit, .. })) = (established, permit) {
             let (stream, usage) = self.meter(stream);
             // Boxed, so that pending connections do not pay for these large futures.
             let running = Box::pin(self.run(stream, usage.clone(), remote, from));
             Box::pin(usage.run(running)).await;
-            drop(slot);
+            drop(permit);
         }
     }
 
@@ -312,8 +313,8 @@ where
             _ => return Ok((Box::new(socket), remote)),
         };
         let (stream, names) = accepted.inspect_err(|why| {
-            if let Some(suppressed) = self.slots.protocol_error_log.permit() {
-                tracing::warn!(port = self.slots.port, %from, %why, suppressed, "TLS handshake failed");
+            if let Some(suppressed) = self.budget.protocol_error_log.permit() {
+                tracing::warn!(port = self.budget.port, %from, %why, suppressed, "TLS handshake failed");
             }
         })?;
 
@@ -331,13 +332,17 @@ where
     }
 
     fn meter(&self, stream: Box<dyn Stream>) -> (Metered, Arc<Usage>) {
-        self.slots.unauthenticated.meter(stream, !self.http.is_http1_available())
+        self.budget.unauthenticated.meter(stream, !self.http.is_http1_available())
     }
 
     async fn run(self, socket: Metered, usage: Arc<Usage>, remote: Remote, from: SocketAddr) {
-        let Self { http, handler, slots, mut stop, age, .. } = self;
+        let Self { http, handler, budget, mut stop, age, .. } = self;
         let alive = Arc::new(());
-        let remote = Remote { connection: Arc::downgrade(&alive), slot: usage.slot.clone(), ..remote };
+        let remote = Remote {
+            connection: Arc::downgrade(&alive),
+            connection_permit: usage.connection_permit.clone(),
+            ..remote
+        };
         let watches = WatchPermits::default();
         let handler = move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(usage.clone());
@@ -361,25 +366,25 @@ where
             () = should_close => {
                 drop(alive);
                 connection.as_mut().graceful_shutdown();
-                // A client that ignores the close must not keep its slot, or the roles of its certificate.
+                // A client that ignores the close must not keep its permit, or the roles of its certificate.
                 timeout(CLOSING_TIMEOUT, connection).await.unwrap_or(Ok(()))
             }
         };
         if let Err(error) = result {
-            slots.log_protocol_error(from, error.as_ref());
+            budget.log_protocol_error(from, error.as_ref());
         }
     }
 }
 
-impl Slots {
-    /// Acquires a slot for a new connection, evicting the oldest pending one if the port is full. The receiver resolves
-    /// if this connection is evicted in turn.
+impl PortBudget {
+    /// Acquires a permit for a new connection, evicting the oldest pending one if the port is full. The receiver
+    /// resolves if this connection is evicted in turn.
     fn acquire(&self, number: u64) -> Option<oneshot::Receiver<()>> {
         let mut pending_connections = self.pending_connections();
-        let slot = self.free.clone().try_acquire_owned().ok();
-        let slot = slot.or_else(|| pending_connections.pop_first().map(|(_, oldest)| oldest.slot))?;
+        let permit = self.free.clone().try_acquire_owned().ok();
+        let permit = permit.or_else(|| pending_connections.pop_first().map(|(_, oldest)| oldest.permit))?;
         let (sender, evicted_signal) = oneshot::channel();
-        pending_connections.insert(number, Pending { slot, _evict: sender });
+        pending_connections.insert(number, Pending { permit, _evict: sender });
         Some(evicted_signal)
     }
 
@@ -604,12 +609,12 @@ mod tests {
     #[tokio::test]
     async fn other_tasks_run_between_handshake_steps() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let slots =
-            Connections::new("test", Box::new(listener), 1, &ConnectionMetrics::new(&Metrics::new())).slots;
+        let budget =
+            Connections::new("test", Box::new(listener), 1, &ConnectionMetrics::new(&Metrics::new())).budget;
         let steps = Arc::new(Semaphore::new(0));
         for _ in 0..100 {
-            let (slots, steps) = (slots.clone(), steps.clone());
-            tokio::spawn(async move { slots.throttle(Box::pin(async { steps.add_permits(1) })).await });
+            let (budget, steps) = (budget.clone(), steps.clone());
+            tokio::spawn(async move { budget.throttle(Box::pin(async { steps.add_permits(1) })).await });
         }
         while steps.available_permits() < 100 {
             let before = steps.available_permits();

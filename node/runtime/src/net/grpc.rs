@@ -129,7 +129,7 @@ pub(crate) async fn serve_peers(connections: Connections, routes: Routes, stop: 
         // The TLS handshake has already authenticated the caller.
         if let Some(remote) = request.extensions().get::<Remote>() {
             // If the port is full, the next call tries again.
-            let _ = remote.slot.accept(&Tenant::Administrator);
+            let _ = remote.connection_permit.accept(&Tenant::Administrator);
         }
         routes.clone().call(request.map(tonic::body::Body::new))
     };

@@ -1,9 +1,9 @@
 //! The budget that the unauthenticated callers of a port share: connections, bytes and CPU time.
 //!
-//! Anyone can complete a handshake, so such connections may hold only a share of a port's slots, and the oldest is
-//! evicted for a new one. Each has a small read allowance, and reading more requires one of a few permits.
+//! Anyone can complete a handshake, so such connections may hold only a share of a port's budget, and the oldest is
+//! evicted for a new one. Each has a small read allowance, and reading more requires one of a few read permits.
 //!
-//! A connection counts as authenticated once a caller with a role has used it (`Slot::accept`). A call without a role
+//! A connection counts as authenticated once a caller with a role has used it. A call without a role
 //! is charged to the memory budget on any connection.
 
 mod cpu;
@@ -24,7 +24,7 @@ use std::{
 
 use everlog_common::{
     net::Stream,
-    tenant::{SharedBudget, Slot},
+    tenant::{ConnectionPermit, SharedBudget},
 };
 use tokio::{
     sync::{Notify, Semaphore},
@@ -36,9 +36,9 @@ use self::{
     memory::{MemoryBudget, Stage},
     metered::Allowance,
 };
-pub(crate) use self::{memory::Lease, metered::Metered};
+pub(crate) use self::{memory::EvictablePermit, metered::Metered};
 
-/// Maximum number of unauthenticated connections per port. Also capped at half of the slots that the others leave.
+/// Maximum number of unauthenticated connections per port. Also capped at half of the budget that the others leave.
 const CONNECTIONS_MAX: usize = 1_024;
 const PERMITS_MAX: usize = 16;
 /// While others wait for a permit, a connection that has held one for this long is closed.
@@ -52,8 +52,8 @@ const CALL_COST: Duration = Duration::from_micros(50);
 
 /// The unauthenticated connections of one port.
 pub(crate) struct Unauthenticated {
-    slots: usize,
-    /// The slots of the other connections.
+    capacity: usize,
+    /// The budget of the other connections.
     authenticated: SharedBudget,
     /// The signals that close the connections, in order of arrival.
     connections: Mutex<BTreeMap<u64, Arc<Notify>>>,
@@ -70,7 +70,7 @@ pub(crate) struct Unauthenticated {
 pub(crate) struct Usage {
     port: Arc<Unauthenticated>,
     number: u64,
-    pub(crate) slot: Arc<Slot>,
+    pub(crate) connection_permit: Arc<ConnectionPermit>,
     allowance: Arc<Allowance>,
     close: Arc<Notify>,
     /// The time until which the connection waits, to pay for its CPU time.
@@ -86,10 +86,10 @@ pub(crate) struct Usage {
 struct Registration<'a>(&'a Usage);
 
 impl Unauthenticated {
-    pub(crate) fn new(slots: usize) -> Self {
+    pub(crate) fn new(capacity: usize) -> Self {
         Self {
-            slots,
-            authenticated: SharedBudget::new(slots),
+            capacity,
+            authenticated: SharedBudget::new(capacity),
             connections: Mutex::default(),
             next: AtomicU64::new(0),
             permits: Semaphore::new(PERMITS_MAX),
@@ -109,7 +109,7 @@ impl Unauthenticated {
         let usage = Usage {
             port: self.clone(),
             number: self.next.fetch_add(1, Ordering::Relaxed),
-            slot: Arc::new(Slot::new(self.authenticated.clone())),
+            connection_permit: Arc::new(ConnectionPermit::new(self.authenticated.clone())),
             allowance: Arc::default(),
             close: Arc::default(),
             resumes_at: Mutex::new(Instant::now()),
@@ -154,7 +154,7 @@ impl Usage {
 
         tokio::select! {
             biased;
-            () = self.slot.accepted() => {}
+            () = self.connection_permit.accepted() => {}
             () = permit_revoked => return,
         }
 
@@ -172,7 +172,7 @@ impl Usage {
     }
 
     fn register(&self) -> Registration<'_> {
-        let left = self.port.slots.saturating_sub(self.port.authenticated.total());
+        let left = self.port.capacity.saturating_sub(self.port.authenticated.total());
         let mut connections = lock(&self.port.connections);
         connections.insert(self.number, self.close.clone());
         while connections.len() > left.div_ceil(2).clamp(1, CONNECTIONS_MAX)
@@ -189,7 +189,7 @@ impl Usage {
         if !is_http2 {
             self.allowance.renew();
         }
-        (!self.slot.is_accepted()).then(|| self.in_flight.clone())
+        (!self.connection_permit.is_accepted()).then(|| self.in_flight.clone())
     }
 
     /// Runs a call when its connection has paid for its earlier work.
@@ -228,17 +228,17 @@ impl Usage {
     }
 
     /// Charges the memory of a call. `evict` is notified if the call must end.
-    pub(crate) fn hold_request(&self, bytes: usize, evict: Arc<Notify>) -> Lease {
+    pub(crate) fn hold_request(&self, bytes: usize, evict: Arc<Notify>) -> EvictablePermit {
         self.port.memory.acquire(self.number, Stage::Request, bytes, evict)
     }
 
     /// Charges the memory of a response. Eviction closes the connection, since nothing else frees that memory.
-    pub(crate) fn hold_response(&self, bytes: usize) -> Lease {
+    pub(crate) fn hold_response(&self, bytes: usize) -> EvictablePermit {
         self.port.memory.acquire(self.number, Stage::Response, bytes, self.close.clone())
     }
 
     fn is_throttled(&self) -> bool {
-        !self.slot.is_accepted() && self.port.is_cpu_limited.load(Ordering::Relaxed)
+        !self.connection_permit.is_accepted() && self.port.is_cpu_limited.load(Ordering::Relaxed)
     }
 
     /// Charges the duration of each poll of `work`.
@@ -265,7 +265,7 @@ impl Usage {
     async fn pay(&self) {
         let resumes_at = *lock(&self.resumes_at);
         if resumes_at > Instant::now() {
-            let _ = timeout_at(resumes_at, self.slot.accepted()).await;
+            let _ = timeout_at(resumes_at, self.connection_permit.accepted()).await;
         }
     }
 }
@@ -321,7 +321,7 @@ mod tests {
         }
 
         async fn accept(&self) {
-            self.usage.slot.accept(&Tenant::Administrator).expect("a slot");
+            self.usage.connection_permit.accept(&Tenant::Administrator).expect("a permit");
             run_until_idle().await;
         }
 

@@ -9,9 +9,9 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use axum::body::Body;
 use bytes::Bytes;
 use everlog_api::{
+    admission::{decoded_size, quota::Growth, rate::Class},
     auth::{Caller, Requirement},
     backend::{NexusTaskOutcome, namespace_state},
-    checks::{footprint, quota::Growth, rate::Class},
     nexus::{self, content, failure, header},
     shared::Shared,
     status,
@@ -183,7 +183,7 @@ impl NexusCall<'_> {
             return Err(status::namespace_state(name, namespace_state(&namespace), &allowed).into());
         }
 
-        shared.check_rates(&namespace, Class::Execution)?;
+        shared.admission.check_rates(&namespace, Class::Execution)?;
         let headers = self.head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         if headers.sum::<usize>() + self.head.uri.query().map_or(0, str::len) > HEAD_BYTES_MAX {
             return Err(bad("headers exceed size limit"));
@@ -252,10 +252,11 @@ impl NexusCall<'_> {
         };
         let within = within.ok_or_else(|| bad("invalid request timeout header"))?.min(WAIT_MAX);
 
-        let waiting = shared.rates.wait(&namespace.id, self.operation, api.waiting_calls_max);
+        let waiting =
+            shared.admission.waiting.try_acquire(&namespace.id, self.operation, api.waiting_calls_max);
         let _waiting = waiting.ok_or_else(status::too_many_polls)?;
-        let mut reservation = shared.in_flight.begin(self.tenant(namespace)?);
-        let body = super::read(body, &mut reservation).await?;
+        let mut permit = shared.admission.in_flight.begin(self.tenant(namespace)?);
+        let body = super::read(body, &mut permit).await?;
 
         let variant = match rest.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             [service, operation] => self.start(service, operation, &body, limits.blob_bytes_max)?,
@@ -288,7 +289,7 @@ impl NexusCall<'_> {
             capabilities: Some(request::Capabilities { temporal_failure_responses: has_causes }),
             variant: Some(variant),
         };
-        reservation.add(footprint::of_decoded(&request).saturating_sub(body.len()))?;
+        permit.add(decoded_size::of_decoded(&request).saturating_sub(body.len()))?;
         drop(body);
 
         let wait = shared.backend.matching.dispatch_nexus_task(&namespace.id, queue, request, within);
@@ -344,16 +345,17 @@ impl NexusCall<'_> {
             operation.filter(|it| *it.run.workflow.namespace_id == *namespace.id).ok_or_else(invalid)?;
 
         let tenant = self.tenant(&namespace)?;
-        let mut reservation = self.shared.in_flight.begin(tenant.clone());
-        let body = super::read(body, &mut reservation).await?;
+        let mut permit = self.shared.admission.in_flight.begin(tenant.clone());
+        let body = super::read(body, &mut permit).await?;
         let end = self.end(&body, self.shared.dynamic.limits(&namespace).blob_bytes_max)?;
 
         let bytes = match &end {
-            End::Succeeded(result) => result.as_ref().map_or(0, |result| footprint::of_decoded(&result.0)),
-            End::Failed { failure, .. } => footprint::of_decoded(&failure.0),
+            End::Succeeded(result) => result.as_ref().map_or(0, |result| decoded_size::of_decoded(&result.0)),
+            End::Failed { failure, .. } => decoded_size::of_decoded(&failure.0),
         };
-        reservation.add(bytes.saturating_sub(body.len()))?;
-        let _charge = self.shared.quotas.admit_bytes(&namespace, Growth::Finish, body.len())?;
+        permit.add(bytes.saturating_sub(body.len()))?;
+        let _storage_permit =
+            self.shared.admission.quotas.admit_bytes(&namespace, Growth::Finish, body.len())?;
         drop(body);
 
         let operation_token = header(headers, OPERATION_TOKEN_HEADER).to_owned();
@@ -373,7 +375,7 @@ impl NexusCall<'_> {
         };
 
         let completing = on_behalf(audited, self.shared.backend.shards.complete_nexus_operation(completion));
-        match self.shared.large_requests.handle(&tenant, bytes, completing).await {
+        match self.shared.admission.large_requests.handle(&tenant, bytes, completing).await {
             Ok(Outcome::Error { failure, .. }) => {
                 let (kind, why) = callback::rejection_parts(&failure);
                 Err(rejection(nexus::kind_of(nexus::status_of(kind)).unwrap_or_default(), why))

@@ -18,9 +18,10 @@ use base64::{
 };
 use cookie::{Cookie, CookieBuilder, SameSite};
 use everlog_api::{
+    admission::rate::{Class, RateLimiter},
     auth::{api_key, signature::Signer},
     backend::Backend,
-    checks::rate::{Class, Rate, RateLimits},
+    checks::dynamic_config::Rate,
 };
 use everlog_common::remote::Remote;
 use futures::{
@@ -57,8 +58,8 @@ pub(super) struct Login {
     registration: Registration,
     /// The latest discovery, and its start.
     discovery: Mutex<Option<(Discovery, Instant)>>,
-    caller_rates: RateLimits,
-    total_rates: RateLimits,
+    caller_rates: RateLimiter,
+    total_rates: RateLimiter,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -84,8 +85,8 @@ impl Login {
             client,
             registration: Registration { provider, issuer, id, secret, callback, scopes },
             discovery: Mutex::default(),
-            caller_rates: RateLimits::default(),
-            total_rates: RateLimits::default(),
+            caller_rates: RateLimiter::default(),
+            total_rates: RateLimiter::default(),
         }))
     }
 

@@ -2,7 +2,7 @@
 
 use everlog_types::time::Time;
 
-use super::{Holder, SemaphoreChange, SemaphoreKey, SemaphoreRecord, Slot, Ticket};
+use super::{Holder, SemaphoreChange, SemaphoreKey, SemaphoreRecord, SemaphoreSlot, Ticket};
 use crate::base::{
     codec::{self, CodecError},
     entity::EntityKey,
@@ -20,12 +20,12 @@ pub enum List {
     Waiting = b'w',
 }
 
-impl Slot {
+impl SemaphoreSlot {
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(SLOT_KIND, SLOT_VERSION, self)
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Slot, CodecError> {
+    pub fn decode(bytes: &[u8]) -> Result<SemaphoreSlot, CodecError> {
         codec::decode(SLOT_KIND, SLOT_VERSION, bytes)
     }
 }
@@ -87,7 +87,7 @@ pub fn apply(rows: &mut impl Rows, change: &SemaphoreChange) {
     for record in &change.records {
         match record {
             SemaphoreRecord::Waits(ticket) => {
-                let wanted = Slot { ticket: ticket.clone(), is_confirmed: false };
+                let wanted = SemaphoreSlot { ticket: ticket.clone(), is_confirmed: false };
                 rows.upsert(row(List::Waiting, ticket), wanted.encode());
             }
             SemaphoreRecord::StopsWaiting(ticket) => rows.delete(row(List::Waiting, ticket)),

@@ -80,11 +80,11 @@ struct Shared {
 
 /// A database that is opened on demand. It is opened and closed under the write lock, so only once and while no reader
 /// uses it.
-type Slot = Arc<RwLock<Option<sled::Db>>>;
+type DatabaseCell = Arc<RwLock<Option<sled::Db>>>;
 
 #[derive(Default)]
 struct OpenDatabases {
-    slots: BTreeMap<String, Slot>,
+    cells: BTreeMap<String, DatabaseCell>,
     usage: BTreeMap<String, Usage>,
     /// The estimated memory of all of them, and its limit.
     bytes: u64,
@@ -103,12 +103,12 @@ struct Usage {
 }
 
 impl OpenDatabases {
-    fn slot(&mut self, name: &str) -> Slot {
-        self.slots.entry(name.to_owned()).or_default().clone()
+    fn cell(&mut self, name: &str) -> DatabaseCell {
+        self.cells.entry(name.to_owned()).or_default().clone()
     }
 
     /// Accounts for a finished read. Returns the databases to close.
-    fn was_read(&mut self, name: &str, key: u64) -> Vec<Slot> {
+    fn was_read(&mut self, name: &str, key: u64) -> Vec<DatabaseCell> {
         let usage = self.usage.entry(name.to_owned()).or_insert_with(|| {
             self.bytes += DATABASE_BYTES;
             self.opens += 1;
@@ -121,7 +121,7 @@ impl OpenDatabases {
         self.excess()
     }
 
-    fn excess(&mut self) -> Vec<Slot> {
+    fn excess(&mut self) -> Vec<DatabaseCell> {
         let mut evicted = Vec::new();
         while (self.bytes > self.bytes_max || self.usage.len() > OPEN_DATABASES_MAX)
             && let Some((oldest, _)) = self.usage.iter().min_by_key(|(_, usage)| usage.last_read)
@@ -131,10 +131,10 @@ impl OpenDatabases {
         evicted
     }
 
-    fn evict(&mut self, name: &str) -> Option<Slot> {
+    fn evict(&mut self, name: &str) -> Option<DatabaseCell> {
         let usage = self.usage.remove(name)?;
         self.bytes -= DATABASE_BYTES + LEAF_BYTES * usage.leaves.len() as u64;
-        self.slots.get(name).cloned()
+        self.cells.get(name).cloned()
     }
 }
 
@@ -186,9 +186,9 @@ impl SledDatabases {
     }
 
     fn close_database(&self, name: &str) {
-        let slot = self.lock().evict(name);
-        if let Some(slot) = slot {
-            close(slot);
+        let cell = self.lock().evict(name);
+        if let Some(cell) = cell {
+            close(cell);
         }
     }
 }
@@ -217,9 +217,9 @@ fn reopen(dir: &Path) -> sled::Result<sled::Db> {
     open(dir)
 }
 
-fn close(slot: Slot) {
+fn close(cell: DatabaseCell) {
     // sled panics if its last sync fails. Nothing was written, so nothing is lost.
-    let close = || *slot.write().unwrap_or_else(PoisonError::into_inner) = None;
+    let close = || *cell.write().unwrap_or_else(PoisonError::into_inner) = None;
     let _ = blocking(|| catch_unwind(AssertUnwindSafe(close)));
 }
 
@@ -272,20 +272,20 @@ impl Databases for SledDatabases {
     }
 
     fn block_after(&self, name: &str, key: u64) -> Result<Option<(u64, Bytes)>, Error> {
-        let slot = self.lock().slot(name);
+        let cell = self.lock().cell(name);
         let found = self.run(name, || {
-            if let Some(db) = &*slot.read().unwrap_or_else(PoisonError::into_inner) {
+            if let Some(db) = &*cell.read().unwrap_or_else(PoisonError::into_inner) {
                 return first_after(db, key);
             }
-            match &mut *slot.write().unwrap_or_else(PoisonError::into_inner) {
+            match &mut *cell.write().unwrap_or_else(PoisonError::into_inner) {
                 Some(db) => first_after(db, key),
                 closed => first_after(closed.insert(reopen(&self.path(name))?), key),
             }
         });
 
         let evicted = self.lock().was_read(name, key);
-        for slot in evicted {
-            close(slot);
+        for cell in evicted {
+            close(cell);
         }
         if found.is_err() {
             // sled may remember an error, and repeat it for every later read.
@@ -309,7 +309,7 @@ impl Databases for SledDatabases {
 
         self.run(name, || {
             self.close_database(name);
-            self.lock().slots.remove(name);
+            self.lock().cells.remove(name);
             match fs::remove_dir_all(self.path(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 removed => Ok(removed?),
@@ -346,8 +346,8 @@ impl Databases for SledDatabases {
         let all = open.excess();
         drop(open);
 
-        for slot in all {
-            close(slot);
+        for cell in all {
+            close(cell);
         }
     }
 }
@@ -500,14 +500,14 @@ mod tests {
         });
         assert_eq!(databases.block_after("a", 48 * BLOCK_BYTES).unwrap(), None);
         databases.close();
-        assert!(databases.lock().slots.values().all(|slot| slot.read().unwrap().is_none()));
+        assert!(databases.lock().cells.values().all(|cell| cell.read().unwrap().is_none()));
     }
 
     #[test]
     fn a_large_cache_does_not_use_up_the_file_descriptors() {
         let mut open = OpenDatabases { bytes_max: u64::MAX, ..OpenDatabases::default() };
         let closed = (0..1_000).flat_map(|number| {
-            open.slot(&number.to_string());
+            open.cell(&number.to_string());
             open.was_read(&number.to_string(), 0)
         });
         assert_eq!(closed.count(), 1_000 - OPEN_DATABASES_MAX);

@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use everlog_engine::base::limits::Limits;
 use everlog_state::base::shared::Shared;
 
-use crate::checks::{addresses::AllowedAddress, rate::RateLimit};
+use super::rate_limit::RateLimit;
+use crate::checks::addresses::AllowedAddress;
 
 /// The effective settings of one namespace.
 #[derive(Clone, Debug, Default, PartialEq)]

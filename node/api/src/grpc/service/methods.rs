@@ -14,9 +14,10 @@ use tonic::Status;
 
 use super::{
     Method,
-    admission::{ApiRequest, NamespaceRequest, admit, admit_across, authorize, authorize_in},
+    scope::{NamespaceRequest, admit, admit_across, authorize, authorize_in},
 };
 use crate::{
+    admission::request::ApiRequest,
     auth::Requirement,
     call::{Across, Call, CallResult, Scope},
     checks::ids,
@@ -115,8 +116,7 @@ fn across<R: NamespaceRequest + 'static, F: Future<Output = CallResult> + Send +
 fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static, CallResult> {
     Box::pin(async move {
         let audited = authorize(&call, handler.request()).await?;
-        // The guards count this call until it returns.
-        let (scope, _waiting, _charge) = admit(call, handler.request()).await?;
+        let (scope, _permits) = admit(call, handler.request()).await?;
         disabled::check_enabled(&scope)?;
         on_behalf(audited, run_until_revoked(scope, handler)).await
     })

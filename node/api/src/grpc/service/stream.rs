@@ -52,21 +52,25 @@ pub async fn pages(
 
     // Reading a page authorizes the caller, so only then does the stream count against the namespace.
     let first = reader.next().await?;
-    let counted =
-        reader.shared.rates.wait(&reader.request.namespace, PATH, STREAMS_MAX).ok_or_else(|| {
+    let permit = reader
+        .shared
+        .admission
+        .waiting
+        .try_acquire(&reader.request.namespace, PATH, STREAMS_MAX)
+        .ok_or_else(|| {
             Status::resource_exhausted(format!(
                 "the namespace has {STREAMS_MAX} open streams on this node, which is the limit"
             ))
         })?;
 
-    let rest = futures::stream::try_unfold((reader, counted), |(mut reader, counted)| async move {
+    let rest = futures::stream::try_unfold((reader, permit), |(mut reader, permit)| async move {
         let node = reader.shared.backend.node.clone();
         let page = tokio::select! {
             biased;
             () = node.stopping() => Err(Status::unavailable("this node is stopping, try another one")),
             page = reader.next() => page,
         };
-        page.map(|page| Some((page, (reader, counted))))
+        page.map(|page| Some((page, (reader, permit))))
     });
     Ok(futures::stream::iter([Ok(first)]).chain(rest).boxed())
 }

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use crate::{
     call::{Across, CallResult, encode},
-    checks::{rate::RateLimit, validate},
+    checks::{dynamic_config::RateLimit, validate},
 };
 
 const MIN_AGE_DEFAULT: Duration = Duration::from_secs(10);

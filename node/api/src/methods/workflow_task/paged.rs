@@ -16,8 +16,8 @@ use everlog_state::base::{reject::Reject, token::TaskToken};
 use tonic::{Code, Status};
 
 use crate::{
+    admission::pages::{Overflow, PAGES_MAX},
     call::{CallResult, Scope, encode},
-    checks::pages::{Overflow, PAGES_MAX},
     methods::workflow::{call_local, unexpected},
     route::{Retry, RouteError, to_leader},
 };
@@ -74,7 +74,13 @@ async fn buffer(
     let shared = &scope.call.shared;
     let number = page.page_number;
     let timeout = task.deadline.since(task.time);
-    match shared.pages.add(token, timeout, number, &page.commands, &shared.api(&scope.namespace.name)) {
+    match shared.admission.pages.add(
+        token,
+        timeout,
+        number,
+        &page.commands,
+        &shared.api(&scope.namespace.name),
+    ) {
         Ok(()) => Ok(encode(&RespondWorkflowTaskCompletedResponse::default())),
         Err(Overflow::Budget) => Err(lost(&format!("memory limit reached while buffering page {number}"))),
         Err(Overflow::Task) => {
@@ -98,14 +104,14 @@ async fn finish(
     let attempt = task.attempt;
 
     // Held until the response, so that the budget also limits the completions in flight.
-    let Some(mut buffer) = scope.call.shared.pages.take(token) else {
+    let Some(mut buffer) = scope.call.shared.admission.pages.take(token) else {
         return Err(lost(&format!("lost for scheduled event {event_id} attempt {attempt}")));
     };
 
     // Capped, so that the largest completion also fits on a small node, where it runs alone.
-    let in_flight = &scope.call.shared.in_flight;
-    let mut reservation = in_flight.begin(Tenant::Named(scope.namespace.name.as_str().into()));
-    reservation
+    let in_flight = &scope.call.shared.admission.in_flight;
+    let mut permit = in_flight.begin(Tenant::Named(scope.namespace.name.as_str().into()));
+    permit
         .add(buffer.decoded_bytes.min(in_flight.capacity() / 2))
         .map_err(|_| lost("memory limit reached while decoding its pages"))?;
 

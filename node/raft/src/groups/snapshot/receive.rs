@@ -60,7 +60,7 @@ async fn run(
         return Err(Status::unavailable(RECOVERING));
     }
 
-    let (slot, writer) = match accept(groups, offer).await {
+    let (permit, writer) = match accept(groups, offer).await {
         Ok(accepted) => accepted,
         Err(rejection) => {
             let receiving = lock(&groups.transfers.receiving).get(&group.id()).and_then(|it| it.index);
@@ -79,8 +79,8 @@ async fn run(
 
     let index = meta.last_log_id.map(|last| last.index);
     let incoming = Incoming { index, bytes: 0, expected_bytes: offer.bytes };
-    lock(&slot.transfers.receiving).insert(group.id(), incoming);
-    let (snapshot, bytes) = write(chunks, writer, &slot).await?;
+    lock(&permit.transfers.receiving).insert(group.id(), incoming);
+    let (snapshot, bytes) = write(chunks, writer, &permit).await?;
     tracing::info!(group = group.id(), from, index, bytes, "snapshot received");
 
     install(group, vote, SnapshotOf::<C, SnapshotData> { meta, snapshot }).await?;
@@ -88,20 +88,20 @@ async fn run(
 }
 
 /// One of the [`RECEIVING_MAX`] permits, released on drop.
-struct Slot {
+struct ReceivePermit {
     transfers: Arc<Transfers>,
     group: u64,
 }
 
-impl Slot {
-    fn take(transfers: &Arc<Transfers>, group: u64) -> Option<Slot> {
+impl ReceivePermit {
+    fn take(transfers: &Arc<Transfers>, group: u64) -> Option<ReceivePermit> {
         let mut receiving = lock(&transfers.receiving);
         if receiving.len() >= RECEIVING_MAX || receiving.contains_key(&group) {
             return None;
         }
 
         receiving.insert(group, Incoming::default());
-        Some(Slot { transfers: transfers.clone(), group })
+        Some(ReceivePermit { transfers: transfers.clone(), group })
     }
 
     fn count(&self, bytes: u64) {
@@ -111,22 +111,23 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for ReceivePermit {
     fn drop(&mut self) {
         lock(&self.transfers.receiving).remove(&self.group);
     }
 }
 
 /// Accepts an offer, or returns the reason for rejecting it.
-async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(Slot, SnapshotWriter), String> {
+async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(ReceivePermit, SnapshotWriter), String> {
     if offer.is_probe {
         return Err("nothing was offered".to_owned());
     }
 
-    let slot = Slot::take(&groups.transfers, offer.group).ok_or("it is receiving other snapshots")?;
+    let permit =
+        ReceivePermit::take(&groups.transfers, offer.group).ok_or("it is receiving other snapshots")?;
     let store = groups.store.clone();
     let writer = spawn_blocking(move || store.receive_snapshot(offer.bytes)).await;
-    Ok((slot, writer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?))
+    Ok((permit, writer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?))
 }
 
 /// Returns the last entry that the group has applied, once that is durable in the log or in an installed snapshot.
@@ -143,7 +144,7 @@ async fn position(groups: &Groups, group: &Group) -> Result<SnapshotReply, Statu
 async fn write(
     mut chunks: Streaming<SnapshotChunk>,
     mut writer: SnapshotWriter,
-    slot: &Slot,
+    permit: &ReceivePermit,
 ) -> Result<(SnapshotData, u64), Status> {
     let (queue, mut received) = mpsc::channel::<Bytes>(CHUNKS_AHEAD);
     let writing = spawn_blocking(move || {
@@ -158,10 +159,14 @@ async fn write(
     // The writer detects an incomplete snapshot, however the stream ends.
     while let Ok(Some(SnapshotChunk { data, .. })) = next(&mut chunks).await {
         bytes += data.len() as u64;
-        slot.count(data.len() as u64);
+        permit.count(data.len() as u64);
         if logged.elapsed() >= LOG_PROGRESS_EVERY {
             logged = Instant::now();
-            tracing::info!(group = slot.group, progress = slot.transfers.progress(), "receiving a snapshot");
+            tracing::info!(
+                group = permit.group,
+                progress = permit.transfers.progress(),
+                "receiving a snapshot"
+            );
         }
         if !data.is_empty() && queue.send(data).await.is_err() {
             break;
@@ -224,18 +229,18 @@ mod tests {
     #[test]
     fn a_node_receives_two_snapshots_at_once_and_one_of_each_group() {
         let transfers = Arc::new(Transfers::new(1, &Default::default()));
-        let first = Slot::take(&transfers, 1);
-        assert!(first.is_some() && Slot::take(&transfers, 1).is_none());
-        let second = Slot::take(&transfers, 2);
-        assert!(second.is_some() && Slot::take(&transfers, 3).is_none());
+        let first = ReceivePermit::take(&transfers, 1);
+        assert!(first.is_some() && ReceivePermit::take(&transfers, 1).is_none());
+        let second = ReceivePermit::take(&transfers, 2);
+        assert!(second.is_some() && ReceivePermit::take(&transfers, 3).is_none());
         drop(first);
-        assert!(Slot::take(&transfers, 3).is_some());
+        assert!(ReceivePermit::take(&transfers, 3).is_some());
     }
 
     #[test]
     fn progress_counts_finished_snapshots_and_those_in_flight() {
         let transfers = Arc::new(Transfers::new(1, &Default::default()));
-        let [first, second] = [1, 2].map(|group| Slot::take(&transfers, group).unwrap());
+        let [first, second] = [1, 2].map(|group| ReceivePermit::take(&transfers, group).unwrap());
         assert_eq!(transfers.progress(), None);
         lock(&transfers.receiving).insert(2, Incoming { expected_bytes: 9_000_000, ..Incoming::default() });
         first.count(5_000_000);

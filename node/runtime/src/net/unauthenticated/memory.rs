@@ -32,18 +32,24 @@ pub(super) struct MemoryBudget(Arc<Mutex<State>>);
 struct State {
     next: u64,
     shared_bytes: usize,
-    leases: BTreeMap<Key, (usize, Arc<Notify>)>,
+    permits: BTreeMap<Key, (usize, Arc<Notify>)>,
     /// The bytes of each connection that holds any, and the same pairs ordered by bytes.
     held: BTreeMap<u64, usize>,
     ranking: BTreeSet<(usize, u64)>,
 }
 
 /// Bytes that are held until this is dropped or evicted.
-pub(crate) struct Lease(MemoryBudget, Key);
+pub(crate) struct EvictablePermit(MemoryBudget, Key);
 
 impl MemoryBudget {
-    /// Acquires `bytes`, and evicts other leases as needed. `evict` is notified if this one is evicted in turn.
-    pub(super) fn acquire(&self, connection: u64, stage: Stage, bytes: usize, evict: Arc<Notify>) -> Lease {
+    /// Acquires `bytes`, and evicts other permits as needed. `evict` is notified if this one is evicted in turn.
+    pub(super) fn acquire(
+        &self,
+        connection: u64,
+        stage: Stage,
+        bytes: usize,
+        evict: Arc<Notify>,
+    ) -> EvictablePermit {
         // One huge response, such as the metrics of a large node, must not be evicted by the next health check.
         let bytes = bytes.min(SHARED_BYTES_MAX / 2);
         let mut state = self.state();
@@ -55,9 +61,9 @@ impl MemoryBudget {
 
         state.next += 1;
         let key = (connection, stage, state.next);
-        state.leases.insert(key, (bytes, evict));
+        state.permits.insert(key, (bytes, evict));
         state.update(connection, |held| held + bytes);
-        Lease(self.clone(), key)
+        EvictablePermit(self.clone(), key)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -68,12 +74,12 @@ impl MemoryBudget {
 impl State {
     fn remove_from_largest(&mut self) -> Option<Arc<Notify>> {
         let &(_, connection) = self.ranking.last()?;
-        let (&first, _) = self.leases.range((connection, Stage::Request, 0)..).next()?;
+        let (&first, _) = self.permits.range((connection, Stage::Request, 0)..).next()?;
         self.remove(first)
     }
 
     fn remove(&mut self, key: Key) -> Option<Arc<Notify>> {
-        let (bytes, evict) = self.leases.remove(&key)?;
+        let (bytes, evict) = self.permits.remove(&key)?;
         self.update(key.0, |held| held - bytes);
         Some(evict)
     }
@@ -92,7 +98,7 @@ impl State {
     }
 }
 
-impl Drop for Lease {
+impl Drop for EvictablePermit {
     fn drop(&mut self) {
         self.0.state().remove(self.1);
     }

@@ -1,0 +1,195 @@
+//! Turns a [`Call`] into a [`Scope`]: authorizes it, resolves its namespace and task token, and passes it to
+//! [`crate::admission`].
+//!
+//! This runs before all other validation, in the order of Temporal's interceptors, so an unknown namespace is reported
+//! before a missing field (common/rpc/interceptor/namespace_validator.go).
+
+use std::sync::Arc;
+
+use everlog_engine::cluster::Namespace;
+use everlog_proto::{
+    api::{operatorservice::v1 as operator, workflowservice::v1::*},
+    inspect::v1::*,
+    prost::Message,
+};
+use everlog_state::base::{audit::AuditedCall, token::TaskToken};
+use everlog_types::access::Role;
+use tonic::Status;
+
+use crate::{
+    admission::{Candidate, NamespacePermits, rate::Class, request::ApiRequest},
+    auth::{Caller, Requirement},
+    backend::namespace_state,
+    call::{Across, Call, Scope},
+    checks::ids,
+    shared::Shared,
+    status,
+};
+
+/// A request about a namespace itself.
+pub(super) trait NamespaceRequest: Message + Default {
+    /// Returns the namespace's name and id. Either may be empty.
+    fn name_and_id(&self) -> (&str, &str);
+}
+
+macro_rules! namespace_requests {
+    ($($request:ty $(: $id:ident)?,)*) => {
+        $(impl NamespaceRequest for $request {
+            fn name_and_id(&self) -> (&str, &str) {
+                (&self.namespace, [$(&*self.$id,)? ""][0])
+            }
+        })*
+    };
+}
+
+namespace_requests! {
+    RegisterNamespaceRequest,
+    DescribeNamespaceRequest: id,
+    UpdateNamespaceRequest,
+    DeprecateNamespaceRequest,
+    ExplainWorkflowRequest,
+    GetUsageRequest,
+    ListLargestHistoriesRequest,
+    ListProblemsRequest,
+    ListConcurrencyLimitsRequest,
+    GetTopRequest,
+    operator::DeleteNamespaceRequest: namespace_id,
+    operator::SoftDeleteNamespaceRequest: namespace_id,
+    operator::RestoreNamespaceRequest: namespace_id,
+    operator::DescribeNamespaceRestoreRequest: namespace_id,
+    operator::ListSearchAttributesRequest,
+    operator::AddSearchAttributesRequest,
+    operator::RemoveSearchAttributesRequest,
+}
+
+/// Authorizes a request. A task token grants nothing: its bearer needs the method's role in the token's namespace.
+pub(super) async fn authorize(
+    call: &Call,
+    request: &dyn ApiRequest,
+) -> Result<Option<Box<AuditedCall>>, Status> {
+    if request.task_token().is_some() && !call.shared.backend.metadata.state().signing_key.is_set() {
+        // A node that has just joined does not have the signing key yet.
+        call.shared.refresh().await?;
+    }
+
+    // Only a caller whose roles are checked here needs the token's namespace.
+    let token = match (&call.caller, request.task_token()) {
+        (Caller::Checked { .. }, Some(bytes)) => call.shared.signer().task_token(bytes),
+        _ => None,
+    };
+    let namespace_id = token.as_ref().map_or("", |token| &token.workflow().namespace_id);
+    authorize_in(call, request.namespace(), namespace_id).await
+}
+
+/// Requires the method's role in each namespace that a request names, or cluster-wide if it names none.
+pub(super) async fn authorize_in(
+    call: &Call,
+    name: &str,
+    id: &str,
+) -> Result<Option<Box<AuditedCall>>, Status> {
+    let check = |name: &str| {
+        let namespace = if name.is_empty() { None } else { Some(name) };
+        call.caller.check(&call.shared.backend, call.requirement, namespace)
+    };
+
+    if id.is_empty() || matches!(call.caller, Caller::Trusted(_)) {
+        return check(name);
+    }
+
+    let of_id = match call.shared.namespace_by_id(id).await {
+        Ok(namespace) => namespace.name.clone(),
+        // Only a caller with a cluster-wide role learns that the id does not exist.
+        Err(status) if status.code() == tonic::Code::NotFound => String::new(),
+        Err(status) => return Err(status),
+    };
+
+    if !name.is_empty() && name != of_id {
+        check(name)?;
+    }
+    check(&of_id)
+}
+
+/// Admits a call to its namespace. The caller must hold the permits until the call returns.
+pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope, NamespacePermits), Status> {
+    let shared = call.shared.clone();
+    let (namespace, token) = match request.task_token() {
+        Some(bytes) => namespace_of_token(&shared, request.namespace(), bytes).await?,
+        None => (namespace_of_name(&shared, request.namespace()).await?, None),
+    };
+    let allowed = request.allowed_states();
+    if !allowed.contains(&namespace_state(&namespace)) {
+        return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), allowed));
+    }
+
+    let limits = shared.dynamic.limits(&namespace);
+    let candidate = Candidate {
+        namespace: &namespace,
+        request,
+        operation: call.operation,
+        requirement: call.requirement,
+        message_bytes: call.message.len(),
+        is_forwarded: call.forwarded,
+        connection: call.connection.as_ref(),
+    };
+    let permits = shared.admission.admit(&candidate, || {
+        call.client.check()?;
+        ids::check(call.path, &call.message, limits.id_bytes_max)
+    })?;
+
+    Ok((Scope { call, namespace, limits, token }, permits))
+}
+
+/// Admits a read to the namespace `name` or, if that is empty, to all that the caller may read.
+///
+/// It counts against the rate limit for lists, unless the caller has a cluster-wide role: an operator must be able to
+/// inspect a namespace that is being throttled.
+pub(super) async fn admit_across(call: Call, name: &str) -> Result<Across, Status> {
+    let shared = &call.shared;
+    let is_cluster_wide = call.caller.may_read_cluster();
+    let namespaces: Vec<_> = if name.is_empty() {
+        call.caller.check(&shared.backend, Requirement::AnyRole, None)?;
+        shared.cluster().namespaces.values().filter(|it| call.caller.may_read(&it.name)).cloned().collect()
+    } else {
+        call.caller.check(&shared.backend, Requirement::Role(Role::Read), Some(name))?;
+        vec![namespace_of_name(shared, name).await?]
+    };
+
+    ids::check(call.path, &call.message, shared.dynamic.settings(name).limits.id_bytes_max)?;
+    if !is_cluster_wide && let Some(namespace) = namespaces.first() {
+        shared.admission.check_rates(namespace, Class::Visibility)?;
+    }
+    Ok(Across { call, namespaces, is_cluster_wide })
+}
+
+async fn namespace_of_name(shared: &Shared, name: &str) -> Result<Arc<Namespace>, Status> {
+    if name.is_empty() {
+        return Err(Status::invalid_argument("Namespace is empty."));
+    }
+    if name.len() > shared.dynamic.settings(name).limits.id_bytes_max {
+        return Err(Status::invalid_argument("Namespace length exceeds limit."));
+    }
+    shared.namespace(name).await
+}
+
+/// Resolves the namespace of a task token. The request's own namespace may be empty, but must not differ from it.
+async fn namespace_of_token(
+    shared: &Shared,
+    name: &str,
+    bytes: &[u8],
+) -> Result<(Arc<Namespace>, Option<TaskToken>), Status> {
+    let named = if name.is_empty() { None } else { Some(namespace_of_name(shared, name).await?) };
+
+    if bytes.is_empty() {
+        return Err(Status::invalid_argument("Task token not set on request."));
+    }
+    let Some(token) = shared.signer().task_token(bytes) else {
+        return Err(super::foreign_token::rejection(shared, bytes).await);
+    };
+
+    let namespace = shared.namespace_by_id(&token.workflow().namespace_id).await?;
+    let differs = named.is_some_and(|named| named.id != namespace.id);
+    if differs && shared.api(&namespace.name).token_namespace_enforced {
+        return Err(Status::invalid_argument("Operation requested with a token from a different namespace."));
+    }
+    Ok((namespace, Some(token)))
+}
