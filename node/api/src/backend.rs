@@ -29,8 +29,10 @@ mod workers;
 use std::sync::Arc;
 
 use everlog_common::time_skipping::TimeSkipping;
+use everlog_engine::{cluster, entity::EntityRequest, typed::Typed, workflow::reply::Reply};
 use everlog_state::base::{audit::AuditEvent, reject::Reject};
 use everlog_types::time::Time;
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::status;
@@ -92,6 +94,28 @@ impl Backend {
             event_log: node.clone(),
             node,
         }
+    }
+
+    /// Like [`Shards::call`], with the reply that the request names.
+    pub(crate) async fn ask<T>(
+        &self,
+        shard: u64,
+        request: Typed<EntityRequest, T>,
+        deadline: Instant,
+    ) -> Result<T, CallError> {
+        match self.shards.call(shard, request.request, deadline).await? {
+            Reply::Rejected(reject) => Err(reject.into()),
+            reply => Ok(request.expected.extract(reply)?),
+        }
+    }
+
+    /// Like [`Metadata::change`], with the reply that the request names.
+    pub(crate) async fn change_metadata<T>(
+        &self,
+        change: Typed<cluster::Request, T, cluster::Reply>,
+    ) -> Result<T, CallError> {
+        let reply = self.metadata.change(change.request).await?;
+        Ok(change.expected.extract(reply)?)
     }
 }
 

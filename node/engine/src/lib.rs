@@ -21,6 +21,7 @@ pub mod shard;
 pub mod standalone;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod typed;
 pub mod usage;
 pub mod visibility;
 pub mod wait;

@@ -8,9 +8,9 @@ use everlog_engine::{
         Kind, StandaloneKey,
         request::{AttemptRef, StandaloneRequest},
     },
+    typed::{self, Typed},
     workflow::{
         decide::activity::oversize,
-        reply::Reply,
         request::{ActivityRef, Request},
     },
 };
@@ -35,10 +35,7 @@ use uuid::Uuid;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{
-        standalone,
-        workflow::{call_local, unexpected},
-    },
+    methods::{standalone, workflow::call_local},
     route::{Retry, RouteError, to_leader},
     status,
 };
@@ -55,7 +52,6 @@ enum AttemptReport {
     Completed(Box<RespondActivityTaskCompletedRequest>),
     Failed(Box<RespondActivityTaskFailedRequest>),
     Canceled(Box<RespondActivityTaskCanceledRequest>),
-    Heartbeat { details: Option<Box<Proto<Payloads>>>, identity: String },
 }
 
 impl Target {
@@ -67,13 +63,15 @@ impl Target {
     }
 
     /// Sends a report to the owning entity, in a shard that this node leads.
-    async fn report(&self, scope: &Scope, shard: u64, report: AttemptReport) -> Result<Reply, RouteError> {
+    async fn report(&self, scope: &Scope, shard: u64, report: AttemptReport) -> Result<(), RouteError> {
         match self {
             Target::Workflow { key, reference } => {
-                call_local(scope, shard, key, report.for_workflow(reference.clone())).await
+                let request = Typed::without_data(report.for_workflow(reference.clone()));
+                call_local(scope, shard, key, request).await
             }
             Target::Standalone { key, reference } => {
-                standalone::call_local(scope, shard, key, report.for_standalone(reference.clone())).await
+                let request = Typed::without_data(report.for_standalone(reference.clone()));
+                standalone::call_local(scope, shard, key, request).await
             }
         }
     }
@@ -85,9 +83,6 @@ impl AttemptReport {
             AttemptReport::Completed(request) => Request::CompleteActivity { reference, request },
             AttemptReport::Failed(request) => Request::FailActivity { reference, request },
             AttemptReport::Canceled(request) => Request::CancelActivity { reference, request },
-            AttemptReport::Heartbeat { details, identity } => {
-                Request::HeartbeatActivity { reference, details, identity }
-            }
         }
     }
 
@@ -96,9 +91,6 @@ impl AttemptReport {
             AttemptReport::Completed(request) => StandaloneRequest::CompleteActivity { reference, request },
             AttemptReport::Failed(request) => StandaloneRequest::FailActivity { reference, request },
             AttemptReport::Canceled(request) => StandaloneRequest::CancelActivity { reference, request },
-            AttemptReport::Heartbeat { details, identity } => {
-                StandaloneRequest::HeartbeatActivity { reference, details, identity }
-            }
         }
     }
 }
@@ -130,23 +122,28 @@ async fn record_heartbeat(
     identity: String,
     respond: impl Fn(RecordActivityTaskHeartbeatResponse) -> bytes::Bytes + Sync,
 ) -> CallResult {
-    let heartbeat =
-        AttemptReport::Heartbeat { details: details.map(|details| Box::new(Proto(details))), identity };
+    let details = &details.map(|details| Box::new(Proto(details)));
 
     let target = &target;
-    let heartbeat = &heartbeat;
+    let identity = &identity;
     let respond = &respond;
     to_leader(&scope.call, scope.namespace_id(), target.id(), Retry::Unsafe, |shard| async move {
-        match target.report(scope, shard, heartbeat.clone()).await? {
-            Reply::Heartbeat { cancel_requested, paused, reset } => {
-                Ok(respond(RecordActivityTaskHeartbeatResponse {
-                    cancel_requested,
-                    activity_paused: paused,
-                    activity_reset: reset,
-                }))
+        let response = match target {
+            Target::Workflow { key, reference } => {
+                let heartbeat =
+                    typed::workflow::heartbeat_activity(reference.clone(), details.clone(), identity.clone());
+                call_local(scope, shard, key, heartbeat).await?
             }
-            _ => Err(unexpected("heartbeat").into()),
-        }
+            Target::Standalone { key, reference } => {
+                let heartbeat = typed::standalone::heartbeat_activity(
+                    reference.clone(),
+                    details.clone(),
+                    identity.clone(),
+                );
+                standalone::call_local(scope, shard, key, heartbeat).await?
+            }
+        };
+        Ok(respond(response))
     })
     .await
 }

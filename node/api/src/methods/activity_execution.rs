@@ -11,7 +11,8 @@ use everlog_engine::{
         list::activity_entry,
         request::{StandaloneRequest, StopRequest, Until},
     },
-    workflow::{decide::activity::normalise_start, reply::Reply},
+    typed,
+    workflow::decide::activity::normalise_start,
 };
 use everlog_proto::api::{
     common::v1::{Link, link},
@@ -58,19 +59,16 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartActivityExecutionR
     let namespace = scope.namespace.name.clone();
     let activity_id = request.activity_id.clone();
     let key = key(&scope, &activity_id);
-    let start = StandaloneRequest::StartActivity(Box::new(request));
-    call_leader(&scope, &key, Retry::Safe, start, &|reply| match reply {
-        Reply::StandaloneStarted { run_id, started } => {
-            let activity = link::Activity {
-                namespace: namespace.clone(),
-                activity_id: activity_id.clone(),
-                run_id: run_id.clone(),
-                ..Default::default()
-            };
-            let link = Some(Link { variant: Some(link::Variant::Activity(activity)), ..Default::default() });
-            Some(encode(&StartActivityExecutionResponse { run_id, started, link, ..Default::default() }))
-        }
-        _ => None,
+    let start = typed::standalone::start_activity(Box::new(request));
+    call_leader(&scope, &key, Retry::Safe, start, &|(run_id, started)| {
+        let activity = link::Activity {
+            namespace: namespace.clone(),
+            activity_id: activity_id.clone(),
+            run_id: run_id.clone(),
+            ..Default::default()
+        };
+        let link = Some(Link { variant: Some(link::Variant::Activity(activity)), ..Default::default() });
+        encode(&StartActivityExecutionResponse { run_id, started, link, ..Default::default() })
     })
     .await
 }
@@ -133,21 +131,16 @@ pub(crate) async fn describe(scope: Scope, request: DescribeActivityExecutionReq
     let key = key(&scope, &request.activity_id);
     let run_id = request.run_id.clone();
     let read = if request.long_poll_token.is_empty() {
-        StandaloneRequest::Read { run_id }
+        typed::standalone::read(run_id)
     } else {
         let seen = SeenToken::seen(&request.long_poll_token, &key.run(&run_id))?;
-        StandaloneRequest::Watch {
-            run_id,
-            until: Until::Changed { seen },
-            timeout_ms: timeout_ms(&scope, Kind::Activity),
-        }
+        typed::standalone::watch(run_id, Until::Changed { seen }, timeout_ms(&scope, Kind::Activity))
     };
 
     let now = || scope.call.shared.backend.node.now();
-    call_leader(&scope, &key, Retry::Safe, read, &|reply| match reply {
-        Reply::Standalone(Some(state)) => Some(encode(&description(&state, &request, now()))),
-        Reply::Standalone(None) => Some(encode(&DescribeActivityExecutionResponse::default())),
-        _ => None,
+    call_leader(&scope, &key, Retry::Safe, read, &|state| match state {
+        Some(state) => encode(&description(&state, &request, now())),
+        None => encode(&DescribeActivityExecutionResponse::default()),
     })
     .await
 }
@@ -184,19 +177,14 @@ pub(crate) async fn poll(scope: Scope, request: PollActivityExecutionRequest) ->
         time.map(|time| time.await_result(&WorkflowKey::new(scope.namespace_id(), &request.activity_id)));
 
     let run_id = request.run_id;
-    let watch = StandaloneRequest::Watch {
-        run_id,
-        until: Until::Closed,
-        timeout_ms: timeout_ms(&scope, Kind::Activity),
-    };
-    call_leader(&scope, &key, Retry::Safe, watch, &|reply| match reply {
-        Reply::Standalone(Some(state)) => Some(encode(&PollActivityExecutionResponse {
+    let watch = typed::standalone::watch(run_id, Until::Closed, timeout_ms(&scope, Kind::Activity));
+    call_leader(&scope, &key, Retry::Safe, watch, &|state| match state {
+        Some(state) => encode(&PollActivityExecutionResponse {
             run_id: state.run_id().to_owned(),
             outcome: activity::outcome(&state),
             propagated_nexus_serialization_context: state.serialization_context(),
-        })),
-        Reply::Standalone(None) => Some(encode(&PollActivityExecutionResponse::default())),
-        _ => None,
+        }),
+        None => encode(&PollActivityExecutionResponse::default()),
     })
     .await
 }

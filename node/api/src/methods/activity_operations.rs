@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use everlog_common::random;
 use everlog_engine::{
     standalone::request::StandaloneRequest,
+    typed::{self, Typed},
     workflow::{
         decide::activity::{camel_case, check_options},
-        reply::Reply,
         request::Request,
     },
 };
@@ -37,7 +37,7 @@ use crate::{
     methods::{
         activity_execution::key,
         standalone::{self, check_length, check_named, check_reason, check_run_id, ensure_request_id},
-        workflow::{call_local, retry_of_command, unexpected},
+        workflow::{call_local, retry_of_command},
     },
     route::{Retry, to_leader},
 };
@@ -70,7 +70,8 @@ pub(crate) async fn reset(scope: Scope, request: ResetActivityRequest) -> CallRe
 
 pub(crate) async fn update_options(scope: Scope, request: UpdateActivityOptionsRequest) -> CallResult {
     let workflow_id = named(request.execution.as_ref(), request.activity.is_some())?;
-    change(&scope, workflow_id, Request::UpdateActivityOptions(Box::new(request)), |activity_options| {
+    let command = typed::workflow::update_activity_options(Box::new(request));
+    change(&scope, workflow_id, command, |activity_options| {
         encode(&UpdateActivityOptionsResponse { activity_options: Some(activity_options) })
     })
     .await
@@ -176,12 +177,9 @@ pub(crate) async fn update_execution_options(
         check_update(&scope, &mut request)?;
 
         let key = key(&scope, &request.activity_id);
-        let update = StandaloneRequest::UpdateActivityOptions(Box::new(request));
-        return standalone::call_leader(&scope, &key, Retry::Safe, update, &|reply| match reply {
-            Reply::ActivityOptions(options) => {
-                Some(encode(&UpdateActivityExecutionOptionsResponse { activity_options: Some(*options) }))
-            }
-            _ => None,
+        let update = typed::standalone::update_activity_options(Box::new(request));
+        return standalone::call_leader(&scope, &key, Retry::Safe, update, &|options| {
+            encode(&UpdateActivityExecutionOptionsResponse { activity_options: Some(*options) })
         })
         .await;
     }
@@ -197,8 +195,8 @@ pub(crate) async fn update_execution_options(
         activity: Some(update_activity_options_request::Activity::Id(request.activity_id.clone())),
     };
 
-    let command =
-        Request::UpdateActivityOptions(Box::new(update)).once(&request.activity_id, &request.request_id);
+    let command = typed::workflow::update_activity_options(Box::new(update))
+        .once(&request.activity_id, &request.request_id);
     change(&scope, request.workflow_id, command, |activity_options| {
         encode(&UpdateActivityExecutionOptionsResponse { activity_options: Some(activity_options) })
     })
@@ -315,7 +313,7 @@ async fn submit(scope: &Scope, workflow_id: String, request: Request, response: 
     let response = &response;
     let retry = retry_of_command(request);
     to_leader(&scope.call, scope.namespace_id(), &workflow_id, retry, |shard| async move {
-        call_local(scope, shard, key, request.clone()).await?;
+        call_local(scope, shard, key, Typed::without_data(request.clone())).await?;
         Ok(response.clone())
     })
     .await
@@ -324,17 +322,15 @@ async fn submit(scope: &Scope, workflow_id: String, request: Request, response: 
 async fn change(
     scope: &Scope,
     workflow_id: String,
-    request: Request,
+    request: Typed<Request, Box<ActivityOptions>>,
     respond: impl Fn(ActivityOptions) -> bytes::Bytes + Sync,
 ) -> CallResult {
     let key = &WorkflowKey::new(scope.namespace_id(), &workflow_id);
     let request = &request;
     let respond = &respond;
     to_leader(&scope.call, scope.namespace_id(), &workflow_id, Retry::Safe, |shard| async move {
-        match call_local(scope, shard, key, request.clone()).await? {
-            Reply::ActivityOptions(options) => Ok(respond(*options)),
-            _ => Err(unexpected("change of activity options").into()),
-        }
+        let options = call_local(scope, shard, key, request.clone()).await?;
+        Ok(respond(*options))
     })
     .await
 }

@@ -10,8 +10,9 @@ use everlog_engine::{
         DeploymentKey, DeploymentState, UNVERSIONED, WorkerVersion,
         decide::no_version,
         describe,
-        request::{DeploymentReply, DeploymentRequest, SetCurrent, SetRamping, token_bytes},
+        request::{DeploymentRequest, SetCurrent, SetRamping, token_bytes},
     },
+    typed::{self, Typed},
     workflow::reply::Reply,
 };
 use everlog_proto::{
@@ -38,7 +39,6 @@ use tonic::Status;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::workflow,
     route::{ROUTE_TIMEOUT, Retry, to_slot_leader},
 };
 
@@ -55,16 +55,10 @@ pub(crate) async fn create(mut scope: Scope, mut request: CreateWorkerDeployment
         scope.call.rewrite(&request);
     }
 
-    let entity_request = DeploymentRequest::Create {
-        request_id: request.request_id,
-        identity: request.identity,
-        others: count_deployments(&scope),
-    };
-    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|reply| match reply {
-        DeploymentReply::Created { conflict_token } => {
-            Some(encode(&CreateWorkerDeploymentResponse { conflict_token: token_bytes(conflict_token) }))
-        }
-        _ => None,
+    let entity_request =
+        typed::deployment::create(request.request_id, request.identity, count_deployments(&scope));
+    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|conflict_token| {
+        encode(&CreateWorkerDeploymentResponse { conflict_token: token_bytes(conflict_token) })
     })
     .await
 }
@@ -100,7 +94,10 @@ pub(crate) async fn create_version(
         identity: request.identity,
     };
     let done = encode(&CreateWorkerDeploymentVersionResponse {});
-    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|_| Some(done.clone())).await
+    call_leader(&scope, &version.deployment, Retry::Safe, Typed::without_data(entity_request), &|()| {
+        done.clone()
+    })
+    .await
 }
 
 /// The compute providers that Temporal recognizes, although its development server can use none of them.
@@ -117,13 +114,12 @@ fn no_provider(group: &str, provider: &str) -> Status {
 
 pub(crate) async fn describe(scope: Scope, request: DescribeWorkerDeploymentRequest) -> CallResult {
     check_name("WorkerDeploymentName", &request.deployment_name, &scope)?;
-    let entity_request = DeploymentRequest::Describe;
-    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|reply| match reply {
-        DeploymentReply::State(state) => Some(encode(&DescribeWorkerDeploymentResponse {
+    let entity_request = typed::deployment::describe();
+    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|state| {
+        encode(&DescribeWorkerDeploymentResponse {
             conflict_token: token_bytes(state.head.conflict_token),
             worker_deployment_info: Some(describe::deployment(&state)),
-        })),
-        _ => None,
+        })
     })
     .await
 }
@@ -147,11 +143,9 @@ pub(crate) async fn describe_version(
     to_slot_leader(&scope.call, DeploymentKey::SLOT, Retry::Safe, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
-        let reply =
-            backend.shards.call(shard, (key.clone(), DeploymentRequest::Describe).into(), deadline).await;
+        let reply = backend.ask(shard, typed::deployment::describe().to(key.clone()), deadline).await;
         let state = match reply {
-            Ok(Reply::Deployment(DeploymentReply::State(state))) => state,
-            Ok(_) => return Err(workflow::unexpected("describe").into()),
+            Ok(state) => state,
             Err(crate::backend::CallError::Reject(Reject::NotFound(_))) => {
                 return Err(no_version().into());
             }
@@ -217,7 +211,7 @@ pub(crate) async fn set_current(
 
     let ignores_missing = request.ignore_missing_task_queues;
     let busy = busy(&scope, &request.deployment_name, build_id.as_deref(), ignores_missing).await?;
-    let entity_request = DeploymentRequest::SetCurrent(SetCurrent {
+    let entity_request = typed::deployment::set_current(SetCurrent {
         build_id,
         identity: request.identity.clone(),
         conflict_token: request.conflict_token.clone(),
@@ -227,16 +221,13 @@ pub(crate) async fn set_current(
     });
 
     let name = request.deployment_name.as_str();
-    call_leader(&scope, name, Retry::Unsafe, entity_request, &|reply| match reply {
-        DeploymentReply::Current { conflict_token, previous } => {
-            let previous = previous.map(|build_id| WorkerVersion::new(name, &build_id));
-            Some(encode(&SetWorkerDeploymentCurrentVersionResponse {
-                conflict_token: token_bytes(conflict_token),
-                previous_version: previous.as_ref().map_or_else(describe::unversioned, WorkerVersion::dotted),
-                previous_deployment_version: previous.as_ref().map(WorkerVersion::api),
-            }))
-        }
-        _ => None,
+    call_leader(&scope, name, Retry::Unsafe, entity_request, &|(conflict_token, previous)| {
+        let previous = previous.map(|build_id| WorkerVersion::new(name, &build_id));
+        encode(&SetWorkerDeploymentCurrentVersionResponse {
+            conflict_token: token_bytes(conflict_token),
+            previous_version: previous.as_ref().map_or_else(describe::unversioned, WorkerVersion::dotted),
+            previous_deployment_version: previous.as_ref().map(WorkerVersion::api),
+        })
     })
     .await
 }
@@ -255,7 +246,7 @@ pub(crate) async fn set_ramping(
     let ignores_missing = request.ignore_missing_task_queues;
     let busy = busy(&scope, &request.deployment_name, build_id.as_deref(), ignores_missing).await?;
     let is_unset = build_id.is_none() && request.percentage == 0.0;
-    let entity_request = DeploymentRequest::SetRamping(SetRamping {
+    let entity_request = typed::deployment::set_ramping(SetRamping {
         busy,
         ramp: if is_unset { None } else { Some(Ramp { build_id, percentage: request.percentage }) },
         identity: request.identity.clone(),
@@ -265,23 +256,20 @@ pub(crate) async fn set_ramping(
     });
 
     let name = request.deployment_name.as_str();
-    call_leader(&scope, name, Retry::Unsafe, entity_request, &|reply| match reply {
-        DeploymentReply::Ramping { conflict_token, previous } => {
-            let version = previous
-                .as_ref()
-                .map(|ramp| ramp.build_id.as_ref().map(|build_id| WorkerVersion::new(name, build_id)));
-            Some(encode(&SetWorkerDeploymentRampingVersionResponse {
-                conflict_token: token_bytes(conflict_token),
-                previous_version: match &version {
-                    Some(Some(version)) => version.dotted(),
-                    Some(None) => describe::unversioned(),
-                    None => String::new(),
-                },
-                previous_deployment_version: version.flatten().as_ref().map(WorkerVersion::api),
-                previous_percentage: previous.map_or(0.0, |ramp| ramp.percentage),
-            }))
-        }
-        _ => None,
+    call_leader(&scope, name, Retry::Unsafe, entity_request, &|(conflict_token, previous)| {
+        let version = previous
+            .as_ref()
+            .map(|ramp| ramp.build_id.as_ref().map(|build_id| WorkerVersion::new(name, build_id)));
+        encode(&SetWorkerDeploymentRampingVersionResponse {
+            conflict_token: token_bytes(conflict_token),
+            previous_version: match &version {
+                Some(Some(version)) => version.dotted(),
+                Some(None) => describe::unversioned(),
+                None => String::new(),
+            },
+            previous_deployment_version: version.flatten().as_ref().map(WorkerVersion::api),
+            previous_percentage: previous.map_or(0.0, |ramp| ramp.percentage),
+        })
     })
     .await
 }
@@ -294,16 +282,11 @@ pub(crate) async fn set_manager(scope: Scope, request: SetWorkerDeploymentManage
         Some(NewManagerIdentity::Self_(false)) | None => String::new(),
     };
 
-    let entity_request = DeploymentRequest::SetManager {
-        manager,
-        identity: request.identity.clone(),
-        conflict_token: request.conflict_token.clone(),
-    };
-    call_leader(&scope, &request.deployment_name, Retry::Unsafe, entity_request, &|reply| match reply {
-        DeploymentReply::Manager { conflict_token, previous } => {
-            Some(encode(&manager_set(conflict_token, previous)))
-        }
-        _ => None,
+    let entity_request =
+        typed::deployment::set_manager(manager, request.identity.clone(), request.conflict_token.clone());
+    let name = request.deployment_name.as_str();
+    call_leader(&scope, name, Retry::Unsafe, entity_request, &|(conflict_token, previous)| {
+        encode(&manager_set(conflict_token, previous))
     })
     .await
 }
@@ -330,23 +313,20 @@ pub(crate) async fn update_metadata(
     validate::blob(Some(&request), &scope.limits)?;
 
     let upsert = request.upsert_entries.iter();
-    let entity_request = DeploymentRequest::UpdateMetadata {
-        build_id: version.build_id,
-        upsert: upsert.map(|(key, payload)| (key.clone(), ByteBuf::from(payload.encode_to_vec()))).collect(),
-        remove: request.remove_entries.clone(),
-        identity: request.identity.clone(),
-    };
+    let entity_request = typed::deployment::update_metadata(
+        version.build_id,
+        upsert.map(|(key, payload)| (key.clone(), ByteBuf::from(payload.encode_to_vec()))).collect(),
+        request.remove_entries.clone(),
+        request.identity.clone(),
+    );
 
-    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|reply| match reply {
-        DeploymentReply::Metadata(metadata) => {
-            let entries: HashMap<String, Payload> = metadata
-                .into_iter()
-                .filter_map(|(key, payload)| Some((key, Payload::decode(&payload[..]).ok()?)))
-                .collect();
-            let metadata = Some(VersionMetadata { entries });
-            Some(encode(&UpdateWorkerDeploymentVersionMetadataResponse { metadata }))
-        }
-        _ => None,
+    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|metadata| {
+        let entries: HashMap<String, Payload> = metadata
+            .into_iter()
+            .filter_map(|(key, payload)| Some((key, Payload::decode(&payload[..]).ok()?)))
+            .collect();
+        let metadata = Some(VersionMetadata { entries });
+        encode(&UpdateWorkerDeploymentVersionMetadataResponse { metadata })
     })
     .await
 }
@@ -378,14 +358,20 @@ pub(crate) async fn delete_version(
         is_polled,
     };
     let done = encode(&DeleteWorkerDeploymentVersionResponse {});
-    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|_| Some(done.clone())).await
+    call_leader(&scope, &version.deployment, Retry::Safe, Typed::without_data(entity_request), &|()| {
+        done.clone()
+    })
+    .await
 }
 
 pub(crate) async fn delete(scope: Scope, request: DeleteWorkerDeploymentRequest) -> CallResult {
     check_name_only("WorkerDeploymentName", &request.deployment_name, &scope)?;
     let done = encode(&DeleteWorkerDeploymentResponse {});
     let entity_request = DeploymentRequest::Delete;
-    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|_| Some(done.clone())).await
+    call_leader(&scope, &request.deployment_name, Retry::Safe, Typed::without_data(entity_request), &|()| {
+        done.clone()
+    })
+    .await
 }
 
 pub(crate) async fn update_compute(
@@ -416,9 +402,8 @@ pub(crate) async fn update_compute(
     to_slot_leader(&scope.call, DeploymentKey::SLOT, Retry::Safe, |shard| async move {
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
-        match backend.shards.call(shard, (key.clone(), DeploymentRequest::Describe).into(), deadline).await {
-            Ok(Reply::Deployment(DeploymentReply::State(state))) if state.versions.contains_key(build_id) => {
-            }
+        match backend.ask(shard, typed::deployment::describe().to(key.clone()), deadline).await {
+            Ok(state) if state.versions.contains_key(build_id) => {}
             Ok(_) | Err(crate::backend::CallError::Reject(_)) => return Err(missing.clone().into()),
             Err(error) => return Err(error.into()),
         }
@@ -448,14 +433,25 @@ pub(crate) async fn validate_compute(
     }
 }
 
-/// Sends a request to a deployment on its shard's leader. `respond` encodes the reply, or returns `None` if it has the
-/// wrong type.
-async fn call_leader(
+/// Sends a request to a deployment on its shard's leader. `respond` encodes the reply.
+async fn call_leader<T>(
+    scope: &Scope,
+    name: &str,
+    retry: Retry,
+    request: Typed<DeploymentRequest, T>,
+    respond: &(dyn Fn(T) -> bytes::Bytes + Sync),
+) -> CallResult {
+    let Typed { request, expected } = request;
+    send(scope, name, retry, request, &|reply| expected.extract(reply).map(respond)).await
+}
+
+/// The part of [`call_leader`] that is compiled only once.
+async fn send(
     scope: &Scope,
     name: &str,
     retry: Retry,
     request: DeploymentRequest,
-    respond: &(dyn Fn(DeploymentReply) -> Option<bytes::Bytes> + Sync),
+    respond: &(dyn Fn(Reply) -> Result<bytes::Bytes, Reject> + Sync),
 ) -> CallResult {
     let key = &DeploymentKey::new(scope.namespace_id(), name);
     let request = &request;
@@ -467,8 +463,7 @@ async fn call_leader(
             backend.versioning.await_routing(key).await;
         }
 
-        let response = if let Reply::Deployment(reply) = reply { respond(reply) } else { None };
-        response.ok_or_else(|| workflow::unexpected(request.kind()).into())
+        Ok(respond(reply)?)
     })
     .await
 }

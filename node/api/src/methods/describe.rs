@@ -4,12 +4,9 @@ use std::collections::HashMap;
 
 use everlog_engine::{
     derived::problem,
+    typed,
     workflow::{
-        decide::activity::pending_info,
-        nexus::callback::is_triggered,
-        reply::{Reply, StateReply},
-        request::Request,
-        versioning,
+        decide::activity::pending_info, nexus::callback::is_triggered, reply::StateReply, versioning,
     },
 };
 use everlog_proto::api::{
@@ -34,7 +31,7 @@ use everlog_types::{
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::workflow::{call_local, unexpected},
+    methods::workflow::call_local,
     route::{Retry, to_leader},
 };
 
@@ -46,15 +43,11 @@ pub(crate) async fn describe(scope: Scope, request: DescribeWorkflowExecutionReq
     let scope = &scope;
     let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
-        let read = Request::Read { run_id: execution.run_id.clone() };
-        match call_local(scope, shard, key, read).await? {
-            Reply::State(state) => {
-                let shared = &scope.call.shared;
-                let with_signals = shared.api(&scope.namespace.name).signal_backlinks;
-                Ok(encode(&description(&state, shared.backend.node.now(), with_signals)))
-            }
-            _ => Err(unexpected("read").into()),
-        }
+        let read = typed::workflow::read(execution.run_id.clone());
+        let state = call_local(scope, shard, key, read).await?;
+        let shared = &scope.call.shared;
+        let with_signals = shared.api(&scope.namespace.name).signal_backlinks;
+        Ok(encode(&description(&state, shared.backend.node.now(), with_signals)))
     })
     .await
 }

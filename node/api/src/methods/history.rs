@@ -10,10 +10,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everlog_engine::workflow::{
-    decide::{retry::run_timeout_failure, workflow_task::unwritten_events},
-    reply::{Reply, StateReply},
-    request::{Request, Until},
+use everlog_engine::{
+    typed,
+    workflow::{
+        decide::{retry::run_timeout_failure, workflow_task::unwritten_events},
+        reply::StateReply,
+        request::Until,
+    },
 };
 use everlog_proto::api::{
     common::v1::DataBlob,
@@ -38,7 +41,7 @@ use crate::{
     methods::{
         events::{Page, first_page, read_page, with_message},
         history_token::{BACKWARD, FORWARD, Token},
-        workflow::{call_local, call_local_within, unexpected},
+        workflow::{call_local, call_local_within},
     },
     replay::Technique,
     route::{Retry, RouteError, to_leader},
@@ -291,11 +294,8 @@ impl Read<'_> {
     }
 
     async fn state(&self, shard: u64) -> Result<StateReply, RouteError> {
-        let read = Request::Read { run_id: self.run_id.clone() };
-        match call_local(self.scope, shard, self.key, read).await? {
-            Reply::State(state) => Ok(state),
-            _ => Err(unexpected("read").into()),
-        }
+        let read = typed::workflow::read(self.run_id.clone());
+        call_local(self.scope, shard, self.key, read).await
     }
 
     /// Waits until `until` holds or the long poll times out, and returns the run's state.
@@ -306,15 +306,12 @@ impl Read<'_> {
         let margin = if remaining > LONG_POLL_MARGIN { LONG_POLL_MARGIN } else { remaining / 10 };
         let timeout = (remaining - margin).min(timeout_max);
 
-        let watch = Request::Watch {
-            run_id: self.run_id.clone(),
+        let watch = typed::workflow::watch(
+            self.run_id.clone(),
             until,
-            timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-        };
-        match call_local_within(self.scope, shard, self.key, watch, timeout_max + LONG_POLL_MARGIN).await? {
-            Reply::State(state) => Ok(state),
-            _ => Err(unexpected("watch").into()),
-        }
+            u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+        );
+        call_local_within(self.scope, shard, self.key, watch, timeout_max + LONG_POLL_MARGIN).await
     }
 }
 

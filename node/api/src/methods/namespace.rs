@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_engine::cluster::{self, Namespace, namespace_config};
+use everlog_engine::{
+    cluster::{self, Namespace, namespace_config},
+    typed,
+};
 use everlog_proto::api::{
     enums::v1::{NamespaceRestoreState, NamespaceState, ReplicationState},
     namespace::v1::{
@@ -186,14 +189,9 @@ pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> CallR
     check_unprotected(shared, &name)?;
 
     let delay = set_duration(request.namespace_delete_delay.as_ref());
-    let deletion =
-        cluster::Request::DeleteNamespace { name: request.namespace, id: request.namespace_id, delay };
-    match shared.backend.metadata.change(deletion).await? {
-        cluster::Reply::Namespace(namespace) => {
-            Ok(encode(&DeleteNamespaceResponse { deleted_namespace: namespace.name }))
-        }
-        _ => Err(Status::internal("unexpected reply to a namespace deletion request")),
-    }
+    let deletion = typed::cluster::delete_namespace(request.namespace, request.namespace_id, delay);
+    let namespace = shared.backend.change_metadata(deletion).await?;
+    Ok(encode(&DeleteNamespaceResponse { deleted_namespace: namespace.name }))
 }
 
 /// Suspends a namespace: its calls are rejected and its executions make no progress, but nothing is removed.

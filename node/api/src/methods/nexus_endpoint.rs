@@ -2,7 +2,10 @@
 //!
 //! All errors in one specification are reported together, as in Temporal (nexus_endpoint_client.go).
 
-use everlog_engine::cluster::{EndpointSpec, EndpointTarget, Reply, Request};
+use everlog_engine::{
+    cluster::{EndpointSpec, EndpointTarget, Request},
+    typed,
+};
 use everlog_proto::{
     api::{
         nexus::v1::{self as nexus, endpoint_target::Variant},
@@ -40,7 +43,8 @@ const NAME_PATTERN: &str = r"^[a-zA-Z][a-zA-Z0-9\-]*[a-zA-Z0-9]$";
 
 pub(crate) async fn create(call: Call, request: CreateNexusEndpointRequest) -> CallResult {
     let spec = checked(&call, request.spec).await?;
-    let endpoint = change(&call, Request::CreateEndpoint(spec)).await?;
+    let stored = call.shared.backend.change_metadata(typed::cluster::create_endpoint(spec)).await?;
+    let endpoint = Some(call.shared.cluster().shown_endpoint(&stored));
     Ok(encode(&CreateNexusEndpointResponse { endpoint }))
 }
 
@@ -48,7 +52,9 @@ pub(crate) async fn update(call: Call, request: UpdateNexusEndpointRequest) -> C
     let spec = checked(&call, request.spec).await?;
     let id = request.id;
     let version = request.version;
-    let endpoint = change(&call, Request::UpdateEndpoint { id, version, spec }).await?;
+    let stored =
+        call.shared.backend.change_metadata(typed::cluster::update_endpoint(id, version, spec)).await?;
+    let endpoint = Some(call.shared.cluster().shown_endpoint(&stored));
     Ok(encode(&UpdateNexusEndpointResponse { endpoint }))
 }
 
@@ -59,7 +65,7 @@ pub(crate) async fn delete(call: Call, request: DeleteNexusEndpointRequest) -> C
     }
     reject(errors)?;
 
-    change(&call, Request::DeleteEndpoint { id: request.id }).await?;
+    call.shared.backend.metadata.change(Request::DeleteEndpoint { id: request.id }).await?;
     Ok(encode(&DeleteNexusEndpointResponse {}))
 }
 
@@ -115,13 +121,6 @@ async fn all(call: &Call) -> Result<Vec<nexus::Endpoint>, Status> {
     call.shared.refresh().await?;
     let cluster = call.shared.cluster();
     Ok(cluster.endpoints.values().map(|endpoint| cluster.shown_endpoint(endpoint)).collect())
-}
-
-async fn change(call: &Call, change: Request) -> Result<Option<nexus::Endpoint>, Status> {
-    match call.shared.backend.metadata.change(change).await? {
-        Reply::Endpoint(endpoint) => Ok(Some(call.shared.cluster().shown_endpoint(&endpoint))),
-        _ => Ok(None),
-    }
 }
 
 async fn checked(call: &Call, spec: Option<nexus::EndpointSpec>) -> Result<EndpointSpec, Status> {

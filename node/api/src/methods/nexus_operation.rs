@@ -11,7 +11,8 @@ use everlog_engine::{
         operation::{self, Ended},
         request::{StandaloneRequest, StopRequest, Until},
     },
-    workflow::{decide::nexus::RESERVED_HEADERS, reply::Reply},
+    typed,
+    workflow::decide::nexus::RESERVED_HEADERS,
 };
 use everlog_proto::api::{
     enums::v1::NexusOperationWaitStage as Stage,
@@ -73,12 +74,9 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartNexusOperationExec
 
     let key = key(&scope, &request.operation_id);
     let request = Box::new(request);
-    let start = StandaloneRequest::StartOperation { request, endpoint_id };
-    call_leader(&scope, &key, Retry::Safe, start, &|reply| match reply {
-        Reply::StandaloneStarted { run_id, started } => {
-            Some(encode(&StartNexusOperationExecutionResponse { run_id, started }))
-        }
-        _ => None,
+    let start = typed::standalone::start_operation(request, endpoint_id);
+    call_leader(&scope, &key, Retry::Safe, start, &|(run_id, started)| {
+        encode(&StartNexusOperationExecutionResponse { run_id, started })
     })
     .await
 }
@@ -194,21 +192,16 @@ pub(crate) async fn describe(scope: Scope, request: DescribeNexusOperationExecut
     let key = key(&scope, &request.operation_id);
     let run_id = request.run_id.clone();
     let read = if token.is_empty() {
-        StandaloneRequest::Read { run_id }
+        typed::standalone::read(run_id)
     } else {
         let seen = SeenToken::seen(token, &key.run(&run_id))?;
-        StandaloneRequest::Watch {
-            run_id,
-            until: Until::Changed { seen },
-            timeout_ms: timeout_ms(&scope, Kind::Operation),
-        }
+        typed::standalone::watch(run_id, Until::Changed { seen }, timeout_ms(&scope, Kind::Operation))
     };
 
     let now = || scope.call.shared.backend.node.now();
-    call_leader(&scope, &key, Retry::Safe, read, &|reply| match reply {
-        Reply::Standalone(Some(state)) => Some(encode(&description(&state, &request, now()))),
-        Reply::Standalone(None) => Some(encode(&DescribeNexusOperationExecutionResponse::default())),
-        _ => None,
+    call_leader(&scope, &key, Retry::Safe, read, &|state| match state {
+        Some(state) => encode(&description(&state, &request, now())),
+        None => encode(&DescribeNexusOperationExecutionResponse::default()),
     })
     .await
 }
@@ -248,15 +241,10 @@ pub(crate) async fn poll(scope: Scope, request: PollNexusOperationExecutionReque
     check_run_id(&request.run_id)?;
 
     let key = key(&scope, &request.operation_id);
-    let watch = StandaloneRequest::Watch {
-        run_id: request.run_id,
-        until,
-        timeout_ms: timeout_ms(&scope, Kind::Operation),
-    };
-    call_leader(&scope, &key, Retry::Safe, watch, &|reply| match reply {
-        Reply::Standalone(Some(state)) => Some(encode(&stage(&state))),
-        Reply::Standalone(None) => Some(encode(&PollNexusOperationExecutionResponse::default())),
-        _ => None,
+    let watch = typed::standalone::watch(request.run_id, until, timeout_ms(&scope, Kind::Operation));
+    call_leader(&scope, &key, Retry::Safe, watch, &|state| match state {
+        Some(state) => encode(&stage(&state)),
+        None => encode(&PollNexusOperationExecutionResponse::default()),
     })
     .await
 }

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use everlog_engine::workflow::{decide::query::TIMED_OUT, reply::Reply, request::Request};
+use everlog_engine::{
+    typed::{self, Typed},
+    workflow::{decide::query::TIMED_OUT, request::Request},
+};
 use everlog_proto::api::{
     enums::v1::{QueryRejectCondition, QueryResultType},
     failure::v1::Failure,
     workflowservice::v1::{
-        QueryWorkflowRequest, QueryWorkflowResponse, RespondQueryTaskCompletedRequest,
-        RespondQueryTaskCompletedResponse,
+        QueryWorkflowRequest, RespondQueryTaskCompletedRequest, RespondQueryTaskCompletedResponse,
     },
 };
 use everlog_state::base::{reject::Reject, token::TokenTask};
@@ -19,7 +21,7 @@ use tonic::Status;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::workflow::{call_local, call_local_within, unexpected},
+    methods::workflow::{call_local, call_local_within},
     route::{Retry, RouteError, to_leader},
     status,
 };
@@ -47,12 +49,12 @@ pub(crate) async fn query(scope: Scope, request: QueryWorkflowRequest) -> CallRe
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = scope.call.remaining().unwrap_or(QUERY_TIMEOUT).min(QUERY_TIMEOUT);
         let deadline = Instant::now() + timeout;
-        let entity_request = Request::Query {
-            run_id: execution.run_id.clone(),
-            query: Box::new(query.clone()),
+        let entity_request = typed::workflow::query(
+            execution.run_id.clone(),
+            Box::new(query.clone()),
             reject,
-            timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-        };
+            u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+        );
         let result = call_local_within(scope, shard, key, entity_request, QUERY_TIMEOUT).await;
 
         // At the deadline, report a query timeout whether or not the shard's own timeout fired first.
@@ -60,16 +62,7 @@ pub(crate) async fn query(scope: Scope, request: QueryWorkflowRequest) -> CallRe
             Err(RouteError::Lost) if Instant::now() >= deadline => Err(timed_out().into()),
             result => result,
         };
-        let response = match result? {
-            Reply::QueryAnswer { result } => {
-                QueryWorkflowResponse { query_result: result, ..Default::default() }
-            }
-            Reply::QueryRejected(rejected) => {
-                QueryWorkflowResponse { query_rejected: Some(rejected), ..Default::default() }
-            }
-            _ => return Err(unexpected("query").into()),
-        };
-        Ok(encode(&response))
+        Ok(encode(&result?))
     })
     .await
 }
@@ -112,7 +105,7 @@ pub(crate) async fn respond(scope: Scope, mut request: RespondQueryTaskCompleted
     to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Safe, |shard| async move {
         let entity_request =
             Request::AnswerQuery { token: token.clone(), request: Box::new(request.clone()) };
-        call_local(scope, shard, key, entity_request).await?;
+        call_local(scope, shard, key, Typed::without_data(entity_request)).await?;
         Ok(encode(&RespondQueryTaskCompletedResponse {}))
     })
     .await

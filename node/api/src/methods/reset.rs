@@ -1,6 +1,6 @@
 //! Workflow reset, and updates of a workflow's execution options.
 
-use everlog_engine::workflow::{reply::Reply, request::Request, versioning::normalized_override};
+use everlog_engine::{typed, workflow::versioning::normalized_override};
 use everlog_proto::api::{
     workflow::v1::{PostResetOperation, post_reset_operation::Variant},
     workflowservice::v1::{
@@ -15,10 +15,7 @@ use uuid::Uuid;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{
-        time_skipping,
-        workflow::{call_local, unexpected},
-    },
+    methods::{time_skipping, workflow::call_local},
     route::{Retry, to_leader},
 };
 
@@ -39,15 +36,13 @@ pub(crate) async fn reset(scope: Scope, mut request: ResetWorkflowExecutionReque
     }
     check_signals(&scope, &request.post_reset_operations)?;
 
-    let entity_request = Request::Reset { request: Box::new(request), to: None };
+    let entity_request = typed::workflow::reset(Box::new(request));
     let scope = &scope;
     let key = &key;
     let entity_request = &entity_request;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
-        match call_local(scope, shard, key, entity_request.clone()).await? {
-            Reply::Reset { run_id } => Ok(encode(&ResetWorkflowExecutionResponse { run_id })),
-            _ => Err(unexpected("reset").into()),
-        }
+        let run_id = call_local(scope, shard, key, entity_request.clone()).await?;
+        Ok(encode(&ResetWorkflowExecutionResponse { run_id }))
     })
     .await
 }
@@ -93,18 +88,16 @@ pub(crate) async fn update_options(
     let retry = if is_same { Retry::Safe } else { Retry::Unsafe };
 
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
-    let entity_request = Request::UpdateOptions(Box::new(request));
+    let entity_request = typed::workflow::update_options(Box::new(request));
     let scope = &scope;
     let key = &key;
     let entity_request = &entity_request;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, retry, |shard| async move {
-        match call_local(scope, shard, key, entity_request.clone()).await? {
-            Reply::WorkflowOptions(options) => Ok(encode(&UpdateWorkflowExecutionOptionsResponse {
-                workflow_execution_options: Some(*options),
-                ..Default::default()
-            })),
-            _ => Err(unexpected("update options").into()),
-        }
+        let options = call_local(scope, shard, key, entity_request.clone()).await?;
+        Ok(encode(&UpdateWorkflowExecutionOptionsResponse {
+            workflow_execution_options: Some(*options),
+            ..Default::default()
+        }))
     })
     .await
 }

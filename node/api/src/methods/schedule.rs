@@ -9,10 +9,11 @@ use everlog_engine::{
         ScheduleKey,
         decide::MATCHING_TIMES_MAX,
         list::entry,
-        request::{ScheduleReply, ScheduleRequest, token_bytes},
+        request::{ScheduleRequest, token_bytes},
         spec, start,
         transaction::fill_in_policies,
     },
+    typed::{self, Typed},
     workflow::reply::Reply,
 };
 use everlog_proto::{
@@ -30,6 +31,7 @@ use everlog_proto::{
     },
     prost::{Message as _, encoding::encoded_len_varint},
 };
+use everlog_state::base::reject::Reject;
 use everlog_types::time::Time;
 use tonic::Status;
 
@@ -37,7 +39,7 @@ use crate::{
     backend::ListKind,
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{search_attributes, visibility, workflow},
+    methods::{search_attributes, visibility},
     route::{ROUTE_TIMEOUT, Retry, to_leader},
 };
 
@@ -70,11 +72,8 @@ pub(crate) async fn create(mut scope: Scope, mut request: CreateScheduleRequest)
     // Forward the canonical form.
     scope.call.rewrite(&request);
     let id = request.schedule_id.clone();
-    call_leader(&scope, &id, Retry::Safe, ScheduleRequest::Create(Box::new(request)), &|reply| match reply {
-        ScheduleReply::Created { conflict_token } => {
-            Some(encode(&CreateScheduleResponse { conflict_token: token_bytes(conflict_token) }))
-        }
-        _ => None,
+    call_leader(&scope, &id, Retry::Safe, typed::schedule::create(Box::new(request)), &|conflict_token| {
+        encode(&CreateScheduleResponse { conflict_token: token_bytes(conflict_token) })
     })
     .await
 }
@@ -103,7 +102,7 @@ pub(crate) async fn update(mut scope: Scope, mut request: UpdateScheduleRequest)
     let id = request.schedule_id.clone();
     let done = encode(&UpdateScheduleResponse {});
     let entity_request = ScheduleRequest::Update(Box::new(request));
-    call_leader(&scope, &id, Retry::Safe, entity_request, &|_| Some(done.clone())).await
+    call_leader(&scope, &id, Retry::Safe, Typed::without_data(entity_request), &|()| done.clone()).await
 }
 
 pub(crate) async fn patch(mut scope: Scope, mut request: PatchScheduleRequest) -> CallResult {
@@ -128,21 +127,20 @@ pub(crate) async fn patch(mut scope: Scope, mut request: PatchScheduleRequest) -
     let id = request.schedule_id.clone();
     let done = encode(&PatchScheduleResponse {});
     let entity_request = ScheduleRequest::Patch(Box::new(request));
-    call_leader(&scope, &id, Retry::Safe, entity_request, &|_| Some(done.clone())).await
+    call_leader(&scope, &id, Retry::Safe, Typed::without_data(entity_request), &|()| done.clone()).await
 }
 
 pub(crate) async fn delete(scope: Scope, request: DeleteScheduleRequest) -> CallResult {
     check_id(&request.schedule_id)?;
     let done = encode(&DeleteScheduleResponse {});
-    call_leader(&scope, &request.schedule_id, Retry::Unsafe, ScheduleRequest::Delete, &|_| Some(done.clone()))
-        .await
+    let deletion = Typed::without_data(ScheduleRequest::Delete);
+    call_leader(&scope, &request.schedule_id, Retry::Unsafe, deletion, &|()| done.clone()).await
 }
 
 pub(crate) async fn describe(scope: Scope, request: DescribeScheduleRequest) -> CallResult {
     check_id(&request.schedule_id)?;
-    call_leader(&scope, &request.schedule_id, Retry::Safe, ScheduleRequest::Describe, &|reply| match reply {
-        ScheduleReply::Described(described) => Some(encode(&*described)),
-        _ => None,
+    call_leader(&scope, &request.schedule_id, Retry::Safe, typed::schedule::describe(), &|described| {
+        encode(&*described)
     })
     .await
 }
@@ -161,13 +159,8 @@ pub(crate) async fn matching_times(scope: Scope, request: ListScheduleMatchingTi
         let mut after = start;
         let mut found = Vec::new();
         for _ in 0..SEARCHES_MAX {
-            let entity_request = ScheduleRequest::MatchingTimes { after, until };
-            let kind = entity_request.kind();
-            let shards = &call.shared.backend.shards;
-            let reply = shards.call(shard, (key.clone(), entity_request).into(), deadline).await?;
-            let Reply::Schedule(ScheduleReply::Times { times, searched }) = reply else {
-                return Err(workflow::unexpected(kind).into());
-            };
+            let entity_request = typed::schedule::matching_times(after, until).to(key.clone());
+            let (times, searched) = call.shared.backend.ask(shard, entity_request, deadline).await?;
 
             found.extend(times.into_iter().map(Time::proto));
             if searched.is_none() || found.len() >= MATCHING_TIMES_MAX {
@@ -207,14 +200,25 @@ pub(crate) async fn count(scope: Scope, request: CountSchedulesRequest) -> CallR
     Ok(encode(&CountSchedulesResponse { count: counted.count, groups: groups.collect() }))
 }
 
-/// Sends a request to a schedule on its shard's leader. `respond` encodes the reply, or returns `None` if it has the
-/// wrong type.
-async fn call_leader(
+/// Sends a request to a schedule on its shard's leader. `respond` encodes the reply.
+async fn call_leader<T>(
+    scope: &Scope,
+    schedule_id: &str,
+    retry: Retry,
+    request: Typed<ScheduleRequest, T>,
+    respond: &(dyn Fn(T) -> bytes::Bytes + Sync),
+) -> CallResult {
+    let Typed { request, expected } = request;
+    send(scope, schedule_id, retry, request, &|reply| expected.extract(reply).map(respond)).await
+}
+
+/// The part of [`call_leader`] that is compiled only once.
+async fn send(
     scope: &Scope,
     schedule_id: &str,
     retry: Retry,
     request: ScheduleRequest,
-    respond: &(dyn Fn(ScheduleReply) -> Option<bytes::Bytes> + Sync),
+    respond: &(dyn Fn(Reply) -> Result<bytes::Bytes, Reject> + Sync),
 ) -> CallResult {
     let key = &ScheduleKey::new(scope.namespace_id(), schedule_id);
     let request = &request;
@@ -222,8 +226,7 @@ async fn call_leader(
         let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
         let backend = &scope.call.shared.backend;
         let reply = backend.shards.call(shard, (key.clone(), request.clone()).into(), deadline).await?;
-        let response = if let Reply::Schedule(reply) = reply { respond(reply) } else { None };
-        response.ok_or_else(|| workflow::unexpected(request.kind()).into())
+        Ok(respond(reply)?)
     })
     .await
 }

@@ -7,13 +7,14 @@ use everlog_common::random;
 use everlog_engine::{
     base::limits::Limits,
     standalone::{Kind, Standalone, StandaloneKey, StandaloneRun, progress, request::StandaloneRequest},
+    typed::Typed,
     workflow::reply::Reply,
 };
 use everlog_proto::{
     api::{common::v1::Payload, sdk::v1::UserMetadata},
     prost::Message as _,
 };
-use everlog_state::base::codec;
+use everlog_state::base::{codec, reject::Reject};
 use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
@@ -28,29 +29,42 @@ use crate::{
 const POLL_BUFFER: Duration = Duration::from_secs(1);
 
 /// Sends a request to a standalone entity in a shard that this node leads.
-pub(crate) async fn call_local(
+pub(crate) async fn call_local<T>(
     scope: &Scope,
     shard: u64,
     key: &StandaloneKey,
-    request: StandaloneRequest,
-) -> Result<Reply, RouteError> {
+    request: Typed<StandaloneRequest, T>,
+) -> Result<T, RouteError> {
     let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
-    Ok(scope.call.shared.backend.shards.call(shard, (key.clone(), request).into(), deadline).await?)
+    Ok(scope.call.shared.backend.ask(shard, request.to(key.clone()), deadline).await?)
 }
 
-/// Sends a request to a standalone entity on its shard's leader. `respond` encodes the reply, or returns `None` if it
-/// has the wrong type.
-pub(crate) async fn call_leader(
+/// Sends a request to a standalone entity on its shard's leader. `respond` encodes the reply.
+pub(crate) async fn call_leader<T>(
+    scope: &Scope,
+    key: &StandaloneKey,
+    retry: Retry,
+    request: Typed<StandaloneRequest, T>,
+    respond: &(dyn Fn(T) -> Bytes + Sync),
+) -> CallResult {
+    let Typed { request, expected } = request;
+    send(scope, key, retry, request, &|reply| expected.extract(reply).map(respond)).await
+}
+
+/// The part of [`call_leader`] that is compiled only once.
+async fn send(
     scope: &Scope,
     key: &StandaloneKey,
     retry: Retry,
     request: StandaloneRequest,
-    respond: &(dyn Fn(Reply) -> Option<Bytes> + Sync),
+    respond: &(dyn Fn(Reply) -> Result<Bytes, Reject> + Sync),
 ) -> CallResult {
     let request = &request;
     to_leader(&scope.call, scope.namespace_id(), key.id(), retry, |shard| async move {
-        let reply = call_local(scope, shard, key, request.clone()).await?;
-        respond(reply).ok_or_else(|| crate::methods::workflow::unexpected(request.kind()).into())
+        let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
+        let backend = &scope.call.shared.backend;
+        let reply = backend.shards.call(shard, (key.clone(), request.clone()).into(), deadline).await?;
+        Ok(respond(reply)?)
     })
     .await
 }
@@ -63,7 +77,7 @@ pub(crate) async fn submit(
     request: StandaloneRequest,
     response: Bytes,
 ) -> CallResult {
-    call_leader(scope, key, retry, request, &|_| Some(response.clone())).await
+    send(scope, key, retry, request, &|_| Ok(response.clone())).await
 }
 
 /// Returns the timeout of a long poll, in milliseconds.

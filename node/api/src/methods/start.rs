@@ -1,10 +1,7 @@
 //! Workflow start and signal-with-start. Requests are validated and defaulted here, and decided by the workflow.
 
 use everlog_common::random;
-use everlog_engine::workflow::{
-    reply::{Reply, Started},
-    request::Request,
-};
+use everlog_engine::{typed, workflow::reply::Started};
 use everlog_proto::api::{
     common::v1::{Link, link},
     enums::v1::{EventType, WorkflowIdConflictPolicy as Conflict, WorkflowIdReusePolicy as Reuse},
@@ -39,9 +36,8 @@ pub(crate) async fn start(mut scope: Scope, mut request: StartWorkflowExecutionR
     let scope = &scope;
     let request = &request;
     to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
-        let reply =
-            workflow::call_local(scope, shard, key, Request::Start(Box::new(request.clone()))).await?;
-        let Reply::Started(mut started) = reply else { return Err(workflow::unexpected("start").into()) };
+        let entity_request = typed::workflow::start(Box::new(request.clone()));
+        let mut started = workflow::call_local(scope, shard, key, entity_request).await?;
 
         let eager = match started.eager_task.take() {
             Some(task) => Some(events::workflow_task(&scope.call, task).await?),
@@ -77,11 +73,8 @@ pub(crate) async fn signal_with_start(
     let scope = &scope;
     let request = &request;
     to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
-        let entity_request = Request::SignalWithStart(Box::new(request.clone()));
-        let reply = workflow::call_local(scope, shard, key, entity_request).await?;
-        let Reply::Started(started) = reply else {
-            return Err(workflow::unexpected("signal with start").into());
-        };
+        let entity_request = typed::workflow::signal_with_start(Box::new(request.clone()));
+        let started = workflow::call_local(scope, shard, key, entity_request).await?;
 
         let link = request_link(
             scope,

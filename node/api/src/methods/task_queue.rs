@@ -2,7 +2,7 @@
 
 mod enhanced;
 
-use everlog_engine::cluster;
+use everlog_engine::typed;
 use everlog_proto::api::{
     enums::v1::{DescribeTaskQueueMode, TaskQueueKind, TaskQueueType},
     taskqueue::v1::TaskQueuePartitionMetadata,
@@ -79,10 +79,8 @@ pub(crate) async fn configure(scope: Scope, request: UpdateTaskQueueConfigReques
     let weights_max =
         scope.call.shared.dynamic.of_queue(&scope.namespace.name, queue, kind).fairness_weights_max;
 
-    let change = cluster::Request::ConfigureTaskQueue { namespace_id, request, weights_max };
-    let cluster::Reply::TaskQueue(settings) = scope.call.shared.backend.metadata.change(change).await? else {
-        return Err(Status::internal("unexpected reply to a task queue configuration request"));
-    };
+    let change = typed::cluster::configure_task_queue(namespace_id, request, weights_max);
+    let settings = scope.call.shared.backend.change_metadata(change).await?;
     let response = UpdateTaskQueueConfigResponse { config: Some(settings.config()) };
     Ok(encode(&response))
 }

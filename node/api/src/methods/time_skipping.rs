@@ -1,9 +1,8 @@
 //! Time skipping for individual workflows, enabled by `frontend.WorkflowTimeSkippingEnabled` as in Temporal.
 
-use everlog_engine::workflow::{
-    decide::time_skipping::forwarded,
-    reply::{Reply, StateReply},
-    request::{Request, Until},
+use everlog_engine::{
+    typed,
+    workflow::{decide::time_skipping::forwarded, reply::StateReply, request::Until},
 };
 use everlog_proto::api::{
     common::v1::TimeSkippingConfig,
@@ -18,10 +17,7 @@ use tonic::Status;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{
-        history::LONG_POLL_MARGIN,
-        workflow::{call_local_within, unexpected},
-    },
+    methods::{history::LONG_POLL_MARGIN, workflow::call_local_within},
     route::{Retry, RouteError, to_leader},
 };
 
@@ -102,13 +98,10 @@ async fn watch(
     id: &str,
 ) -> Result<StateReply, RouteError> {
     let timeout = scope.call.shared.api(&scope.namespace.name).history_poll_timeout;
-    let watch = Request::Watch {
-        run_id: run_id.to_owned(),
-        until: Until::Forwarded(id.to_owned()),
-        timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-    };
-    match call_local_within(scope, shard, key, watch, timeout + LONG_POLL_MARGIN).await? {
-        Reply::State(state) => Ok(state),
-        _ => Err(unexpected("watch").into()),
-    }
+    let watch = typed::workflow::watch(
+        run_id.to_owned(),
+        Until::Forwarded(id.to_owned()),
+        u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+    );
+    call_local_within(scope, shard, key, watch, timeout + LONG_POLL_MARGIN).await
 }

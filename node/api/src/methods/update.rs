@@ -6,9 +6,12 @@
 use std::time::Duration;
 
 use everlog_common::random;
-use everlog_engine::workflow::{
-    reply::{Reply, UpdateOutcome, UpdateReply},
-    request::Request,
+use everlog_engine::{
+    typed::{self, Typed},
+    workflow::{
+        reply::{UpdateOutcome, UpdateReply},
+        request::Request,
+    },
 };
 use everlog_proto::api::{
     common::v1::{Link, WorkflowExecution, link},
@@ -31,9 +34,7 @@ use crate::{
     backend::{CallError, HistoryRead},
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{
-        callbacks, events::read_page, history::LONG_POLL_MARGIN, links::request_link, workflow::unexpected,
-    },
+    methods::{callbacks, events::read_page, history::LONG_POLL_MARGIN, links::request_link},
     route::{Retry, RouteError, to_leader},
     status,
 };
@@ -56,8 +57,7 @@ pub(crate) async fn update(mut scope: Scope, mut request: UpdateWorkflowExecutio
     let request = &request;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = Timeout::of(scope);
-        let entity_request =
-            Request::Update { request: Box::new(request.clone()), timeout_ms: timeout.timeout_ms() };
+        let entity_request = typed::workflow::update(Box::new(request.clone()), timeout.timeout_ms());
         let reply = timeout.call_local(scope, shard, key, entity_request, stage_of(request)).await?;
         Ok(encode(&response(scope, key, request, reply).await?))
     })
@@ -83,12 +83,8 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionUpdateReque
 
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
         let timeout = Timeout::of(scope);
-        let entity_request = Request::PollUpdate {
-            run_id: run_id.clone(),
-            update_id: update_id.clone(),
-            stage,
-            timeout_ms: timeout.timeout_ms(),
-        };
+        let entity_request =
+            typed::workflow::poll_update(run_id.clone(), update_id.clone(), stage, timeout.timeout_ms());
         let reply = timeout.call_local(scope, shard, key, entity_request, stage).await?;
 
         let outcome = outcome(scope, key, &reply).await?;
@@ -175,24 +171,22 @@ impl Timeout {
         scope: &Scope,
         shard: u64,
         key: &WorkflowKey,
-        request: Request,
+        request: Typed<Request, Box<UpdateReply>>,
         stage: Stage,
     ) -> Result<Box<UpdateReply>, CallError> {
         let deadline = Instant::now() + self.timeout + LONG_POLL_MARGIN;
-        match scope.call.shared.backend.shards.call(shard, (key.clone(), request).into(), deadline).await? {
-            Reply::Update(reply) if reply.stage < stage && self.is_client_deadline => {
-                Err(Reject::DeadlineExceeded("context deadline exceeded".into()).into())
-            }
-            // Every SDK repeats its request for as long as the update is only admitted.
-            Reply::Update(mut reply) if is_deferred(&reply) => {
-                tokio::time::sleep(DEFERRAL_DELAY).await;
-                reply.stage = Stage::Admitted;
-                reply.outcome = None;
-                Ok(reply)
-            }
-            Reply::Update(reply) => Ok(reply),
-            _ => Err(unexpected("update").into()),
+        let mut reply = scope.call.shared.backend.ask(shard, request.to(key.clone()), deadline).await?;
+        if reply.stage < stage && self.is_client_deadline {
+            return Err(Reject::DeadlineExceeded("context deadline exceeded".into()).into());
         }
+
+        // Every SDK repeats its request for as long as the update is only admitted.
+        if is_deferred(&reply) {
+            tokio::time::sleep(DEFERRAL_DELAY).await;
+            reply.stage = Stage::Admitted;
+            reply.outcome = None;
+        }
+        Ok(reply)
     }
 }
 

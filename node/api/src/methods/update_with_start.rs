@@ -1,7 +1,7 @@
 //! `ExecuteMultiOperation`, whose only supported combination is update-with-start.
 
 use everlog_common::random;
-use everlog_engine::workflow::{reply::UpdateReply, request::Request};
+use everlog_engine::{typed, workflow::reply::UpdateReply};
 use everlog_proto::api::workflowservice::v1::{
     ExecuteMultiOperationRequest, ExecuteMultiOperationResponse, StartWorkflowExecutionRequest,
     StartWorkflowExecutionResponse, UpdateWorkflowExecutionRequest,
@@ -18,7 +18,6 @@ use crate::{
     methods::{
         start::{prepare_start, start_link},
         update::{self, Timeout, stage_of},
-        workflow::unexpected,
     },
     route::{Retry, RouteError, to_leader},
     status::{self, Operation as Done},
@@ -128,11 +127,11 @@ async fn call_local(
     update: &UpdateWorkflowExecutionRequest,
 ) -> Result<Box<UpdateReply>, CallError> {
     let timeout = Timeout::of(scope);
-    let entity_request = Request::UpdateWithStart {
-        start: Box::new(start.clone()),
-        update: Box::new(update.clone()),
-        timeout_ms: timeout.timeout_ms(),
-    };
+    let entity_request = typed::workflow::update_with_start(
+        Box::new(start.clone()),
+        Box::new(update.clone()),
+        timeout.timeout_ms(),
+    );
     timeout.call_local(scope, shard, key, entity_request, stage_of(update)).await
 }
 
@@ -157,7 +156,7 @@ async fn response(
     update: &UpdateWorkflowExecutionRequest,
     mut reply: Box<UpdateReply>,
 ) -> Result<ExecuteMultiOperationResponse, RouteError> {
-    let started = reply.started.take().ok_or_else(|| unexpected("update with start"))?;
+    let started = reply.started.take().ok_or_else(|| Reject::Internal("the update has no start".into()))?;
     let started = StartWorkflowExecutionResponse {
         link: reply.is_linked.then(|| start_link(scope, &key.workflow_id, &started)),
         run_id: started.run_id,

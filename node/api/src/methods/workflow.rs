@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use everlog_engine::workflow::{reply::Reply, request::Request};
+use everlog_engine::{
+    typed::{self, Typed},
+    workflow::request::Request,
+};
 use everlog_proto::api::{
     enums::v1::EventType,
     workflowservice::v1::{
@@ -13,7 +16,6 @@ use everlog_proto::api::{
         TerminateWorkflowExecutionResponse,
     },
 };
-use everlog_state::base::reject::Reject;
 use everlog_types::key::WorkflowKey;
 use tonic::Status;
 
@@ -40,14 +42,13 @@ pub(crate) async fn signal(scope: Scope, request: SignalWorkflowExecutionRequest
     let retry = if request.request_id.is_empty() { Retry::Unsafe } else { Retry::Safe };
     let request_id = request.request_id.clone();
     let key = &WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
-    let entity_request = Request::Signal(Box::new(request));
+    let entity_request = typed::workflow::signal(Box::new(request));
 
     let scope = &scope;
     let entity_request = &entity_request;
     let request_id = &request_id;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, retry, |shard| async move {
-        let reply = call_local(scope, shard, key, entity_request.clone()).await?;
-        let Reply::Signaled { run_id } = reply else { return Err(unexpected("signal").into()) };
+        let run_id = call_local(scope, shard, key, entity_request.clone()).await?;
 
         let signaled = EventType::WorkflowExecutionSignaled;
         let link = request_link(scope, &key.workflow_id, &run_id, request_id, signaled);
@@ -104,40 +105,34 @@ pub(crate) async fn submit(
     let key = &WorkflowKey::new(scope.namespace_id(), workflow_id);
     let request = &request;
     to_leader(&scope.call, scope.namespace_id(), workflow_id, retry, |shard| async move {
-        call_local(scope, shard, key, request.clone()).await.map(|_| bytes::Bytes::new())
+        call_local(scope, shard, key, Typed::without_data(request.clone()))
+            .await
+            .map(|()| bytes::Bytes::new())
     })
     .await?;
     Ok(())
 }
 
 /// Sends a request to a workflow in a shard that this node leads.
-pub(crate) async fn call_local(
+pub(crate) async fn call_local<T>(
     scope: &Scope,
     shard: u64,
     key: &WorkflowKey,
-    request: Request,
-) -> Result<Reply, RouteError> {
+    request: Typed<Request, T>,
+) -> Result<T, RouteError> {
     call_local_within(scope, shard, key, request, ROUTE_TIMEOUT).await
 }
 
 /// Like [`call_local`], with `default` as the timeout if the caller has no deadline. For long polls.
-pub(crate) async fn call_local_within(
+pub(crate) async fn call_local_within<T>(
     scope: &Scope,
     shard: u64,
     key: &WorkflowKey,
-    request: Request,
+    request: Typed<Request, T>,
     default: Duration,
-) -> Result<Reply, RouteError> {
+) -> Result<T, RouteError> {
     let deadline = scope.call.deadline_or(default);
-    match scope.call.shared.backend.shards.call(shard, (key.clone(), request).into(), deadline).await? {
-        Reply::Rejected(reject) => Err(reject.into()),
-        reply => Ok(reply),
-    }
-}
-
-/// Returns the internal error for a reply whose type does not match the request.
-pub(crate) fn unexpected(kind: &str) -> Reject {
-    Reject::Internal(format!("unexpected reply to a {kind} request"))
+    Ok(scope.call.shared.backend.ask(shard, request.to(key.clone()), deadline).await?)
 }
 
 /// Without a request id, the retry of an operator command could undo another command that came in between.

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use everlog_engine::{
     deployment::{DeploymentKey, WorkerVersion},
+    typed::{self, Typed},
     workflow::{
         nexus::SYSTEM_ENDPOINT,
-        reply::Reply,
         request::{Namespaces, Request},
     },
 };
@@ -31,10 +31,7 @@ use crate::{
     auth::Requirement,
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{
-        events, poll, query, search_attributes, system_endpoint,
-        workflow::{call_local, unexpected},
-    },
+    methods::{events, poll, query, search_attributes, system_endpoint, workflow::call_local},
     replay,
     route::{Retry, RouteError, to_leader},
     status,
@@ -112,13 +109,9 @@ async fn complete(
     request: Box<RespondWorkflowTaskCompletedRequest>,
     namespaces: Namespaces,
 ) -> Result<Bytes, RouteError> {
-    let completion = Request::CompleteWorkflowTask { token: token.clone(), request, namespaces };
-    let mut completed = match call_local(scope, shard, token.workflow(), completion).await? {
-        Reply::Completed(completed) => completed,
-        Reply::HeartbeatTimedOut => {
-            return Err(RouteError::Status(status::not_found("workflow task heartbeat timeout")));
-        }
-        _ => return Err(unexpected("workflow task completion").into()),
+    let completion = typed::workflow::complete_workflow_task(token.clone(), request, namespaces);
+    let Some(mut completed) = call_local(scope, shard, token.workflow(), completion).await? else {
+        return Err(RouteError::Status(status::not_found("workflow task heartbeat timeout")));
     };
 
     for task in &mut completed.response.activity_tasks {
@@ -150,7 +143,7 @@ pub(crate) async fn failed(scope: Scope, mut request: RespondWorkflowTaskFailedR
     let key = token.workflow();
     to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Unsafe, |shard| async move {
         let failed = Request::FailWorkflowTask { token: token.clone(), request: Box::new(request.clone()) };
-        call_local(scope, shard, key, failed).await?;
+        call_local(scope, shard, key, Typed::without_data(failed)).await?;
         Ok(encode(&RespondWorkflowTaskFailedResponse {}))
     })
     .await

@@ -8,7 +8,7 @@ use std::{
 
 use everlog_api::checks::{dynamic_config::DynamicConfig, quota::Quotas};
 use everlog_common::{clock::Clock, metrics::Metrics};
-use everlog_engine::{entity::EntityRequest, workflow::reply::Reply};
+use everlog_engine::{entity::EntityRequest, typed::Typed, workflow::reply::Reply};
 use everlog_raft::{
     groups::{Group, Groups},
     transport::Peers,
@@ -159,6 +159,12 @@ impl NodeContext {
             Some(shard) => shard.call(request).await,
             None => Err(Reject::Unavailable("this node is starting".into())),
         }
+    }
+
+    /// Like [`NodeContext::call`], for a caller that uses the reply.
+    pub async fn ask<T>(&self, request: Typed<EntityRequest, T>) -> Result<T, Reject> {
+        let reply = self.call(request.request).await?;
+        request.expected.extract(reply)
     }
 
     /// Sends a request to all nodes. Returns their replies, and the ids of the nodes that did not reply in time.

@@ -13,14 +13,13 @@ use everlog_common::audit;
 use everlog_engine::{
     cluster::EndpointTarget,
     standalone::{Kind, StandaloneKey, request::StandaloneRequest},
+    typed::{self, Typed},
     workflow::{
         message::{Body, Message, MessageKey, Outcome, external_completion},
         nexus::{
             CallOf, Outcome as Called, SYSTEM_ENDPOINT,
             callback::{self, Completion},
         },
-        reply::Reply,
-        request::Request,
     },
 };
 use everlog_proto::api::enums::v1::{
@@ -200,16 +199,14 @@ impl Messenger {
             return None;
         }
 
-        let delivered = Request::Delivered {
-            run_id: message.from.run_id.to_string(),
-            key: message.key,
+        let delivered = typed::workflow::delivered(
+            message.from.run_id.to_string(),
+            message.key,
             outcome,
-            namespace: to.map(|namespace| namespace.name.clone()).unwrap_or_default(),
-        };
-        match self.context.call((message.from.workflow, delivered)).await {
-            Ok(Reply::OutcomeRecorded(next)) => next.map(|next| *next),
-            _ => None,
-        }
+            to.map(|namespace| namespace.name.clone()).unwrap_or_default(),
+        );
+        let next = self.context.ask(delivered.to(message.from.workflow)).await.ok()?;
+        next.map(|next| *next)
     }
 
     /// Makes a Nexus call or posts a callback, which may be slow. `None` if the message is for an entity instead.
@@ -288,15 +285,14 @@ async fn receive(context: &NodeContext, message: Message) -> Result<Outcome, Rej
         && let Some(operation) = completion.operation.as_ref().filter(|it| it.is_standalone())
     {
         let key = StandaloneKey { kind: Kind::Operation, named: operation.run.workflow.clone() };
-        let request = StandaloneRequest::CompleteOperation {
-            run_id: operation.run.run_id.to_string(),
-            completion: completion.clone(),
-            by_run: message.from.run_id.to_string(),
-            from_namespace: message.from_namespace,
-        };
-        return match context.call((key, request)).await {
-            Ok(Reply::Message(outcome)) => Ok(outcome),
-            Ok(_) => Err(Reject::Internal("unexpected reply to a completion".into())),
+        let request = typed::standalone::complete_operation(
+            operation.run.run_id.to_string(),
+            completion.clone(),
+            message.from.run_id.to_string(),
+            message.from_namespace,
+        );
+        return match context.ask(request.to(key)).await {
+            Ok(outcome) => Ok(outcome),
             Err(Reject::NotFound(why)) => {
                 let failure = Box::new(Proto(callback::rejection("NOT_FOUND", &why, false)));
                 Ok(Outcome::Nexus(Box::new(Called::Error { failure, retryable: false })))
@@ -305,10 +301,8 @@ async fn receive(context: &NodeContext, message: Message) -> Result<Outcome, Rej
         };
     }
 
-    match overrides::call(context, message.into()).await? {
-        Reply::Message(outcome) => Ok(outcome),
-        _ => Err(Reject::Internal("unexpected reply to a message".into())),
-    }
+    let Typed { request, expected } = typed::workflow::message(message);
+    expected.extract(overrides::call(context, request).await?)
 }
 
 /// The outcome of a message to a namespace that has been deleted.

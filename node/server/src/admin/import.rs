@@ -8,12 +8,9 @@ use everlog_common::audit::{current_call, on_behalf};
 use everlog_engine::{
     cluster::{Cluster, custom_attributes},
     shard::REQUEST_RECORDS_BYTES_MAX,
+    typed,
     visibility::{ValueType, predefined_attributes},
-    workflow::{
-        decide::import::{EVENT_BYTES_MAX, Import, namespace_of},
-        reply::Reply,
-        request::Request,
-    },
+    workflow::decide::import::{EVENT_BYTES_MAX, Import, namespace_of},
 };
 use everlog_proto::{
     api::{
@@ -64,8 +61,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
         let audited = run.audited.take();
         let decoded = spawn_blocking(move || decode(&cluster, run)).await;
         let (workflow, import) = decoded.map_err(|error| Reject::Internal(error.to_string()))??;
-        let reply = on_behalf(audited, context.call((workflow, Request::Import(Box::new(import))))).await?;
-        Ok(matches!(reply, Reply::Imported { is_new: true }))
+        on_behalf(audited, context.ask(typed::workflow::import(Box::new(import)).to(workflow))).await
     });
 }
 

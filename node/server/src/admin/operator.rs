@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use everlog_api::status::{low_disk_space, of_reject};
 use everlog_common::{audit::on_behalf, remote::Remote};
-use everlog_engine::cluster::{ApiKey, Member, MemberState, NodeInfo, ObjectName, Reply, Request as Change};
+use everlog_engine::{
+    cluster::{ApiKey, Member, MemberState, NodeInfo, ObjectName, Request as Change},
+    typed,
+};
 use everlog_proto::cluster::{self as proto, member::State, metadata_object::Kind, operator_server};
 use everlog_runtime::{
     admin::{
@@ -70,10 +73,11 @@ impl operator_server::Operator for Operator {
             request.get_ref().clone();
         // The cluster assigns the id.
         let node = NodeInfo { id: 0, name, zone, peer_address, public_address: api_address, feature_level };
-        match audited(&request, membership::change(&self.context, plan::Change::Join(node))).await? {
-            Reply::Joined(node_id) => Ok(Response::new(proto::JoinReply { node_id })),
-            _ => Err(Status::internal("the join was committed without a node id")),
-        }
+        let join = async {
+            typed::cluster::JOINED.extract(membership::change(&self.context, plan::Change::Join(node)).await?)
+        };
+        let node_id = audited(&request, join).await?;
+        Ok(Response::new(proto::JoinReply { node_id }))
     }
 
     async fn drain(&self, request: Request<proto::DrainRequest>) -> Replied<proto::Done> {

@@ -5,8 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_api::checks::dynamic_config::{Document, defaults, stored_name, stored_value};
-use everlog_engine::cluster::{
-    Cluster, Reply, Request, SettingChange, SettingName, SettingsEdit, StoredSettings,
+use everlog_engine::{
+    cluster::{Cluster, SettingChange, SettingName, SettingsEdit, StoredSettings},
+    typed::{self, Typed},
 };
 use everlog_proto::cluster::{
     self as proto, change_settings_reply, change_settings_request::Change, setting::Source,
@@ -53,9 +54,8 @@ pub async fn change(
 ) -> Result<proto::ChangeSettingsReply, Reject> {
     let stored = context.cluster.borrow().settings.clone();
     let (edit, mut warnings) = parse(&stored, change).map_err(invalid)?;
-    let Reply::Settings(changes) = membership::commit(context, Request::ChangeSettings(edit)).await? else {
-        return Err(Reject::Internal("unexpected reply to a change of settings".into()));
-    };
+    let Typed { request, expected } = typed::cluster::change_settings(edit);
+    let changes = expected.extract(membership::commit(context, request).await?)?;
 
     let unconfirmed_nodes = settings::confirm(context, &changes).await;
     warnings.extend(missing_namespaces(&context.cluster.borrow(), &changes));

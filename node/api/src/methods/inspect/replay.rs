@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use everlog_engine::{
     deployment::WorkerVersion,
+    typed,
     workflow::{
         decide::query::NO_POLLER,
         replay::{Candidate, Replay},
-        reply::{Reply, StateReply},
-        request::Request,
+        reply::StateReply,
         versioning::Override,
     },
 };
@@ -36,7 +36,7 @@ use crate::{
         deployment::check_name,
         events::{first_page, read_page},
         history::LONG_POLL_MARGIN,
-        workflow::{call_local, unexpected},
+        workflow::call_local,
     },
     replay::{CompletedTask, Outline, Verdict, summary},
     route::{Retry, RouteError, to_leader},
@@ -56,10 +56,8 @@ pub(crate) async fn replay(mut scope: Scope, request: ReplayWorkflowRequest) -> 
     let version = &version;
     let key = &WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
     to_leader(&scope.call, scope.namespace_id(), &request.workflow_id, Retry::Safe, |shard| async move {
-        let read = Request::Read { run_id: request.run_id.clone() };
-        let Reply::State(state) = call_local(scope, shard, key, read).await? else {
-            return Err(unexpected("read").into());
-        };
+        let read = typed::workflow::read(request.run_id.clone());
+        let state = call_local(scope, shard, key, read).await?;
 
         let execution = &state.execution;
         let queue = if request.task_queue.is_empty() { execution.task_queue() } else { &request.task_queue };
@@ -181,18 +179,18 @@ impl Check<'_> {
     async fn replay_through(&self, task: &CompletedTask) -> Result<ReplayWorkflowResponse, RouteError> {
         let CompletedTask { started_event_id, last_event_id, .. } = *task;
         let timeout = self.deadline.saturating_duration_since(Instant::now() + LONG_POLL_MARGIN);
-        let request = Request::Replay {
-            run_id: self.run.run_id.to_string(),
-            replay: Box::new(Replay { candidate: self.candidate.clone(), started_event_id, last_event_id }),
-            timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-        };
-        let request = (self.run.workflow.clone(), request).into();
+        let request = typed::workflow::replay(
+            self.run.run_id.to_string(),
+            Box::new(Replay { candidate: self.candidate.clone(), started_event_id, last_event_id }),
+            u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+        );
+        let request = request.to(self.run.workflow.clone());
 
-        let reply = self.scope.call.shared.backend.shards.call(self.shard, request, self.deadline).await;
-        let verdict = match reply {
-            Ok(Reply::QueryAnswer { .. }) => Verdict::Compatible,
-            Ok(Reply::TaskGone) => return Ok(response(ReplayOutcome::OnCandidate, "")),
-            Ok(Reply::Rejected(reject)) | Err(CallError::Reject(reject)) => match reject {
+        let is_replayed = self.scope.call.shared.backend.ask(self.shard, request, self.deadline).await;
+        let verdict = match is_replayed {
+            Ok(true) => Verdict::Compatible,
+            Ok(false) => return Ok(response(ReplayOutcome::OnCandidate, "")),
+            Err(CallError::Reject(reject)) => match reject {
                 Reject::QueryFailed { message, failure: Some(failure) } if message.is_empty() => {
                     Verdict::of_failure(&failure.0)
                 }
@@ -206,7 +204,6 @@ impl Check<'_> {
                 }
                 reject => return Err(reject.into()),
             },
-            Ok(_) => return Err(unexpected("replay").into()),
             Err(error) => return Err(error.into()),
         };
 

@@ -5,7 +5,10 @@
 
 use bytes::Bytes;
 use everlog_common::{status::detailed, tenant::Tenant};
-use everlog_engine::workflow::{leader_state::StartedTask, reply::Reply, request::Request};
+use everlog_engine::{
+    typed::{self, Typed},
+    workflow::{leader_state::StartedTask, request::Request},
+};
 use everlog_proto::api::{
     errordetails::v1::WorkflowTaskCompletionBufferLostFailure,
     workflowservice::v1::{
@@ -18,7 +21,7 @@ use tonic::{Code, Status};
 use crate::{
     call::{CallResult, Scope, encode},
     checks::pages::{Overflow, PAGES_MAX},
-    methods::workflow::{call_local, unexpected},
+    methods::workflow::call_local,
     route::{Retry, RouteError, to_leader},
 };
 
@@ -40,10 +43,8 @@ pub(super) async fn completed(scope: &Scope, token: &TaskToken, page: &Page) -> 
 }
 
 async fn started_task(scope: &Scope, shard: u64, token: &TaskToken) -> Result<StartedTask, RouteError> {
-    let read = Request::Read { run_id: token.run.run_id.to_string() };
-    let Reply::State(state) = call_local(scope, shard, token.workflow(), read).await? else {
-        return Err(unexpected("read").into());
-    };
+    let read = typed::workflow::read(token.run.run_id.to_string());
+    let state = call_local(scope, shard, token.workflow(), read).await?;
     let task = state.started.filter(|task| state.execution.is_running() && task.has_token(token));
     Ok(task.ok_or_else(Reject::workflow_task_not_found)?)
 }
@@ -80,8 +81,8 @@ async fn buffer(
         Err(Overflow::Task) => {
             let request =
                 Request::CompletionTooLarge { token: token.clone(), request: Box::new(page.clone()) };
-            call_local(scope, shard, token.workflow(), request).await?;
-            Err(unexpected("workflow task completion").into())
+            call_local(scope, shard, token.workflow(), Typed::without_data(request)).await?;
+            Err(Reject::Internal("an oversized workflow task completion was accepted".into()).into())
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use everlog_engine::{
     cluster::Namespace,
     entity::Entity,
+    typed,
     wait::{self, Lookup, RunWait, queued, sentence::Narrator},
-    workflow::{reply::Reply, request::Request},
 };
 use everlog_proto::inspect::v1::{Cause, Explanation, QueueState, Wait};
 use everlog_state::{
@@ -110,7 +110,7 @@ async fn read_waits(
     let mut explanation =
         Explanation { workflow_id, shard: shard.into(), node: context.me(), ..Default::default() };
 
-    let read = context.call((run.workflow.clone(), Request::Read { run_id: run.run_id.to_string() })).await;
+    let read = context.ask(typed::workflow::read(run.run_id.to_string()).to(run.workflow.clone())).await;
     if let Some(quarantine) = context.machine.quarantine().get(shard, &Entity::Workflow(run.workflow)) {
         return Ok((
             Proto(explanation),
@@ -118,9 +118,7 @@ async fn read_waits(
         ));
     }
 
-    let Reply::State(state) = read? else {
-        return Err(Reject::Internal("unexpected reply to a read".into()));
-    };
+    let state = read?;
     let mut waits = wait::of_run(&state);
     explanation.omitted_waits = wait::abridge(&mut waits) as u32;
     explanation.run_id = state.execution.run_id().to_owned();
