@@ -189,6 +189,10 @@ macro_rules! kinds {
                 $(self.$actors.end_tick(now, reader, proposer);)*
             }
 
+            fn deciding(&self) -> Option<Entity> {
+                [$(self.$actors.deciding.clone().map(Entity::$kind)),*].into_iter().flatten().next()
+            }
+
             fn is_busy(&self) -> bool {
                 $(self.$actors.is_busy())||*
             }
@@ -408,6 +412,16 @@ impl Shard {
         self.backlogs.end_tick(now, &Source { reader, is_waiting: &is_waiting }, proposer);
 
         proposer.end_tick();
+    }
+
+    /// After a panic in [`Shard::end_tick`]: if an entity was deciding, steps down and returns that entity.
+    ///
+    /// Nothing of its batch is proposed. Calls that were in the batch get no reply, so the driver must fail them.
+    /// After any other panic the shard is unusable.
+    pub fn abandon_decision(&mut self) -> Option<Entity> {
+        let entity = self.kinds.deciding()?;
+        self.step_down();
+        Some(entity)
     }
 
     pub fn poll(&mut self) -> Option<Output> {

@@ -240,6 +240,8 @@ pub(super) struct Actors<A: Actor> {
     ready: BTreeSet<A::Key>,
     /// The ready actors of the current round. The others wait for the next round, so that none starves.
     round: BTreeSet<A::Key>,
+    /// Set during a decision, so it stays set if that panics.
+    pub(super) deciding: Option<A::Key>,
     /// Active and parked actors by their next wake-up time.
     wakes: BTreeSet<(Time, A::Key)>,
     /// Actors that may be evicted, least recently used first, each with its memory.
@@ -268,6 +270,7 @@ impl<A: Actor> Default for Actors<A> {
             parked: BTreeMap::new(),
             ready: BTreeSet::new(),
             round: BTreeSet::new(),
+            deciding: None,
             wakes: BTreeSet::new(),
             idle: BTreeMap::new(),
             idle_bytes: 0,
@@ -475,7 +478,8 @@ impl<A: Actor> Actors<A> {
             && let Some(key) = self.next_ready()
         {
             let active = self.active.get_mut(&key).expect("a ready actor is active");
-            steps += active.decide(now, &key, reader, proposer);
+            steps += active.decide(now, self.deciding.insert(key), reader, proposer);
+            let key = self.deciding.take().expect("it was just set");
 
             if !active.in_flight
                 && let Some(at) = active.finish_batch(proposer)
@@ -750,6 +754,9 @@ impl<A: Actor> Active<A> {
 
         // Sealing uses no randomness.
         let part = self.actor.seal(&DecisionContext::new(now, 0, &limits), &mut batch);
+        let watched = if part.is_none() { self.actor.watched(now) } else { Vec::new() };
+
+        // Nothing leaves the batch before this point, because the actor may panic.
         proposer.reply_all(batch.immediate);
 
         let has_audit_events = !audit_events.is_empty();
@@ -761,7 +768,7 @@ impl<A: Actor> Active<A> {
                     proposer.weigh(batch.weight);
                 }
                 proposer.reply_after_read(batch.replies);
-                proposer.reply_after_read(self.actor.watched(now));
+                proposer.reply_after_read(watched);
             }
             Some(part) => {
                 self.in_flight = true;

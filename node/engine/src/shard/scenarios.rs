@@ -1,5 +1,7 @@
 //! Tests of the shard under many concurrent requests, large requests and large task backlogs.
 
+mod panics;
+
 use std::{collections::VecDeque, time::Duration};
 
 use everlog_proto::api::{

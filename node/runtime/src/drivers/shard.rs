@@ -9,6 +9,8 @@ mod world;
 
 use std::{
     collections::BTreeMap,
+    convert::Infallible,
+    panic::resume_unwind,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -20,6 +22,10 @@ use everlog_common::{
     traces::{Commit, ShardSpan},
 };
 use everlog_engine::{
+    entity::{
+        Entity,
+        quarantine::{QuarantineCommand, catch_panic},
+    },
     schedule::outbound::OutboundReply,
     shard::{Call, Input, Output, Shard, ShardMemory},
     workflow::reply::Reply,
@@ -52,8 +58,10 @@ pub use world::NodeWorld;
 
 /// Maximum number of messages handled before the shard proposes.
 const BATCH_MESSAGES_MAX: usize = 4096;
-/// Delay before a failed barrier is proposed again.
+/// Delay before a failed barrier is proposed again, and before the shard resumes after a panic.
 const RECOVERY_PAUSE: Duration = Duration::from_millis(100);
+/// Maximum length of a panic message in a quarantine. An assertion may print a whole state.
+const REASON_CHARS_MAX: usize = 1000;
 /// Maximum time that an idle driver sleeps.
 const IDLE_WAKE: Duration = Duration::from_secs(60);
 
@@ -240,7 +248,7 @@ impl Driver {
 
             self.held_until.take_if(|until| *until <= Instant::now());
             if self.held_until.is_none() {
-                self.scanning_if(self.shard.is_taking_over(), |shard, now, world| shard.end_tick(now, world));
+                self.end_tick();
             }
             self.perform_outputs();
 
@@ -250,6 +258,51 @@ impl Driver {
             self.environment.context.metrics.memory_changed(reported, self.memory);
             time_slice.spend(began).await;
         }
+    }
+
+    /// Lets the shard decide. A panic in a decision would recur on every leader, so its entity is quarantined.
+    fn end_tick(&mut self) {
+        let decided = catch_panic(|| {
+            self.scanning_if(self.shard.is_taking_over(), |shard, now, world| shard.end_tick(now, world));
+            Ok::<(), Infallible>(())
+        });
+        let Err(reason) = decided else { return };
+
+        // A local read error unwinds too. It is no fault of the entity, and stops the node.
+        if self.environment.world.tables.has_failed() {
+            resume_unwind(Box::new(reason));
+        }
+        let Some(entity) = self.shard.abandon_decision() else { resume_unwind(Box::new(reason)) };
+
+        // The calls that remain after the shard's replies were in the abandoned batch.
+        self.perform_outputs();
+        self.spans.clear();
+        for caller in std::mem::take(&mut self.calls).into_values() {
+            let _ = caller.send(Err(Reject::Unavailable("the request could not be decided".into())));
+        }
+
+        self.quarantine(entity, &reason);
+    }
+
+    /// Proposes a quarantine as the barrier after which the shard resumes. If it is lost, the next panic repeats it.
+    fn quarantine(&mut self, entity: Entity, reason: &str) {
+        let known = *self.environment.group.leadership().borrow();
+        if !known.is_me {
+            return;
+        }
+
+        let reason = reason.chars().take(REASON_CHARS_MAX).collect();
+        let at = self.environment.context.clock.time();
+        let command = QuarantineCommand::Quarantine { entity, reason, at };
+        let barrier = self.environment.group.propose(known.term, Payload::new(command.encode()));
+
+        self.recovering = true;
+        self.barriers.push(Box::pin(async move {
+            let is_committed = barrier.await.is_ok();
+            // Even after a commit: if the entity's wake-up rows could not be found, it panics again.
+            tokio::time::sleep(RECOVERY_PAUSE).await;
+            (known.term, is_committed)
+        }));
     }
 
     fn input(&mut self, input: Input) {
