@@ -36,6 +36,8 @@ pub struct Call {
     pub requirement: Requirement,
     /// From `grpc-timeout`, if the caller sent it.
     pub deadline: Option<Instant>,
+    /// The time to wait for the leader's response if there is no deadline. Admission extends it for long polls.
+    pub default_timeout: Duration,
     /// Whether a peer forwarded the call. Such a call is never forwarded again.
     pub forwarded: bool,
     /// Identifies the client's connection, for the connection quota.

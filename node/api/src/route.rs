@@ -131,7 +131,7 @@ async fn retry_loop(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Re
 /// Forwards a call to `node`. A hung node returns no error, so an idempotent call stops waiting as soon as another node
 /// becomes the leader.
 async fn forward(call: &Call, slot: u16, retry: Retry, node: u64) -> Result<Bytes, RouteError> {
-    let timeout = call.remaining().unwrap_or(ROUTE_TIMEOUT);
+    let timeout = call.remaining().unwrap_or(call.default_timeout);
     let backend = &call.shared.backend;
     let mut metadata = call.metadata.clone();
     everlog_common::traces::propagate(&mut metadata);

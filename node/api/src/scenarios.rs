@@ -1,9 +1,11 @@
 //! Scenario tests of the gRPC API against the fake backend.
 
 mod admission;
+mod deployments;
 mod external_payloads;
 mod fields;
 mod history;
+mod long_polls;
 mod namespaces;
 mod routing;
 mod workers;

@@ -84,6 +84,8 @@ pub struct Fake {
     /// Responses to forwarded calls, in order.
     pub forwards: Mutex<VecDeque<Result<Bytes, Status>>>,
     pub forwarded: Mutex<Vec<(u64, &'static str, Bytes, MetadataMap)>>,
+    /// The timeouts of forwarded calls, in order.
+    pub forward_timeouts: Mutex<Vec<Duration>>,
     /// Whether forwarded calls hang forever.
     pub hangs: bool,
     /// Whether local calls run into their deadlines.
@@ -94,6 +96,7 @@ pub struct Fake {
     pub rows: Vec<Vec<i64>>,
     pub task: Option<WorkflowTaskReply>,
     pub polls: Mutex<Vec<Poll>>,
+    pub deployments: Mutex<Vec<Arc<DeploymentState>>>,
     pub queries: Mutex<Vec<String>>,
     /// Changed by the engine's own state machine, without a log.
     pub cluster: Mutex<Cluster>,
@@ -114,6 +117,7 @@ impl Default for Fake {
             standalone_requests: Mutex::default(),
             forwards: Mutex::default(),
             forwarded: Mutex::default(),
+            forward_timeouts: Mutex::default(),
             hangs: false,
             is_slow: false,
             is_low_on_disk: false,
@@ -121,6 +125,7 @@ impl Default for Fake {
             rows: Vec::new(),
             task: None,
             polls: Mutex::default(),
+            deployments: Mutex::default(),
             queries: Mutex::default(),
             cluster: Mutex::new(cluster),
             unapplied: Mutex::default(),
@@ -314,9 +319,10 @@ impl Shards for Fake {
         path: &'static str,
         request: Bytes,
         metadata: MetadataMap,
-        _timeout: Duration,
+        timeout: Duration,
     ) -> Result<Bytes, Status> {
         self.forwarded.lock().unwrap().push((node, path, request, metadata));
+        self.forward_timeouts.lock().unwrap().push(timeout);
         if self.hangs {
             pending::<()>().await;
         }
@@ -333,6 +339,11 @@ impl Shards for Fake {
             EntityRequest::Workflow(_, request) => {
                 self.requests.lock().unwrap().push(request.clone());
                 (self.replies)(&request)
+            }
+            EntityRequest::Standalone(_, StandaloneRequest::Watch { timeout_ms, .. }) => {
+                let expiry = Instant::now() + Duration::from_millis(timeout_ms);
+                sleep_until(expiry.min(deadline)).await;
+                if deadline < expiry { Err(CallError::Lost) } else { Ok(Reply::Standalone(None)) }
             }
             EntityRequest::Standalone(_, request) => {
                 self.standalone_requests.lock().unwrap().push(request);
@@ -467,7 +478,7 @@ impl Versioning for Fake {
     }
 
     async fn list_deployments(&self, _namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError> {
-        Ok(Vec::new())
+        Ok(self.deployments.lock().unwrap().clone())
     }
 
     async fn await_routing(&self, _: &DeploymentKey) {}

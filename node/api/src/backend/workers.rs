@@ -75,7 +75,7 @@ pub trait Versioning: Send + Sync {
     /// Counts a namespace's deployments in this node's copy.
     fn count_deployments(&self, namespace_id: &str) -> usize;
 
-    /// Returns all deployments of a namespace, newest first.
+    /// Returns all deployments of a namespace, most recently changed first, and then by name.
     async fn list_deployments(&self, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError>;
 
     /// Waits until every node routes new tasks by the deployment's current routing configuration.

@@ -37,6 +37,7 @@ use crate::{
     checks::{footprint, nesting},
     grpc::wire::{self, Encoding},
     proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
+    route::ROUTE_TIMEOUT,
     shared::{CallLabels, NoObserver, Observer, Shared},
     status,
 };
@@ -283,6 +284,7 @@ async fn dispatch(
         caller,
         requirement: method.requirement,
         deadline,
+        default_timeout: ROUTE_TIMEOUT,
         forwarded: client.is_none(),
         connection: client.map(|client| client.connection),
     };

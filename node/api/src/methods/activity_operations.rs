@@ -176,8 +176,9 @@ pub(crate) async fn update_execution_options(
         check_update(&scope, &mut request)?;
 
         let key = key(&scope, &request.activity_id);
+        let retry = if request.request_id.is_empty() { Retry::Unsafe } else { Retry::Safe };
         let update = StandaloneRequest::UpdateActivityOptions(Box::new(request));
-        return standalone::call_leader(&scope, &key, Retry::Safe, update, &|reply| match reply {
+        return standalone::call_leader(&scope, &key, retry, update, &|reply| match reply {
             Reply::ActivityOptions(options) => {
                 Some(encode(&UpdateActivityExecutionOptionsResponse { activity_options: Some(*options) }))
             }
@@ -330,7 +331,8 @@ async fn change(
     let key = &WorkflowKey::new(scope.namespace_id(), &workflow_id);
     let request = &request;
     let respond = &respond;
-    to_leader(&scope.call, scope.namespace_id(), &workflow_id, Retry::Safe, |shard| async move {
+    let retry = retry_of_command(request);
+    to_leader(&scope.call, scope.namespace_id(), &workflow_id, retry, |shard| async move {
         match call_local(scope, shard, key, request.clone()).await? {
             Reply::ActivityOptions(options) => Ok(respond(*options)),
             _ => Err(unexpected("change of activity options").into()),

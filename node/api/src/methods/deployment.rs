@@ -2,7 +2,7 @@
 //!
 //! The order of the checks and their error texts are Temporal's.
 
-use std::collections::HashMap;
+use std::{cmp::Reverse, collections::HashMap};
 
 use everlog_common::random;
 use everlog_engine::{
@@ -188,16 +188,22 @@ pub(crate) async fn list(scope: Scope, request: ListWorkerDeploymentsRequest) ->
         usize::try_from(request.page_size).ok().filter(|rows| (1..=limit).contains(rows)).unwrap_or(limit);
     let states = scope.call.shared.backend.versioning.list_deployments(scope.namespace_id()).await?;
 
-    // The page token is the name of the last deployment on the previous page.
-    let after = std::str::from_utf8(&request.next_page_token).unwrap_or_default();
-    let from = match after {
-        "" => 0,
-        after => states.iter().position(|state| state.key.name() == after).map_or(states.len(), |at| at + 1),
+    // The page token is the sort key of the previous page's last deployment, which may be changed or deleted by now.
+    let from = match request.next_page_token.split_first_chunk::<8>() {
+        Some((changed_at, name)) => {
+            let last = (Reverse(i64::from_be_bytes(*changed_at)), name);
+            states
+                .partition_point(|state| (Reverse(state.changed_at().0), state.key.name().as_bytes()) <= last)
+        }
+        None if request.next_page_token.is_empty() => 0,
+        None => return Err(Status::invalid_argument("Invalid NextPageToken.")),
     };
     let page: Vec<_> = states.iter().skip(from).take(rows).collect();
 
     let next_page_token = match page.last() {
-        Some(last) if page.len() == rows => last.key.name().as_bytes().to_vec(),
+        Some(last) if page.len() == rows => {
+            [last.changed_at().0.to_be_bytes().as_slice(), last.key.name().as_bytes()].concat()
+        }
         _ => Vec::new(),
     };
     Ok(encode(&ListWorkerDeploymentsResponse {
@@ -337,7 +343,7 @@ pub(crate) async fn update_metadata(
         identity: request.identity.clone(),
     };
 
-    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|reply| match reply {
+    call_leader(&scope, &version.deployment, Retry::Unsafe, entity_request, &|reply| match reply {
         DeploymentReply::Metadata(metadata) => {
             let entries: HashMap<String, Payload> = metadata
                 .into_iter()
@@ -378,14 +384,15 @@ pub(crate) async fn delete_version(
         is_polled,
     };
     let done = encode(&DeleteWorkerDeploymentVersionResponse {});
-    call_leader(&scope, &version.deployment, Retry::Safe, entity_request, &|_| Some(done.clone())).await
+    call_leader(&scope, &version.deployment, Retry::Unsafe, entity_request, &|_| Some(done.clone())).await
 }
 
 pub(crate) async fn delete(scope: Scope, request: DeleteWorkerDeploymentRequest) -> CallResult {
     check_name_only("WorkerDeploymentName", &request.deployment_name, &scope)?;
     let done = encode(&DeleteWorkerDeploymentResponse {});
     let entity_request = DeploymentRequest::Delete;
-    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|_| Some(done.clone())).await
+    call_leader(&scope, &request.deployment_name, Retry::Unsafe, entity_request, &|_| Some(done.clone()))
+        .await
 }
 
 pub(crate) async fn update_compute(

@@ -109,7 +109,7 @@ pub(crate) async fn respond(scope: Scope, mut request: RespondQueryTaskCompleted
     let token = &token;
     let request = &request;
     let key = token.workflow();
-    to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Safe, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &key.workflow_id, Retry::Unsafe, |shard| async move {
         let entity_request =
             Request::AnswerQuery { token: token.clone(), request: Box::new(request.clone()) };
         call_local(scope, shard, key, entity_request).await?;

@@ -1,6 +1,6 @@
 //! Workflow reset, and updates of a workflow's execution options.
 
-use everlog_engine::workflow::{reply::Reply, request::Request, versioning::normalized_override};
+use everlog_engine::workflow::{reply::Reply, request::Request};
 use everlog_proto::api::{
     workflow::v1::{PostResetOperation, post_reset_operation::Variant},
     workflowservice::v1::{
@@ -84,20 +84,14 @@ pub(crate) async fn update_options(
     };
     check_mask(&mask.paths)?;
     time_skipping::check(&scope, &mut options.time_skipping_config)?;
-    let given = options.versioning_override.clone();
     validate::priority(options.priority.as_ref())?;
-
-    // A retry sets the same options and writes nothing, except for an override in the deprecated format, and for a
-    // fast-forward, which would restart.
-    let is_same = given == normalized_override(given.as_ref()) && options.time_skipping_config.is_none();
-    let retry = if is_same { Retry::Safe } else { Retry::Unsafe };
 
     let key = WorkflowKey::new(scope.namespace_id(), &execution.workflow_id);
     let entity_request = Request::UpdateOptions(Box::new(request));
     let scope = &scope;
     let key = &key;
     let entity_request = &entity_request;
-    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, retry, |shard| async move {
+    to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Unsafe, |shard| async move {
         match call_local(scope, shard, key, entity_request.clone()).await? {
             Reply::WorkflowOptions(options) => Ok(encode(&UpdateWorkflowExecutionOptionsResponse {
                 workflow_execution_options: Some(*options),

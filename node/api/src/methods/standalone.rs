@@ -21,7 +21,7 @@ use uuid::Uuid;
 
 use crate::{
     call::{CallResult, Scope},
-    route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader},
+    route::{Retry, RouteError, to_leader},
 };
 
 /// A long poll returns this long before the caller's deadline, so that the response arrives in time.
@@ -34,7 +34,7 @@ pub(crate) async fn call_local(
     key: &StandaloneKey,
     request: StandaloneRequest,
 ) -> Result<Reply, RouteError> {
-    let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
+    let deadline = scope.call.deadline_or(scope.call.default_timeout);
     Ok(scope.call.shared.backend.shards.call(shard, (key.clone(), request).into(), deadline).await?)
 }
 

@@ -76,12 +76,16 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionTimeSkippin
     let id = &request.fast_forward_id;
     let run_id = &execution.run_id;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
+        let mut run_id = run_id.clone();
         loop {
-            let state = watch(scope, shard, key, run_id, id).await?;
+            let state = watch(scope, shard, key, &run_id, id).await?;
             let (result, failed_reason) = match forwarded(&state.execution, id) {
                 Some(Ok(())) => (Polled::FastForwardCompleted, ""),
                 Some(Err(why)) => (Polled::FastForwardFailed, why),
-                None if !state.execution.is_running() => continue,
+                None if !state.execution.is_running() => {
+                    run_id.clone_from(&state.execution.new_run_id);
+                    continue;
+                }
                 None => (Polled::PollTimeout, ""),
             };
             return Ok(encode(&PollWorkflowExecutionTimeSkippingResponse {

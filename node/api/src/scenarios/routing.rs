@@ -14,17 +14,24 @@ use everlog_engine::workflow::{
     request::Request,
 };
 use everlog_proto::{
-    api::{common::v1::WorkflowExecution, enums::v1::WorkflowExecutionStatus, workflowservice::v1::*},
+    api::{
+        common::v1::WorkflowExecution, deployment::v1::WorkerDeploymentVersion,
+        enums::v1::WorkflowExecutionStatus, workflowservice::v1::*,
+    },
     prost::Message,
 };
-use everlog_state::base::reject::Reject;
+use everlog_state::base::{
+    reject::Reject,
+    token::{TaskToken, TokenTask},
+};
+use everlog_types::key::WorkflowKey;
 use tonic::{Code, Status};
 
 use super::admission::start;
 use crate::{
     backend::{CallError, Place},
     route::LEADER,
-    testing::{Fake, NAMESPACE, done},
+    testing::{Fake, NAMESPACE, NAMESPACE_ID, RUN_ID, done, signed},
 };
 
 fn started(_: &Request) -> Reply {
@@ -127,6 +134,79 @@ async fn a_call_with_an_unknown_outcome_is_retried_only_with_a_request_id() {
     let rejected = server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await;
     assert_eq!(rejected.unwrap_err().code, Code::Unavailable);
     assert_eq!(server.fake.forwarded.lock().unwrap().len(), 1);
+}
+
+/// Returns how often a call is forwarded if the first response is lost.
+async fn attempts(method: &str, request: &impl Message) -> usize {
+    let forwards = Mutex::new([Err(Status::unavailable("reset")), Ok(Default::default())].into());
+    let server = Fake { places: at([Place::There(2)]), forwards, ..Fake::default() }.serve();
+    let rejection = server.rejection(method, request).await;
+
+    let attempts = server.fake.forwarded.lock().unwrap().len();
+    assert!(attempts > 0, "{method}: {rejection}");
+    attempts
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_update_of_activity_options_is_retried_only_with_a_request_id() {
+    for workflow_id in ["w", ""] {
+        for (request_id, expected) in [("", 1), ("named", 2)] {
+            let request = UpdateActivityExecutionOptionsRequest {
+                namespace: NAMESPACE.into(),
+                workflow_id: workflow_id.into(),
+                activity_id: "a".into(),
+                request_id: request_id.into(),
+                restore_original: true,
+                ..Default::default()
+            };
+            assert_eq!(attempts("UpdateActivityExecutionOptions", &request).await, expected);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_that_could_undo_a_later_one_is_not_retried() {
+    let request = UpdateWorkflowExecutionOptionsRequest {
+        namespace: NAMESPACE.into(),
+        workflow_execution: signal("").workflow_execution,
+        workflow_execution_options: Some(Default::default()),
+        update_mask: Some(Default::default()),
+        ..Default::default()
+    };
+    assert_eq!(attempts("UpdateWorkflowExecutionOptions", &request).await, 1);
+
+    let version = WorkerDeploymentVersion { deployment_name: "d".into(), build_id: "b".into() };
+    let request = UpdateWorkerDeploymentVersionMetadataRequest {
+        namespace: NAMESPACE.into(),
+        deployment_version: Some(version.clone()),
+        remove_entries: vec!["key".into()],
+        ..Default::default()
+    };
+    assert_eq!(attempts("UpdateWorkerDeploymentVersionMetadata", &request).await, 1);
+
+    let request = DeleteWorkerDeploymentVersionRequest {
+        namespace: NAMESPACE.into(),
+        deployment_version: Some(version),
+        ..Default::default()
+    };
+    assert_eq!(attempts("DeleteWorkerDeploymentVersion", &request).await, 1);
+
+    let request = DeleteWorkerDeploymentRequest {
+        namespace: NAMESPACE.into(),
+        deployment_name: "d".into(),
+        ..Default::default()
+    };
+    assert_eq!(attempts("DeleteWorkerDeployment", &request).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_response_to_a_query_is_not_retried() {
+    let token = TaskToken {
+        run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
+        task: TokenTask::Query { id: 4, nonce: 1 },
+    };
+    let request = RespondQueryTaskCompletedRequest { task_token: signed(&token), ..Default::default() };
+    assert_eq!(attempts("RespondQueryTaskCompleted", &request).await, 1);
 }
 
 #[tokio::test(start_paused = true)]

@@ -155,7 +155,7 @@ pub(super) async fn authorize_in(
 
 /// Admits a call to its namespace. The returned guards count the call as a long poll, and against the storage quota.
 pub(super) async fn admit(
-    call: Call,
+    mut call: Call,
     request: &dyn ApiRequest,
 ) -> Result<(Scope, Option<Waiting>, Charge), Status> {
     let shared = call.shared.clone();
@@ -190,6 +190,8 @@ pub(super) async fn admit(
             shared.calls.check_waiting(&namespace.name, is_worker)?;
             let counted = shared.rates.wait(&namespace.id, call.operation, api.waiting_calls_max);
             waiting = Some(counted.ok_or_else(status::too_many_polls)?);
+            call.default_timeout +=
+                api.poll_timeout.max(api.history_poll_timeout).max(api.activity_poll_timeout);
         }
 
         shared.check_rates(&namespace, request.class())?;
