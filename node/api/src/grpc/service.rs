@@ -38,6 +38,7 @@ use crate::{
     checks::nesting,
     grpc::wire::{self, Encoding},
     proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
+    route::ROUTE_TIMEOUT,
     shared::{CallLabels, NoObserver, Observer, Shared},
     status,
 };
@@ -285,6 +286,7 @@ async fn dispatch(
         caller,
         requirement: method.requirement,
         deadline,
+        default_timeout: ROUTE_TIMEOUT,
         forwarded: client.is_none(),
         connection: client.map(|client| client.connection),
     };

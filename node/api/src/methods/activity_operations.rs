@@ -177,8 +177,9 @@ pub(crate) async fn update_execution_options(
         check_update(&scope, &mut request)?;
 
         let key = key(&scope, &request.activity_id);
+        let retry = if request.request_id.is_empty() { Retry::Unsafe } else { Retry::Safe };
         let update = typed::standalone::update_activity_options(Box::new(request));
-        return standalone::call_leader(&scope, &key, Retry::Safe, update, &|options| {
+        return standalone::call_leader(&scope, &key, retry, update, &|options| {
             encode(&UpdateActivityExecutionOptionsResponse { activity_options: Some(*options) })
         })
         .await;
@@ -328,7 +329,8 @@ async fn change(
     let key = &WorkflowKey::new(scope.namespace_id(), &workflow_id);
     let request = &request;
     let respond = &respond;
-    to_leader(&scope.call, scope.namespace_id(), &workflow_id, Retry::Safe, |shard| async move {
+    let retry = retry_of_command(request);
+    to_leader(&scope.call, scope.namespace_id(), &workflow_id, retry, |shard| async move {
         let options = call_local(scope, shard, key, request.clone()).await?;
         Ok(respond(*options))
     })

@@ -22,7 +22,7 @@ use uuid::Uuid;
 
 use crate::{
     call::{CallResult, Scope},
-    route::{ROUTE_TIMEOUT, Retry, RouteError, to_leader},
+    route::{Retry, RouteError, to_leader},
 };
 
 /// A long poll returns this long before the caller's deadline, so that the response arrives in time.
@@ -35,7 +35,7 @@ pub(crate) async fn call_local<T>(
     key: &StandaloneKey,
     request: Typed<StandaloneRequest, T>,
 ) -> Result<T, RouteError> {
-    let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
+    let deadline = scope.call.deadline_or(scope.call.default_timeout);
     Ok(scope.call.shared.backend.ask(shard, request.to(key.clone()), deadline).await?)
 }
 

@@ -110,7 +110,10 @@ pub(super) async fn authorize_in(
 }
 
 /// Admits a call to its namespace. The caller must hold the permits until the call returns.
-pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope, NamespacePermits), Status> {
+pub(super) async fn admit(
+    mut call: Call,
+    request: &dyn ApiRequest,
+) -> Result<(Scope, NamespacePermits), Status> {
     let shared = call.shared.clone();
     let (namespace, token) = match request.task_token() {
         Some(bytes) => namespace_of_token(&shared, request.namespace(), bytes).await?,
@@ -136,6 +139,10 @@ pub(super) async fn admit(call: Call, request: &dyn ApiRequest) -> Result<(Scope
         ids::check(call.path, &call.message, limits.id_bytes_max)
     })?;
 
+    if request.waits() && !call.forwarded {
+        let api = call.shared.api(&namespace.name);
+        call.default_timeout += api.poll_timeout.max(api.history_poll_timeout).max(api.activity_poll_timeout);
+    }
     Ok((Scope { call, namespace, limits, token }, permits))
 }
 
