@@ -1,9 +1,8 @@
 //! Time skipping for individual workflows, enabled by `frontend.WorkflowTimeSkippingEnabled` as in Temporal.
 
-use everlog_engine::workflow::{
-    decide::time_skipping::forwarded,
-    reply::{Reply, StateReply},
-    request::{Request, Until},
+use everlog_engine::{
+    typed,
+    workflow::{decide::time_skipping::forwarded, reply::StateReply, request::Until},
 };
 use everlog_proto::api::{
     common::v1::TimeSkippingConfig,
@@ -18,10 +17,7 @@ use tonic::Status;
 use crate::{
     call::{CallResult, Scope, encode},
     checks::validate,
-    methods::{
-        history::LONG_POLL_MARGIN,
-        workflow::{call_local_within, unexpected},
-    },
+    methods::{history::LONG_POLL_MARGIN, workflow::call_local_within},
     route::{Retry, RouteError, to_leader},
 };
 
@@ -76,12 +72,16 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionTimeSkippin
     let id = &request.fast_forward_id;
     let run_id = &execution.run_id;
     to_leader(&scope.call, scope.namespace_id(), &execution.workflow_id, Retry::Safe, |shard| async move {
+        let mut run_id = run_id.clone();
         loop {
-            let state = watch(scope, shard, key, run_id, id).await?;
+            let state = watch(scope, shard, key, &run_id, id).await?;
             let (result, failed_reason) = match forwarded(&state.execution, id) {
                 Some(Ok(())) => (Polled::FastForwardCompleted, ""),
                 Some(Err(why)) => (Polled::FastForwardFailed, why),
-                None if !state.execution.is_running() => continue,
+                None if !state.execution.is_running() => {
+                    run_id.clone_from(&state.execution.new_run_id);
+                    continue;
+                }
                 None => (Polled::PollTimeout, ""),
             };
             return Ok(encode(&PollWorkflowExecutionTimeSkippingResponse {
@@ -102,13 +102,10 @@ async fn watch(
     id: &str,
 ) -> Result<StateReply, RouteError> {
     let timeout = scope.call.shared.api(&scope.namespace.name).history_poll_timeout;
-    let watch = Request::Watch {
-        run_id: run_id.to_owned(),
-        until: Until::Forwarded(id.to_owned()),
-        timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-    };
-    match call_local_within(scope, shard, key, watch, timeout + LONG_POLL_MARGIN).await? {
-        Reply::State(state) => Ok(state),
-        _ => Err(unexpected("watch").into()),
-    }
+    let watch = typed::workflow::watch(
+        run_id.to_owned(),
+        Until::Forwarded(id.to_owned()),
+        u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
+    );
+    call_local_within(scope, shard, key, watch, timeout + LONG_POLL_MARGIN).await
 }

@@ -5,7 +5,10 @@
 
 use bytes::Bytes;
 use everlog_common::{status::detailed, tenant::Tenant};
-use everlog_engine::workflow::{leader_state::StartedTask, reply::Reply, request::Request};
+use everlog_engine::{
+    typed::{self, Typed},
+    workflow::{leader_state::StartedTask, request::Request},
+};
 use everlog_proto::api::{
     errordetails::v1::WorkflowTaskCompletionBufferLostFailure,
     workflowservice::v1::{
@@ -16,9 +19,9 @@ use everlog_state::base::{reject::Reject, token::TaskToken};
 use tonic::{Code, Status};
 
 use crate::{
+    admission::pages::{Overflow, PAGES_MAX},
     call::{CallResult, Scope, encode},
-    checks::pages::{Overflow, PAGES_MAX},
-    methods::workflow::{call_local, unexpected},
+    methods::workflow::call_local,
     route::{Retry, RouteError, to_leader},
 };
 
@@ -40,10 +43,8 @@ pub(super) async fn completed(scope: &Scope, token: &TaskToken, page: &Page) -> 
 }
 
 async fn started_task(scope: &Scope, shard: u64, token: &TaskToken) -> Result<StartedTask, RouteError> {
-    let read = Request::Read { run_id: token.run.run_id.to_string() };
-    let Reply::State(state) = call_local(scope, shard, token.workflow(), read).await? else {
-        return Err(unexpected("read").into());
-    };
+    let read = typed::workflow::read(token.run.run_id.to_string());
+    let state = call_local(scope, shard, token.workflow(), read).await?;
     let task = state.started.filter(|task| state.execution.is_running() && task.has_token(token));
     Ok(task.ok_or_else(Reject::workflow_task_not_found)?)
 }
@@ -74,14 +75,20 @@ async fn buffer(
     let shared = &scope.call.shared;
     let number = page.page_number;
     let timeout = task.deadline.since(task.time);
-    match shared.pages.add(token, timeout, number, &page.commands, &shared.api(&scope.namespace.name)) {
+    match shared.admission.pages.add(
+        token,
+        timeout,
+        number,
+        &page.commands,
+        &shared.api(&scope.namespace.name),
+    ) {
         Ok(()) => Ok(encode(&RespondWorkflowTaskCompletedResponse::default())),
         Err(Overflow::Budget) => Err(lost(&format!("memory limit reached while buffering page {number}"))),
         Err(Overflow::Task) => {
             let request =
                 Request::CompletionTooLarge { token: token.clone(), request: Box::new(page.clone()) };
-            call_local(scope, shard, token.workflow(), request).await?;
-            Err(unexpected("workflow task completion").into())
+            call_local(scope, shard, token.workflow(), Typed::without_data(request)).await?;
+            Err(Reject::Internal("an oversized workflow task completion was accepted".into()).into())
         }
     }
 }
@@ -98,14 +105,14 @@ async fn finish(
     let attempt = task.attempt;
 
     // Held until the response, so that the budget also limits the completions in flight.
-    let Some(mut buffer) = scope.call.shared.pages.take(token) else {
+    let Some(mut buffer) = scope.call.shared.admission.pages.take(token) else {
         return Err(lost(&format!("lost for scheduled event {event_id} attempt {attempt}")));
     };
 
     // Capped, so that the largest completion also fits on a small node, where it runs alone.
-    let in_flight = &scope.call.shared.in_flight;
-    let mut reservation = in_flight.begin(Tenant::Named(scope.namespace.name.as_str().into()));
-    reservation
+    let in_flight = &scope.call.shared.admission.in_flight;
+    let mut permit = in_flight.begin(Tenant::Named(scope.namespace.name.as_str().into()));
+    permit
         .add(buffer.decoded_bytes.min(in_flight.capacity() / 2))
         .map_err(|_| lost("memory limit reached while decoding its pages"))?;
 
