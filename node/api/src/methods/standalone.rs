@@ -61,7 +61,7 @@ async fn send(
 ) -> CallResult {
     let request = &request;
     to_leader(&scope.call, scope.namespace_id(), key.id(), retry, |shard| async move {
-        let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
+        let deadline = scope.call.deadline_or(scope.call.default_timeout);
         let backend = &scope.call.shared.backend;
         let reply = backend.shards.call(shard, (key.clone(), request.clone()).into(), deadline).await?;
         Ok(respond(reply)?)

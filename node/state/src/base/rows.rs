@@ -300,9 +300,9 @@ pub fn executions_start(workflow: &WorkflowKey) -> Vec<u8> {
 
 /// The key prefix of a namespace's rows of one kind in a slot.
 pub fn namespace_start(slot: u16, kind: Kind, namespace_id: &str) -> Vec<u8> {
-// Most callers append to it.
-const TYPICAL_REST_BYTES: usize = 32;
-let mut key = key_with_capacity(slot, kind, size_of::<u16>() + namespace_id.len() + TYPICAL_REST_BYTES);
+    // Most callers append to it.
+    const TYPICAL_REST_BYTES: usize = 32;
+    let mut key = key_with_capacity(slot, kind, size_of::<u16>() + namespace_id.len() + TYPICAL_REST_BYTES);
     push_text(&mut key, namespace_id);
     key
 }

@@ -6,18 +6,19 @@ import re
 from .columns import COLUMNS
 from .rows import ROWS
 
-ENGINE = pathlib.Path(__file__).resolve().parents[4] / "node/engine/src/workflow"
+NODE = pathlib.Path(__file__).resolve().parents[4] / "node"
+ENGINE = NODE / "engine/src/workflow"
+STATE = NODE / "state/src/workflow"
 # The parts of a run that need no row here.
 WITHOUT_ROW = {
     "claim": "Temporal has no slots; their rows are in the engine's scenarios",
     "external_payloads": "it only counts what is in the history",
     "resets": "it is the record of a column",
-    "signal_bytes": "it exists only in tests of upgrades",
 }
 
 
 def gaps(recorded):
-    parts = set(re.findall(r"#\[serde\(skip\)\]\s+pub (\w+):", (ENGINE / "execution.rs").read_text()))
+    parts = set(re.findall(r"#\[serde\(skip\)\]\s+pub (\w+):", (STATE / "execution.rs").read_text()))
     covered = {part for row in ROWS.values() for part in row.state} | WITHOUT_ROW.keys()
     yield from (f"Execution.{part} has no row in the matrix" for part in sorted(parts - covered))
     yield from (f"the matrix names Execution.{part}, which does not exist" for part in sorted(covered - parts))
