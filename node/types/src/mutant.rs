@@ -63,19 +63,24 @@ mutants! {
     CursorSurvivesRollback "cursor_survives_rollback" "a cursor of the event log stays valid after a rollback",
     ReadinessNeedsAllShards "readiness_needs_all_shards" "no node is ready while any shard is unavailable",
     ;
+    /// The mutants whose damage a node must limit to one entity.
+    CONTAINED_MUTANTS:
+    SignalPanics "signal_panics" "the decision of a signal with the name `panic` panics",
+    ;
 }
 
 #[cfg(debug_assertions)]
 mod enabled {
     use std::sync::OnceLock;
 
-    use super::{MUTANTS, Mutant, NODE_MUTANTS};
+    use super::{CONTAINED_MUTANTS, MUTANTS, Mutant, NODE_MUTANTS};
 
     static ENABLED: OnceLock<Mutant> = OnceLock::new();
 
     /// Enables a mutant for this process. Returns false if the name is unknown or a mutant is already enabled.
     pub fn enable(name: &str) -> bool {
-        let known = MUTANTS.iter().chain(NODE_MUTANTS).find(|(_, known, _)| *known == name);
+        let known =
+            MUTANTS.iter().chain(NODE_MUTANTS).chain(CONTAINED_MUTANTS).find(|(_, known, _)| *known == name);
         known.is_some_and(|(mutant, ..)| ENABLED.set(*mutant).is_ok())
     }
 

@@ -16,7 +16,7 @@ use everlog_proto::api::{
         StopBatchOperationResponse, start_batch_operation_request::Operation,
     },
 };
-use everlog_state::base::codec::Proto;
+use everlog_state::{base::codec::Proto, cluster::batches::list_key};
 use tonic::Status;
 
 use crate::{
@@ -89,21 +89,20 @@ pub(crate) async fn describe(scope: Scope, request: DescribeBatchOperationReques
 
 pub(crate) async fn list(scope: Scope, request: ListBatchOperationsRequest) -> CallResult {
     let cluster = fresh_cluster(&scope).await?;
-    let first = match request.next_page_token.as_slice() {
-        [] => 0,
-        token => {
-            token.try_into().map(u64::from_be_bytes).map_err(|_| invalid("Invalid NextPageToken."))? as usize
-        }
-    };
+    // The token is the key of the last batch, because positions shift when batches start or are removed.
+    let token = &request.next_page_token;
+    if !token.is_empty() && token.len() <= 2 * size_of::<i64>() {
+        return Err(invalid("Invalid NextPageToken."));
+    }
 
-    let all = batches::listed(&cluster, scope.namespace_id());
     let limit =
         usize::try_from(request.page_size).ok().filter(|size| *size > 0).unwrap_or(batches::BATCHES_MAX);
-    let operation_info: Vec<_> = all.iter().skip(first).take(limit).map(|batch| batch.info()).collect();
+    let mut page = batches::listed(&cluster, scope.namespace_id());
+    page.retain(|batch| token.is_empty() || list_key(batch) < *token);
+    page.truncate(limit);
 
-    let next = first + operation_info.len();
-    let is_full = operation_info.len() == limit;
-    let next_page_token = if is_full { (next as u64).to_be_bytes().to_vec() } else { Vec::new() };
+    let next_page_token = page.get(limit - 1).map_or_else(Vec::new, |last| list_key(last));
+    let operation_info = page.iter().map(|batch| batch.info()).collect();
     Ok(encode(&ListBatchOperationsResponse { operation_info, next_page_token }))
 }
 

@@ -1,4 +1,5 @@
-//! The size of a run: its charge to the [usage counters](everlog_state::base::usage), and the index of large open histories.
+//! The size of a run: its charge to the [usage counters](everlog_state::base::usage), and the index of large
+//! open histories.
 //!
 //! ```text
 //! G namespace, measure, rounded size (descending), run      the workflow type

@@ -149,10 +149,15 @@ pub fn of_namespace<'a>(cluster: &'a Cluster, namespace_id: &str) -> impl Iterat
 /// The batches of a namespace in list order: running ones first, then the most recently closed.
 pub fn listed(cluster: &Cluster, namespace_id: &str) -> Vec<Arc<Batch>> {
     let mut batches: Vec<Arc<Batch>> = of_namespace(cluster, namespace_id).cloned().collect();
-    batches.sort_by_key(|batch| {
-        std::cmp::Reverse((batch.close_time.unwrap_or(Time::NEVER), batch.start_time, batch.job_id.clone()))
-    });
+    batches.sort_by_cached_key(|batch| std::cmp::Reverse(list_key(batch)));
     batches
+}
+
+/// The key by which batches are listed, in descending order.
+pub fn list_key(batch: &Batch) -> Vec<u8> {
+    let times =
+        [batch.close_time.unwrap_or(Time::NEVER), batch.start_time].map(crate::base::rows::time_bytes);
+    [times.as_flattened(), batch.job_id.as_bytes()].concat()
 }
 
 /// The type of the executions on which a request operates.

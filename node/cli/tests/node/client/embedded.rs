@@ -223,3 +223,21 @@ async fn the_attempts_of_the_last_process_time_out_at_once_unless_they_were_left
     };
     worker(client).run_during(tokio::time::timeout(Duration::from_secs(120), resumed)).await??
 }
+
+#[cfg(debug_assertions)]
+#[tokio::test]
+async fn a_decision_that_panics_quarantines_only_its_workflow() -> Result<()> {
+    assert!(everlog_types::mutant::enable("signal_panics"));
+    let dir = tempdir()?;
+    let everlog = Everlog::open(&dir).await?;
+    let client = everlog.client();
+    let ids = ["broken", "sound"];
+    for id in ids {
+        client.start(doubled, 21).id(id).await?;
+    }
+
+    let rejection = client.handle_untyped("broken").signal_named("panic", ()).await.unwrap_err().to_string();
+    assert!(rejection.contains("is quarantined") && rejection.contains("an injected bug"), "{rejection}");
+    finish(client, "sound").await;
+    Ok(())
+}

@@ -1,4 +1,5 @@
-//! Decides most of a long reset before it reaches the shard, and so produces its [draft](everlog_state::workflow::draft).
+//! Decides most of a long reset before it reaches the shard, and so produces its
+//! [draft](everlog_state::workflow::draft).
 //!
 //! Nothing here is final. The shard decides the reset on the state that it has by then, and adopts the draft only if
 //! that is the beginning of the run that it would create.

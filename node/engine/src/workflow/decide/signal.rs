@@ -15,6 +15,7 @@ use crate::workflow::{
 };
 
 pub fn signal(tx: &mut Transaction<'_>, request: &SignalWorkflowExecutionRequest) -> Decided {
+    assert!(!(mutant::is(Mutant::SignalPanics) && request.signal_name == "panic"), "an injected bug");
     signal_from(tx, request, None)
 }
 
