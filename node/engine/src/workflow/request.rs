@@ -412,7 +412,7 @@ impl Request {
         )
     }
 
-    /// A short name for metrics and scenarios.
+    /// A short name for metrics and scenarios. Never rename that of an operator command: runs store its hash.
     pub fn kind(&self) -> &'static str {
         match self {
             Request::Start(_) => "start",

@@ -651,6 +651,17 @@ fn named_run(request: &Request) -> &str {
         | Request::FailActivity { reference, .. }
         | Request::CancelActivity { reference, .. }
         | Request::HeartbeatActivity { reference, .. } => activity(reference),
-        _ => "",
+        Request::Cancel(..)
+        | Request::Terminate(..)
+        | Request::Start(..)
+        | Request::SignalWithStart(..)
+        | Request::Read { .. }
+        | Request::Watch { .. }
+        | Request::Import(..)
+        | Request::UpdateWithStart { .. }
+        | Request::Message(..)
+        | Request::Wake
+        | Request::Prefetched { .. }
+        | Request::Batched { .. } => "",
     }
 }

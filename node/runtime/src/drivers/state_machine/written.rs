@@ -32,7 +32,6 @@ const KINDS: [(&str, &[Kind]); 7] = [
             Kind::Tally,
             Kind::ScheduleList,
             Kind::StandaloneList,
-            Kind::Footprint,
         ],
     ),
     ("wake", &[Kind::Wake, Kind::PendingWork, Kind::ScheduleWake, Kind::StandaloneWake, Kind::SemaphoreWake]),
