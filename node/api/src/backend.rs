@@ -31,7 +31,7 @@ use std::sync::Arc;
 use everlog_common::time_skipping::TimeSkipping;
 use everlog_engine::{cluster, entity::EntityRequest, typed::Typed, workflow::reply::Reply};
 use everlog_state::base::{audit::AuditEvent, reject::Reject};
-use everlog_types::time::Time;
+use everlog_types::{id::ShardId, time::Time};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -99,7 +99,7 @@ impl Backend {
     /// Like [`Shards::call`], with the reply that the request names.
     pub(crate) async fn ask<T>(
         &self,
-        shard: u64,
+        shard: ShardId,
         request: Typed<EntityRequest, T>,
         deadline: Instant,
     ) -> Result<T, CallError> {

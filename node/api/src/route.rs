@@ -14,7 +14,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use everlog_common::status::{NOT_APPLIED, not_applied};
 use everlog_state::base::reject::Reject;
-use everlog_types::key::slot;
+use everlog_types::{
+    id::{NodeId, ShardId, SlotId},
+    key::slot,
+};
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, metadata::MetadataValue};
@@ -56,7 +59,7 @@ pub async fn to_leader<F: Future<Output = Result<Bytes, RouteError>> + Send>(
     namespace_id: &str,
     key: &str,
     retry: Retry,
-    here: impl Fn(u64) -> F + Sync,
+    here: impl Fn(ShardId) -> F + Sync,
 ) -> Result<Bytes, Status> {
     route(call, slot(namespace_id, key), retry, &|shard| Box::pin(here(shard))).await
 }
@@ -64,17 +67,17 @@ pub async fn to_leader<F: Future<Output = Result<Bytes, RouteError>> + Send>(
 /// Like [`to_leader`], for an entity whose slot is not derived from its name.
 pub async fn to_slot_leader<F: Future<Output = Result<Bytes, RouteError>> + Send>(
     call: &Call,
-    slot: u16,
+    slot: SlotId,
     retry: Retry,
-    here: impl Fn(u64) -> F + Sync,
+    here: impl Fn(ShardId) -> F + Sync,
 ) -> Result<Bytes, Status> {
     route(call, slot, retry, &|shard| Box::pin(here(shard))).await
 }
 
 /// The leader's part of a call. Its type is erased so that the retry loop is compiled once, not once per handler.
-type Here<'a> = dyn Fn(u64) -> BoxFuture<'a, Result<Bytes, RouteError>> + Sync + 'a;
+type Here<'a> = dyn Fn(ShardId) -> BoxFuture<'a, Result<Bytes, RouteError>> + Sync + 'a;
 
-async fn route(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Result<Bytes, Status> {
+async fn route(call: &Call, slot: SlotId, retry: Retry, here: &Here<'_>) -> Result<Bytes, Status> {
     tokio::select! {
         biased;
         response = retry_loop(call, slot, retry, here) => response,
@@ -84,7 +87,7 @@ async fn route(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Result<
     }
 }
 
-async fn retry_loop(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Result<Bytes, Status> {
+async fn retry_loop(call: &Call, slot: SlotId, retry: Retry, here: &Here<'_>) -> Result<Bytes, Status> {
     let backend = &call.shared.backend;
     let mut failing_since = Instant::now();
     let mut backoff = BACKOFF_MIN;
@@ -130,7 +133,7 @@ async fn retry_loop(call: &Call, slot: u16, retry: Retry, here: &Here<'_>) -> Re
 
 /// Forwards a call to `node`. A hung node returns no error, so an idempotent call stops waiting as soon as another node
 /// becomes the leader.
-async fn forward(call: &Call, slot: u16, retry: Retry, node: u64) -> Result<Bytes, RouteError> {
+async fn forward(call: &Call, slot: SlotId, retry: Retry, node: NodeId) -> Result<Bytes, RouteError> {
     let timeout = call.remaining().unwrap_or(call.default_timeout);
     let backend = &call.shared.backend;
     let mut metadata = call.metadata.clone();
@@ -200,10 +203,10 @@ fn lost() -> Status {
 }
 
 /// Returns the error with which a node that is not the leader rejects a forwarded call.
-pub fn not_leader(leader: Option<u64>) -> Status {
+pub fn not_leader(leader: Option<NodeId>) -> Status {
     let mut status = not_applied("this node does not lead the shard");
     if let Some(leader) = leader {
-        status.metadata_mut().insert(LEADER, MetadataValue::from(leader));
+        status.metadata_mut().insert(LEADER, MetadataValue::from(leader.get()));
     }
     status
 }

@@ -46,6 +46,7 @@ use everlog_state::{
     workflow::execution::{Execution, WorkflowTask},
 };
 use everlog_types::{
+    id::{NodeId, ShardId, SlotId},
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -84,7 +85,7 @@ pub struct Fake {
     pub standalone_requests: Mutex<Vec<StandaloneRequest>>,
     /// Responses to forwarded calls, in order.
     pub forwards: Mutex<VecDeque<Result<Bytes, Status>>>,
-    pub forwarded: Mutex<Vec<(u64, &'static str, Bytes, MetadataMap)>>,
+    pub forwarded: Mutex<Vec<(NodeId, &'static str, Bytes, MetadataMap)>>,
     /// The timeouts of forwarded calls, in order.
     pub forward_timeouts: Mutex<Vec<Duration>>,
     /// Whether forwarded calls hang forever.
@@ -112,7 +113,7 @@ impl Default for Fake {
             cluster::apply(&mut cluster, &Record::Namespace(namespace(name, id)));
         }
         Fake {
-            places: Mutex::new([Place::Here(1)].into()),
+            places: Mutex::new([Place::Here(ShardId::new(1))].into()),
             replies: Box::new(|request| Ok(done(request))),
             requests: Mutex::default(),
             standalone_requests: Mutex::default(),
@@ -309,14 +310,14 @@ impl LocalNode for Fake {
 
 #[tonic::async_trait]
 impl Shards for Fake {
-    fn locate(&self, _slot: u16) -> Place {
+    fn locate(&self, _slot: SlotId) -> Place {
         let mut places = self.places.lock().unwrap();
         if places.len() > 1 { places.pop_front().unwrap() } else { places[0] }
     }
 
     async fn forward(
         &self,
-        node: u64,
+        node: NodeId,
         path: &'static str,
         request: Bytes,
         metadata: MetadataMap,
@@ -331,7 +332,12 @@ impl Shards for Fake {
         response.unwrap_or_else(|| Err(Status::unavailable("no response was scripted")))
     }
 
-    async fn call(&self, _shard: u64, request: EntityRequest, deadline: Instant) -> Result<Reply, CallError> {
+    async fn call(
+        &self,
+        _shard: ShardId,
+        request: EntityRequest,
+        deadline: Instant,
+    ) -> Result<Reply, CallError> {
         if self.is_slow {
             tokio::time::sleep_until(deadline).await;
             return Err(CallError::Lost);

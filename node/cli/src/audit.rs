@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use everlog_proto::cluster::{AuditRecord, ReadAuditLogReply, ReadAuditLogRequest};
 use everlog_runtime::services::audit::AuditCursor;
-use everlog_types::time::Time;
+use everlog_types::{id::SlotId, time::Time};
 use serde_json::json;
 
 use super::{
@@ -92,7 +92,9 @@ pub(super) fn run(options: Options) -> Result<()> {
             }
         }
 
-        cursor.read.extend(records.iter().map(|record| (record.slot as u16, Time(record.unix_nanos))));
+        for record in &records {
+            cursor.read.insert(SlotId::try_from(record.slot)?, Time(record.unix_nanos));
+        }
         if !records.is_empty() {
             cursor_file::save(options.cursor.as_deref(), &cursor)?;
         }

@@ -19,6 +19,7 @@ use everlog_common::{
 };
 use everlog_proto::api::enums::v1::IndexedValueType;
 use everlog_runtime::drivers::{cluster::Bootstrap, time_skipping::TestClock};
+use everlog_types::id::NodeId;
 
 use crate::{reload::Hangups, run_node, runtime, signalled, start_log, stdin_closed};
 
@@ -220,7 +221,7 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
     let mut members = Vec::new();
     for node in 0..options.nodes {
         members.push(Member {
-            id: u64::from(node) + 1,
+            id: NodeId::new(u64::from(node) + 1),
             peer: address(port(options.peer_port, PORT_STEP, node)?).to_string(),
             api: address(port(None, 0, node)?).to_string(),
         });
@@ -233,7 +234,7 @@ fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
     let mut configs = Vec::new();
     for node in 0..options.nodes {
         let mut config = everlog_server::config::load(None, std::env::vars(), &assignments)?;
-        config.node_id = u64::from(node) + 1;
+        config.node_id = NodeId::new(u64::from(node) + 1);
         config.data_dir =
             if options.nodes == 1 { data.to_owned() } else { data.join(format!("node-{}", node + 1)) };
 

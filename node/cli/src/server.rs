@@ -185,7 +185,7 @@ pub(crate) async fn run_node(
 ) -> anyhow::Result<()> {
     let up = |node: &lifecycle::Node, addresses: &lifecycle::Addresses| {
         tracing::info!(
-            node = node.identity.node_id,
+            node = node.identity.node_id.get(),
             cluster = node.identity.cluster_id(),
             api = %addresses.api,
             http = addresses.http.map(tracing::field::display),

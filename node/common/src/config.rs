@@ -12,7 +12,7 @@ use std::{
 };
 
 use everlog_raft_store::Options;
-use everlog_types::limits::REPLICAS_DEFAULT;
+use everlog_types::{id::NodeId, limits::REPLICAS_DEFAULT};
 use serde::{Deserialize, Serialize};
 
 use crate::{encryption::Encryption, limits::APPEND_BYTES_MAX, memory::MemoryBudget};
@@ -50,7 +50,7 @@ pub enum Error {
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
     /// This node's id: not 0, and never reused in the cluster.
-    pub node_id: u64,
+    pub node_id: NodeId,
     /// The operator's name for this node. Empty means its peer address.
     pub name: String,
     /// The failure domain. The replicas of a shard are spread over zones. Empty means a zone of its own.
@@ -228,7 +228,7 @@ pub struct Backup {
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
-    pub id: u64,
+    pub id: NodeId,
     pub peer: String,
     pub api: String,
 }
@@ -236,7 +236,7 @@ pub struct Member {
 impl Default for Config {
     fn default() -> Self {
         Self {
-            node_id: 1,
+            node_id: NodeId::new(1),
             name: String::new(),
             zone: String::new(),
             upgrade_after_seconds: 86_400,
@@ -345,7 +345,7 @@ impl Config {
     /// Checks ranges and combinations of values. The error names the key.
     pub fn validate(&self) -> Result<(), Error> {
         let raft = &self.raft;
-        require(self.node_id > 0, "node_id", "must not be 0")?;
+        require(self.node_id.get() > 0, "node_id", "must not be 0")?;
         require((1..=SHARDS_MAX).contains(&raft.shards), "raft.shards", "must be 1 to 64")?;
         require(matches!(raft.replicas, 3 | 5), "raft.replicas", "must be 3 or 5")?;
         require(self.zone.len() <= 253, "zone", "must not have more than 253 bytes")?;
@@ -410,11 +410,11 @@ impl Config {
             "peers",
             "must not be more than 7; further nodes join",
         )?;
-        let mut ids: Vec<u64> = self.peers.iter().map(|peer| peer.id).collect();
+        let mut ids: Vec<NodeId> = self.peers.iter().map(|peer| peer.id).collect();
         ids.sort_unstable();
         ids.dedup();
         require(ids.len() == self.peers.len(), "peers", "must have different ids")?;
-        require(!ids.contains(&0), "peers", "must not have the id 0")?;
+        require(!ids.contains(&NodeId::new(0)), "peers", "must not have the id 0")?;
         require(self.peers.is_empty() || ids.contains(&self.node_id), "peers", "must contain this node")?;
         require(
             self.bootstrap_expect == 0 || self.bootstrap_expect == self.members().len(),
@@ -451,7 +451,7 @@ impl Config {
     }
 
     /// Returns the configuration of a node that got its id and shard count from the cluster that it joined.
-    pub fn joined(mut self, node_id: u64, shards: u64) -> Config {
+    pub fn joined(mut self, node_id: NodeId, shards: u64) -> Config {
         let me = self.me();
         self.peer.advertise = me.peer;
         self.api.advertise = me.api;
@@ -566,8 +566,8 @@ mod tests {
     #[test]
     fn this_node_must_be_among_the_peers() {
         let config = Config {
-            node_id: 3,
-            peers: vec![Member { id: 1, peer: "a:1".into(), api: "a:2".into() }],
+            node_id: NodeId::new(3),
+            peers: vec![Member { id: NodeId::new(1), peer: "a:1".into(), api: "a:2".into() }],
             ..Config::default()
         };
         assert!(matches!(config.validate(), Err(Error::Invalid { key: "peers", .. })));

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, future::poll_fn, sync::OnceLock, task::Poll, time::SystemTime};
 
+use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
 use http::HeaderMap;
 use tonic::{Status, metadata::MetadataMap};
@@ -17,7 +18,7 @@ pub trait Tracer: Send + Sync {
     fn begin_call(&self, path: &'static str, headers: &HeaderMap) -> Box<dyn CallSpan>;
 
     /// Starts a child of the current span, if that is sampled.
-    fn begin_shard(&self, shard: u16) -> Option<Box<dyn ShardSpan>>;
+    fn begin_shard(&self, shard: ShardId) -> Option<Box<dyn ShardSpan>>;
 
     /// Adds the current span to `metadata`.
     fn propagate(&self, metadata: &mut MetadataMap);
@@ -34,7 +35,7 @@ pub trait CallSpan: Send + Sync {
 /// The span of a request in its shard. It ends on drop.
 pub trait ShardSpan: Send + Sync {
     /// Adds the spans of the commit that the request waited for.
-    fn waited_for(&self, commit: &Commit, me: u64);
+    fn waited_for(&self, commit: &Commit, me: NodeId);
 }
 
 /// The timing of an entry's commit.
@@ -42,7 +43,7 @@ pub struct Commit {
     pub index: u64,
     pub proposed: SystemTime,
     /// By node: the time at which the leader learned that the entry was durable there.
-    pub durable: BTreeMap<u64, SystemTime>,
+    pub durable: BTreeMap<NodeId, SystemTime>,
 }
 
 /// Sets the tracer of this process. Later calls have no effect.
@@ -78,7 +79,7 @@ pub fn call<T, Call: Future<Output = Result<T, Status>>>(
 }
 
 /// Starts the span of a request in its shard. Returns `None` unless the current call is sampled.
-pub fn begin_shard(shard: u16) -> Option<Box<dyn ShardSpan>> {
+pub fn begin_shard(shard: ShardId) -> Option<Box<dyn ShardSpan>> {
     TRACER.get()?.begin_shard(shard)
 }
 

@@ -9,6 +9,7 @@ use everlog_common::{
     time_skipping::Skips,
 };
 use everlog_runtime::{drivers::time_skipping::TestClock, lifecycle::application::Everlog};
+use everlog_types::id::NodeId;
 use futures_util::future::select_all;
 use tokio::sync::Mutex;
 
@@ -34,7 +35,11 @@ impl TestCluster {
         let ids = 1..=count as u16;
         let api = |id| SocketAddr::new(IP, id);
         let peer = |id| SocketAddr::new(IP, count as u16 + id);
-        let member = |id: u16| Member { id: id.into(), api: api(id).to_string(), peer: peer(id).to_string() };
+        let member = |id: u16| Member {
+            id: NodeId::new(id.into()),
+            api: api(id).to_string(),
+            peer: peer(id).to_string(),
+        };
         let cluster = TestCluster {
             network: MemoryNetwork::default(),
             ports: ids.clone().collect(),
@@ -45,7 +50,7 @@ impl TestCluster {
         let mut nodes = Vec::new();
         for id in ids.clone() {
             let mut config = Config {
-                node_id: id.into(),
+                node_id: NodeId::new(id.into()),
                 data_dir: dir.join(id.to_string()),
                 bootstrap_expect: count,
                 peers: ids.clone().map(member).collect(),

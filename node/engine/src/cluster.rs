@@ -28,6 +28,7 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     cluster::{signing_key, slots},
 };
+use everlog_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 
 use crate::base::context::DecisionContext;
@@ -43,7 +44,7 @@ pub use self::{
     attributes::custom_attributes,
     describe::{Features, describe_namespace, list_search_attributes, namespace_config, updated_namespace},
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
-    members::{Member, MemberState, NodeId, NodeInfo, force_new_cluster},
+    members::{Member, MemberState, NodeInfo, force_new_cluster},
     namespace::{BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
     objects::{ObjectName, objects},
     placement::{REPLICAS_DEFAULT, ShardPlacement},

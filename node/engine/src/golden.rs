@@ -15,7 +15,7 @@ use everlog_state::{
     testing::{Sampler, check_golden, check_golden_keys, golden_file},
     workflow::execution::Execution,
 };
-use everlog_types::time::Time;
+use everlog_types::{id::SlotId, time::Time};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -131,14 +131,14 @@ fn keys_of_rows() {
         let place = semaphore::rows::position(&sampler.make());
         vec![
             quarantine::row_key(&sampler.make()),
-            everlog_state::base::audit::row_key(7, at),
+            everlog_state::base::audit::row_key(SlotId::new(7), at),
             semaphore::rows::key(&limit, List::Holding, &place),
             semaphore::rows::key(&limit, List::Waiting, &place),
             semaphore::rows::wake_key(&limit),
             everlog_state::standalone::rows::current_key(&run.key()),
             everlog_state::standalone::rows::state_key(&run),
             everlog_state::standalone::rows::wake_key(at, &run),
-            standalone::list::list_start(run.slot(), run.kind, "namespace"),
+            standalone::list::list_start(run.slot().block(), run.kind, "namespace"),
         ]
     };
     let decode = |bytes: &[u8]| codec::decode::<Vec<Vec<u8>>>(0, 1, bytes);

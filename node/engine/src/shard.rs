@@ -36,7 +36,8 @@ use everlog_state::{
     task::{Notice, Offer, OfferedTask},
 };
 use everlog_types::{
-    key::{RunKey, SLOTS, WorkflowKey},
+    id::SlotId,
+    key::{RunKey, WorkflowKey},
     time::Time,
 };
 
@@ -120,7 +121,7 @@ pub enum Input {
     },
     /// The queues of these slots may have moved to another node: their pending tasks are offered again.
     QueuesMoved {
-        slots: Arc<BTreeSet<u16>>,
+        slots: Arc<BTreeSet<SlotId>>,
     },
     /// Replaces the ids of the namespaces whose entities make no progress, because they are soft-deleted.
     Suspend {
@@ -201,7 +202,7 @@ macro_rules! kinds {
                 [$(self.$actors.wake_at()),*].into_iter().flatten().min()
             }
 
-            fn become_leader(&mut self, slots: &[u16], reader: &dyn StateReader) {
+            fn become_leader(&mut self, slots: &[SlotId], reader: &dyn StateReader) {
                 $(self.$actors.become_leader(slots, reader);)*
             }
 
@@ -261,25 +262,25 @@ pub struct ShardMemory {
 
 #[derive(Debug)]
 pub struct Shard {
-    slots: Vec<u16>,
+    slots: Vec<SlotId>,
     kinds: Kinds,
     proposer: Proposer,
     backlogs: Backlogs,
     /// A new leader's scan for the runs that it must load.
     takeover: PendingScan,
     /// Slots that a new leader has yet to check for a backward clock jump, each with the wake-up time to resume from.
-    unseen: BTreeMap<u16, Time>,
+    unseen: BTreeMap<SlotId, Time>,
 }
 
 impl Shard {
-    pub fn new(slots: Vec<u16>) -> Shard {
+    pub fn new(slots: Vec<SlotId>) -> Shard {
         Shard::with_memory(
             slots,
             ShardMemory { offered_bytes: OFFERED_BYTES_DEFAULT, cached_bytes: Workflow::IDLE_BYTES_MAX },
         )
     }
 
-    pub fn with_memory(slots: Vec<u16>, limits: ShardMemory) -> Shard {
+    pub fn with_memory(slots: Vec<SlotId>, limits: ShardMemory) -> Shard {
         let mut kinds = Kinds::default();
         kinds.workflows.idle_bytes_max = limits.cached_bytes;
 
@@ -457,7 +458,7 @@ impl Shard {
     /// Finds the work that was skipped while a namespace was suspended, and refills its queues, which were closed.
     fn resume(&mut self, now: Time, reader: &dyn StateReader) {
         self.find_pending_work(now, reader);
-        self.handle(now, Input::QueuesMoved { slots: Arc::new((0..SLOTS).collect()) }, reader);
+        self.handle(now, Input::QueuesMoved { slots: Arc::new(SlotId::all().collect()) }, reader);
     }
 
     /// Starts the scans for timers and undelivered messages.

@@ -10,6 +10,7 @@ use everlog_state::base::{
     rows::{self, Kind},
     usage::{self, Account, Amount},
 };
+use everlog_types::id::BlockId;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -36,7 +37,7 @@ pub struct Owned {
 
 impl Usage {
     /// Sums the counters of some blocks, for some `owners` or for all.
-    pub fn read(stored: &dyn Stored, blocks: &[u16], owners: Option<&[String]>) -> Usage {
+    pub fn read(stored: &dyn Stored, blocks: &[BlockId], owners: Option<&[String]>) -> Usage {
         let mut all = Usage::default();
         for &block in blocks {
             let present = || scan::names(stored, rows::kind_start(block, Kind::Usage)).collect();
@@ -90,7 +91,7 @@ impl Usage {
 /// The `limit` open runs of some blocks with the largest rounded histories. Their `namespace` is still its id.
 pub fn largest_histories(
     stored: &dyn Stored,
-    blocks: &[u16],
+    blocks: &[BlockId],
     namespace_ids: &BTreeSet<String>,
     measure: Measure,
     limit: usize,
@@ -130,12 +131,12 @@ mod tests {
     };
     use everlog_state::base::audit::{AuditEvent, Envelope};
     use everlog_types::{
-        key::{SLOTS, SLOTS_PER_BLOCK},
+        id::{ShardId, SlotId},
         time::Time,
     };
 
-    fn blocks() -> Vec<u16> {
-        (0..SLOTS).step_by(SLOTS_PER_BLOCK.into()).collect()
+    fn blocks() -> Vec<BlockId> {
+        BlockId::all().collect()
     }
 
     #[test]
@@ -178,10 +179,15 @@ mod tests {
             ..Default::default()
         };
         let events = vec![event("shop", "done"), event("invented", "denied: no such role")];
-        Envelope { at: Time(1), events, expired: Vec::new() }.apply(&mut tables, 0, 0, 1);
-        assert!(Usage::read(&tables, &[0], None).0.keys().eq(["", "shop"]));
-        let expired = vec![(0, Time(1)), (0, Time(2)), (0, Time(2))];
-        Envelope { expired, ..Envelope::default() }.apply(&mut tables, 0, 0, 2);
-        assert!(Usage::read(&tables, &[0], None).0.is_empty());
+        Envelope { at: Time(1), events, expired: Vec::new() }.apply(
+            &mut tables,
+            SlotId::FIRST,
+            ShardId::new(0),
+            1,
+        );
+        assert!(Usage::read(&tables, &[BlockId::FIRST], None).0.keys().eq(["", "shop"]));
+        let expired = vec![(SlotId::FIRST, Time(1)), (SlotId::FIRST, Time(2)), (SlotId::FIRST, Time(2))];
+        Envelope { expired, ..Envelope::default() }.apply(&mut tables, SlotId::FIRST, ShardId::new(0), 2);
+        assert!(Usage::read(&tables, &[BlockId::FIRST], None).0.is_empty());
     }
 }

@@ -51,6 +51,7 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::{
+    id::{ShardId, SlotId},
     key::{RunKey, WorkflowKey},
     time::{Time, proto_duration},
 };
@@ -168,7 +169,8 @@ fn a_shard_reports_the_memory_of_its_offers() {
         shard.end_tick(now, &tables);
         while let Some(Output::Offer(offer)) = shard.poll() {
             // On another node, the queue shares no string with the shard.
-            let (key, task) = Task::offered(0, Offer::decode(&offer.encode()).expect("an offer"));
+            let (key, task) =
+                Task::offered(ShardId::new(0), Offer::decode(&offer.encode()).expect("an offer"));
             queues.offer(now, &key, task);
         }
     });
@@ -179,7 +181,7 @@ fn a_shard_reports_the_memory_of_its_offers() {
 #[test]
 fn queues_report_their_memory() {
     let Leader { offer, now, .. } = Leader::with_workflow(SMALL_PAYLOAD_BYTES);
-    let (key, task) = Task::offered(0, offer.expect("an offer"));
+    let (key, task) = Task::offered(ShardId::new(0), offer.expect("an offer"));
     for (pollers, name_bytes) in [(1, 40), (1, 1_000), (100, 40), (100, 1_000)] {
         let (mut queues, name) = (Queues::new(), |number: u64| format!("{number:name_bytes$}"));
         let real = allocation_counter::measure(|| {
@@ -488,7 +490,7 @@ struct Tables {
 
 impl Tables {
     fn apply(&mut self, entry: &[u8], prepared: Option<&Entry>) {
-        let position = LogPosition { slot: 0, index: 0, term: 1, has_event_log: false };
+        let position = LogPosition { slot: SlotId::FIRST, index: 0, term: 1, has_event_log: false };
         let outcome = quarantine::apply(self, position, entry, prepared, |_| false);
         assert!(outcome.quarantined.is_empty(), "{:?}", outcome.quarantined);
     }

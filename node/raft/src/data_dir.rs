@@ -19,7 +19,7 @@ use everlog_raft_store::{
     disk::{self, DataDisk, Disk, Lock},
     threads,
 };
-use everlog_types::feature_level::FEATURE_LEVEL;
+use everlog_types::{feature_level::FEATURE_LEVEL, id::NodeId};
 use serde::{Deserialize, Serialize};
 
 mod incarnation;
@@ -64,13 +64,13 @@ pub enum Error {
     )]
     IdentityMissing { path: PathBuf, replacement: String },
     #[error("the data directory {path} belongs to node {owner}, and this is node {me}")]
-    OtherNode { path: PathBuf, owner: u64, me: u64 },
+    OtherNode { path: PathBuf, owner: NodeId, me: NodeId },
     #[error("the data directory {path} belongs to cluster {owner}, and not to cluster {other}")]
     OtherCluster { path: PathBuf, owner: String, other: String },
     #[error(
         "node {node} was removed from its cluster. To rejoin, empty {path} and start with `--join ADDRESS`"
     )]
-    Removed { path: PathBuf, node: u64 },
+    Removed { path: PathBuf, node: NodeId },
     #[error(
         "a command was interrupted in the data directory {0}. Repeat `cluster recover`, or empty the directory \
          and repeat \
@@ -88,7 +88,7 @@ pub enum Error {
 #[serde(deny_unknown_fields)]
 struct Identity {
     version: u32,
-    node_id: u64,
+    node_id: NodeId,
     cluster_id: Option<String>,
     /// The cluster was bootstrapped, so an empty log is a lost log.
     initialized: bool,
@@ -103,13 +103,13 @@ struct Identity {
     #[serde(default)]
     incarnation: Incarnation,
     #[serde(default)]
-    other_incarnations: BTreeMap<u64, Incarnation>,
+    other_incarnations: BTreeMap<NodeId, Incarnation>,
     /// The node id and the shard count come from the cluster, not from the configuration.
     joined: bool,
     /// The peer addresses of the other voters, for use when the log is unreadable.
-    others: BTreeMap<u64, String>,
+    others: BTreeMap<NodeId, String>,
     /// Nodes that were removed permanently. This overrides the configuration.
-    removed: BTreeSet<u64>,
+    removed: BTreeSet<NodeId>,
     /// A new cluster is being forced from this directory. No node may run on it meanwhile.
     is_forcing_new_cluster: bool,
     /// The highest feature level of the cluster that this node knows of.
@@ -152,7 +152,7 @@ pub enum Origin {
     None,
     Configured,
     Joined {
-        node_id: u64,
+        node_id: NodeId,
         shards: u64,
     },
 }
@@ -169,14 +169,14 @@ pub struct DataDir {
 impl DataDir {
     /// Creates the directory if necessary, locks it, and checks that it belongs to node `me`. Records a loss if it is a
     /// copy. `shards` applies only to a new directory.
-    pub fn open(path: &Path, me: u64, shards: u64) -> Result<Self, Error> {
+    pub fn open(path: &Path, me: NodeId, shards: u64) -> Result<Self, Error> {
         let disk = disk::at(path);
         disk.create_private().map_err(|source| Error::Io { path: path.to_owned(), source })?;
         Self::over(disk, path, me, shards)
     }
 
     /// Like [`DataDir::open`], on any disk. `path` names its root in messages.
-    pub fn over(disk: Arc<dyn DataDisk>, path: &Path, me: u64, shards: u64) -> Result<Self, Error> {
+    pub fn over(disk: Arc<dyn DataDisk>, path: &Path, me: NodeId, shards: u64) -> Result<Self, Error> {
         let io = |source| Error::Io { path: path.to_owned(), source };
         let lock = disk.lock(LOCK_FILE).map_err(|source| match source.kind() {
             io::ErrorKind::WouldBlock => Error::InUse(path.to_owned()),
@@ -237,16 +237,16 @@ impl DataDir {
     pub fn join(
         &self,
         cluster_id: &str,
-        node_id: u64,
+        node_id: NodeId,
         shards: u64,
-        others: BTreeMap<u64, String>,
+        others: BTreeMap<NodeId, String>,
     ) -> Result<(), Error> {
         let cluster_id = Some(cluster_id.to_owned());
         self.change(|it| *it = Identity { cluster_id, node_id, shards, others, joined: true, ..it.clone() })
     }
 
     /// Returns the other voters and their peer addresses, both remembered and configured. The configuration wins.
-    pub fn others(&self, config: &Config) -> BTreeMap<u64, String> {
+    pub fn others(&self, config: &Config) -> BTreeMap<NodeId, String> {
         let identity = self.identity();
         let mut others = identity.others.clone();
         others.extend(config.peers.iter().map(|member| (member.id, member.peer.clone())));
@@ -255,15 +255,15 @@ impl DataDir {
     }
 
     /// Returns the nodes that were removed permanently.
-    pub fn removed(&self) -> BTreeSet<u64> {
+    pub fn removed(&self) -> BTreeSet<NodeId> {
         self.identity().removed.clone()
     }
 
     /// Merges voters and removed nodes into those that are known. Outdated input never drops a voter.
     pub fn remember_members(
         &self,
-        voters: BTreeMap<u64, String>,
-        removed: BTreeSet<u64>,
+        voters: BTreeMap<NodeId, String>,
+        removed: BTreeSet<NodeId>,
     ) -> Result<(), Error> {
         self.change(|it| {
             it.others.extend(voters);
@@ -277,7 +277,7 @@ impl DataDir {
         self.identity().feature_level
     }
 
-    pub fn node_id(&self) -> u64 {
+    pub fn node_id(&self) -> NodeId {
         self.identity().node_id
     }
 
@@ -315,7 +315,11 @@ impl DataDir {
     }
 
     /// Makes this node the only member of a new cluster, and marks the `former` members as removed.
-    pub fn finish_force_new_cluster(&self, cluster_id: String, former: BTreeSet<u64>) -> Result<(), Error> {
+    pub fn finish_force_new_cluster(
+        &self,
+        cluster_id: String,
+        former: BTreeSet<NodeId>,
+    ) -> Result<(), Error> {
         self.change(|it| {
             it.cluster_id = Some(cluster_id);
             it.initialized = true;
@@ -410,7 +414,7 @@ impl DataDir {
     }
 
     /// Whether the node is or was a member, as far as this directory has recorded.
-    pub fn knows(&self, node: u64) -> bool {
+    pub fn knows(&self, node: NodeId) -> bool {
         let it = self.identity();
         it.others.contains_key(&node)
             || it.other_incarnations.contains_key(&node)
@@ -543,7 +547,7 @@ impl DataDir {
     }
 
     /// Returns the latest known incarnation of each other node.
-    pub fn other_incarnations(&self) -> BTreeMap<u64, Incarnation> {
+    pub fn other_incarnations(&self) -> BTreeMap<NodeId, Incarnation> {
         self.identity().other_incarnations.clone()
     }
 
@@ -552,7 +556,7 @@ impl DataDir {
         self.change(|identity| identity.other_incarnations.clear())
     }
 
-    pub fn record_incarnation(&self, node: u64, incarnation: &Incarnation) -> Result<(), Error> {
+    pub fn record_incarnation(&self, node: NodeId, incarnation: &Incarnation) -> Result<(), Error> {
         self.change(|identity| {
             identity.other_incarnations.insert(node, incarnation.clone());
         })
@@ -623,18 +627,18 @@ mod tests {
     #[test]
     fn a_directory_has_one_process_one_node_and_one_cluster() {
         let temporary = tempfile::tempdir().expect("a directory");
-        let dir = DataDir::open(temporary.path(), 1, 16).expect("opens");
-        assert!(matches!(DataDir::open(temporary.path(), 1, 16), Err(Error::InUse(_))));
+        let dir = DataDir::open(temporary.path(), NodeId::new(1), 16).expect("opens");
+        assert!(matches!(DataDir::open(temporary.path(), NodeId::new(1), 16), Err(Error::InUse(_))));
         dir.set_cluster_id("a").expect("recorded");
         dir.set_cluster_id("a").expect("idempotent");
         assert!(matches!(dir.set_cluster_id("b"), Err(Error::OtherCluster { .. })));
         dir.mark_initialized().expect("recorded");
         drop(dir);
         assert!(matches!(
-            DataDir::open(temporary.path(), 2, 16),
-            Err(Error::OtherNode { owner: 1, me: 2, .. })
-        ));
-        let dir = DataDir::open(temporary.path(), 1, 4).expect("opens again");
+                    DataDir::open(temporary.path(), NodeId::new(2), 16),
+        Err(Error::OtherNode { owner, me, .. }) if (owner.get(), me.get()) == (1, 2)
+                ));
+        let dir = DataDir::open(temporary.path(), NodeId::new(1), 4).expect("opens again");
         assert_eq!(dir.cluster_id().as_deref(), Some("a"));
         assert!(dir.initialized());
         assert_eq!(dir.shards(), 16, "the shard count never changes");
@@ -644,28 +648,28 @@ mod tests {
     fn a_copy_is_detected_and_a_renamed_directory_is_not_a_copy() {
         let temporary = tempfile::tempdir().expect("a directory");
         let at = |name: &str| temporary.path().join(name);
-        DataDir::open(&at("first"), 1, 16).expect("opens").mark_initialized().expect("recorded");
+        DataDir::open(&at("first"), NodeId::new(1), 16).expect("opens").mark_initialized().expect("recorded");
         fs::rename(at("first"), at("moved")).expect("renamed");
-        assert_eq!(DataDir::open(&at("moved"), 1, 16).expect("opens").recovering(), None);
+        assert_eq!(DataDir::open(&at("moved"), NodeId::new(1), 16).expect("opens").recovering(), None);
         fs::create_dir(at("copy")).expect("made");
         for file in [LOCK_FILE, IDENTITY_FILE] {
             fs::copy(at("moved").join(file), at("copy").join(file)).expect("copied");
         }
         for _ in 0..2 {
             assert!(
-                DataDir::open(&at("copy"), 1, 16).expect("opens").recovering().is_some(),
+                DataDir::open(&at("copy"), NodeId::new(1), 16).expect("opens").recovering().is_some(),
                 "until it has recovered"
             );
         }
-        DataDir::open(&at("copy"), 1, 16).expect("opens").end_recovery().expect("recorded");
-        assert_eq!(DataDir::open(&at("copy"), 1, 16).expect("opens").recovering(), None);
+        DataDir::open(&at("copy"), NodeId::new(1), 16).expect("opens").end_recovery().expect("recorded");
+        assert_eq!(DataDir::open(&at("copy"), NodeId::new(1), 16).expect("opens").recovering(), None);
     }
 
     #[test]
     fn a_log_without_an_identity_is_not_mistaken_for_a_new_directory() {
         let temporary = tempfile::tempdir().expect("a directory");
         fs::create_dir(temporary.path().join("log")).expect("made");
-        let rejected = || match DataDir::open(temporary.path(), 1, 16).err() {
+        let rejected = || match DataDir::open(temporary.path(), NodeId::new(1), 16).err() {
             Some(Error::IdentityMissing { replacement, .. }) => replacement,
             other => panic!("{other:?}"),
         };
@@ -674,7 +678,9 @@ mod tests {
         fs::write(&file, "").expect("written");
         assert_eq!(rejected(), replacement, "an empty file is no better");
         fs::write(&file, replacement).expect("written");
-        assert!(DataDir::open(temporary.path(), 1, 16).expect("the advice is good").initialized());
+        assert!(
+            DataDir::open(temporary.path(), NodeId::new(1), 16).expect("the advice is good").initialized()
+        );
     }
 
     #[test]
@@ -683,7 +689,7 @@ mod tests {
         let old = r#"{"version": 1, "node_id": 1, "gone_since": true}"#;
         fs::write(temporary.path().join(IDENTITY_FILE), old).expect("written");
         assert!(matches!(
-            DataDir::open(temporary.path(), 1, 16),
+            DataDir::open(temporary.path(), NodeId::new(1), 16),
             Err(Error::OtherFormatVersion { found: 1, .. })
         ));
         assert_eq!(fs::read_to_string(temporary.path().join(IDENTITY_FILE)).expect("read"), old);
@@ -693,7 +699,7 @@ mod tests {
     fn an_unreadable_identity_is_not_overwritten() {
         let temporary = tempfile::tempdir().expect("a directory");
         fs::write(temporary.path().join(IDENTITY_FILE), "{ torn").expect("written");
-        assert!(matches!(DataDir::open(temporary.path(), 1, 16), Err(Error::Unreadable { .. })));
+        assert!(matches!(DataDir::open(temporary.path(), NodeId::new(1), 16), Err(Error::Unreadable { .. })));
         assert_eq!(fs::read_to_string(temporary.path().join(IDENTITY_FILE)).expect("read"), "{ torn");
     }
 
@@ -711,7 +717,7 @@ mod tests {
             key_hash: None,
             restricted: false,
             version: FORMAT_VERSION,
-            node_id: 2,
+            node_id: NodeId::new(2),
             cluster_id: Some("cluster".to_owned()),
             initialized: true,
             shards: 16,
@@ -731,10 +737,10 @@ mod tests {
                 base: vec![(8, 1, 9)],
             },
             incarnation: incarnation(5, "this", "last"),
-            other_incarnations: [(1, incarnation(7, "other", "before"))].into(),
+            other_incarnations: [(NodeId::new(1), incarnation(7, "other", "before"))].into(),
             joined: true,
-            others: [(1, "host:7333".to_owned())].into(),
-            removed: [3].into(),
+            others: [(NodeId::new(1), "host:7333".to_owned())].into(),
+            removed: [NodeId::new(3)].into(),
             is_forcing_new_cluster: false,
         };
         assert_eq!(serde_json::to_string_pretty(&identity).expect("it encodes"), GOLDEN.trim_end());

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use everlog_raft_store::{Machine, Member, StateMachine, Store, threads::spawn_blocking};
+use everlog_types::id::{NodeId, ShardId};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{sync::watch, task::JoinHandle};
 
@@ -80,9 +81,9 @@ pub enum Error {
     #[error("invalid Raft configuration: {0}")]
     Config(String),
     #[error("group {group} cannot start")]
-    Start { group: u64, source: BoxError },
+    Start { group: ShardId, source: BoxError },
     #[error("group {0} does not exist")]
-    UnknownGroup(u64),
+    UnknownGroup(ShardId),
     #[error("{0}")]
     Rejected(String),
     /// See [`is_superseded`].
@@ -107,7 +108,7 @@ impl Groups {
     /// Opens all groups over one store. They stay passive until [`activate_groups`] has run and the cluster is
     /// bootstrapped.
     pub async fn start(
-        me: u64,
+        me: NodeId,
         config: &config::Raft,
         store: &Arc<Store>,
         machine: Arc<dyn Machine>,
@@ -117,8 +118,8 @@ impl Groups {
         let library = Arc::new(openraft_config(config)?);
 
         // Open all before starting any, so that damage is found before anything is changed.
-        let opened = (0..config.shards).map(|group| {
-            let opened = store.group(group, machine.clone());
+        let opened = ShardId::all(config.shards).map(|group| {
+            let opened = store.group(group.group(), machine.clone());
             Ok((group, opened.map_err(|source| Error::Start { group, source: Box::new(source) })?))
         });
         let opened = opened.collect::<Result<Vec<_>, Error>>()?;
@@ -133,8 +134,8 @@ impl Groups {
         }
 
         let mut groups = Vec::new();
-        for (group, started) in (0..).zip(starting) {
-            let failed = |source| Error::Start { group, source };
+        for (group, started) in ShardId::all(config.shards).zip(starting) {
+            let failed = |source| Error::Start { group: group, source };
             let raft = started.await.map_err(|died| failed(died.into()))?.map_err(failed)?;
             groups.push(Group::new(group, me, raft, store.tables(), machine.clone(), metrics));
         }
@@ -155,8 +156,8 @@ impl Groups {
         Ok(groups)
     }
 
-    pub fn get(&self, group: u64) -> Result<&Group, Error> {
-        self.inner.get(group as usize).ok_or(Error::UnknownGroup(group))
+    pub fn get(&self, group: ShardId) -> Result<&Group, Error> {
+        self.inner.get(group.index()).ok_or(Error::UnknownGroup(group))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Group> {
@@ -207,12 +208,12 @@ impl Groups {
     }
 
     /// Returns the bytes that have arrived of a group's snapshot in flight; 0 if there is none.
-    pub fn snapshot_received_bytes(&self, group: u64) -> u64 {
+    pub fn snapshot_received_bytes(&self, group: ShardId) -> u64 {
         self.transfers.received_bytes(group)
     }
 
     /// Returns the nodes of the cluster. Group 0 has them all, as voters or learners.
-    pub fn members(&self) -> BTreeMap<u64, Member> {
+    pub fn members(&self) -> BTreeMap<NodeId, Member> {
         self.inner[0].members()
     }
 
@@ -222,7 +223,7 @@ impl Groups {
         loop {
             tokio::time::sleep(LOG_LEADERS_EVERY).await;
 
-            let mut shards_by_node = BTreeMap::<u64, Vec<u64>>::new();
+            let mut shards_by_node = BTreeMap::<NodeId, Vec<ShardId>>::new();
             for (group, before) in self.iter().zip(&mut before) {
                 let now = group.leadership().borrow().leader;
                 if let Some(leader) = now
@@ -240,7 +241,7 @@ impl Groups {
     }
 
     /// Returns the nodes that vote in any group.
-    pub fn voters(&self) -> BTreeSet<u64> {
+    pub fn voters(&self) -> BTreeSet<NodeId> {
         self.iter().flat_map(Group::voters).collect()
     }
 
@@ -280,7 +281,7 @@ impl Groups {
                 set(&gauges.purged_index, status.purged_index);
 
                 for (peer, lag) in group.peer_lag() {
-                    let label = PeerLabel { shard: status.group, peer };
+                    let label = PeerLabel { shard: status.group, peer: peer.get() };
                     gauges.peer_lag.get_or_create(&label).set(lag as i64);
                 }
             }
@@ -291,13 +292,13 @@ impl Groups {
 /// Starts one group. Not an `async fn`, so that openraft is compiled here and not in each crate that awaits
 /// [`Groups::start`].
 fn spawn_raft(
-    me: u64,
+    me: NodeId,
     config: Arc<openraft::Config>,
     network: network::Network,
     log: bounded::Bounded,
     state: StateMachine,
 ) -> JoinHandle<Result<Raft, BoxError>> {
-    tokio::spawn(async move { Ok(Raft::new(me, config, network, log, state).await?) })
+    tokio::spawn(async move { Ok(Raft::new(me.get(), config, network, log, state).await?) })
 }
 
 /// Translates our configuration to openraft's.

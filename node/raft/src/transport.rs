@@ -19,7 +19,10 @@ use std::{
 use bytes::Bytes;
 use everlog_common::{clock::Clock, metrics::Metrics, status::not_applied};
 use everlog_proto::cluster::{self as proto, raft_message::Body};
-use everlog_types::time::Time;
+use everlog_types::{
+    id::{NodeId, ShardId},
+    time::Time,
+};
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, metadata::MetadataMap};
@@ -62,7 +65,7 @@ const TIME_TIMEOUT: Duration = Duration::from_millis(500);
 /// The handler of internal requests from other nodes.
 #[tonic::async_trait]
 pub trait InternalHandler: Send + Sync + 'static {
-    async fn handle(&self, from: u64, request: Bytes) -> Result<Bytes, Status>;
+    async fn handle(&self, from: NodeId, request: Bytes) -> Result<Bytes, Status>;
 }
 
 /// The handler of public calls that other nodes forwarded. It receives the raw request, marked with [`FORWARDED`].
@@ -93,7 +96,7 @@ impl ForwardHandler for tonic::service::Routes {
 /// The identity of this node and process. The cluster id is set once, at bootstrap at the latest.
 #[derive(Clone)]
 pub struct Identity {
-    pub node_id: u64,
+    pub node_id: NodeId,
     cluster_id: Arc<OnceLock<String>>,
     fencing: Arc<Fencing>,
     /// The cluster's feature level.
@@ -101,7 +104,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub fn new(node_id: u64, dir: &Arc<DataDir>) -> Self {
+    pub fn new(node_id: NodeId, dir: &Arc<DataDir>) -> Self {
         let cell = OnceLock::new();
         if let Some(cluster_id) = dir.cluster_id() {
             cell.get_or_init(|| cluster_id);
@@ -166,11 +169,11 @@ struct Inner {
     dialer: Dialer,
     clock: Clock,
     metrics: Metrics,
-    table: Mutex<BTreeMap<u64, Arc<Peer>>>,
+    table: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     handlers: RwLock<Option<Handlers>>,
     is_cut_off: watch::Sender<bool>,
     /// The voters of each group. While this is empty, all nodes count.
-    voters: Mutex<BTreeSet<Vec<u64>>>,
+    voters: Mutex<BTreeSet<Vec<NodeId>>>,
 }
 
 /// The handlers of requests from other nodes.
@@ -215,7 +218,7 @@ struct Peer {
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("node {0} is not known here")]
-    UnknownNode(u64),
+    UnknownNode(NodeId),
     #[error("`{0}` is not an address")]
     Address(String),
 }
@@ -251,17 +254,17 @@ impl Peers {
     }
 
     /// Drops the connection to a node that has left.
-    pub fn forget(&self, node: u64) {
+    pub fn forget(&self, node: NodeId) {
         self.table().remove(&node);
     }
 
     /// Sets the voters of each group, from which [`Peers::cut_off`] computes quorums.
-    pub fn set_voters(&self, voters: BTreeSet<Vec<u64>>) {
+    pub fn set_voters(&self, voters: BTreeSet<Vec<NodeId>>) {
         *self.inner.voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
     }
 
     /// Sets a node's address, unless a source of higher precedence has set it.
-    pub fn learn(&self, node: u64, address: &str, source: Source) -> Result<(), Error> {
+    pub fn learn(&self, node: NodeId, address: &str, source: Source) -> Result<(), Error> {
         if node == self.inner.identity.node_id {
             return Ok(());
         }
@@ -285,17 +288,17 @@ impl Peers {
     }
 
     /// Returns the Raft streams to a node.
-    pub fn link(&self, node: u64) -> Result<Link, Error> {
+    pub fn link(&self, node: NodeId) -> Result<Link, Error> {
         Ok(self.peer(node)?.link.clone())
     }
 
     /// Whether the Raft stream to a node has been up for at least this long. True for this node.
-    pub fn up_for(&self, node: u64, at_least: Duration) -> bool {
+    pub fn up_for(&self, node: NodeId, at_least: Duration) -> bool {
         node == self.inner.identity.node_id || self.peer(node).is_ok_and(|peer| peer.link.up_for(at_least))
     }
 
     /// Resolves when the Raft stream to a node is up. A node without an address is never connected.
-    pub async fn connected(&self, node: u64) {
+    pub async fn connected(&self, node: NodeId) {
         match self.link(node) {
             Ok(link) if link.wait_until_up().await => {}
             _ => std::future::pending().await,
@@ -303,22 +306,22 @@ impl Peers {
     }
 
     /// Returns a node whose link task has panicked, if there is one.
-    pub fn dead_link(&self) -> Option<u64> {
+    pub fn dead_link(&self) -> Option<NodeId> {
         self.table().iter().find(|(_, peer)| peer.link.has_exited()).map(|(node, _)| *node)
     }
 
     /// Whether the Raft stream to a node has been down for at least this long.
-    pub fn down_for(&self, node: u64, at_least: Duration) -> bool {
+    pub fn down_for(&self, node: NodeId, at_least: Duration) -> bool {
         self.peer(node).is_ok_and(|peer| peer.link.down_since(at_least))
     }
 
     /// Returns the other nodes whose Raft streams are up.
-    pub fn reached(&self) -> Vec<u64> {
+    pub fn reached(&self) -> Vec<NodeId> {
         self.table().iter().filter(|(_, peer)| peer.link.is_up()).map(|(node, _)| *node).collect()
     }
 
     /// Returns the known other nodes with their addresses.
-    pub fn known(&self) -> Vec<(u64, String)> {
+    pub fn known(&self) -> Vec<(NodeId, String)> {
         self.table().iter().map(|(node, peer)| (*node, peer.address.clone())).collect()
     }
 
@@ -334,17 +337,21 @@ impl Peers {
     }
 
     /// Sends an internal request to a node. A request to this node bypasses the network.
-    pub async fn internal(&self, node: u64, request: Bytes) -> Result<Bytes, Status> {
+    pub async fn internal(&self, node: NodeId, request: Bytes) -> Result<Bytes, Status> {
         self.internal_within(node, request, INTERNAL_TIMEOUT).await
     }
 
     /// Like [`Peers::internal`], for frequent, short requests. Concurrent ones are batched into one frame.
-    pub async fn internal_brief(&self, node: u64, request: Bytes) -> Result<Bytes, Status> {
+    pub async fn internal_brief(&self, node: NodeId, request: Bytes) -> Result<Bytes, Status> {
         let Some(peer) = self.peer(node).ok().filter(|peer| peer.link.accepts_internal()) else {
             return Box::pin(self.internal(node, request)).await;
         };
 
-        match peer.link.request(Priority::Internal, 0, Body::Internal(request), INTERNAL_TIMEOUT).await {
+        match peer
+            .link
+            .request(Priority::Internal, ShardId::new(0), Body::Internal(request), INTERNAL_TIMEOUT)
+            .await
+        {
             Ok(Body::Internal(answer)) => Ok(answer),
             Ok(_) => Err(Status::unavailable("unexpected reply type from peer")),
             Err(error) => Err(Status::unavailable(error.to_string())),
@@ -353,7 +360,7 @@ impl Peers {
 
     pub async fn internal_within(
         &self,
-        node: u64,
+        node: NodeId,
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
@@ -374,7 +381,7 @@ impl Peers {
     }
 
     /// Reads the system clock of another node.
-    pub async fn machine_time(&self, node: u64) -> Result<Time, Status> {
+    pub async fn machine_time(&self, node: NodeId) -> Result<Time, Status> {
         let mut client = connection::peer_client(self.peer(node)?.channel.clone());
         let mut request = Request::new(proto::TimeRequest {});
         connection::address(&mut request, &self.inner.identity, node)?;
@@ -385,7 +392,7 @@ impl Peers {
     /// Requests the hashes of another node's latest writes.
     pub async fn span_hashes(
         &self,
-        node: u64,
+        node: NodeId,
         request: proto::SpanHashesRequest,
     ) -> Result<proto::SpanHashesReply, Status> {
         let mut client = connection::peer_client(self.peer(node)?.channel.clone());
@@ -399,7 +406,7 @@ impl Peers {
     /// details and metadata are returned unchanged.
     pub async fn forward(
         &self,
-        node: u64,
+        node: NodeId,
         path: &str,
         request: Bytes,
         metadata: MetadataMap,
@@ -409,7 +416,7 @@ impl Peers {
             .map_err(|_| Status::internal(format!("`{path}` is not a method")))?;
         let mut addressed = Request::from_parts(metadata, http::Extensions::default(), ());
         connection::address(&mut addressed, &self.inner.identity, node)?;
-        addressed.metadata_mut().insert(FORWARDED, connection::number(self.inner.identity.node_id));
+        addressed.metadata_mut().insert(FORWARDED, connection::number(self.inner.identity.node_id.get()));
         addressed.set_timeout(timeout);
 
         let answer = self.call_routed(node, addressed.metadata(), |channel, metadata| {
@@ -427,13 +434,13 @@ impl Peers {
     }
 
     /// Requests a node's status. Fails if another node answers at its address.
-    pub async fn status(&self, node: u64) -> Result<proto::StatusReply, Status> {
+    pub async fn status(&self, node: NodeId) -> Result<proto::StatusReply, Status> {
         let peer = self.peer(node)?;
         let mut client = connection::admin_over(peer.channel.clone());
         let reply =
             connection::within(STATUS_TIMEOUT, client.status(proto::StatusRequest {})).await?.into_inner();
 
-        if reply.node_id != node {
+        if reply.node_id != node.get() {
             return Err(Status::failed_precondition(format!(
                 "{} is node {} and not node {node}",
                 peer.address, reply.node_id
@@ -443,34 +450,40 @@ impl Peers {
     }
 
     /// Returns the status of each other node of this cluster that answers within [`STATUS_TIMEOUT`].
-    pub async fn statuses(&self) -> BTreeMap<u64, proto::StatusReply> {
+    pub async fn statuses(&self) -> BTreeMap<NodeId, proto::StatusReply> {
         let asked = self.known().into_iter().map(|(node, _)| self.status(node));
         let answers = futures::future::join_all(asked).await.into_iter().flatten();
         let ours = answers.filter(|status| self.identity().cluster_id() == Some(&status.cluster_id));
-        ours.map(|status| (status.node_id, status)).collect()
+        ours.map(|status| (NodeId::new(status.node_id), status)).collect()
     }
 
     /// Assigns the cluster id to a node that has none.
-    pub async fn adopt(&self, node: u64, cluster_id: &str) -> Result<(), Status> {
+    pub async fn adopt(&self, node: NodeId, cluster_id: &str) -> Result<(), Status> {
         let peer = self.peer(node)?;
         let mut client = connection::admin_over(peer.channel.clone());
-        let request =
-            proto::AdoptRequest { cluster_id: cluster_id.to_owned(), from: self.inner.identity.node_id };
+        let request = proto::AdoptRequest {
+            cluster_id: cluster_id.to_owned(),
+            from: self.inner.identity.node_id.get(),
+        };
         connection::within(INTERNAL_TIMEOUT, client.adopt(request)).await?;
         Ok(())
     }
 
     /// Notifies a node that it has lost an acknowledged entry, so that it recovers before it votes again. Best effort:
     /// if the call fails, the node is still sent the entry again.
-    pub(crate) async fn recover(&self, node: u64, group: u64, index: u64) {
+    pub(crate) async fn recover(&self, node: NodeId, group: ShardId, index: u64) {
         let why = format!("it has lost entry {index} of group {group}, which it had acknowledged");
-        tracing::warn!(node, group, "a node has lost entries that it had acknowledged; they are sent again");
+        tracing::warn!(
+            node = node.get(),
+            group = group.get(),
+            "a node has lost entries that it had acknowledged; they are sent again"
+        );
 
         if let Ok(peer) = self.peer(node) {
             let mut client = connection::admin_over(peer.channel.clone());
             let notified = client.recover(proto::RecoverRequest { reason: why });
             if let Err(status) = connection::within(INTERNAL_TIMEOUT, notified).await {
-                tracing::warn!(node, why = status.message(), "cannot notify the node");
+                tracing::warn!(node = node.get(), why = status.message(), "cannot notify the node");
             }
         }
     }
@@ -479,21 +492,21 @@ impl Peers {
     /// window of the shared one.
     pub(crate) fn snapshot_client(
         &self,
-        node: u64,
+        node: NodeId,
     ) -> Result<proto::peer_client::PeerClient<tonic::transport::Channel>, Error> {
         Ok(connection::peer_client(self.inner.dialer.channel(&self.peer(node)?.address)?))
     }
 
     /// Adds the metadata that identifies the caller and the target.
-    pub(crate) fn address<T>(&self, request: &mut Request<T>, node: u64) -> Result<(), Status> {
+    pub(crate) fn address<T>(&self, request: &mut Request<T>, node: NodeId) -> Result<(), Status> {
         connection::address(request, &self.inner.identity, node)
     }
 
-    fn peer(&self, node: u64) -> Result<Arc<Peer>, Error> {
+    fn peer(&self, node: NodeId) -> Result<Arc<Peer>, Error> {
         self.table().get(&node).cloned().ok_or(Error::UnknownNode(node))
     }
 
-    fn table(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Arc<Peer>>> {
+    fn table(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
         self.inner.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

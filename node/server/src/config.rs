@@ -119,7 +119,7 @@ mod tests {
             &["raft.shards=3".to_owned(), "dynamic.limit.blobSize.error=100".to_owned()],
         )
         .expect("loads");
-        assert_eq!((config.node_id, config.raft.shards, config.raft.heartbeat_ms), (2, 3, 100));
+        assert_eq!((config.node_id.get(), config.raft.shards, config.raft.heartbeat_ms), (2, 3, 100));
         assert_eq!(config.log.level, "debug");
         assert_eq!(config.dynamic["limit.blobSize.error"].as_integer(), Some(100));
     }

@@ -12,6 +12,7 @@ use everlog_raft::{
     transport::{Dialer, STATUS_TIMEOUT},
 };
 use everlog_runtime::{admin::membership, lifecycle::check_ports};
+use everlog_types::id::NodeId;
 use futures::future::join_all;
 use tokio::time::timeout;
 use tonic::{Response, Status};
@@ -90,20 +91,26 @@ async fn join_through(dialer: &Dialer, address: &str, config: &Config, dir: &Dat
         membership::describe(config);
     let request = JoinRequest { name, zone, peer_address, api_address: public_address, feature_level };
     let joining = async { dialer.operator_client(address).await?.join(request).await };
-    let node = reply_within(JOIN_TIMEOUT, joining).await?.node_id;
+    let node = NodeId::new(reply_within(JOIN_TIMEOUT, joining).await?.node_id);
 
     dir.enter_timeline(Timeline::of(&status), None)?;
-    let others = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
+    let others =
+        status.members.into_iter().map(|member| (NodeId::new(member.node_id), member.peer_address)).collect();
     dir.join(&status.cluster_id, node, status.groups.len() as u64, others)?;
-    tracing::info!(node, cluster = status.cluster_id, "joined the cluster; waiting for replication");
+    tracing::info!(
+        node = node.get(),
+        cluster = status.cluster_id,
+        "joined the cluster; waiting for replication"
+    );
     Ok(())
 }
 
 async fn learn_members(dialer: &Dialer, address: &str, dir: &DataDir) -> anyhow::Result<()> {
     let status = fetch_status(dialer, address).await?;
     ensure!(dir.cluster_id() == Some(status.cluster_id), "the node belongs to another cluster");
-    let members = status.members.into_iter().map(|member| (member.node_id, member.peer_address)).collect();
-    Ok(dir.remember_members(members, status.removed.into_iter().collect())?)
+    let members =
+        status.members.into_iter().map(|member| (NodeId::new(member.node_id), member.peer_address)).collect();
+    Ok(dir.remember_members(members, status.removed.into_iter().map(NodeId::new).collect())?)
 }
 
 async fn fetch_status(dialer: &Dialer, address: &str) -> anyhow::Result<StatusReply> {

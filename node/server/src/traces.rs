@@ -1,5 +1,7 @@
 //! Export of traces to the OpenTelemetry collector that the environment names.
 
+use everlog_types::id::NodeId;
+
 #[cfg(feature = "otlp")]
 mod otlp;
 
@@ -11,7 +13,7 @@ pub type Shutdown = Box<dyn FnOnce() -> anyhow::Result<()> + Send>;
 /// Starts exporting if the environment names a collector. A build that cannot export fails then, so that traces are
 /// never dropped silently.
 #[cfg_attr(not(feature = "otlp"), expect(unused_variables, reason = "only the exporter names the node"))]
-pub fn start(node: u64) -> anyhow::Result<Option<Shutdown>> {
+pub fn start(node: NodeId) -> anyhow::Result<Option<Shutdown>> {
     if variable("OTEL_SDK_DISABLED") == "true" || variable("OTEL_TRACES_EXPORTER") == "none" {
         return Ok(None);
     }

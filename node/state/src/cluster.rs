@@ -21,7 +21,11 @@ use std::{
     sync::Arc,
 };
 
-use everlog_types::{feature_level::FIRST_FEATURE_LEVEL, time::Time};
+use everlog_types::{
+    feature_level::FIRST_FEATURE_LEVEL,
+    id::{NodeId, ShardId, SlotId},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::base::{
@@ -33,7 +37,7 @@ use crate::base::{
 pub use self::{
     api_keys::ApiKey,
     endpoints::Endpoint,
-    members::{Member, MemberState, NodeId},
+    members::{Member, MemberState},
     namespace::{Namespace, SYSTEM_NAMESPACE_ID},
     placement::ShardPlacement,
     settings::StoredSettings,
@@ -184,7 +188,7 @@ impl Cluster {
     }
 
     /// The shard that owns a slot, or `None` before the cluster is bootstrapped.
-    pub fn shard_of(&self, slot: u16) -> Option<u16> {
+    pub fn shard_of(&self, slot: SlotId) -> Option<ShardId> {
         self.slots.shard_of(slot)
     }
 

@@ -5,7 +5,7 @@ pub mod quarantine;
 
 use std::fmt;
 
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::SlotId, key::WorkflowKey};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -27,7 +27,7 @@ macro_rules! entities {
         pub enum Part { $($kind(<$key as EntityKey>::Change),)* }
 
         impl Entity {
-            pub fn slot(&self) -> u16 {
+            pub fn slot(&self) -> SlotId {
                 match self { $(Entity::$kind(key) => key.slot(),)* Entity::Entry { slot, .. } => *slot }
             }
 
@@ -75,7 +75,7 @@ entities! {
     Deployment: DeploymentKey;
     Standalone: StandaloneKey;
     // Only an `Entity` variant: a log entry or cluster record too corrupt to attribute to an entity.
-    + Entry { slot: u16, index: u64 };
+    + Entry { slot: SlotId, index: u64 };
     Semaphore: SemaphoreKey;
 }
 

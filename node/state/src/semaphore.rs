@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payload;
 use everlog_types::{
-    key::{RunKey, WorkflowKey, block},
+    id::BlockId,
+    key::{RunKey, WorkflowKey},
     time::Time,
 };
 use serde::{Deserialize, Serialize};
@@ -141,8 +142,8 @@ impl SemaphoreKey {
     }
 
     /// The block under which its tickets are stored, so that a list of all semaphores need not scan each slot.
-    pub fn block(&self) -> u16 {
-        block(self.0.slot())
+    pub fn block(&self) -> BlockId {
+        self.0.slot().block()
     }
 
     pub fn name(&self) -> &str {

@@ -8,16 +8,7 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// Number of hash slots. It can never change, because the slot is part of every storage key.
-pub const SLOTS: u16 = 4096;
-/// Size of a block: consecutive slots that always belong to the same shard, and so the smallest possible shard.
-/// Visibility rows are keyed by block, so that a list or count need not scan every slot.
-pub const SLOTS_PER_BLOCK: u16 = 64;
-
-/// The block of a slot, identified by its first slot.
-pub fn block(slot: u16) -> u16 {
-    slot / SLOTS_PER_BLOCK * SLOTS_PER_BLOCK
-}
+use crate::id::{SLOTS, SlotId};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WorkflowKey {
@@ -73,18 +64,18 @@ impl WorkflowKey {
         RunKey { workflow: self.clone(), run_id: run_id.into() }
     }
 
-    pub fn slot(&self) -> u16 {
+    pub fn slot(&self) -> SlotId {
         slot(&self.namespace_id, &self.workflow_id)
     }
 }
 
 /// The slot of a workflow id or of a task-queue name.
-pub fn slot(namespace_id: &str, key: &str) -> u16 {
+pub fn slot(namespace_id: &str, key: &str) -> SlotId {
     let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
     hasher.update(namespace_id.as_bytes());
     hasher.update(&[0]);
     hasher.update(key.as_bytes());
-    (hasher.digest() % u64::from(SLOTS)) as u16
+    SlotId::new((hasher.digest() % u64::from(SLOTS)) as u16)
 }
 
 impl fmt::Debug for WorkflowKey {

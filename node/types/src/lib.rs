@@ -4,6 +4,7 @@ pub mod access;
 pub mod audit;
 pub mod budget;
 pub mod feature_level;
+pub mod id;
 pub mod key;
 pub mod limits;
 pub mod mutant;

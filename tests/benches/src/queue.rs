@@ -3,7 +3,7 @@
 use divan::{Bencher, counter::ItemsCount};
 use everlog_engine::queue::{Output, Poller, QueueKey, QueueKind, Queues, Task, TaskKey};
 use everlog_state::task::OfferedTask;
-use everlog_types::{key::WorkflowKey, time::Time};
+use everlog_types::{id::ShardId, key::WorkflowKey, time::Time};
 
 /// The simulated time between two tasks.
 const INTERVAL_NANOS: i64 = 20_000;
@@ -19,7 +19,7 @@ fn offer_and_poll(bencher: Bencher) {
         let task = OfferedTask::Activity { scheduled_event_id: number, attempt: 1, stamp: 0 };
         let task = Task {
             key: TaskKey { run: run.clone(), task },
-            shard: 0,
+            shard: ShardId::new(0),
             queued_at: now,
             priority_key: 0,
             fairness: Default::default(),

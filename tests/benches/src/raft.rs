@@ -11,6 +11,7 @@ use everlog_raft::{
     transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source},
 };
 use everlog_raft_store::{Batch, KeyRange, Machine, Options, Payload, Store};
+use everlog_types::id::{NodeId, ShardId};
 use futures::future::try_join_all;
 use tempfile::TempDir;
 use tokio::{
@@ -43,7 +44,7 @@ impl Machine for Idle {
 
 #[tonic::async_trait]
 impl InternalHandler for Idle {
-    async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
+    async fn handle(&self, _from: NodeId, request: Bytes) -> Result<Bytes, Status> {
         Ok(request)
     }
 }
@@ -61,14 +62,22 @@ impl Node {
     async fn start(node_id: u64) -> Node {
         let directories =
             [(); 2].map(|()| TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"));
-        let (mut config, metrics) = (Config { node_id, ..Config::default() }, Metrics::new());
+        let (mut config, metrics) =
+            (Config { node_id: NodeId::new(node_id), ..Config::default() }, Metrics::new());
         config.raft.shards = 1;
-        let dir = Arc::new(DataDir::open(directories[0].path(), node_id, 1).expect("a data directory"));
+        let dir = Arc::new(
+            DataDir::open(directories[0].path(), NodeId::new(node_id), 1).expect("a data directory"),
+        );
         dir.begin_incarnation(node_id.to_string()).expect("an incarnation");
-        let peers =
-            Peers::new(Identity::new(node_id, &dir), Dialer::tcp(None), Clock::default(), metrics.clone());
+        let peers = Peers::new(
+            Identity::new(NodeId::new(node_id), &dir),
+            Dialer::tcp(None),
+            Clock::default(),
+            metrics.clone(),
+        );
         let store = Arc::new(Store::open(directories[1].path(), Options::default()).expect("a store"));
-        let groups = Groups::start(node_id, &config.raft, &store, Arc::new(Idle), &peers, &metrics).await;
+        let groups =
+            Groups::start(NodeId::new(node_id), &config.raft, &store, Arc::new(Idle), &peers, &metrics).await;
         let groups = groups.expect("a group");
         groups::activate_groups(&dir, &groups, false).await.expect("an active group");
         Node { config, dir, groups, peers, _directories: directories }
@@ -109,7 +118,7 @@ fn propose(bencher: Bencher) {
     let _context = runtime.enter();
     let node = runtime.block_on(Node::start(1));
     runtime.spawn(groups::bootstrap(Bootstrap {
-        me: 1,
+        me: NodeId::new(1),
         members: node.config.members(),
         dir: node.dir.clone(),
         groups: node.groups.clone(),
@@ -117,7 +126,7 @@ fn propose(bencher: Bencher) {
         requested: watch::channel(true).1,
         obstacles: watch::Sender::default(),
     }));
-    let group = node.groups.get(0).expect("a group");
+    let group = node.groups.get(ShardId::new(0)).expect("a group");
     runtime.block_on(wait_until(|| group.leadership().borrow().is_me));
     let term = group.leadership().borrow().term;
     bencher.counter(ItemsCount::new(IN_FLIGHT)).bench_local(|| {
@@ -136,12 +145,12 @@ fn peer_request(bencher: Bencher) {
     let _installed =
         callee.peers.install(Handlers { internal: Arc::new(Idle), forward: Arc::new(Routes::default()) });
     let addresses = [caller.listen(), callee.listen()];
-    callee.peers.learn(1, &addresses[0], Source::Configuration).expect("a peer");
-    caller.peers.learn(2, &addresses[1], Source::Configuration).expect("a peer");
+    callee.peers.learn(NodeId::new(1), &addresses[0], Source::Configuration).expect("a peer");
+    caller.peers.learn(NodeId::new(2), &addresses[1], Source::Configuration).expect("a peer");
     // The stream of internal requests opens after that of heartbeats.
-    runtime.block_on(wait_until(|| caller.peers.up_for(2, Duration::from_millis(500))));
+    runtime.block_on(wait_until(|| caller.peers.up_for(NodeId::new(2), Duration::from_millis(500))));
     bencher.counter(ItemsCount::new(IN_FLIGHT)).bench_local(|| {
-        let requests = (0..IN_FLIGHT).map(|_| caller.peers.internal_brief(2, VALUE.clone()));
+        let requests = (0..IN_FLIGHT).map(|_| caller.peers.internal_brief(NodeId::new(2), VALUE.clone()));
         runtime.block_on(try_join_all(requests)).expect("the requests are answered");
     });
 }

@@ -15,6 +15,7 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use everlog_common::config::{Backup, Config, Member};
+use everlog_types::id::NodeId;
 use turmoil::Sim;
 
 use self::{
@@ -94,12 +95,12 @@ impl World {
 
     fn founder_config(&self, index: usize) -> Config {
         let member = |index: usize| Member {
-            id: index as u64 + 1,
+            id: NodeId::new(index as u64 + 1),
             peer: Port::Peer.of(index).to_string(),
             api: Port::Api.of(index).to_string(),
         };
         let peers = (0..self.plan.nodes).map(member).collect();
-        Config { node_id: index as u64 + 1, peers, ..self.base_config(index) }
+        Config { node_id: NodeId::new(index as u64 + 1), peers, ..self.base_config(index) }
     }
 
     /// The configuration of a node that joins through any other machine.

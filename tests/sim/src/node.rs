@@ -13,7 +13,10 @@ use everlog_engine::{
     shard::{Call, Input, Shard, ShardMemory},
     testing::MemoryTables,
 };
-use everlog_types::{key::SLOTS, time::Time};
+use everlog_types::{
+    id::{SLOTS, SlotId},
+    time::Time,
+};
 
 use crate::event_queue::{Caller, PollBy};
 
@@ -113,8 +116,8 @@ impl Driver {
     fn new(shard: usize, shards: usize, limits: &Arc<Limits>) -> Driver {
         let mut tables = MemoryTables::default();
         tables.limits = limits.clone();
-        let of = |slot: &u16| usize::from(*slot) * shards / usize::from(SLOTS) == shard;
-        let slots = (0..SLOTS).filter(of).collect();
+        let of = |slot: &SlotId| slot.index() * shards / usize::from(SLOTS) == shard;
+        let slots = SlotId::all().filter(of).collect();
         // Every other shard has so little memory that it evicts workflows and backlogs.
         let scarce = ShardMemory { offered_bytes: 16 << 10, cached_bytes: 0 };
         Driver {

@@ -24,7 +24,8 @@ use std::{sync::Arc, time::Duration};
 
 use everlog_engine::base::limits::Limits;
 use everlog_types::{
-    key::{SLOTS, WorkflowKey},
+    id::{SLOTS, SlotId},
+    key::WorkflowKey,
     time::Time,
 };
 
@@ -311,8 +312,8 @@ impl Sim {
         self.shard_of_slot(key.slot())
     }
 
-    pub fn shard_of_slot(&self, slot: u16) -> usize {
-        usize::from(slot) * self.settings.shards / usize::from(SLOTS)
+    pub fn shard_of_slot(&self, slot: SlotId) -> usize {
+        slot.index() * self.settings.shards / usize::from(SLOTS)
     }
 
     /// Sends a message, which the network may drop, delay or duplicate. `from` is `None` for clients and workers, which

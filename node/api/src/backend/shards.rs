@@ -10,7 +10,10 @@ use everlog_engine::{
         reply::Reply,
     },
 };
-use everlog_types::key::RunKey;
+use everlog_types::{
+    id::{NodeId, ShardId, SlotId},
+    key::RunKey,
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
@@ -21,14 +24,14 @@ use super::CallError;
 #[tonic::async_trait]
 pub trait Shards: Send + Sync {
     /// Returns the current leader of the shard that owns `slot`. Does not wait for an election.
-    fn locate(&self, slot: u16) -> Place;
+    fn locate(&self, slot: SlotId) -> Place;
 
     /// Forwards an encoded API call to another node and returns the encoded response.
     ///
     /// An error that is known to have changed nothing carries [`everlog_common::status::NOT_APPLIED`].
     async fn forward(
         &self,
-        node: u64,
+        node: NodeId,
         path: &'static str,
         request: Bytes,
         metadata: MetadataMap,
@@ -36,7 +39,12 @@ pub trait Shards: Send + Sync {
     ) -> Result<Bytes, Status>;
 
     /// Sends a request to an entity of a shard that this node leads. Dropping the future does not cancel it.
-    async fn call(&self, shard: u64, request: EntityRequest, deadline: Instant) -> Result<Reply, CallError>;
+    async fn call(
+        &self,
+        shard: ShardId,
+        request: EntityRequest,
+        deadline: Instant,
+    ) -> Result<Reply, CallError>;
 
     /// Reads rows of a run's history. Each row is an encoded `History` message with the events of one commit.
     ///
@@ -51,9 +59,9 @@ pub trait Shards: Send + Sync {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// This node leads the shard with this id.
-    Here(u64),
+    Here(ShardId),
     /// The node with this id leads the shard.
-    There(u64),
+    There(NodeId),
     /// No leader is known.
     Unknown,
 }

@@ -28,7 +28,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::base::{codec::Proto, token::TokenTask};
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use tonic::Status;
 use uuid::Uuid;
 
@@ -63,7 +63,7 @@ impl Target {
     }
 
     /// Sends a report to the owning entity, in a shard that this node leads.
-    async fn report(&self, scope: &Scope, shard: u64, report: AttemptReport) -> Result<(), RouteError> {
+    async fn report(&self, scope: &Scope, shard: ShardId, report: AttemptReport) -> Result<(), RouteError> {
         match self {
             Target::Workflow { key, reference } => {
                 let request = Typed::without_data(report.for_workflow(reference.clone()));

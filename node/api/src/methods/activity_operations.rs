@@ -329,7 +329,7 @@ async fn change(
     let key = &WorkflowKey::new(scope.namespace_id(), &workflow_id);
     let request = &request;
     let respond = &respond;
-    let retry = retry_of_command(request);
+    let retry = retry_of_command(&request.request);
     to_leader(&scope.call, scope.namespace_id(), &workflow_id, retry, |shard| async move {
         let options = call_local(scope, shard, key, request.clone()).await?;
         Ok(respond(*options))

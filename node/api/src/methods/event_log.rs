@@ -18,7 +18,7 @@ use everlog_proto::{
     },
 };
 use everlog_types::{
-    key::{SLOTS, SLOTS_PER_BLOCK},
+    id::BlockId,
     time::{duration, fault},
 };
 use prost::{
@@ -133,7 +133,7 @@ impl LogId {
             positions.insert(found.block, found.after());
             let Found { block, number, epoch, at, run, event, .. } = found;
             let mut shown = Event {
-                id: format!("{:016x}-{}-{number}-{epoch:016x}", self.0, block / SLOTS_PER_BLOCK),
+                id: format!("{:016x}-{}-{number}-{epoch:016x}", self.0, block.index()),
                 time: Some(at.proto()),
                 namespace: namespace.to_owned(),
                 execution: Some(run.info()),
@@ -173,7 +173,7 @@ fn parse(cursor: &str) -> Option<(u64, Cursor)> {
     let (log, rest) = bytes.strip_prefix(&CURSOR_PREFIX)?.split_first_chunk()?;
     let (epochs, mut rest) = rest.split_first_chunk()?;
 
-    let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
+    let blocks = BlockId::all();
     let numbers = blocks.map(|block| Some((block, decode_varint(&mut rest).ok()?))).collect::<Option<_>>()?;
     Some((u64::from_be_bytes(*log), Cursor { numbers, epochs: u64::from_be_bytes(*epochs) }))
 }
@@ -191,9 +191,11 @@ mod tests {
     use super::*;
 
     fn sample() -> Cursor {
-        let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
+        let blocks = BlockId::all();
         Cursor::of(
-            &blocks.map(|block| (block, Position { next: u64::from(block).pow(3), epoch: 7 })).collect(),
+            &blocks
+                .map(|block| (block, Position { next: u64::from(block.first_slot().get()).pow(3), epoch: 7 }))
+                .collect(),
         )
     }
 

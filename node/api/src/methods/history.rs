@@ -30,7 +30,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::workflow::execution::Execution;
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use prost::Message;
 use tonic::Status;
 
@@ -135,7 +135,7 @@ struct Read<'a> {
 impl Read<'_> {
     /// Returns the run's close event, or its last event if it is paused. For an active run the page is empty, and a
     /// long poll gets a token to poll again.
-    async fn close_event(&self, shard: u64) -> Result<Bytes, RouteError> {
+    async fn close_event(&self, shard: ShardId) -> Result<Bytes, RouteError> {
         let state = if self.waits {
             self.watch(shard, Until::ClosedOrPaused).await?
         } else {
@@ -169,7 +169,7 @@ impl Read<'_> {
 
     /// Returns a page of events from the token's position. At the end of an active run, a long poll waits for new
     /// events.
-    async fn events(&self, shard: u64) -> Result<Bytes, RouteError> {
+    async fn events(&self, shard: ShardId) -> Result<Bytes, RouteError> {
         let from = self.token.as_ref().map_or(1, |token| token.next);
         let mut state = self.state(shard).await?;
         if let Some(end) = self.token.as_ref().and_then(|token| token.replay_end) {
@@ -223,7 +223,7 @@ impl Read<'_> {
         Ok(self.response(execution, token, page))
     }
 
-    async fn events_reversed(&self, shard: u64) -> Result<Bytes, RouteError> {
+    async fn events_reversed(&self, shard: ShardId) -> Result<Bytes, RouteError> {
         let state = self.state(shard).await?;
         let execution = &state.execution;
 
@@ -293,13 +293,13 @@ impl Read<'_> {
         }
     }
 
-    async fn state(&self, shard: u64) -> Result<StateReply, RouteError> {
+    async fn state(&self, shard: ShardId) -> Result<StateReply, RouteError> {
         let read = typed::workflow::read(self.run_id.clone());
         call_local(self.scope, shard, self.key, read).await
     }
 
     /// Waits until `until` holds or the long poll times out, and returns the run's state.
-    async fn watch(&self, shard: u64, until: Until) -> Result<StateReply, RouteError> {
+    async fn watch(&self, shard: ShardId, until: Until) -> Result<StateReply, RouteError> {
         let timeout_max = self.scope.call.shared.api(&self.scope.namespace.name).history_poll_timeout;
         let remaining = self.scope.call.remaining().unwrap_or(timeout_max + LONG_POLL_MARGIN);
         // SDKs poll again with the time that is left, so even the last second must be spent waiting.

@@ -15,7 +15,7 @@ use everlog_proto::{
     prost::Message as _,
 };
 use everlog_state::base::{codec, reject::Reject};
-use everlog_types::time::Time;
+use everlog_types::{id::ShardId, time::Time};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 use uuid::Uuid;
@@ -31,7 +31,7 @@ const POLL_BUFFER: Duration = Duration::from_secs(1);
 /// Sends a request to a standalone entity in a shard that this node leads.
 pub(crate) async fn call_local<T>(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     key: &StandaloneKey,
     request: Typed<StandaloneRequest, T>,
 ) -> Result<T, RouteError> {
@@ -61,7 +61,7 @@ async fn send(
 ) -> CallResult {
     let request = &request;
     to_leader(&scope.call, scope.namespace_id(), key.id(), retry, |shard| async move {
-        let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
+        let deadline = scope.call.deadline_or(scope.call.default_timeout);
         let backend = &scope.call.shared.backend;
         let reply = backend.shards.call(shard, (key.clone(), request.clone()).into(), deadline).await?;
         Ok(respond(reply)?)

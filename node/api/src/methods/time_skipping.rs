@@ -11,7 +11,7 @@ use everlog_proto::api::{
         PollWorkflowExecutionTimeSkippingRequest, PollWorkflowExecutionTimeSkippingResponse,
     },
 };
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use tonic::Status;
 
 use crate::{
@@ -96,7 +96,7 @@ pub(crate) async fn poll(scope: Scope, request: PollWorkflowExecutionTimeSkippin
 
 async fn watch(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     key: &WorkflowKey,
     run_id: &str,
     id: &str,

@@ -25,7 +25,10 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::key::{RunKey, WorkflowKey};
+use everlog_types::{
+    id::ShardId,
+    key::{RunKey, WorkflowKey},
+};
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Status;
@@ -169,7 +172,7 @@ impl Timeout {
     pub(crate) async fn call_local(
         &self,
         scope: &Scope,
-        shard: u64,
+        shard: ShardId,
         key: &WorkflowKey,
         request: Typed<Request, Box<UpdateReply>>,
         stage: Stage,

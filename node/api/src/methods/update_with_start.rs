@@ -9,7 +9,7 @@ use everlog_proto::api::workflowservice::v1::{
     execute_multi_operation_response::{Response, response::Response as OperationResponse},
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use tonic::Status;
 
 use crate::{
@@ -121,7 +121,7 @@ fn check_namespace(scope: &Scope, name: &str) -> Result<(), Status> {
 
 async fn call_local(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     key: &WorkflowKey,
     start: &StartWorkflowExecutionRequest,
     update: &UpdateWorkflowExecutionRequest,

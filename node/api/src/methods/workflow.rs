@@ -16,7 +16,7 @@ use everlog_proto::api::{
         TerminateWorkflowExecutionResponse,
     },
 };
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use tonic::Status;
 
 use crate::{
@@ -116,7 +116,7 @@ pub(crate) async fn submit(
 /// Sends a request to a workflow in a shard that this node leads.
 pub(crate) async fn call_local<T>(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     key: &WorkflowKey,
     request: Typed<Request, T>,
 ) -> Result<T, RouteError> {
@@ -126,7 +126,7 @@ pub(crate) async fn call_local<T>(
 /// Like [`call_local`], with `default` as the timeout if the caller has no deadline. For long polls.
 pub(crate) async fn call_local_within<T>(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     key: &WorkflowKey,
     request: Typed<Request, T>,
     default: Duration,

@@ -24,7 +24,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::base::token::{TaskToken, TokenTask};
-use everlog_types::access::Role;
+use everlog_types::{access::Role, id::ShardId};
 use tonic::Status;
 
 use crate::{
@@ -104,7 +104,7 @@ fn prepare_commands(
 /// Completes a task in a shard that this node leads.
 async fn complete(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     token: &TaskToken,
     request: Box<RespondWorkflowTaskCompletedRequest>,
     namespaces: Namespaces,

@@ -14,6 +14,7 @@ use everlog_proto::api::{
     enums::v1::{FastForwardPollingResult, WorkflowExecutionStatus},
     workflowservice::v1::*,
 };
+use everlog_types::id::NodeId;
 use tokio::time::timeout;
 
 use crate::{
@@ -35,7 +36,8 @@ async fn a_long_poll_without_a_deadline_gets_its_full_time() {
     let poll = server.rejection("PollActivityExecution", &request);
     assert_eq!(timeout(poll_timeout + Duration::from_secs(1), poll).await.unwrap(), "");
 
-    let server = Fake { places: Mutex::new([Place::There(2)].into()), ..Fake::default() }.serve();
+    let server =
+        Fake { places: Mutex::new([Place::There(NodeId::new(2))].into()), ..Fake::default() }.serve();
     server.fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
     assert_eq!(server.rejection("PollActivityExecution", &request).await, "");
     assert!(server.fake.forward_timeouts.lock().unwrap()[0] > poll_timeout);

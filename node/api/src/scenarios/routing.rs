@@ -24,7 +24,10 @@ use everlog_state::base::{
     reject::Reject,
     token::{TaskToken, TokenTask},
 };
-use everlog_types::key::WorkflowKey;
+use everlog_types::{
+    id::{NodeId, ShardId},
+    key::WorkflowKey,
+};
 use tonic::{Code, Status};
 
 use super::admission::start;
@@ -71,7 +74,7 @@ fn failing(errors: Vec<CallError>, then: fn(&Request) -> Reply) -> Fake {
 
 #[tokio::test]
 async fn a_start_gets_a_request_id_before_it_is_forwarded() {
-    let fake = Fake { places: at([Place::There(2)]), ..Fake::default() };
+    let fake = Fake { places: at([Place::There(NodeId::new(2))]), ..Fake::default() };
     let response = StartWorkflowExecutionResponse { run_id: "there".into(), ..Default::default() };
     fake.forwards.lock().unwrap().push_back(Ok(response.encode_to_vec().into()));
     let server = fake.serve().with("client-name", "temporal-python").with("authorization", "secret");
@@ -80,7 +83,7 @@ async fn a_start_gets_a_request_id_before_it_is_forwarded() {
     assert_eq!(response.run_id, "there");
     let forwarded = server.fake.forwarded.lock().unwrap();
     let (node, path, message, metadata) = &forwarded[0];
-    assert_eq!(*node, 2);
+    assert_eq!(*node, NodeId::new(2));
     assert_eq!(*path, "/temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution");
     let request = StartWorkflowExecutionRequest::decode(message.clone()).unwrap();
     assert!(!request.request_id.is_empty());
@@ -90,7 +93,7 @@ async fn a_start_gets_a_request_id_before_it_is_forwarded() {
 
 #[tokio::test]
 async fn a_call_with_a_request_id_is_forwarded_unchanged() {
-    let fake = Fake { places: at([Place::There(3)]), ..Fake::default() };
+    let fake = Fake { places: at([Place::There(NodeId::new(3))]), ..Fake::default() };
     fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
     let server = fake.serve();
     // An unknown field must be forwarded too.
@@ -103,7 +106,7 @@ async fn a_call_with_a_request_id_is_forwarded_unchanged() {
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_moved_is_followed() {
     let fake = Fake {
-        places: at([Place::Here(1), Place::Unknown, Place::There(2)]),
+        places: at([Place::Here(ShardId::new(1)), Place::Unknown, Place::There(NodeId::new(2))]),
         ..failing(vec![CallError::NotHere], started)
     };
     fake.forwards.lock().unwrap().push_back(Err(not_applied("not here")));
@@ -128,7 +131,7 @@ async fn a_call_with_an_unknown_outcome_is_retried_only_with_a_request_id() {
     assert_eq!(server.fake.requests.lock().unwrap().len(), 1);
 
     // The same holds for a forwarded call.
-    let fake = Fake { places: at([Place::There(2)]), ..Fake::default() };
+    let fake = Fake { places: at([Place::There(NodeId::new(2))]), ..Fake::default() };
     fake.forwards.lock().unwrap().push_back(Err(Status::unavailable("reset")));
     let server = fake.serve();
     let rejected = server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await;
@@ -139,7 +142,7 @@ async fn a_call_with_an_unknown_outcome_is_retried_only_with_a_request_id() {
 /// Returns how often a call is forwarded if the first response is lost.
 async fn attempts(method: &str, request: &impl Message) -> usize {
     let forwards = Mutex::new([Err(Status::unavailable("reset")), Ok(Default::default())].into());
-    let server = Fake { places: at([Place::There(2)]), forwards, ..Fake::default() }.serve();
+    let server = Fake { places: at([Place::There(NodeId::new(2))]), forwards, ..Fake::default() }.serve();
     let rejection = server.rejection(method, request).await;
 
     let attempts = server.fake.forwarded.lock().unwrap().len();
@@ -235,7 +238,7 @@ async fn a_deadline_that_passes_at_the_leader_is_not_reported_as_a_lost_leader()
 
 #[tokio::test]
 async fn a_forwarded_call_is_not_forwarded_again() {
-    for (place, leader) in [(Place::There(7), Some("7")), (Place::Unknown, None)] {
+    for (place, leader) in [(Place::There(NodeId::new(7)), Some("7")), (Place::Unknown, None)] {
         let server = Fake { places: at([place]), ..Fake::default() }.serve().called_by_node();
         let rejected = server
             .call_raw("SignalWorkflowExecution", signal("named").encode_to_vec().into())
@@ -259,7 +262,7 @@ async fn a_forwarded_call_that_was_lost_does_not_claim_to_have_changed_nothing()
 
 #[tokio::test]
 async fn a_rejection_is_passed_to_the_client() {
-    let fake = Fake { places: at([Place::There(2)]), ..Fake::default() };
+    let fake = Fake { places: at([Place::There(NodeId::new(2))]), ..Fake::default() };
     fake.forwards.lock().unwrap().push_back(Err(Status::not_found("no such workflow")));
     let server = fake.serve();
     assert_eq!(server.rejection("SignalWorkflowExecution", &signal("named")).await, "no such workflow");
@@ -272,9 +275,11 @@ async fn a_rejection_is_passed_to_the_client() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_hangs_is_not_waited_for() {
     // Node 2 stays the leader for a while after the call was forwarded; then this node takes over.
-    let hung = Place::There(2);
-    let serve =
-        || Fake { places: at([hung, hung, hung, Place::Here(1)]), hangs: true, ..Fake::default() }.serve();
+    let hung = Place::There(NodeId::new(2));
+    let serve = || {
+        Fake { places: at([hung, hung, hung, Place::Here(ShardId::new(1))]), hangs: true, ..Fake::default() }
+            .serve()
+    };
     let server = serve();
     let began = tokio::time::Instant::now();
     server.call_raw("SignalWorkflowExecution", signal("named").encode_to_vec().into()).await.unwrap();

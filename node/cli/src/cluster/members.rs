@@ -9,7 +9,6 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use everlog_engine::cluster::NodeId;
 use everlog_proto::cluster::{
     self as proto, GroupStatus, ListMembersReply, Member, MemberStatus, StatusReply, member::State,
 };
@@ -145,7 +144,7 @@ impl View {
 }
 
 /// Resolves a node's id. A numeric target needs no member list, which a recovering node may lack.
-pub(super) async fn number(address: &str, target: &Target) -> Result<NodeId> {
+pub(super) async fn number(address: &str, target: &Target) -> Result<u64> {
     match target.node.parse() {
         Ok(number) => Ok(number),
         Err(_) => Ok(View::fetch(address).await?.find(&target.node)?.node_id),
@@ -193,7 +192,7 @@ pub(super) async fn replace(address: &str, output: Output, removal: &Removal, na
     remove(&other_nodes, output, &Removal { target: Target { node: old.to_string() }, ..*removal }).await
 }
 
-async fn await_join(address: &str, name: &str, not: Option<NodeId>) -> Result<()> {
+async fn await_join(address: &str, name: &str, not: Option<u64>) -> Result<()> {
     watch(address, |view| match view.find(name).ok().filter(|it| is_active(it) && Some(it.node_id) != not) {
         None => Some(format!(
             "start the node with an empty directory: everlog server --join {} --name {name}",
@@ -274,7 +273,7 @@ pub(super) async fn upgrade(address: &str, output: Output) -> Result<()> {
 }
 
 /// The id of a node, and the addresses of other nodes through which a change of it can be requested and watched.
-async fn resolve(address: &str, target: &Target) -> Result<(NodeId, String)> {
+async fn resolve(address: &str, target: &Target) -> Result<(u64, String)> {
     let node = View::fetch(address).await?.find(&target.node)?.node_id;
     Ok((node, other_nodes(address, node).await?))
 }
@@ -294,7 +293,7 @@ fn state_name(state: State) -> &'static str {
 }
 
 /// Returns the addresses of the running nodes other than `node`, if there are any.
-async fn other_nodes(address: &str, node: NodeId) -> Result<String> {
+async fn other_nodes(address: &str, node: u64) -> Result<String> {
     let others = fetch_statuses(address).await?.into_iter().filter(|it| it.node != node);
     let running: Vec<String> = others.filter(|it| it.status.is_ok()).map(|it| it.address).collect();
     Ok(if running.is_empty() { address.to_owned() } else { running.join(",") })

@@ -11,6 +11,7 @@ use everlog_common::{config::Config, wait_until_set};
 use everlog_proto::cluster::StatusRequest;
 use everlog_raft::transport;
 use everlog_raft_store::disk;
+use everlog_types::id::NodeId;
 use tokio::{
     process::{Child, ChildStdin, Command},
     task::JoinSet,
@@ -157,7 +158,7 @@ fn start(config: &Config) -> anyhow::Result<Child> {
 }
 
 /// Shuts a node down gracefully, and kills it after [`STOP_TIMEOUT`].
-async fn stop(node: u64, mut child: Child, pipe: Option<ChildStdin>) -> anyhow::Result<()> {
+async fn stop(node: NodeId, mut child: Child, pipe: Option<ChildStdin>) -> anyhow::Result<()> {
     // Closing its stdin requests the shutdown.
     drop(pipe);
     match tokio::time::timeout(STOP_TIMEOUT, child.wait()).await {

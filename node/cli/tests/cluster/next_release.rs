@@ -24,7 +24,7 @@ use everlog_state::{
     base::{overflow, rows},
     workflow::execution::Execution,
 };
-use everlog_types::key::SLOTS;
+use everlog_types::id::SlotId;
 
 use crate::why::{command, list};
 
@@ -127,7 +127,7 @@ fn is_rebuilt(cluster: &Cluster) -> Result<bool> {
 fn check_tables(data_dir: &Path) -> Result<()> {
     let store = Store::open(data_dir, Options { is_separated: rows::is_history, ..Options::default() })?;
     let tables = store.tables();
-    let scan = tables.scan(Vec::new(), rows::slot_start(SLOTS));
+    let scan = tables.scan(Vec::new(), rows::slot_end(SlotId::LAST));
     let all: BTreeMap<_, _> = scan.map(|(key, value)| (key, value.to_bytes().to_vec())).collect();
 
     let versions = derived::verify(&all).map_err(anyhow::Error::msg)?;

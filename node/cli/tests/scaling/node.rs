@@ -13,7 +13,7 @@ use everlog_common::config::Config;
 use everlog_proto::{PUBLIC_DESCRIPTORS, Raw};
 use everlog_raft_store::{Tables, Traffic};
 use everlog_runtime::lifecycle;
-use everlog_types::key;
+use everlog_types::{id::BlockId, key};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
 use tempfile::TempDir;
@@ -263,7 +263,8 @@ impl Node {
 
     /// All ids are in one block, which thus is as full as with 64 times as many.
     fn new_id(&self) -> String {
-        let is_in_block = |id: &u64| key::block(key::slot(&self.namespace_id, &format!("id-{id}"))) == 0;
+        let is_in_block =
+            |id: &u64| key::slot(&self.namespace_id, &format!("id-{id}")).block() == BlockId::FIRST;
         self.next_id.update(|last| (last + 1..).find(is_in_block).expect("an id"));
         self.expand("$last")
     }

@@ -7,11 +7,11 @@
 //! `live` always lists the nodes that responded when the request was made.
 
 use everlog_state::{base::reject::Reject, cluster::members::has_same_identity};
-use everlog_types::{feature_level::FEATURE_LEVEL, time::Time};
+use everlog_types::{feature_level::FEATURE_LEVEL, id::NodeId, time::Time};
 
 use super::{Cluster, MEMBERS_MAX, NODES_MAX, Record, Reply, ShardPlacement};
 use crate::base::context::DecisionContext;
-pub use everlog_state::cluster::members::{Member, MemberState, NodeId, NodeInfo};
+pub use everlog_state::cluster::members::{Member, MemberState, NodeInfo};
 
 type Decided = Result<(Vec<Record>, Reply), Reject>;
 
@@ -49,7 +49,9 @@ pub(super) fn enroll(cluster: &Cluster, voters: &[NodeInfo], ctx: &DecisionConte
 
 pub(super) fn join(cluster: &Cluster, node: &NodeInfo, live: &[NodeId], ctx: &DecisionContext) -> Decided {
     check(cluster, node)?;
-    let Some(id) = cluster.members.keys().next_back().and_then(|last| last.checked_add(1)) else {
+    let Some(id) =
+        cluster.members.keys().next_back().and_then(|last| last.get().checked_add(1)).map(NodeId::new)
+    else {
         return Err(Reject::Unavailable("the cluster does not know its members yet".into()));
     };
     if cluster.members.len() >= MEMBERS_MAX {

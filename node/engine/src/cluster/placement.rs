@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everlog_state::{base::reject::Reject, cluster::members::NodeId};
+use everlog_state::base::reject::Reject;
+use everlog_types::id::NodeId;
 
 use super::{Cluster, Record, Reply};
 
@@ -155,11 +156,11 @@ mod tests {
     fn a_cluster_in_three_zones_grows_to_a_hundred_nodes() {
         let (mut shards, mut zones, mut output) = (vec![BTreeSet::new(); 64], Zones::new(), String::new());
         for node in 1..=100 {
-            zones.insert(node, ["a", "b", "c"][node as usize % 3]);
+            zones.insert(NodeId::new(node), ["a", "b", "c"][node as usize % 3]);
             let (copied, loads) = change(&mut shards, &zones, 3);
             assert_eq!(
                 copied,
-                shards.iter().filter(|shard| shard.contains(&node)).count(),
+                shards.iter().filter(|shard| shard.contains(&NodeId::new(node))).count(),
                 "only the new node receives replicas"
             );
             if [3, 6, 12, 24, 48, 100].contains(&node) {
@@ -181,11 +182,12 @@ mod tests {
     #[test]
     fn the_rules_hold_however_nodes_come_and_go() {
         for labels in [&[""][..], &["a", "b"], &["a", "a", "b", "c"], &["a", "b", "c", "d", "e", "f"]] {
-            let (mut shards, mut zones) = (vec![BTreeSet::new(); 16], Zones::from([(99, labels[0])]));
+            let (mut shards, mut zones) =
+                (vec![BTreeSet::new(); 16], Zones::from([(NodeId::new(99), labels[0])]));
             for step in 0..500_u64 {
                 let rng = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes());
-                if zones.remove(&(rng % 13)).is_none() {
-                    zones.insert(rng % 13, labels[(rng >> 8) as usize % labels.len()]);
+                if zones.remove(&NodeId::new(rng % 13)).is_none() {
+                    zones.insert(NodeId::new(rng % 13), labels[(rng >> 8) as usize % labels.len()]);
                 }
                 let replicas = [3, 5][step as usize / 50 % 2];
                 change(&mut shards, &zones, replicas);

@@ -9,9 +9,10 @@ use everlog_state::{
     base::{codec, reject::Reject},
     cluster::settings::hash,
 };
+use everlog_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{Cluster, NodeId, Record, Reply};
+use super::{Cluster, Record, Reply};
 
 pub use everlog_state::cluster::settings::{SettingName, SettingValues, StoredSettings};
 
@@ -149,7 +150,7 @@ mod tests {
             (2, None, "b []"),
             (1, None, "- []"),
         ] {
-            assert_eq!(start(&mut cluster, node, value), expected, "node {node} with {value:?}");
+            assert_eq!(start(&mut cluster, NodeId::new(node), value), expected, "node {node} with {value:?}");
         }
     }
 
@@ -157,7 +158,7 @@ mod tests {
     fn an_operator_overrides_the_file() {
         let mut cluster = Cluster::initial(1);
         assert_eq!(after(&mut cluster, |it| edit(it, &SettingsEdit::Set(name(), "set".into()))), "set []");
-        assert_eq!(start(&mut cluster, 1, Some("file")), "set []");
+        assert_eq!(start(&mut cluster, NodeId::new(1), Some("file")), "set []");
         assert_eq!(after(&mut cluster, |it| edit(it, &SettingsEdit::Unset(name()))), "file []");
         assert!(edit(&cluster, &SettingsEdit::Unset(name())).is_err());
         assert!(edit(&cluster, &SettingsEdit::Set(name(), "x".repeat(SETTINGS_BYTES_MAX))).is_err());

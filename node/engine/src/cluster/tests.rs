@@ -14,7 +14,7 @@ use everlog_proto::api::{
     },
     replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig},
 };
-use everlog_types::time::Time;
+use everlog_types::{id::NodeId, time::Time};
 use expect_test::{Expect, expect};
 
 use super::*;
@@ -104,9 +104,13 @@ fn fields(namespace: &Namespace) -> String {
     format!("{} [{}]", all.len(), first.join(" "))
 }
 
-fn node(id: NodeId) -> NodeInfo {
+fn ids(nodes: &[u64]) -> Vec<NodeId> {
+    nodes.iter().copied().map(NodeId::new).collect()
+}
+
+fn node(id: u64) -> NodeInfo {
     NodeInfo {
-        id,
+        id: NodeId::new(id),
         name: format!("n{id}"),
         zone: String::new(),
         peer_address: format!("10.0.0.{id}:7234"),
@@ -171,7 +175,7 @@ fn with_orders() -> Cluster {
 
 #[test]
 fn a_node_that_joins_replaces_a_dead_one_of_its_name_or_address() {
-    let join = |node, live: &[NodeId]| Request::Join { node, live: live.to_vec() };
+    let join = |node, live: &[u64]| Request::Join { node, live: ids(live) };
     let named = |name: &str, id| NodeInfo { name: name.to_owned(), ..node(id) };
     check(
         Cluster::initial(2),
@@ -225,9 +229,12 @@ fn a_node_that_joins_replaces_a_dead_one_of_its_name_or_address() {
 
 #[test]
 fn nodes_come_and_go_and_their_ids_are_never_used_again() {
-    let drain = |node, live: &[NodeId]| Request::Drain { node, live: live.to_vec() };
-    let remove =
-        |node, live: &[NodeId]| Request::Remove { node, live: live.to_vec(), allow_fewer_replicas: true };
+    let drain = |node, live: &[u64]| Request::Drain { node: NodeId::new(node), live: ids(live) };
+    let remove = |node, live: &[u64]| Request::Remove {
+        node: NodeId::new(node),
+        live: ids(live),
+        allow_fewer_replicas: true,
+    };
     check(
         Cluster::initial(2),
         vec![
@@ -237,27 +244,27 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
             drain(1, &[2, 3]),
             drain(2, &[1, 2, 3]),
             remove(3, &[1, 2, 3]),
-            Request::Resume { node: 1 },
+            Request::Resume { node: NodeId::new(1) },
             Request::SetReplicas { replicas: 1 },
-            Request::Remove { node: 3, live: vec![1, 2], allow_fewer_replicas: false },
+            Request::Remove { node: NodeId::new(3), live: ids(&[1, 2]), allow_fewer_replicas: false },
             remove(3, &[1, 3]),
             remove(3, &[1, 2]),
             remove(3, &[]),
-            Request::Left { node: 3 },
-            Request::Resume { node: 3 },
-            Request::Join { node: node(3), live: vec![1, 2] },
+            Request::Left { node: NodeId::new(3) },
+            Request::Resume { node: NodeId::new(3) },
+            Request::Join { node: node(3), live: ids(&[1, 2]) },
             drain(4, &[1, 2, 4]),
             remove(2, &[1, 2, 4]),
             remove(1, &[1, 2, 4]),
-            Request::Promote { node: 4 },
-            Request::Promote { node: 5 },
+            Request::Promote { node: NodeId::new(4) },
+            Request::Promote { node: NodeId::new(5) },
             remove(1, &[1, 2, 4]),
             Request::RaiseFeatureLevel { level: FEATURE_LEVEL },
             Request::RaiseFeatureLevel { level: FEATURE_LEVEL + 1 },
             Request::SetReplicas { replicas: 5 },
             Request::SetReplicas { replicas: 2 },
             Request::SetReplicas { replicas: 1 },
-            Request::Join { node: node(5), live: vec![4] },
+            Request::Join { node: node(5), live: ids(&[4]) },
         ],
         expect![[r#"
             enroll 3 nodes
@@ -265,46 +272,46 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               node 2 at Voter
               node 3 at Voter
               3 replicas on [{1, 2, 3}, {1, 2, 3}]
-            Drain { node: 1, live: [1, 2] }
+            Drain { node: NodeId::new(1), live: [1, 2] }
               FailedPrecondition("without node 1, 1 of 3 voters would be in service, which is not a quorum")
-            Drain { node: 1, live: [1, 2, 3] }
+            Drain { node: NodeId::new(1), live: [1, 2, 3] }
               node 1 at Draining
-            Drain { node: 1, live: [2, 3] }
-            Drain { node: 2, live: [1, 2, 3] }
+            Drain { node: NodeId::new(1), live: [2, 3] }
+            Drain { node: NodeId::new(2), live: [1, 2, 3] }
               FailedPrecondition("node 1 is already drained; drain one node at a time")
-            Remove { node: 3, live: [1, 2, 3], allow_fewer_replicas: true }
+            Remove { node: NodeId::new(3), live: [1, 2, 3], allow_fewer_replicas: true }
               FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is not a quorum")
-            Resume { node: 1 }
+            Resume { node: NodeId::new(1) }
               node 1 at Voter
             SetReplicas { replicas: 1 }
               InvalidArgument("the replication factor must be 3 or 5, or 1 on a single node")
-            Remove { node: 3, live: [1, 2], allow_fewer_replicas: false }
+            Remove { node: NodeId::new(3), live: [1, 2], allow_fewer_replicas: false }
               FailedPrecondition("cannot remove node 3: each shard would have 2 of 3 replicas. Add a node first, or accept that with --allow-fewer-replicas")
-            Remove { node: 3, live: [1, 3], allow_fewer_replicas: true }
+            Remove { node: NodeId::new(3), live: [1, 3], allow_fewer_replicas: true }
               FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is not a quorum")
-            Remove { node: 3, live: [1, 2], allow_fewer_replicas: true }
+            Remove { node: NodeId::new(3), live: [1, 2], allow_fewer_replicas: true }
               node 3 at Leaving
               3 replicas on [{1, 2}, {1, 2}]
-            Remove { node: 3, live: [], allow_fewer_replicas: true }
-            Left { node: 3 }
+            Remove { node: NodeId::new(3), live: [], allow_fewer_replicas: true }
+            Left { node: NodeId::new(3) }
               node 3 at Removed
-            Resume { node: 3 }
+            Resume { node: NodeId::new(3) }
               FailedPrecondition("node 3 was removed from the cluster")
             "n3" joins at 10.0.0.3:7234, alive are [1, 2]
               node 4 at Learner
               3 replicas on [{1, 2, 4}, {1, 2, 4}]
-            Drain { node: 4, live: [1, 2, 4] }
+            Drain { node: NodeId::new(4), live: [1, 2, 4] }
               FailedPrecondition("node 4 is joining or leaving, and cannot be drained")
-            Remove { node: 2, live: [1, 2, 4], allow_fewer_replicas: true }
+            Remove { node: NodeId::new(2), live: [1, 2, 4], allow_fewer_replicas: true }
               node 2 at Leaving
               3 replicas on [{1, 4}, {1, 4}]
-            Remove { node: 1, live: [1, 2, 4], allow_fewer_replicas: true }
+            Remove { node: NodeId::new(1), live: [1, 2, 4], allow_fewer_replicas: true }
               FailedPrecondition("node 1 is the last voter")
-            Promote { node: 4 }
+            Promote { node: NodeId::new(4) }
               node 4 at Voter
-            Promote { node: 5 }
+            Promote { node: NodeId::new(5) }
               NotFound("node 5 is not a member of the cluster")
-            Remove { node: 1, live: [1, 2, 4], allow_fewer_replicas: true }
+            Remove { node: NodeId::new(1), live: [1, 2, 4], allow_fewer_replicas: true }
               node 1 at Leaving
               3 replicas on [{4}, {4}]
             RaiseFeatureLevel { level: 1 }

@@ -23,6 +23,7 @@ use everlog_state::{
     standalone,
 };
 use everlog_types::{
+    id::SlotId,
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -90,7 +91,7 @@ impl Work {
     }
 
     /// The slot of an id that a batch names, and the key of the row with the id of its current run.
-    pub fn current_row(batch: &Batch, id: &str) -> (u16, Vec<u8>) {
+    pub fn current_row(batch: &Batch, id: &str) -> (SlotId, Vec<u8>) {
         let named = WorkflowKey::new(&batch.namespace_id, id);
         let slot = named.slot();
         match standalone_kind(&batch.request) {

@@ -12,7 +12,7 @@ use everlog_state::{
     schedule::state::ScheduleState,
     workflow::execution::Execution,
 };
-use everlog_types::key::SLOTS_PER_BLOCK;
+use everlog_types::id::BlockId;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
@@ -32,7 +32,7 @@ const STEP_BYTES_MAX: u64 = 4 << 20;
 /// A Raft log entry with one step of a rebuild. Idempotent.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RebuildStep {
-    block: u16,
+    block: BlockId,
     /// The keys of the states to derive again.
     states: Vec<ByteBuf>,
     progress: Progress,
@@ -40,15 +40,20 @@ pub struct RebuildStep {
 
 impl RebuildStep {
     /// The next step that brings a block to the `wanted` version, or `None` if it is there.
-    pub fn next(stored: &dyn Stored, block: u16, wanted: Version) -> Result<Option<RebuildStep>, CodecError> {
+    pub fn next(
+        stored: &dyn Stored,
+        block: BlockId,
+        wanted: Version,
+    ) -> Result<Option<RebuildStep>, CodecError> {
         let Progress { version, resume_at } = Progress::read(block, |key| stored.get(key))?;
         if version < wanted {
-            let progress = Progress { version: wanted, resume_at: Some(rows::slot_start(block)) };
+            let progress =
+                Progress { version: wanted, resume_at: Some(rows::slot_start(block.first_slot())) };
             return Ok(Some(RebuildStep { block, states: Vec::new(), progress }));
         }
         let Some(resume_at) = resume_at else { return Ok(None) };
 
-        let ranges = (block..block + SLOTS_PER_BLOCK).map(|slot| {
+        let ranges = block.slots().map(|slot| {
             (
                 rows::kind_start(slot, Kind::Footprint).max(resume_at.clone()),
                 rows::kind_end(slot, Kind::Footprint),

@@ -6,7 +6,7 @@ use everlog_state::{
     base::rows::{self, Kind, Rows},
     workflow::execution::Execution,
 };
-use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK, block};
+use everlog_types::id::{BlockId, SlotId};
 
 use super::{
     Source, Version,
@@ -23,8 +23,9 @@ use crate::{
 const NEXT: Version = Version(Version::LATEST.0 + 1);
 
 /// Replaces a visibility row that has no state, for the tests of queries.
-pub(crate) fn replace_row(tables: &mut MemoryTables, slot: u16, old: Option<&Row>, new: Option<&Row>) {
-    let [old, new] = [old, new].map(|row| row.map(|row| source::visibility(slot, row)).unwrap_or_default());
+pub(crate) fn replace_row(tables: &mut MemoryTables, slot: SlotId, old: Option<&Row>, new: Option<&Row>) {
+    let [old, new] =
+        [old, new].map(|row| row.map(|row| source::visibility(slot.block(), row)).unwrap_or_default());
     let mut section = footprint::Section::default();
     section.replace(&mut MemoryTables::default(), old).unwrap();
     section.replace(tables, new).unwrap();
@@ -62,7 +63,7 @@ fn derive_by_other_rules(tables: &mut MemoryTables) {
 
 /// Applies each step twice, as after a retry, and checks the rows in between.
 fn rebuild(tables: &mut MemoryTables) {
-    for block in (0..SLOTS).step_by(SLOTS_PER_BLOCK.into()) {
+    for block in BlockId::all() {
         while let Some(step) = RebuildStep::next(tables, block, NEXT).unwrap() {
             step.apply(tables).unwrap();
             RebuildStep::decode(&step.encode()).unwrap().apply(tables).unwrap();
@@ -83,7 +84,7 @@ fn a_rebuild_replaces_the_rows_of_other_rules_while_runs_change() {
     assert!(changed.tables.rows() != expected.tables.rows());
 
     for scenario in [&mut expected, &mut changed] {
-        let block = block(first_run(scenario).slot());
+        let block = first_run(scenario).slot().block();
         let first_step = RebuildStep::next(&scenario.tables, block, NEXT).unwrap().unwrap();
         first_step.apply(&mut scenario.tables).unwrap();
         scenario.step("unpause-workflow order");
@@ -114,7 +115,7 @@ fn the_check_finds_orphans_missing_rows_and_wrong_counters() {
     let scenario = paused_runs();
     for (kind, problem) in [(Kind::Footprint, "orphan"), (Kind::Problem, "missing"), (Kind::Usage, "wrong")] {
         let mut all = scenario.tables.rows().clone();
-        all.retain(|key, _| key[rows::slot_start(0).len()] != kind as u8);
+        all.retain(|key, _| key[rows::slot_start(SlotId::FIRST).len()] != kind as u8);
         assert!(verify(&all).unwrap_err().contains(problem), "{kind:?}");
     }
 }

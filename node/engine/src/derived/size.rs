@@ -15,7 +15,7 @@ use everlog_state::{
     },
     workflow::execution::Execution,
 };
-use everlog_types::key::block;
+use everlog_types::id::BlockId;
 use prost::Message;
 
 use crate::visibility::index;
@@ -45,8 +45,8 @@ impl Measure {
     }
 
     /// The key prefix of a namespace's runs in the block of `slot`.
-    pub(crate) fn start(self, slot: u16, namespace_id: &str) -> Vec<u8> {
-        let mut key = rows::namespace_start(block(slot), Kind::LargeHistory, namespace_id);
+    pub(crate) fn start(self, block: BlockId, namespace_id: &str) -> Vec<u8> {
+        let mut key = rows::namespace_start(block, Kind::LargeHistory, namespace_id);
         key.push(self as u8);
         key
     }
@@ -55,7 +55,7 @@ impl Measure {
         let class = self.class(run)?;
         let workflow = &run.key().workflow;
 
-        let mut key = self.start(workflow.slot(), &workflow.namespace_id);
+        let mut key = self.start(workflow.slot().block(), &workflow.namespace_id);
         key.extend((!class).to_be_bytes());
         rows::push_text(&mut key, run.workflow_id());
         rows::push_text(&mut key, run.run_id());

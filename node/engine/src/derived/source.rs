@@ -9,6 +9,7 @@ use everlog_state::{
     schedule::state::ScheduleState,
     workflow::execution::Execution,
 };
+use everlog_types::id::{BlockId, SlotId};
 
 use super::{
     footprint::{self, Count, Derived, Footprint},
@@ -27,7 +28,7 @@ use crate::{
 
 /// A state that has derived rows. The comparisons let most changes skip the derivation.
 pub trait Source: StoredState {
-    fn slot(&self) -> u16;
+    fn slot(&self) -> SlotId;
     fn state_key(&self) -> Vec<u8>;
     fn is_deleted(&self) -> bool;
     fn listing(&self, version: Version) -> Derived;
@@ -38,7 +39,7 @@ pub trait Source: StoredState {
 
 /// Updates the derived rows of a state that has changed, or is new. Returns the version of its block.
 pub fn update<S: Source>(rows: &mut impl Rows, before: Option<&S>, after: &S) -> Result<Version, CodecError> {
-    let version = Progress::read(after.slot(), |key| rows.get(key))?.version;
+    let version = Progress::read(after.slot().block(), |key| rows.get(key))?.version;
     let has_new_listing = before.is_none_or(|before| !before.has_same_listing(after, version));
     let has_new_usage = before.is_none_or(|before| !before.has_same_usage(after, version));
     if !has_new_listing && !has_new_usage && !after.is_deleted() {
@@ -78,15 +79,15 @@ fn derived(rows: impl IntoIterator<Item = rows::Row>, charge: Option<Charge<'_>>
 }
 
 /// A run's visibility row, its index rows and its tally.
-pub(super) fn visibility(slot: u16, row: &Row) -> Derived {
-    let index_rows = index::keys(slot, row).into_iter().map(|key| (key, Vec::new()));
-    let mut listing = derived(index_rows.chain([index::listed(slot, row)]), None);
-    listing.counts.push((index::tally_key(slot, row).into(), Count::Tally(Tally::class(row))));
+pub(super) fn visibility(block: BlockId, row: &Row) -> Derived {
+    let index_rows = index::keys(block, row).into_iter().map(|key| (key, Vec::new()));
+    let mut listing = derived(index_rows.chain([index::listed(block, row)]), None);
+    listing.counts.push((index::tally_key(block, row).into(), Count::Tally(Tally::class(row))));
     listing
 }
 
 impl Source for Execution {
-    fn slot(&self) -> u16 {
+    fn slot(&self) -> SlotId {
         self.key().workflow.slot()
     }
 
@@ -99,12 +100,12 @@ impl Source for Execution {
     }
 
     fn listing(&self, version: Version) -> Derived {
-        let slot = self.slot();
+        let block = self.slot().block();
         let row = Row::of(self, version);
-        let mut listing = visibility(slot, &row);
+        let mut listing = visibility(block, &row);
 
         for (group, oldest) in problem::of(self, version) {
-            let count_key = problem::rows::group_key(Kind::ProblemCount, slot, &row.namespace_id, &group);
+            let count_key = problem::rows::group_key(Kind::ProblemCount, block, &row.namespace_id, &group);
             listing.rows.insert(problem::rows::run_key(self.key(), &group, oldest.since), Vec::new());
             listing.counts.push((count_key.into(), Count::Problem(group)));
         }
@@ -128,7 +129,7 @@ impl Source for Execution {
 }
 
 impl Source for Standalone {
-    fn slot(&self) -> u16 {
+    fn slot(&self) -> SlotId {
         self.run.slot()
     }
 
@@ -158,7 +159,7 @@ impl Source for Standalone {
 }
 
 impl Source for ScheduleState {
-    fn slot(&self) -> u16 {
+    fn slot(&self) -> SlotId {
         self.key.slot()
     }
 

@@ -6,6 +6,7 @@ use everlog_state::base::{
     rows::{self, Kind},
     usage::{self, Account},
 };
+use everlog_types::id::SlotId;
 
 use super::{
     footprint::{self, Footprint},
@@ -28,7 +29,7 @@ const LISTED: &[Kind] = &[
 /// sums. Returns the versions of the footprints.
 pub fn verify(all: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<BTreeSet<Version>, String> {
     let of_kinds = |kinds: &'static [Kind]| {
-        let in_slots = all.range(..rows::slot_start(everlog_types::key::SLOTS));
+        let in_slots = all.range(..rows::slot_end(SlotId::LAST));
         in_slots.filter(|(key, _)| kinds.iter().any(|kind| key[2] == *kind as u8))
     };
     let mut unclaimed: BTreeSet<_> = of_kinds(STATES).chain(of_kinds(LISTED)).map(|(key, _)| key).collect();

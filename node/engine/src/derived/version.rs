@@ -4,7 +4,7 @@ use everlog_state::base::{
     codec::{self, CodecError},
     rows::Kind,
 };
-use everlog_types::key::block;
+use everlog_types::id::BlockId;
 use serde::{Deserialize, Serialize};
 
 const PROGRESS_KIND: u8 = b'd';
@@ -36,14 +36,14 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub(super) fn key(slot: u16) -> [u8; 3] {
-        let [high, low] = block(slot).to_be_bytes();
+    pub(super) fn key(block: BlockId) -> [u8; 3] {
+        let [high, low] = block.to_be_bytes();
         [high, low, Kind::DerivedVersion as u8]
     }
 
-    /// Reads the row of the block of `slot` with `get`.
-    pub fn read(slot: u16, get: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> Result<Progress, CodecError> {
-        match get(&Progress::key(slot)) {
+    /// Reads the row of `block` with `get`.
+    pub fn read(block: BlockId, get: impl FnOnce(&[u8]) -> Option<Vec<u8>>) -> Result<Progress, CodecError> {
+        match get(&Progress::key(block)) {
             Some(row) => Progress::decode(&row),
             None => Ok(Progress { version: Version::FIRST, resume_at: None }),
         }

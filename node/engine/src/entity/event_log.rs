@@ -37,7 +37,7 @@ use everlog_state::{
     },
 };
 use everlog_types::{
-    key::block,
+    id::BlockId,
     mutant::{self, Mutant},
     time::Time,
 };
@@ -113,7 +113,7 @@ pub enum EventLogCommand {
     /// Sets the retention in all blocks of the shard.
     Retain { namespace_id: String, retention: Duration },
     /// Deletes the oldest rows of a block.
-    Expire { namespace_id: String, block: u16, numbers: Vec<u64> },
+    Expire { namespace_id: String, block: BlockId, numbers: Vec<u64> },
 }
 
 macro_rules! stored {
@@ -156,7 +156,7 @@ pub fn is_logged(kind: EventType) -> bool {
 
 impl EventLogCommand {
     /// Applies the command. `blocks` are the shard's blocks.
-    pub fn apply(&self, rows: &mut impl Rows, blocks: &[u16]) -> Result<(), CodecError> {
+    pub fn apply(&self, rows: &mut impl Rows, blocks: &[BlockId]) -> Result<(), CodecError> {
         match self {
             EventLogCommand::Retain { namespace_id, retention } => {
                 for block in blocks {
@@ -190,7 +190,7 @@ impl EventLogCommand {
 
                     usage::replace(
                         rows,
-                        Some(Charge::of_bytes(*block, namespace_id, Account::EventLog, bytes)),
+                        Some(Charge::of_bytes(block.first_slot(), namespace_id, Account::EventLog, bytes)),
                         None,
                     );
                     rows.delete(key);
@@ -210,14 +210,14 @@ impl Head {
         !self.retention.is_zero()
     }
 
-    fn load(rows: &impl Rows, block: u16, namespace_id: &str) -> Result<Head, CodecError> {
+    fn load(rows: &impl Rows, block: BlockId, namespace_id: &str) -> Result<Head, CodecError> {
         match rows.get(&head_key(block, namespace_id)) {
             Some(bytes) => Head::decode(&bytes),
             None => Ok(Head { namespace_id: namespace_id.to_owned(), ..Head::default() }),
         }
     }
 
-    fn append(&mut self, rows: &mut impl Rows, block: u16, at: Time, run: Row, mut events: Vec<Logged>) {
+    fn append(&mut self, rows: &mut impl Rows, block: BlockId, at: Time, run: Row, mut events: Vec<Logged>) {
         for (number, event) in (self.next..).zip(&mut events) {
             if let Logged::History { event_type, bytes } = event
                 && bytes.len() > INLINE_BYTES_MAX
@@ -240,7 +240,12 @@ impl Head {
         usage::replace(
             rows,
             None,
-            Some(Charge::of_bytes(block, &self.namespace_id, Account::EventLog, record.len() + body_bytes)),
+            Some(Charge::of_bytes(
+                block.first_slot(),
+                &self.namespace_id,
+                Account::EventLog,
+                record.len() + body_bytes,
+            )),
         );
         rows.put_new(record_key(block, &self.namespace_id, self.next - 1), record);
         rows.put(head_key(block, &self.namespace_id), self.encode());
@@ -266,7 +271,7 @@ pub(super) fn of_run(
         return Ok(());
     }
 
-    let block = block(change.run.workflow.slot());
+    let block = change.run.workflow.slot().block();
     let mut head = Head::load(rows, block, &change.run.workflow.namespace_id)?;
     if !head.is_on() {
         return Ok(());
@@ -291,7 +296,7 @@ pub(super) fn of_schedule(rows: &mut impl Rows, at: Time, change: &ScheduleChang
     }
 
     let key = &change.key;
-    let block = block(key.slot());
+    let block = key.slot().block();
     let mut head = Head::load(rows, block, key.namespace_id())?;
     if !head.is_on() {
         return Ok(());
@@ -337,19 +342,19 @@ fn started_by(state: &ScheduleState, action: &Action) -> Row {
     }
 }
 
-fn head_key(block: u16, namespace_id: &str) -> Vec<u8> {
+fn head_key(block: BlockId, namespace_id: &str) -> Vec<u8> {
     rows::namespace_start(block, Kind::EventLogHead, namespace_id)
 }
 
-fn record_key(block: u16, namespace_id: &str, number: u64) -> Vec<u8> {
+fn record_key(block: BlockId, namespace_id: &str, number: u64) -> Vec<u8> {
     numbered_key(block, Kind::EventLog, namespace_id, number)
 }
 
-fn body_key(block: u16, namespace_id: &str, number: u64) -> Vec<u8> {
+fn body_key(block: BlockId, namespace_id: &str, number: u64) -> Vec<u8> {
     numbered_key(block, Kind::EventLogBody, namespace_id, number)
 }
 
-fn numbered_key(block: u16, kind: Kind, namespace_id: &str, number: u64) -> Vec<u8> {
+fn numbered_key(block: BlockId, kind: Kind, namespace_id: &str, number: u64) -> Vec<u8> {
     let mut key = rows::namespace_start(block, kind, namespace_id);
     key.extend(number.to_be_bytes());
     key
@@ -357,6 +362,8 @@ fn numbered_key(block: u16, kind: Kind, namespace_id: &str, number: u64) -> Vec<
 
 #[cfg(test)]
 mod tests {
+    use everlog_types::id::SlotId;
+
     use super::*;
 
     #[test]
@@ -364,7 +371,10 @@ mod tests {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-log-keys-1.bin");
         everlog_state::testing::check_golden_keys(
             path,
-            [head_key(64, "namespace"), record_key(64, "namespace", 7)],
+            [
+                head_key(SlotId::new(64).block(), "namespace"),
+                record_key(SlotId::new(64).block(), "namespace", 7),
+            ],
         );
     }
 }

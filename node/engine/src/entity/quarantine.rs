@@ -25,7 +25,7 @@ use everlog_state::{
     schedule, semaphore, standalone, task,
     workflow::run_rows,
 };
-use everlog_types::time::Time;
+use everlog_types::{id::SlotId, time::Time};
 
 use crate::{
     deployment::DeploymentState,
@@ -42,7 +42,7 @@ pub use everlog_state::entity::quarantine::{
 #[derive(Clone, Copy, Debug)]
 pub struct LogPosition {
     /// The first slot of the shard.
-    pub slot: u16,
+    pub slot: SlotId,
     pub index: u64,
     pub term: u64,
     /// False only if no namespace has its event log enabled in this shard.

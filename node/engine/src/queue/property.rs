@@ -7,7 +7,7 @@ use everlog_state::{
     base::fairness::Fairness,
     task::{Notice, OfferedTask},
 };
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 
 use super::*;
 use crate::{base::context::DecisionContext, deployment::Placement};
@@ -124,7 +124,7 @@ fn task(number: u64, queued_at: Time, priority_key: i32) -> Task {
     let task = OfferedTask::Workflow { scheduled_event_id: 2, attempt: 1, sticky: false, stamp: 0 };
     Task {
         key: TaskKey { run, task },
-        shard: 0,
+        shard: ShardId::new(0),
         queued_at,
         priority_key,
         fairness: Fairness::default(),

@@ -4,7 +4,7 @@ use everlog_state::{
     base::token::{TaskToken, TokenTask},
     task::{Offer, OfferedTask},
 };
-use everlog_types::key::RunKey;
+use everlog_types::{id::ShardId, key::RunKey};
 
 use super::{Match, QueueKey, QueueKind, Rejection, Task, TaskKey};
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 
 impl Task {
     /// Converts a shard's offer into a task and the key of its unversioned queue.
-    pub fn offered(shard: u16, offer: Offer) -> (QueueKey, Task) {
+    pub fn offered(shard: ShardId, offer: Offer) -> (QueueKey, Task) {
         let kind = match &offer.task {
             OfferedTask::Workflow { sticky: true, .. } | OfferedTask::Query { sticky: true, .. } => {
                 QueueKind::Sticky

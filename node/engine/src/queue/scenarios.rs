@@ -10,7 +10,7 @@ use everlog_state::{
     base::fairness::Fairness,
     task::{Notice, OfferedTask},
 };
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use expect_test::{Expect, expect};
 
 use super::*;
@@ -169,7 +169,7 @@ fn task(queue: &str, name: &str) -> Task {
     let key = TaskKey { run: WorkflowKey::new("n", name).run("r"), task: offered };
     Task {
         key,
-        shard: 0,
+        shard: ShardId::new(0),
         queued_at: Time(0),
         priority_key: 0,
         fairness: Fairness::default(),

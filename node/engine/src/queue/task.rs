@@ -5,6 +5,7 @@ use everlog_state::{
     task::OfferedTask,
 };
 use everlog_types::{
+    id::ShardId,
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -25,7 +26,7 @@ pub struct TaskKey {
 pub struct Task {
     pub key: TaskKey,
     /// The shard that offers the task and that a match is reported to.
-    pub shard: u16,
+    pub shard: ShardId,
     /// When the task became due. Within a priority the oldest is dispatched first; repeated offers keep this time.
     pub queued_at: Time,
     /// The API's priority key: 1 is dispatched first, 0 means unset.

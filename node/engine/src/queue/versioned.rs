@@ -84,7 +84,7 @@ mod tests {
         queue::TaskKey,
     };
     use everlog_state::{base::fairness::Fairness, task::OfferedTask};
-    use everlog_types::{key::WorkflowKey, time::Time};
+    use everlog_types::{id::ShardId, key::WorkflowKey, time::Time};
 
     /// Versions 1 and 2 poll for workflow tasks of `orders`; only 2 polls for its activities, and 2 is current.
     fn directory() -> Directory {
@@ -120,7 +120,7 @@ mod tests {
         };
         let task = Task {
             key: TaskKey { run: WorkflowKey::new("n", "w").run("r"), task },
-            shard: 0,
+            shard: ShardId::new(0),
             queued_at: Time(0),
             priority_key: 0,
             fairness: Fairness::default(),

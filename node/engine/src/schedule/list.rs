@@ -17,7 +17,7 @@ use everlog_state::{
     },
     schedule::state::{Encoded, ScheduleKey, ScheduleState},
 };
-use everlog_types::{key::block, time::Time};
+use everlog_types::{id::BlockId, time::Time};
 use prost::Message;
 
 use super::{decide::action_result, start};
@@ -124,14 +124,14 @@ pub fn list_row(state: &ScheduleState) -> Option<rows::Row> {
 }
 
 /// The key prefix of a namespace's schedule visibility rows in the block of `slot`.
-pub fn list_start(slot: u16, namespace_id: &str) -> Vec<u8> {
-    let mut bytes = rows::kind_start(block(slot), Kind::ScheduleList);
+pub fn list_start(block: BlockId, namespace_id: &str) -> Vec<u8> {
+    let mut bytes = rows::kind_start(block, Kind::ScheduleList);
     rows::push_text(&mut bytes, namespace_id);
     bytes
 }
 
 fn list_key(key: &ScheduleKey, row: &Row) -> Vec<u8> {
-    let mut bytes = list_start(key.slot(), key.namespace_id());
+    let mut bytes = list_start(key.slot().block(), key.namespace_id());
     bytes.extend(row.sort_key());
     bytes
 }

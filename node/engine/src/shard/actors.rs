@@ -24,7 +24,7 @@ use everlog_state::{
     base::{entity::EntityKey, reject::Reject, rows},
     entity::entry::Part,
 };
-use everlog_types::time::Time;
+use everlog_types::{id::SlotId, time::Time};
 
 use super::{
     Call, CallReply, StateReader,
@@ -248,9 +248,9 @@ pub(super) struct Actors<A: Actor> {
     idle: BTreeMap<(Time, A::Key), usize>,
     idle_bytes: usize,
     pub(super) idle_bytes_max: usize,
-    sleeping: BTreeMap<u16, Sleeping>,
+    sleeping: BTreeMap<SlotId, Sleeping>,
     /// The slots by [`Sleeping::at`], so that a tick need not visit them all.
-    slot_wakes: BTreeSet<(Time, u16)>,
+    slot_wakes: BTreeSet<(Time, SlotId)>,
     /// The number of actors with [`Active::woken`] set.
     woken: usize,
     /// Until this time, no more than [`WOKEN_MAX`] actors may be woken.
@@ -301,7 +301,7 @@ impl<A: Actor> Actors<A> {
         self.active.get(key).map(|active| &active.actor)
     }
 
-    pub(super) fn become_leader(&mut self, slots: &[u16], reader: &dyn StateReader) {
+    pub(super) fn become_leader(&mut self, slots: &[SlotId], reader: &dyn StateReader) {
         for slot in slots {
             if let Some(at) = first_wake::<A>(*slot, Time(i64::MIN), reader) {
                 self.sleep(*slot, at);
@@ -460,7 +460,7 @@ impl<A: Actor> Actors<A> {
     }
 
     /// The slots that have wake-up rows.
-    pub(super) fn sleeping_slots(&self) -> impl Iterator<Item = u16> {
+    pub(super) fn sleeping_slots(&self) -> impl Iterator<Item = SlotId> {
         self.sleeping.keys().copied()
     }
 
@@ -537,7 +537,7 @@ impl<A: Actor> Actors<A> {
     }
 
     /// Repeats the offers to queues in `slots`, which have moved. Other parked offers are not repeated.
-    pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<u16>, proposer: &mut Proposer) {
+    pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<SlotId>, proposer: &mut Proposer) {
         let mut moved = Vec::new();
         for (key, asleep) in &mut self.parked {
             let mut is_due = false;
@@ -781,7 +781,7 @@ impl<A: Actor> Active<A> {
 }
 
 /// The time of the first wake-up row in a slot at or after `from`.
-fn first_wake<A: Actor>(slot: u16, from: Time, reader: &dyn StateReader) -> Option<Time> {
+fn first_wake<A: Actor>(slot: SlotId, from: Time, reader: &dyn StateReader) -> Option<Time> {
     let kind = A::WAKE_ROWS?;
     let rows = reader.first_rows(rows::time_key(slot, kind, from), rows::kind_end(slot, kind), 1);
     rows.first().and_then(|(row, _)| rows::split_time(row)).map(|(at, _)| at)

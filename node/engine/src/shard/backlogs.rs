@@ -29,7 +29,8 @@ use everlog_state::{
 };
 use everlog_types::{
     budget::interleave,
-    key::{RunKey, block},
+    id::{BlockId, SlotId},
+    key::RunKey,
     time::Time,
 };
 
@@ -78,7 +79,7 @@ pub(super) struct Source<'a> {
 
 #[derive(Debug)]
 pub(super) struct Backlogs {
-    blocks: Vec<u16>,
+    blocks: Vec<BlockId>,
     loaded: BTreeMap<BacklogId, Backlog>,
     /// The search for backlogs that are not loaded, and the time of its next page.
     rotation: Rotation<BacklogId>,
@@ -168,7 +169,7 @@ impl Backlog {
 
     /// Sends the number of unoffered tasks of a window to the queue of `sample`.
     fn send_count(&mut self, id: BacklogId, side: usize, sample: Option<(Offer, u64)>, cx: &mut Context<'_>) {
-        let window = id.hash as u64 ^ u64::from(id.block) ^ side as u64;
+        let window = id.hash as u64 ^ u64::from(id.block.first_slot().get()) ^ side as u64;
         let counted = sample.as_ref().map(|(offer, _)| Box::new(offer.clone()));
         let before = std::mem::replace(&mut self.counted[side], counted);
 
@@ -207,9 +208,9 @@ impl Backlog {
 }
 
 impl Backlogs {
-    pub(super) fn new(slots: &[u16], bytes_max: usize) -> Backlogs {
+    pub(super) fn new(slots: &[SlotId], bytes_max: usize) -> Backlogs {
         Backlogs {
-            blocks: Vec::from_iter(slots.iter().map(|slot| block(*slot)).collect::<BTreeSet<_>>()),
+            blocks: Vec::from_iter(slots.iter().map(|slot| slot.block()).collect::<BTreeSet<_>>()),
             loaded: BTreeMap::new(),
             rotation: Rotation::over_all(),
             page_at: Time(0),
@@ -224,7 +225,8 @@ impl Backlogs {
 
     /// Drops all state, for the next term.
     pub(super) fn clear(&mut self) {
-        *self = Backlogs::new(&self.blocks, self.bytes_max);
+        let slots = Vec::from_iter(self.blocks.iter().flat_map(|block| block.slots()));
+        *self = Backlogs::new(&slots, self.bytes_max);
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -249,7 +251,7 @@ impl Backlogs {
     }
 
     /// Repeats the offers to the queues in `slots`, which may have moved.
-    pub(super) fn queues_moved(&mut self, now: Time, slots: &BTreeSet<u16>) {
+    pub(super) fn queues_moved(&mut self, now: Time, slots: &BTreeSet<SlotId>) {
         for backlog in self.loaded.values_mut() {
             for window in &mut backlog.windows {
                 if window.offered().next().is_some_and(|first| first.is_in(slots)) {
@@ -401,7 +403,9 @@ impl Backlogs {
             let from = next.max(BacklogId { block, hash: 0 }).count_key();
             let page = reader.first_rows(from, rows::kind_end(block, Kind::TaskCount), left + 1);
             let page: Vec<_> = page.iter().filter_map(|(key, _)| Some(BacklogId::parse(key)?.0)).collect();
-            self.rotation.advance(page.get(left).copied().or(Some(BacklogId { block: block + 1, hash: 0 })));
+            let next_block =
+                self.blocks.iter().find(|it| **it > block).map(|&block| BacklogId { block, hash: 0 });
+            self.rotation.advance(page.get(left).copied().or(next_block));
 
             for id in page.into_iter().take(left) {
                 self.loaded

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_types::{key::slot, time::Time};
+use everlog_types::{id::SlotId, key::slot, time::Time};
 
 use super::{Offer, OfferedTask};
 use crate::workflow::message::{Message, MessageKey};
@@ -77,7 +77,7 @@ impl Offered {
     }
 
     /// Whether its queue is in one of these slots.
-    pub(super) fn is_in(&self, slots: &BTreeSet<u16>) -> bool {
+    pub(super) fn is_in(&self, slots: &BTreeSet<SlotId>) -> bool {
         slots.contains(&slot(&self.offer.run.workflow.namespace_id, &self.offer.queue))
     }
 }
@@ -237,7 +237,7 @@ impl Parked {
     }
 
     /// Makes all messages, and the offers to queues in `slots`, due now. Returns whether there are any.
-    pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<u16>) -> bool {
+    pub(super) fn repeat_offers(&mut self, now: Time, slots: &BTreeSet<SlotId>) -> bool {
         let offered = self.offered.iter_mut().filter(|offered| offered.is_in(slots));
         let messages =
             self.sent.iter_mut().filter(|(entity, _)| !entity.is_call()).map(|(_, backoff)| backoff);

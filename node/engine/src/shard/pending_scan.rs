@@ -1,7 +1,7 @@
 //! A resumable scan of the index of runs with pending work.
 
 use everlog_state::base::rows::{self, Kind};
-use everlog_types::key::RunKey;
+use everlog_types::{id::SlotId, key::RunKey};
 
 use super::StateReader;
 
@@ -9,12 +9,12 @@ use super::StateReader;
 #[derive(Debug, Default)]
 pub(super) struct PendingScan {
     /// The remaining slots, the current one last.
-    slots: Vec<u16>,
+    slots: Vec<SlotId>,
     last: Option<RunKey>,
 }
 
 impl PendingScan {
-    pub(super) fn of(slots: &[u16]) -> PendingScan {
+    pub(super) fn of(slots: &[SlotId]) -> PendingScan {
         PendingScan { slots: slots.iter().rev().copied().collect(), last: None }
     }
 

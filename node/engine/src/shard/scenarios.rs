@@ -26,10 +26,7 @@ use everlog_state::{
     schedule::state::{Encoded, ScheduleKey},
     workflow::execution::Execution,
 };
-use everlog_types::{
-    key::{SLOTS, WorkflowKey},
-    time::Time,
-};
+use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
 use expect_test::expect;
 use prost::Message;
 
@@ -95,7 +92,7 @@ fn large_signals_are_split_into_bounded_entries() {
 #[test]
 fn steady_requests_starve_neither_offers_nor_timeouts() {
     let (mut shard, mut tables, mut now) =
-        (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+        (Shard::new(SlotId::all().collect()), MemoryTables::default(), Time(1));
     let start = StartWorkflowExecutionRequest {
         workflow_id: "order".into(),
         workflow_type: Some(WorkflowType { name: "Type".into() }),
@@ -126,7 +123,8 @@ fn steady_requests_starve_neither_offers_nor_timeouts() {
 
 /// The sizes of the entries when the `large` requests arrive while `first` is in flight.
 fn entries_of_all(first: Input, large: impl IntoIterator<Item = Input>) -> Vec<usize> {
-    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let (mut shard, mut tables, now) =
+        (Shard::new(SlotId::all().collect()), MemoryTables::default(), Time(1));
     let (mut in_flight, mut sizes) = (VecDeque::new(), Vec::new());
     let mut tick = |shard: &mut Shard, tables: &MemoryTables, in_flight: &mut VecDeque<_>| {
         shard.end_tick(now, tables);
@@ -206,7 +204,8 @@ fn most_written(
     start: &StartWorkflowExecutionRequest,
     request: impl Fn() -> Request,
 ) -> Written {
-    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let (mut shard, mut tables, now) =
+        (Shard::new(SlotId::all().collect()), MemoryTables::default(), Time(1));
     shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     let mut together = |request: &dyn Fn() -> Request| {
         for run in 0..runs {
@@ -252,7 +251,8 @@ fn small_requests_that_write_much_are_cut_into_several_entries() {
 #[test]
 fn deletions_of_long_histories_of_one_workflow_id_are_cut_into_several_entries() {
     const RUNS: usize = 8;
-    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let (mut shard, mut tables, now) =
+        (Shard::new(SlotId::all().collect()), MemoryTables::default(), Time(1));
     let key = WorkflowKey::new("n", "cron");
     shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     for run in 0..RUNS {
@@ -278,7 +278,8 @@ fn deletions_of_long_histories_of_one_workflow_id_are_cut_into_several_entries()
 
 #[test]
 fn only_the_request_with_undecodable_records_is_rejected() {
-    let (mut shard, mut tables, now) = (Shard::new((0..SLOTS).collect()), MemoryTables::default(), Time(1));
+    let (mut shard, mut tables, now) =
+        (Shard::new(SlotId::all().collect()), MemoryTables::default(), Time(1));
     shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     // The event of a start holds the failure one level deeper than the request.
     const READABLE: u64 = nesting::LEVELS_MAX as u64 - 1;
@@ -431,7 +432,7 @@ fn a_new_leader_serves_calls_before_it_has_offered_all_tasks() {
     let mut scenario = Scenario::new(Limits::default());
     run_each(&mut scenario, WORKFLOWS, &["start ID queue=ID"]);
     let (mut shard, now) =
-        (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-0").expect("a task"));
+        (Shard::new(SlotId::all().collect()), scenario.waits_since("order-0").expect("a task"));
     shard.handle(now, Input::BecomeLeader { term: 2, seed: 7 }, &scenario.tables);
     let mut ticks = Vec::new();
     while shard.wake_at().is_some_and(|at| at <= now) {
@@ -449,7 +450,7 @@ fn a_change_of_leader_repeats_only_the_offers_to_its_queues() {
     let mut scenario = Scenario::new(Limits::default());
     run_each(&mut scenario, 20, &["start ID queue=ID"]);
     let (mut shard, now) =
-        (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-19").expect("a task"));
+        (Shard::new(SlotId::all().collect()), scenario.waits_since("order-19").expect("a task"));
     let mut offers_after = |input| {
         shard.handle(now, input, &scenario.tables);
         let mut offers = Vec::new();
@@ -476,7 +477,7 @@ fn a_new_leader_offers_pending_tasks_without_reading_a_state() {
     run_each(&mut scenario, WORKFLOWS, &["start ID"]);
     run_each(&mut scenario, 5, &["take ID", "finish ID activity=a activity=b"]);
     let (mut shard, mut now) =
-        (Shard::new((0..SLOTS).collect()), scenario.waits_since("order-9").expect("a task"));
+        (Shard::new(SlotId::all().collect()), scenario.waits_since("order-9").expect("a task"));
     now = now + Duration::from_secs(1);
     shard.handle(now, Input::BecomeLeader { term: 2, seed: 7 }, &scenario.tables);
     let mut offered = std::collections::BTreeSet::new();
@@ -532,7 +533,7 @@ fn a_new_leader_offers_the_updates_of_more_workflows_than_it_caches() {
 #[test]
 fn simultaneous_timers_are_woken_in_small_batches() {
     const WORKFLOWS: usize = 200;
-    let (mut shard, mut tables) = (Shard::new((0..SLOTS).collect()), MemoryTables::default());
+    let (mut shard, mut tables) = (Shard::new(SlotId::all().collect()), MemoryTables::default());
     let woken = |shard: &mut Shard, tables: &MemoryTables, now| {
         shard.end_tick(now, tables);
         let mut proposed = Vec::new();

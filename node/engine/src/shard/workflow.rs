@@ -17,7 +17,7 @@ use everlog_state::{
     task::Notice,
     workflow::{execution::Execution, record::Record},
 };
-use everlog_types::{key::WorkflowKey, time::Time};
+use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
 
 use super::{
     Call, CallReply, Offer, OfferedTask, Output, StateReader,
@@ -465,7 +465,7 @@ impl Actors<Workflow> {
     pub(super) fn wake_after_clock_jump(
         &mut self,
         now: Time,
-        unseen: &mut BTreeMap<u16, Time>,
+        unseen: &mut BTreeMap<SlotId, Time>,
         reader: &dyn StateReader,
         proposer: &mut Proposer,
     ) {

@@ -22,7 +22,7 @@ use everlog_state::{
     },
 };
 use everlog_types::{
-    key::block,
+    id::BlockId,
     time::{Time, proto_duration},
 };
 
@@ -158,14 +158,14 @@ pub fn list_row(state: &Standalone) -> Option<rows::Row> {
     }
 
     let row = row(state);
-    let mut key = list_start(state.run.slot(), state.run.kind, &state.run.run.workflow.namespace_id);
+    let mut key = list_start(state.run.slot().block(), state.run.kind, &state.run.run.workflow.namespace_id);
     key.extend(row.sort_key());
     Some((key, row.encode()))
 }
 
 /// The key prefix of a namespace's visibility rows in the slot's block, which are in list order.
-pub fn list_start(slot: u16, kind: StandaloneKind, namespace_id: &str) -> Vec<u8> {
-    let mut bytes = kind_start(block(slot), Kind::StandaloneList, kind);
+pub fn list_start(block: BlockId, kind: StandaloneKind, namespace_id: &str) -> Vec<u8> {
+    let mut bytes = kind_start(block.first_slot(), Kind::StandaloneList, kind);
     rows::push_text(&mut bytes, namespace_id);
     bytes
 }

@@ -20,7 +20,7 @@ use everlog_state::{
     task::{Offer, OfferedTask},
 };
 use everlog_types::{
-    key::SLOTS,
+    id::SlotId,
     time::{Time, proto_duration},
 };
 use expect_test::{Expect, expect};
@@ -54,7 +54,7 @@ struct World {
 impl World {
     fn new() -> World {
         let mut world = World {
-            shard: Shard::new((0..SLOTS).collect()),
+            shard: Shard::new(SlotId::all().collect()),
             tables: MemoryTables::default(),
             now: BEGIN,
             next_call: 1,
@@ -69,7 +69,7 @@ impl World {
 
     /// Changes the leader: only the tables survive.
     fn change_leader(&mut self) {
-        self.shard = Shard::new((0..SLOTS).collect());
+        self.shard = Shard::new(SlotId::all().collect());
         self.offers.clear();
         self.sent.clear();
         self.input(Input::BecomeLeader { term: 1, seed: 7 });

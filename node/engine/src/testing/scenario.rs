@@ -36,7 +36,7 @@ use everlog_state::{
     task::{Offer, OfferedTask},
     workflow::execution::Execution,
 };
-use everlog_types::{key::WorkflowKey, time::Time};
+use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
 use expect_test::Expect;
 
 use super::{MemoryTables, Written};
@@ -126,7 +126,7 @@ impl Scenario {
     pub fn new(limits: Limits) -> Scenario {
         let tables = MemoryTables { limits: Arc::new(limits), ..MemoryTables::default() };
         let mut scenario = Scenario {
-            shard: Shard::new((0..everlog_types::key::SLOTS).collect()),
+            shard: Shard::new(SlotId::all().collect()),
             tables,
             now: START,
             term: 1,

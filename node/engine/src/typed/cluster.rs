@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use everlog_proto::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 use everlog_state::base::codec::Proto;
+use everlog_types::id::NodeId;
 
 use super::{Expected, Typed};
 use crate::cluster::{
-    Endpoint, EndpointSpec, Namespace, NodeId, Reply, Request, SettingChange, SettingsEdit, TaskQueueSettings,
+    Endpoint, EndpointSpec, Namespace, Reply, Request, SettingChange, SettingsEdit, TaskQueueSettings,
 };
 
 /// The reply to [`Request::Join`], which is built together with the other changes of membership.

@@ -3,7 +3,10 @@
 use std::{cell::Cell, collections::BTreeMap, fmt::Write};
 
 use everlog_proto::{api::common::v1::Payload, encode_ordered};
-use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK, slot};
+use everlog_types::{
+    id::{BlockId, SlotId},
+    key::slot,
+};
 use expect_test::{Expect, expect};
 
 use super::{row::Bytes, *};
@@ -59,7 +62,7 @@ fn load(runs: u64) -> MemoryTables {
 /// Checks the number of reads for pages and counts over this many runs.
 fn check(runs: u64, expected: Expect) {
     let tables = load(runs);
-    let blocks: Vec<u16> = (0..SLOTS).step_by(usize::from(SLOTS_PER_BLOCK)).collect();
+    let blocks: Vec<BlockId> = BlockId::all().collect();
     let attributes = [("Customer".to_owned(), ValueType::Keyword)].into();
     let at = |run: u64| 1_000_000 * run;
     let queries = [
@@ -98,7 +101,7 @@ fn check(runs: u64, expected: Expect) {
     expected.assert_eq(&report);
 }
 
-fn search<'a>(filter: &'a Filter, blocks: &'a [u16]) -> Search<'a> {
+fn search<'a>(filter: &'a Filter, blocks: &'a [BlockId]) -> Search<'a> {
     Search { namespace_id: NAMESPACE, filter, blocks, after: &[], reads_max: usize::MAX }
 }
 
@@ -164,17 +167,17 @@ fn a_run_has_few_short_index_rows_and_is_found_by_every_keyword() {
             search_attributes: names.iter().map(|name| (name.clone(), list(words))).collect(),
             ..Row::default()
         };
-        let keys = index::keys(0, &row);
+        let keys = index::keys(BlockId::FIRST, &row);
         assert!(keys.len() <= 1 + index::INDEXED_TEXTS_MAX + names.len(), "{} rows", keys.len());
         assert!(keys.iter().all(|key| key.len() < 100));
-        replace_row(&mut tables, 0, None, Some(&row));
+        replace_row(&mut tables, SlotId::FIRST, None, Some(&row));
     }
     let attributes = names.iter().map(|name| (name.clone(), ValueType::KeywordList)).collect();
     for name in &names {
         for (condition, runs) in [("= 'w9'", 3), ("IN ('w98', 'w99')", 2), ("= 'w399'", 1), ("= 'w400'", 0)] {
             let filter = Filter::parse(&format!("{name} {condition}"), &attributes).unwrap();
-            let listed = search(&filter, &[0]).list(&tables, PAGE).unwrap().rows.len();
-            let counted = search(&filter, &[0]).count(&tables).unwrap().0.total;
+            let listed = search(&filter, &[BlockId::FIRST]).list(&tables, PAGE).unwrap().rows.len();
+            let counted = search(&filter, &[BlockId::FIRST]).count(&tables).unwrap().0.total;
             assert_eq!((listed, counted), (runs, runs as i64), "{condition}");
         }
     }
@@ -195,14 +198,14 @@ fn a_sorted_page_reads_few_rows_or_is_rejected() {
             close_time: Some(if number == 3 { 600 } else { number } * HOUR),
             ..Row::default()
         };
-        replace_row(&mut tables, 0, None, Some(&row));
+        replace_row(&mut tables, SlotId::FIRST, None, Some(&row));
     }
     let first = |query: &str| {
         let filter =
             Filter::parse_for(Purpose::List, ExecutionKind::Workflows, query, &BTreeMap::new(), None)
                 .unwrap();
         let run_id = |found: &Found| Row::decode(&found.row).unwrap().run_id;
-        match (Search { reads_max: 10, ..search(&filter, &[0]) }).list(&tables, 3) {
+        match (Search { reads_max: 10, ..search(&filter, &[BlockId::FIRST]) }).list(&tables, 3) {
             Ok(part) => part.rows.iter().map(run_id).collect::<Vec<_>>().join(" "),
             Err(error) => error.to_string(),
         }

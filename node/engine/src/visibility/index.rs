@@ -23,7 +23,7 @@ use everlog_state::base::{
     json::{self, Json},
     rows::{Kind, Rows, kind_start, namespace_start, push_text, take_text},
 };
-use everlog_types::key::block;
+use everlog_types::id::BlockId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -52,8 +52,8 @@ pub(super) enum Term<'a> {
 
 impl Term<'_> {
     /// The key prefix of this term's index rows, which follow in list order.
-    pub(super) fn start(&self, slot: u16, namespace_id: &str) -> Vec<u8> {
-        let mut key = kind_start(block(slot), Kind::Index);
+    pub(super) fn start(&self, block: BlockId, namespace_id: &str) -> Vec<u8> {
+        let mut key = kind_start(block, Kind::Index);
         push_text(&mut key, namespace_id);
 
         match self {
@@ -92,7 +92,7 @@ fn push_id_prefix(key: &mut Vec<u8>, id: &str) {
 }
 
 /// The key prefix of the index rows of all workflow ids that may start with `prefix`.
-pub(super) fn ids_start(block: u16, namespace_id: &str, prefix: &str) -> Vec<u8> {
+pub(super) fn ids_start(block: BlockId, namespace_id: &str, prefix: &str) -> Vec<u8> {
     let mut key = namespace_start(block, Kind::Index, namespace_id);
     push_id_prefix(&mut key, prefix);
     key
@@ -108,26 +108,26 @@ fn push_hash(key: &mut Vec<u8>, text: &str) {
 }
 
 /// The key and value of a run's visibility row.
-pub fn listed(slot: u16, row: &Row) -> (Vec<u8>, Vec<u8>) {
-    let mut key = listed_prefix(slot, &row.namespace_id);
+pub fn listed(block: BlockId, row: &Row) -> (Vec<u8>, Vec<u8>) {
+    let mut key = listed_prefix(block, &row.namespace_id);
     key.extend(row.sort_key());
     (key, row.encode())
 }
 
 /// The key prefix of a namespace's visibility rows in the block of `slot`.
-pub fn listed_prefix(slot: u16, namespace_id: &str) -> Vec<u8> {
-    let mut key = kind_start(block(slot), Kind::Visibility);
+pub fn listed_prefix(block: BlockId, namespace_id: &str) -> Vec<u8> {
+    let mut key = kind_start(block, Kind::Visibility);
     push_text(&mut key, namespace_id);
     key
 }
 
 /// The keys of all index rows of a run.
-pub fn keys(slot: u16, row: &Row) -> BTreeSet<Vec<u8>> {
+pub fn keys(block: BlockId, row: &Row) -> BTreeSet<Vec<u8>> {
     let class = Term::Class { workflow_type: &row.workflow_type, status: row.status };
     let mut keys = BTreeSet::new();
     let sort_key = row.sort_key();
     let mut add = |term: Term<'_>| {
-        keys.insert([term.start(slot, &row.namespace_id), sort_key.clone()].concat());
+        keys.insert([term.start(block, &row.namespace_id), sort_key.clone()].concat());
     };
 
     add(class);
@@ -205,15 +205,15 @@ impl Tally {
     }
 }
 
-pub fn tally_key(slot: u16, row: &Row) -> Vec<u8> {
-    let mut key = tally_prefix(slot, &row.namespace_id);
+pub fn tally_key(block: BlockId, row: &Row) -> Vec<u8> {
+    let mut key = tally_prefix(block, &row.namespace_id);
     push_text(&mut key, &row.workflow_type);
     key
 }
 
 /// The key prefix of a namespace's tallies in the block of `slot`.
-pub(super) fn tally_prefix(slot: u16, namespace_id: &str) -> Vec<u8> {
-    let mut key = kind_start(block(slot), Kind::Tally);
+pub(super) fn tally_prefix(block: BlockId, namespace_id: &str) -> Vec<u8> {
+    let mut key = kind_start(block, Kind::Tally);
     push_text(&mut key, namespace_id);
     key
 }

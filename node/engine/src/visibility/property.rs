@@ -12,7 +12,8 @@ use everlog_proto::{
 };
 use everlog_state::workflow::execution::Execution;
 use everlog_types::{
-    key::{SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
+    id::{BlockId, SLOTS_PER_BLOCK, SlotId},
+    key::WorkflowKey,
     time::Time,
 };
 
@@ -335,15 +336,15 @@ impl Stored for MemoryTables {
     }
 }
 
-fn search<'a>(filter: &'a Filter, blocks: &'a [u16], after: &'a [u8], reads_max: usize) -> Search<'a> {
+fn search<'a>(filter: &'a Filter, blocks: &'a [BlockId], after: &'a [u8], reads_max: usize) -> Search<'a> {
     Search { namespace_id: NAMESPACE, filter, blocks, after, reads_max }
 }
 
 /// Random rows in several blocks of several shards, some updated or deleted after their first write.
-fn tables(dice: &Dice, shards: usize) -> (Vec<(MemoryTables, Vec<u16>)>, Vec<Row>) {
-    let mut tables: Vec<(MemoryTables, Vec<u16>)> = (0..shards)
+fn tables(dice: &Dice, shards: usize) -> (Vec<(MemoryTables, Vec<BlockId>)>, Vec<Row>) {
+    let mut tables: Vec<(MemoryTables, Vec<BlockId>)> = (0..shards)
         .map(|shard| {
-            let blocks = (0..1 + dice.below(4)).map(|block| (shard * 4 + block) as u16 * SLOTS_PER_BLOCK);
+            let blocks = (0..1 + dice.below(4)).map(|block| BlockId::all().nth(shard * 4 + block).unwrap());
             (MemoryTables::default(), blocks.collect())
         })
         .collect();
@@ -351,7 +352,7 @@ fn tables(dice: &Dice, shards: usize) -> (Vec<(MemoryTables, Vec<u16>)>, Vec<Row
     for number in 0..ROWS {
         let shard = dice.below(shards);
         let (tables, blocks) = &mut tables[shard];
-        let slot = dice.pick(blocks) + dice.below(usize::from(SLOTS_PER_BLOCK)) as u16;
+        let slot = dice.pick(blocks).slots().nth(dice.below(usize::from(SLOTS_PER_BLOCK))).unwrap();
         let in_namespace = |mut row: Row| {
             row.namespace_id = NAMESPACE.to_owned();
             row.workflow_type = (*dice.pick(&["T", "U", "V", "W", "X"])).to_owned();
@@ -417,7 +418,7 @@ fn concatenated_pages_are_the_list() {
         let mut listed = Vec::new();
         for page in 0.. {
             assert!(page <= ROWS * 2, "seed {seed}: the list does not end");
-            let part_of = |(tables, blocks): &(MemoryTables, Vec<u16>)| {
+            let part_of = |(tables, blocks): &(MemoryTables, Vec<BlockId>)| {
                 search(&filter, blocks, &after, reads_max).list(tables, size).unwrap()
             };
             let part = merge(tables.iter().map(part_of).collect(), size);
@@ -459,7 +460,7 @@ fn stored_value(row: &Row, name: &str) -> Option<(i64, String)> {
 }
 
 /// A condition that reads rows in list order, and the rows of several shards that match it.
-fn shards_and_matches(dice: &Dice) -> (&'static str, Vec<(MemoryTables, Vec<u16>)>, Vec<Row>) {
+fn shards_and_matches(dice: &Dice) -> (&'static str, Vec<(MemoryTables, Vec<BlockId>)>, Vec<Row>) {
     let conditions = [
         "",
         "",
@@ -510,7 +511,7 @@ fn concatenated_sorted_pages_are_the_sorted_list_up_to_its_limit() {
         while let Some(token) = next {
             assert!(listed.len() <= ROWS && token.now == Time(7), "seed {seed}: {text}");
             let limit = token.rows_max(&filter, size);
-            let part_of = |(tables, blocks): &(MemoryTables, Vec<u16>)| {
+            let part_of = |(tables, blocks): &(MemoryTables, Vec<BlockId>)| {
                 search(&filter, blocks, &token.after, ROWS).list(tables, limit).unwrap()
             };
             let page = merge(tables.iter().map(part_of).collect(), limit);
@@ -579,7 +580,7 @@ fn runs_are_found_by_workflow_id() {
     }
     add("order-", 7);
     add("order", 2);
-    let blocks: Vec<u16> = (0..SLOTS).step_by(usize::from(SLOTS_PER_BLOCK)).collect();
+    let blocks: Vec<BlockId> = BlockId::all().collect();
     let found = |text: &str, size: usize| {
         let filter =
             Filter::parse_for(Purpose::List, ExecutionKind::Workflows, text, &attributes(), None).unwrap();
@@ -626,10 +627,13 @@ fn a_keyword_is_found_whatever_type_its_payload_claims() {
         let value =
             everlog_state::base::codec::Proto(everlog_state::base::payload::attribute(claim, "\"nightly\""));
         execution.visible.search_attributes.insert("TemporalScheduledById".into(), value);
-        replace_row(&mut tables, 0, None, Some(&Row::of(&execution, Version::FIRST)));
+        replace_row(&mut tables, SlotId::FIRST, None, Some(&Row::of(&execution, Version::FIRST)));
     }
     let filter = Filter::parse("TemporalScheduledById = 'nightly'", &attributes()).unwrap();
-    assert_eq!(search(&filter, &[0], &[], 1_000).list(&tables, 10).unwrap().rows.len(), claims.len());
+    assert_eq!(
+        search(&filter, &[BlockId::FIRST], &[], 1_000).list(&tables, 10).unwrap().rows.len(),
+        claims.len()
+    );
 }
 
 /// Counts the rows that are read.
@@ -655,13 +659,13 @@ fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
     for number in 0..400 {
         let key = Some(WorkflowKey::new(NAMESPACE, &id(number)).run("run"));
         let execution = Execution { key, start_time: Time(number), ..Execution::default() };
-        replace_row(&mut tables, 0, None, Some(&Row::of(&execution, Version::FIRST)));
+        replace_row(&mut tables, SlotId::FIRST, None, Some(&Row::of(&execution, Version::FIRST)));
     }
     for (prefix, numbers) in [("old", 0..300), ("new", 300..400)] {
         let filter = Filter::parse(&format!("WorkflowId STARTS_WITH '{prefix}'"), &attributes()).unwrap();
         let (counting, mut next, mut found) = (Counting(&tables, Cell::new(0)), Some(Vec::new()), Vec::new());
         while let Some(after) = next {
-            let part = search(&filter, &[0], &after, 1_000).list(&counting, PAGE_RUNS).unwrap();
+            let part = search(&filter, &[BlockId::FIRST], &after, 1_000).list(&counting, PAGE_RUNS).unwrap();
             found.extend(part.rows.iter().map(|found| Row::decode(&found.row).unwrap().workflow_id));
             next = part.read_to;
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use everlog_state::base::rows::{self, Kind};
+use everlog_types::id::BlockId;
 
 use super::{Rows, Stored};
 
@@ -24,7 +25,7 @@ pub(crate) fn names(stored: &dyn Stored, prefix: Vec<u8>) -> impl Iterator<Item 
 /// Those of the `wanted` namespaces that may have rows of a kind in a block.
 pub(crate) fn namespaces(
     stored: &dyn Stored,
-    block: u16,
+    block: BlockId,
     kind: Kind,
     wanted: &BTreeSet<String>,
 ) -> Vec<String> {

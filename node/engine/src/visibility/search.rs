@@ -14,7 +14,7 @@ use std::{
 };
 
 use everlog_state::base::{codec::CodecError, rows::end_of};
-use everlog_types::key;
+use everlog_types::{id::BlockId, key};
 
 use super::{
     attributes::QUEUED_TASK,
@@ -71,7 +71,7 @@ pub trait Stored {
     /// read more than `tasks_max` tasks.
     fn runs_with_queued_tasks(
         &self,
-        _block: u16,
+        _block: BlockId,
         _namespace_id: &str,
         _names: &[String],
         _tasks_max: usize,
@@ -86,7 +86,7 @@ pub struct Search<'a> {
     pub namespace_id: &'a str,
     pub filter: &'a Filter,
     /// The shard's blocks of slots, each by its first slot.
-    pub blocks: &'a [u16],
+    pub blocks: &'a [BlockId],
     /// The sort key after which to resume. Empty at the start.
     pub after: &'a [u8],
     /// Maximum number of rows to read in one call.
@@ -285,7 +285,7 @@ impl Search<'_> {
         &self,
         stored: &'s dyn Stored,
         plan: &Plan<'_>,
-        block: u16,
+        block: BlockId,
         streams: &mut Vec<Stream<'s>>,
     ) -> Result<(), CodecError> {
         if let AccessPath::IdPrefix(prefix) = &plan.path
@@ -318,7 +318,7 @@ impl Search<'_> {
             // With so few runs, the type index beats a parent or attribute index of unknown selectivity.
             (_, Some(classes)) if is_selective && (!by_term || classes.wanted <= FEW_RUNS) => classes.terms(),
             (AccessPath::Ids(ids), _) => {
-                let here = ids.iter().filter(|id| key::block(key::slot(self.namespace_id, id)) == block);
+                let here = ids.iter().filter(|id| key::slot(self.namespace_id, id).block() == block);
                 here.map(|id| Term::Id(id)).collect()
             }
             (AccessPath::Parents(parents), _) => parents.iter().map(|parent| Term::Parent(parent)).collect(),
@@ -355,7 +355,7 @@ impl Search<'_> {
         &self,
         stored: &dyn Stored,
         plan: &Plan<'_>,
-        block: u16,
+        block: BlockId,
     ) -> Result<Option<ClassSelection>, CodecError> {
         let is_open_only = plan.within.iter().all(|keys| keys.is_open());
         let mut wanted = ClassSelection::default();
@@ -384,7 +384,7 @@ impl Search<'_> {
     fn tallies(
         &self,
         stored: &dyn Stored,
-        block: u16,
+        block: BlockId,
         mut visit: impl FnMut(&str, &Tally) -> bool,
     ) -> Result<(), CodecError> {
         let start = tally_prefix(block, self.namespace_id);
@@ -398,7 +398,12 @@ impl Search<'_> {
     }
 
     /// The runs of a block whose workflow id may have a prefix, or `None` if there are too many to sort.
-    fn stream_by_prefix<'s>(&self, stored: &'s dyn Stored, block: u16, prefix: &str) -> Option<Stream<'s>> {
+    fn stream_by_prefix<'s>(
+        &self,
+        stored: &'s dyn Stored,
+        block: BlockId,
+        prefix: &str,
+    ) -> Option<Stream<'s>> {
         let start = ids_start(block, self.namespace_id, prefix);
         let found = stored.scan(start.clone(), end_of(&start)).take(RUNS_BY_PREFIX_MAX + 1);
         let keys: Vec<_> =
@@ -407,7 +412,7 @@ impl Search<'_> {
     }
 
     /// The runs of a block with these sort keys.
-    fn stream_of<'s>(&self, stored: &'s dyn Stored, block: u16, mut keys: Vec<Vec<u8>>) -> Stream<'s> {
+    fn stream_of<'s>(&self, stored: &'s dyn Stored, block: BlockId, mut keys: Vec<Vec<u8>>) -> Stream<'s> {
         keys.retain(|key| **key > *self.resume_after());
         keys.sort_unstable();
         let rows: Rows<'s> = Box::new(keys.into_iter().map(|key| (key, Vec::new())));

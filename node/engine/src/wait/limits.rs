@@ -10,6 +10,7 @@ use everlog_state::{
         rows::{self, List},
     },
 };
+use everlog_types::id::BlockId;
 
 use crate::visibility::{Stored, scan};
 
@@ -37,7 +38,7 @@ impl<'a> Reader<'a> {
     /// The limits of some blocks that are in use, or only those called `name`. Also returns whether there are more.
     pub fn list(
         &mut self,
-        blocks: &[u16],
+        blocks: &[BlockId],
         namespace_ids: &BTreeSet<String>,
         name: &str,
     ) -> (Vec<ConcurrencyLimit>, bool) {

@@ -11,7 +11,7 @@ use everlog_state::base::{
     codec::Proto,
     rows::{self, Kind},
 };
-use everlog_types::time::Time;
+use everlog_types::{id::BlockId, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::queued;
@@ -46,7 +46,7 @@ pub struct Found {
 
 impl Found {
     /// Reads the problems in the states of runs. The cost depends on the number of groups, not of runs.
-    pub fn in_index(stored: &dyn Stored, blocks: &[u16], namespace_ids: &BTreeSet<String>) -> Found {
+    pub fn in_index(stored: &dyn Stored, blocks: &[BlockId], namespace_ids: &BTreeSet<String>) -> Found {
         let mut found = Found::default();
         let mut counts = BTreeMap::<(String, Group), u64>::new();
         for &block in blocks {
@@ -64,7 +64,7 @@ impl Found {
         found
     }
 
-    fn read_counts(&mut self, stored: &dyn Stored, block: u16, namespace_id: &str) -> Vec<GroupCount> {
+    fn read_counts(&mut self, stored: &dyn Stored, block: BlockId, namespace_id: &str) -> Vec<GroupCount> {
         let start = rows::namespace_start(block, Kind::ProblemCount, namespace_id);
         let mut counts = Vec::new();
         let mut scan = scan::with_prefix(stored, &start);
@@ -196,12 +196,12 @@ fn increment<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) -> usize {
 
 fn with_oldest(
     stored: &dyn Stored,
-    blocks: &[u16],
+    blocks: &[BlockId],
     namespace_id: String,
     group: Group,
     count: u64,
 ) -> Problem {
-    let first_of = |block: &u16| {
+    let first_of = |block: &BlockId| {
         let start = group_key(Kind::Problem, *block, &namespace_id, &group);
         Some(scan::with_prefix(stored, &start).next()?.0[start.len()..].to_vec())
     };

@@ -9,7 +9,10 @@ use everlog_state::{
         rows::{BacklogId, Position, count_of, counts_start},
     },
 };
-use everlog_types::key::WorkflowKey;
+use everlog_types::{
+    id::{BlockId, ShardId},
+    key::WorkflowKey,
+};
 
 use crate::{
     deployment::Directory,
@@ -24,7 +27,7 @@ const COUNTED_ROWS_MAX: usize = 2_000;
 
 /// The versioned queue that a task is routed to.
 pub fn queue_of(directory: &Directory, offer: &Offer) -> QueueKey {
-    let (key, task) = Task::offered(0, offer.clone());
+    let (key, task) = Task::offered(ShardId::new(0), offer.clone());
     QueueKey { version: place(directory, &key, &task).flatten(), ..key }
 }
 
@@ -41,7 +44,7 @@ pub fn name(key: &QueueKey) -> String {
 
 /// Counts the tasks of some blocks that have a higher priority than `offer`, or its priority and fairness key and a
 /// greater age. Also returns whether counting stopped early.
-pub fn tasks_ahead(stored: &dyn Stored, blocks: &[u16], offer: &Offer) -> (u64, bool) {
+pub fn tasks_ahead(stored: &dyn Stored, blocks: &[BlockId], offer: &Offer) -> (u64, bool) {
     let mut ahead = 0;
     let mut is_partial = false;
     for &block in blocks {
@@ -89,7 +92,7 @@ impl Stored for WithQueuedTasks<'_> {
 
     fn runs_with_queued_tasks(
         &self,
-        block: u16,
+        block: BlockId,
         namespace_id: &str,
         names: &[String],
         tasks_max: usize,

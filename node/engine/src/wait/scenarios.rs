@@ -4,7 +4,7 @@ use std::{cell::Cell, collections::BTreeSet};
 
 use everlog_proto::inspect::v1::Cause;
 use everlog_state::base::rows::Kind;
-use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK};
+use everlog_types::id::BlockId;
 
 use super::{problems::Found, *};
 use crate::{
@@ -29,7 +29,7 @@ fn causes(scenario: &mut Scenario, id: &str) -> Vec<Cause> {
 fn groups(scenario: &Scenario) -> (Vec<String>, u64) {
     let namespaces: BTreeSet<_> =
         scenario.tables.executions().iter().map(|it| it.key().workflow.namespace_id.to_string()).collect();
-    let blocks: Vec<_> = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into()).collect();
+    let blocks: Vec<_> = BlockId::all().collect();
     let stored = Counted { tables: &scenario.tables, reads: Cell::new(0) };
     let found = Found::merge(blocks.chunks(16).map(|shard| Found::in_index(&stored, shard, &namespaces)));
     let lines = found.problems.iter().map(|it| format!("{:?} {} {}", it.cause(), it.count, it.workflow_id));

@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use everlog_proto::cluster::StatusReply;
+use everlog_types::id::NodeId;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -30,7 +31,7 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
 /// Transfers leadership to the preferred nodes, checking about once per `every`, until `stop` becomes true.
 pub async fn balance(
-    me: u64,
+    me: NodeId,
     groups: Groups,
     peers: Peers,
     every: Duration,
@@ -58,10 +59,14 @@ pub async fn balance(
             let Some(to) = better_leader(me, group, preferred, &peers).await else { continue };
             match group.transfer_leader(to).await {
                 Ok(()) => {
-                    tracing::debug!(group = group.id(), to, "leadership transferred to the preferred node")
+                    tracing::debug!(
+                        group = group.id().get(),
+                        to = to.get(),
+                        "leadership transferred to the preferred node"
+                    )
                 }
                 Err(error) => {
-                    tracing::warn!(group = group.id(), to, %error, "leader balancing failed");
+                    tracing::warn!(group = group.id().get(), to = to.get(), %error, "leader balancing failed");
                     paused_until[at] = Some(Instant::now() + PAUSE_AFTER_FAILURE);
                 }
             }
@@ -76,19 +81,19 @@ pub async fn transfer_all_leadership(groups: &Groups, peers: &Peers) {
 }
 
 /// Transfers one leadership to the most advanced voter that satisfies `suits` and accepts it. Best effort.
-pub async fn transfer_leadership_to(group: &Group, peers: &Peers, suits: impl Fn(&u64) -> bool) {
+pub async fn transfer_leadership_to(group: &Group, peers: &Peers, suits: impl Fn(&NodeId) -> bool) {
     for to in group.successors().into_iter().filter(suits) {
         if group.check_transfer(to).is_err() || !accepts_leadership(peers, to).await {
             continue;
         }
 
         match group.transfer_leader(to).await {
-            Ok(()) => tracing::debug!(group = group.id(), to, "leadership transferred"),
+            Ok(()) => tracing::debug!(group = group.id().get(), to = to.get(), "leadership transferred"),
             Err(TransferError::NotLeader { .. }) => {}
             // The voter fell behind during the wind-down. openraft has not started the transfer, so try the next.
             Err(TransferError::Behind { .. } | TransferError::Silent { .. }) => continue,
             Err(error) => {
-                tracing::warn!(group = group.id(), to, %error, "leadership transfer failed")
+                tracing::warn!(group = group.id().get(), to = to.get(), %error, "leadership transfer failed")
             }
         }
         // openraft does not try a second voter in the same term.
@@ -97,7 +102,7 @@ pub async fn transfer_leadership_to(group: &Group, peers: &Peers, suits: impl Fn
 }
 
 /// Returns a voter that would be a better leader than this node: first by connectivity, then by preference.
-async fn better_leader(me: u64, group: &Group, preferred: u64, peers: &Peers) -> Option<u64> {
+async fn better_leader(me: NodeId, group: &Group, preferred: NodeId, peers: &Peers) -> Option<NodeId> {
     let voters = group.voters();
     let unreached = voters.iter().filter(|voter| peers.down_for(**voter, PEER_DOWN_MIN)).count();
 
@@ -112,7 +117,7 @@ async fn better_leader(me: u64, group: &Group, preferred: u64, peers: &Peers) ->
         if is_eligible(&status) {
             let unreached = voters
                 .iter()
-                .filter(|voter| **voter != to && !status.reachable_peers.contains(voter))
+                .filter(|voter| **voter != to && !status.reachable_peers.contains(&voter.get()))
                 .count();
             best = best.min((unreached, to != preferred, to));
         }
@@ -125,10 +130,10 @@ async fn better_leader(me: u64, group: &Group, preferred: u64, peers: &Peers) ->
 }
 
 /// Returns the preferred leader of each group.
-fn preferred(groups: &Groups) -> Vec<u64> {
-    let mut chosen: Vec<u64> = Vec::new();
+fn preferred(groups: &Groups) -> Vec<NodeId> {
+    let mut chosen: Vec<NodeId> = Vec::new();
     for group in groups.iter() {
-        let led = |voter: &u64| chosen.iter().filter(|leader| *leader == voter).count();
+        let led = |voter: &NodeId| chosen.iter().filter(|leader| *leader == voter).count();
         // Before the bootstrap a group has no voters, and no leader that could act on this.
         chosen.push(group.voters().into_iter().min_by_key(led).unwrap_or_default());
     }
@@ -136,7 +141,7 @@ fn preferred(groups: &Groups) -> Vec<u64> {
 }
 
 /// Whether a node answers, is part of the cluster, and is not draining, recovering or unhealthy.
-pub async fn accepts_leadership(peers: &Peers, node: u64) -> bool {
+pub async fn accepts_leadership(peers: &Peers, node: NodeId) -> bool {
     match peers.status(node).await {
         Ok(status) => is_eligible(&status),
         Err(_) => false,

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use everlog_proto::cluster as proto;
 use everlog_raft_store::Member;
+use everlog_types::id::NodeId;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -36,7 +37,7 @@ const CONNECT_POLL_EVERY: Duration = Duration::from_millis(10);
 
 /// The inputs of [`bootstrap`].
 pub struct Bootstrap {
-    pub me: u64,
+    pub me: NodeId,
     /// The initial members.
     pub members: Vec<config::Member>,
     pub dir: Arc<DataDir>,
@@ -127,10 +128,10 @@ pub async fn activate_groups(dir: &DataDir, groups: &Groups, has_others: bool) -
 /// Whether the nodes that were `found` are of one cluster, which has removed node `me` or all the other initial
 /// members, as a restore and a recovery do. An empty node then cannot recover under its configured id, and joins under
 /// a new one.
-pub fn is_superseded(me: u64, initial: &[config::Member], found: &[proto::StatusReply]) -> bool {
+pub fn is_superseded(me: NodeId, initial: &[config::Member], found: &[proto::StatusReply]) -> bool {
     let clusters = BTreeSet::from_iter(found.iter().map(|it| &it.cluster_id).filter(|id| !id.is_empty()));
     let supersedes = |removed: &[u64]| {
-        removed.contains(&me) || initial.iter().all(|it| it.id == me || removed.contains(&it.id))
+        removed.contains(&me.get()) || initial.iter().all(|it| it.id == me || removed.contains(&it.id.get()))
     };
     clusters.len() == 1 && found.iter().any(|status| supersedes(&status.removed))
 }
@@ -250,7 +251,7 @@ impl Bootstrap {
             }
 
             if status.initialized && ours.is_empty() {
-                if !status.members.iter().any(|known| known.node_id == self.me) {
+                if !status.members.iter().any(|known| known.node_id == self.me.get()) {
                     return Err(Error::Rejected(format!(
                         "cluster {} is already bootstrapped, and node {} is not a member of it; start it with \
                          `--join ADDRESS`",
@@ -289,7 +290,7 @@ impl Bootstrap {
         }
 
         let ours = self.members.iter().map(|member| member.id).collect::<BTreeSet<_>>();
-        let theirs = other.members.iter().map(|member| member.node_id).collect::<BTreeSet<_>>();
+        let theirs = other.members.iter().map(|member| NodeId::new(member.node_id)).collect::<BTreeSet<_>>();
         if ours == theirs {
             return None;
         }
@@ -322,14 +323,17 @@ impl Bootstrap {
             .members
             .iter()
             .map(|member| {
-                (member.id, Member { peer_address: member.peer.clone(), api_address: member.api.clone() })
+                (
+                    member.id.get(),
+                    Member { peer_address: member.peer.clone(), api_address: member.api.clone() },
+                )
             })
             .collect();
         for group in self.groups.iter() {
             let pristine = !group.raft().is_initialized().await.unwrap_or(true);
             if pristine && let Err(error) = group.raft().initialize(members.clone()).await {
                 // The group may have been initialized before a crash, which is fine.
-                tracing::warn!(group = group.id(), %error, "cannot initialize the group");
+                tracing::warn!(group = group.id().get(), %error, "cannot initialize the group");
             }
         }
 

@@ -23,7 +23,7 @@ const RELEASE: &str = env!("CARGO_PKG_VERSION");
 pub(super) fn span_hashes(groups: &Groups, request: &SpanHashesRequest) -> SpanHashesReply {
     let since = request.since.iter().copied().chain(std::iter::repeat(0));
     let spans = groups.iter().zip(since).map(|(group, since)| {
-        let found = groups.store().span_hashes(group.id(), since);
+        let found = groups.store().span_hashes(group.id().group(), since);
         GroupSpans {
             spans: found.iter().map(|found| found.span).collect(),
             hashes: found.iter().map(|found| found.hash).collect(),
@@ -55,7 +55,7 @@ pub async fn check_consistency(groups: Groups, peers: Peers, every: Duration, me
         for (at, group) in groups.iter().enumerate() {
             let theirs: Vec<BTreeMap<u64, u64>> =
                 answers.iter().filter_map(|answer| spans(answer, at)).collect();
-            let ours = groups.store().span_hashes(group.id(), since[at]);
+            let ours = groups.store().span_hashes(group.id().group(), since[at]);
             let comparison = compare(group, &ours, &theirs);
 
             since[at] = comparison.since.unwrap_or(since[at]);
@@ -128,10 +128,18 @@ async fn report(member: &Group, span: u64, verdict: Verdict) {
     match verdict {
         Verdict::Same => {}
         Verdict::PeerDiverged => {
-            tracing::error!(group, span, "another replica's rows differ from those of a quorum");
+            tracing::error!(
+                group = group.get(),
+                span,
+                "another replica's rows differ from those of a quorum"
+            );
         }
         Verdict::Undecided => {
-            tracing::error!(group, span, "replicas have diverged, and no quorum agrees on the rows");
+            tracing::error!(
+                group = group.get(),
+                span,
+                "replicas have diverged, and no quorum agrees on the rows"
+            );
         }
         Verdict::Diverged => {
             member

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use everlog_proto::cluster::raft_message::Body;
+use everlog_types::id::{NodeId, ShardId};
 use openraft::RPCTypes;
 use openraft::errors::{NetworkError, RPCError, Timeout, Unreachable};
 use openraft::network::RPCOption;
@@ -20,8 +21,8 @@ use crate::transport::{LinkError, Peers, Priority};
 
 /// The connection of one group to one node.
 pub(super) struct Connection {
-    pub(super) group: u64,
-    pub(super) target: u64,
+    pub(super) group: ShardId,
+    pub(super) target: NodeId,
     pub(super) peers: Peers,
     pub(super) log: Bounded,
     /// The highest index that the node has acknowledged on this connection.
@@ -29,7 +30,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(group: u64, target: u64, peers: Peers, log: Bounded) -> Self {
+    pub(super) fn new(group: ShardId, target: NodeId, peers: Peers, log: Bounded) -> Self {
         Self { group, target, peers, log, acknowledged: Arc::default() }
     }
 
@@ -116,14 +117,14 @@ impl Connection {
     }
 }
 
-fn failure(error: LinkError, action: RPCTypes, me: u64, target: u64) -> RPCError<C> {
+fn failure(error: LinkError, action: RPCTypes, me: NodeId, target: NodeId) -> RPCError<C> {
     match error {
         LinkError::Down { .. } | LinkError::Rejected { .. } => {
             RPCError::Unreachable(Unreachable::new(&error))
         }
         LinkError::Full { .. } => RPCError::Network(NetworkError::new(&error)),
         LinkError::Timeout { after, .. } => {
-            RPCError::Timeout(Timeout { action, id: me, target, timeout: after })
+            RPCError::Timeout(Timeout { action, id: me.get(), target: target.get(), timeout: after })
         }
     }
 }

@@ -9,6 +9,8 @@
 
 use std::time::Duration;
 
+use everlog_types::id::NodeId;
+
 use super::{Group, Groups};
 use crate::transport::Peers;
 
@@ -46,11 +48,11 @@ async fn watch(group: &Group, peers: &Peers) {
     }
 }
 
-async fn replace(group: &Group, leader: u64) {
+async fn replace(group: &Group, leader: NodeId) {
     let mut others = group.voters();
     others.retain(|voter| *voter != leader);
     let Some(index) = others.iter().position(|voter| *voter == group.me()) else { return };
-    let rank = (index as u64 + group.id()) % others.len() as u64;
+    let rank = (index as u64 + group.id().group()) % others.len() as u64;
 
     group.drop_lease(leader).await;
     tokio::time::sleep(NOTICED_WITHIN + ELECTION_SLOT * rank as u32).await;

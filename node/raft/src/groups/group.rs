@@ -13,6 +13,7 @@ use everlog_proto::cluster::{Configuration, GroupStatus};
 use everlog_raft_store::{
     KeyRange, Machine, Member, Payload, StateMachine, Tables, View, threads::spawn_blocking,
 };
+use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::impls::ProgressResponder;
@@ -56,8 +57,8 @@ pub struct Group {
 }
 
 struct Inner {
-    id: u64,
-    me: u64,
+    id: ShardId,
+    me: NodeId,
     raft: Raft,
     tables: Tables,
     machine: Arc<dyn Machine>,
@@ -81,7 +82,7 @@ struct Inner {
 /// The leader of a group, as far as this node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    pub leader: Option<u64>,
+    pub leader: Option<NodeId>,
     pub term: u64,
     /// This node is the leader in `term` and has applied that term's first entry, so it may serve.
     pub is_me: bool,
@@ -119,7 +120,7 @@ impl Drop for TransferGuard<'_> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     #[error("not the leader; the leader is {leader:?}")]
-    NotLeader { leader: Option<u64> },
+    NotLeader { leader: Option<NodeId> },
     #[error("a quorum did not confirm this leader in time")]
     NoQuorum,
     #[error("this node is too far behind to read")]
@@ -131,33 +132,33 @@ pub enum ReadError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     #[error("this node is not the leader of group {group}; the leader is {leader:?}")]
-    NotLeader { group: u64, leader: Option<u64> },
+    NotLeader { group: ShardId, leader: Option<NodeId> },
     #[error("node {to} is not a voter of group {group}")]
-    NotAVoter { group: u64, to: u64 },
+    NotAVoter { group: ShardId, to: NodeId },
     #[error("no voter of group {group} is ready to become the leader")]
-    NoVoterReady { group: u64 },
+    NoVoterReady { group: ShardId },
     #[error("node {to} is {lag} entries behind in group {group}")]
-    Behind { group: u64, to: u64, lag: u64 },
+    Behind { group: ShardId, to: NodeId, lag: u64 },
     #[error("node {to} has not responded recently")]
-    Silent { to: u64 },
+    Silent { to: NodeId },
     #[error("node {to} does not answer, or is about to stop")]
-    Unwilling { to: u64 },
+    Unwilling { to: NodeId },
     #[error("node {to} did not take over in time")]
-    Timeout { group: u64, to: u64 },
+    Timeout { group: ShardId, to: NodeId },
     #[error("group {group} has stopped on this node")]
-    Fatal { group: u64 },
+    Fatal { group: ShardId },
 }
 
 impl Group {
     pub(super) fn new(
-        id: u64,
-        me: u64,
+        id: ShardId,
+        me: NodeId,
         raft: Raft,
         tables: Tables,
         machine: Arc<dyn Machine>,
         metrics: &Metrics,
     ) -> Self {
-        let label = ShardLabel { shard: id };
+        let label = ShardLabel { shard: id.group() };
         let (publish, leadership) = watch::channel(Leadership::default());
         let changes = metrics.raft.leader_changes.get_or_create(&label).clone();
         let (view_override, overridden) = watch::channel(None);
@@ -189,7 +190,7 @@ impl Group {
         group
     }
 
-    pub fn id(&self) -> u64 {
+    pub fn id(&self) -> ShardId {
         self.inner.id
     }
 
@@ -248,7 +249,7 @@ impl Group {
                 use openraft::errors::LinearizableReadError;
                 return Err(match error {
                     LinearizableReadError::ForwardToLeader(forward) => {
-                        ReadError::NotLeader { leader: forward.leader_id }
+                        ReadError::NotLeader { leader: forward.leader_id.map(NodeId::new) }
                     }
                     LinearizableReadError::QuorumNotEnough(_) => ReadError::NoQuorum,
                 });
@@ -276,7 +277,7 @@ impl Group {
     }
 
     /// Transfers the leadership to a voter that is caught up. Returns when another node has become the leader.
-    pub async fn transfer_leader(&self, to: u64) -> Result<(), TransferError> {
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
         let group = self.inner.id;
         let _one_at_a_time = self.inner.one_transfer.lock().await;
         let seen = *self.inner.leadership.borrow();
@@ -287,7 +288,12 @@ impl Group {
 
         let _guard = self.wind_down().await;
         self.check_transfer(to)?;
-        self.inner.raft.trigger().transfer_leader(to).await.map_err(|_| TransferError::Fatal { group })?;
+        self.inner
+            .raft
+            .trigger()
+            .transfer_leader(to.get())
+            .await
+            .map_err(|_| TransferError::Fatal { group })?;
 
         let mut leadership = self.inner.leadership.clone();
         let moved = leadership.wait_for(|now| now.term > seen.term && now.leader.is_some());
@@ -336,7 +342,7 @@ impl Group {
 
     /// Steps down, and asks a voter to take over. This does not wait for the disk. If openraft does, the missing
     /// heartbeats make the others elect a leader.
-    pub(super) async fn resign(&self, to: u64) {
+    pub(super) async fn resign(&self, to: NodeId) {
         let term = self.inner.leadership.borrow().term;
         // Final for this term: proposals may be in flight, and a leader that resumed would serve without knowing their
         // outcome.
@@ -345,16 +351,16 @@ impl Group {
 
         let trigger = self.inner.raft.trigger();
         // If this times out, the heartbeats are off all the same.
-        let _ = tokio::time::timeout(RESIGN_TIMEOUT, trigger.transfer_leader(to)).await;
+        let _ = tokio::time::timeout(RESIGN_TIMEOUT, trigger.transfer_leader(to.get())).await;
     }
 
     /// Lets this follower vote for other candidates, until it receives from `leader` again.
-    pub(super) async fn drop_lease(&self, leader: u64) {
+    pub(super) async fn drop_lease(&self, leader: NodeId) {
         let vote = self.vote();
         if vote.committed && wire::vote_node(&vote) == leader {
             *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner) = None;
             // openraft drops a lease only for a transfer. A transfer from the leader to itself has no other effect.
-            let transfer = TransferLeaderRequest::new(vote, leader, None);
+            let transfer = TransferLeaderRequest::new(vote, leader.get(), None);
             // This fails only if the group has stopped, which makes the node exit.
             let _ = self.inner.raft.handle_transfer_leader(transfer).await;
         }
@@ -402,7 +408,7 @@ impl Group {
     ///
     /// openraft irrevocably stops writes and heartbeats when a transfer starts, so a failed transfer costs the group an
     /// election.
-    pub fn check_transfer(&self, to: u64) -> Result<(), TransferError> {
+    pub fn check_transfer(&self, to: NodeId) -> Result<(), TransferError> {
         let group = self.inner.id;
         let leader = self.inner.leadership.borrow().leader;
         if leader != Some(self.inner.me) {
@@ -411,7 +417,7 @@ impl Group {
 
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to) {
+        if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to.get()) {
             return Err(TransferError::NotAVoter { group, to });
         }
         if to == self.inner.me {
@@ -419,13 +425,13 @@ impl Group {
         }
 
         let last = metrics.last_log_index.unwrap_or_default();
-        let matched = metrics.replication.as_ref().and_then(|all| all.get(&to)).cloned().flatten();
+        let matched = metrics.replication.as_ref().and_then(|all| all.get(&to.get())).cloned().flatten();
         let lag = last.saturating_sub(matched.map_or(0, |log_id| log_id.index));
         if lag > TRANSFER_LAG_MAX {
             return Err(TransferError::Behind { group, to, lag });
         }
 
-        let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(&to)).cloned().flatten();
+        let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(&to.get())).cloned().flatten();
         match acknowledged {
             Some(at) if at.elapsed() <= TRANSFER_SILENCE_MAX => Ok(()),
             _ => Err(TransferError::Silent { to }),
@@ -433,39 +439,41 @@ impl Group {
     }
 
     /// Returns the other voters, the most advanced first.
-    pub fn successors(&self) -> Vec<u64> {
+    pub fn successors(&self) -> Vec<NodeId> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let matched = |node: &u64| {
-            let matched = metrics.replication.as_ref().and_then(|all| all.get(node)).cloned().flatten();
+        let matched = |node: &NodeId| {
+            let matched =
+                metrics.replication.as_ref().and_then(|all| all.get(&node.get())).cloned().flatten();
             matched.map_or(0, |log_id| log_id.index)
         };
 
-        let mut voters: Vec<u64> = metrics.membership_config.membership().voter_ids().collect();
+        let mut voters: Vec<NodeId> =
+            metrics.membership_config.membership().voter_ids().map(NodeId::new).collect();
         voters.retain(|voter| *voter != self.inner.me);
         voters.sort_by_key(|voter| std::cmp::Reverse(matched(voter)));
         voters
     }
 
     /// Returns the voters, sorted by id.
-    pub fn voters(&self) -> Vec<u64> {
+    pub fn voters(&self) -> Vec<NodeId> {
         let metrics = self.inner.raft.metrics();
-        let mut voters: Vec<u64> =
-            metrics.borrow_watched().membership_config.membership().voter_ids().collect();
+        let mut voters: Vec<NodeId> =
+            metrics.borrow_watched().membership_config.membership().voter_ids().map(NodeId::new).collect();
         voters.sort_unstable();
         voters.dedup();
         voters
     }
 
     /// Returns the voters and learners with their addresses.
-    pub fn members(&self) -> BTreeMap<u64, Member> {
+    pub fn members(&self) -> BTreeMap<NodeId, Member> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.nodes().map(|(id, member)| (*id, member.clone())).collect()
+        metrics.membership_config.nodes().map(|(id, member)| (NodeId::new(*id), member.clone())).collect()
     }
 
     /// Returns each other member's lag in entries. Empty unless this node is the leader.
-    pub fn peer_lag(&self) -> Vec<(u64, u64)> {
+    pub fn peer_lag(&self) -> Vec<(NodeId, u64)> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or_default();
@@ -476,8 +484,8 @@ impl Group {
             .replication
             .iter()
             .flatten()
-            .filter(|(node, _)| **node != self.inner.me)
-            .map(|(node, matched)| (*node, lag(matched)))
+            .filter(|(node, _)| **node != self.inner.me.get())
+            .map(|(node, matched)| (NodeId::new(*node), lag(matched)))
             .collect()
     }
 
@@ -494,7 +502,7 @@ impl Group {
             self.inner.view_override.borrow().filter(|view| view.overrides(metrics.current_term));
 
         GroupStatus {
-            group: self.inner.id,
+            group: self.inner.id.group(),
             role: match (&metrics.running_state, metrics.state) {
                 (Err(_), _) => "stopped",
                 (Ok(()), _) if self.is_observer() => "observer",
@@ -506,7 +514,9 @@ impl Group {
                 (Ok(()), ServerState::Shutdown) => "stopped",
             }
             .to_owned(),
-            leader: view_override.map_or(metrics.current_leader, |view| view.leader).unwrap_or_default(),
+            leader: view_override
+                .map_or(metrics.current_leader, |view| view.leader.map(NodeId::get))
+                .unwrap_or_default(),
             term: view_override.map_or(metrics.current_term, |view| view.term),
             last_log_index: metrics.last_log_index.unwrap_or_default(),
             commit_index: index(&metrics.cluster_committed).max(index(&metrics.local_committed)),
@@ -535,7 +545,7 @@ impl Group {
     /// the group from a view, while applies continue.
     pub async fn state_hash(&self) -> Result<(u64, Bytes), ProposeError> {
         let tables = self.inner.tables.clone();
-        let ranges = self.inner.machine.ranges(self.inner.id);
+        let ranges = self.inner.machine.ranges(self.inner.id.group());
         let pinned = self.inner.raft.with_state_machine(move |state| {
             Box::pin(async move { Ok::<_, std::io::Error>((state.applied_state().await?.0, tables.pin())) })
         });
@@ -565,7 +575,7 @@ impl Group {
 
     /// Whether this node is an observer of the group: it has none of its rows.
     pub fn is_observer(&self) -> bool {
-        self.inner.tables.is_metadata_only(self.inner.id)
+        self.inner.tables.is_metadata_only(self.inner.id.group())
     }
 
     /// Returns the time since this observer last learned of a leader with a quorum.
@@ -590,7 +600,7 @@ impl Group {
         let _ = spawn_blocking(move || tables.fail_as_diverged(&why)).await;
     }
 
-    pub(super) fn me(&self) -> u64 {
+    pub(super) fn me(&self) -> NodeId {
         self.inner.me
     }
 
@@ -603,7 +613,7 @@ impl Group {
     pub async fn timed(
         &self,
         proposal: Proposal,
-    ) -> (Result<Applied, ProposeError>, BTreeMap<u64, SystemTime>) {
+    ) -> (Result<Applied, ProposeError>, BTreeMap<NodeId, SystemTime>) {
         let mut metrics = self.inner.raft.data_metrics();
         let mut seen = Vec::new();
         let mut proposal = std::pin::pin!(proposal);
@@ -625,7 +635,7 @@ impl Group {
                 .into_iter()
                 .flatten()
                 .filter(|(_, last)| last.is_some_and(|last| last.index >= index));
-            durable.extend(nodes.map(|(node, _)| (node, at)));
+            durable.extend(nodes.map(|(node, _)| (NodeId::new(node), at)));
         }
         (outcome, durable)
     }
@@ -650,7 +660,7 @@ impl Group {
 
     pub(super) async fn shutdown(&self) {
         if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::error!(group = self.inner.id, %error, "the group did not stop cleanly");
+            tracing::error!(group = self.inner.id.get(), %error, "the group did not stop cleanly");
         }
     }
 }
@@ -689,8 +699,8 @@ async fn pause_tick_when_alone(group: Weak<Inner>) {
 
 /// Publishes [`Leadership`]. This node counts as the leader once it has applied the first entry of its term.
 async fn follow_leadership(
-    id: u64,
-    me: u64,
+    id: ShardId,
+    me: NodeId,
     raft: Raft,
     tables: Tables,
     mut view_override: watch::Receiver<Option<Leadership>>,
@@ -709,22 +719,37 @@ async fn follow_leadership(
             let elected = now.state == ServerState::Leader
                 && now.vote.committed
                 && wire::vote_node(&now.vote) == me
-                && now.current_leader == Some(me);
+                && now.current_leader == Some(me.get());
             (now.current_leader, wire::vote_term(&now.vote), elected)
         };
         let caught_up = applied.get().is_some_and(|log_id| wire::term(&log_id) == term);
-        let own = Leadership { leader, term, is_me: elected && caught_up && !tables.is_metadata_only(id) };
+        let own = Leadership {
+            leader: leader.map(NodeId::new),
+            term,
+            is_me: elected && caught_up && !tables.is_metadata_only(id.group()),
+        };
         let next = view_override.borrow_and_update().filter(|view| view.overrides(term)).unwrap_or(own);
 
         publish.send_if_modified(|before| {
             if before.leader != next.leader && next.leader.is_some() {
                 changes.inc();
                 let without_ms = without_since.elapsed().as_millis() as u64;
-                tracing::debug!(group = id, leader = next.leader, term = next.term, without_ms, "new leader");
+                tracing::debug!(
+                    group = id.get(),
+                    leader = next.leader.map(NodeId::get),
+                    term = next.term,
+                    without_ms,
+                    "new leader"
+                );
             }
             if before.leader.is_some() && next.leader.is_none() {
                 without_since = Instant::now();
-                tracing::debug!(group = id, was = before.leader, term = next.term, "no leader");
+                tracing::debug!(
+                    group = id.get(),
+                    was = before.leader.map(NodeId::get),
+                    term = next.term,
+                    "no leader"
+                );
             }
             std::mem::replace(before, next) != next
         });

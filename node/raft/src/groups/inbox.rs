@@ -4,6 +4,7 @@
 
 use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
+use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -14,7 +15,7 @@ use super::{Group, Groups, compare, observer, snapshot, wire};
 use crate::transport::Inbox;
 
 impl Inbox for Groups {
-    fn handle(&self, from: u64, group: u64, body: Body) -> BoxFuture<'static, Body> {
+    fn handle(&self, from: NodeId, group: ShardId, body: Body) -> BoxFuture<'static, Body> {
         if self.is_closed() {
             return futures::future::ready(Body::Rejected("the node has stopped".to_owned())).boxed();
         }
@@ -34,7 +35,7 @@ impl Inbox for Groups {
 
     fn snapshot(
         &self,
-        from: u64,
+        from: NodeId,
         chunks: Streaming<proto::SnapshotChunk>,
     ) -> BoxStream<'static, Result<proto::SnapshotReply, Status>> {
         snapshot::receive(from, self.clone(), chunks)
@@ -45,14 +46,14 @@ impl Inbox for Groups {
     }
 }
 
-async fn handle(from: u64, group: Group, body: Body) -> Body {
+async fn handle(from: NodeId, group: Group, body: Body) -> Body {
     match answer(from, &group, body).await {
         Ok(answer) => answer,
         Err(why) => Body::Rejected(why),
     }
 }
 
-async fn answer(from: u64, group: &Group, body: Body) -> Result<Body, String> {
+async fn answer(from: NodeId, group: &Group, body: Body) -> Result<Body, String> {
     let raft = group.raft();
     let trust = group.trust();
     let malformed = |error: wire::Error| error.to_string();

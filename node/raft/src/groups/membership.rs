@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use everlog_raft_store::Member;
+use everlog_types::id::{NodeId, ShardId};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EntryPayload, Instant as _};
@@ -27,36 +28,36 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The members of a group, as this node knows them.
 #[derive(Clone, Debug, Default)]
 pub struct Membership {
-    pub voters: BTreeSet<u64>,
-    pub learners: BTreeSet<u64>,
+    pub voters: BTreeSet<NodeId>,
+    pub learners: BTreeSet<NodeId>,
     /// A joint consensus is in effect.
     is_joint: bool,
     is_committed: bool,
     /// The members that are caught up, including this node. Only the leader knows of others.
-    caught_up: BTreeSet<u64>,
+    caught_up: BTreeSet<NodeId>,
 }
 
 /// The members that a group should have.
 #[derive(Clone, Debug, Default)]
 pub struct Wanted {
-    pub members: BTreeMap<u64, Member>,
+    pub members: BTreeMap<NodeId, Member>,
     /// The members that should vote.
-    pub voters: BTreeSet<u64>,
+    pub voters: BTreeSet<NodeId>,
     /// Nodes that are leaving the cluster.
-    pub leaving: BTreeSet<u64>,
+    pub leaving: BTreeSet<NodeId>,
     /// Nodes that must not be promoted now.
-    pub unhealthy: BTreeSet<u64>,
+    pub unhealthy: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    AddLearners(BTreeMap<u64, Member>),
-    RemoveLearners(BTreeSet<u64>),
-    SetVoters(BTreeSet<u64>),
+    AddLearners(BTreeMap<NodeId, Member>),
+    RemoveLearners(BTreeSet<NodeId>),
+    SetVoters(BTreeSet<NodeId>),
     /// Leaves the joint consensus that an earlier step entered.
     Finish,
     /// The leader is to be removed, so one of these nodes must become the leader first.
-    HandOver(BTreeSet<u64>),
+    HandOver(BTreeSet<NodeId>),
 }
 
 impl Membership {
@@ -65,12 +66,12 @@ impl Membership {
         self.is_committed && !self.is_joint
     }
 
-    pub fn has(&self, node: u64) -> bool {
+    pub fn has(&self, node: NodeId) -> bool {
         self.voters.contains(&node) || self.learners.contains(&node)
     }
 
     /// Returns the leader's next step, or `None` if it is done or has to wait.
-    pub fn next_step(&self, wanted: &Wanted, leader: u64) -> Option<Step> {
+    pub fn next_step(&self, wanted: &Wanted, leader: NodeId) -> Option<Step> {
         if !self.is_stable() {
             return self.is_committed.then_some(Step::Finish);
         }
@@ -91,7 +92,7 @@ impl Membership {
         let promoted = &(&ready & &wanted.voters) - &wanted.unhealthy;
         let mut voters = &self.voters | &promoted;
 
-        let mut surplus: Vec<u64> =
+        let mut surplus: Vec<NodeId> =
             voters.difference(&wanted.voters).copied().filter(|node| *node != leader).collect();
         // Those that lag are removed first.
         surplus.sort_by_key(|node| self.caught_up.contains(node));
@@ -115,7 +116,7 @@ impl Membership {
 impl Group {
     /// Returns this node and the members that lag by at most `lag_max` entries and have answered within `silence_max`.
     /// Only the leader knows of others.
-    pub fn caught_up(&self, lag_max: u64, silence_max: Duration) -> BTreeSet<u64> {
+    pub fn caught_up(&self, lag_max: u64, silence_max: Duration) -> BTreeSet<NodeId> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or_default();
@@ -127,7 +128,7 @@ impl Group {
         let caught_up = metrics.replication.iter().flatten().filter(|(node, matched)| {
             is_responsive(node) && matched.is_some_and(|matched| matched.index + lag_max >= last)
         });
-        caught_up.map(|(node, _)| *node).chain([metrics.id]).collect()
+        caught_up.map(|(node, _)| *node).chain([metrics.id]).map(NodeId::new).collect()
     }
 
     pub fn membership(&self) -> Membership {
@@ -136,8 +137,8 @@ impl Group {
         let metrics = metrics.borrow_watched();
         let stored = &metrics.membership_config;
         Membership {
-            voters: stored.membership().voter_ids().collect(),
-            learners: stored.membership().non_write_voter_ids().collect(),
+            voters: stored.membership().voter_ids().map(NodeId::new).collect(),
+            learners: stored.membership().non_write_voter_ids().map(NodeId::new).collect(),
             is_joint: stored.membership().get_joint_config().len() > 1,
             is_committed: stored.log_id().is_some() && *stored.log_id() <= metrics.last_applied,
             caught_up,
@@ -148,8 +149,12 @@ impl Group {
     pub async fn change_members(&self, step: Step, peers: &Peers) -> Result<(), String> {
         let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
         let change = match step {
-            Step::AddLearners(nodes) => ChangeMembers::AddNodes(nodes),
-            Step::RemoveLearners(nodes) => ChangeMembers::RemoveNodes(nodes),
+            Step::AddLearners(nodes) => ChangeMembers::AddNodes(
+                nodes.into_iter().map(|(node, member)| (node.get(), member)).collect(),
+            ),
+            Step::RemoveLearners(nodes) => {
+                ChangeMembers::RemoveNodes(nodes.into_iter().map(NodeId::get).collect())
+            }
             Step::SetVoters(nodes) => {
                 self.enter_joint_consensus(nodes).await?;
                 finish
@@ -162,7 +167,7 @@ impl Group {
         };
 
         // Every node needs group 0, as a voter or as a learner.
-        let stay_learners = self.id() == 0;
+        let stay_learners = self.id() == ShardId::METADATA;
         let changed =
             tokio::time::timeout(STEP_TIMEOUT, self.raft().change_membership(change, stay_learners)).await;
         changed.map_err(|late| late.to_string())?.map(drop).map_err(|error| error.to_string())
@@ -172,7 +177,7 @@ impl Group {
     ///
     /// openraft would skip it for a change of one voter, so that two of four voters could remove a third. That is safe
     /// in Raft, but a [survey](super::Survey) relies on a quorum of the former voters knowing of every change.
-    async fn enter_joint_consensus(&self, voters: BTreeSet<u64>) -> Result<(), String> {
+    async fn enter_joint_consensus(&self, voters: BTreeSet<NodeId>) -> Result<(), String> {
         let current = self.raft().metrics().borrow_watched().membership_config.clone();
         let [former] = current.membership().get_joint_config().as_slice() else {
             return Err("another change of the voters is in progress".to_owned());
@@ -180,6 +185,7 @@ impl Group {
 
         let nodes: BTreeMap<_, _> =
             current.membership().nodes().map(|(id, node)| (*id, node.clone())).collect();
+        let voters = voters.into_iter().map(NodeId::get).collect();
         let joint = openraft::Membership::new(vec![former.clone(), voters], nodes)
             .map_err(|error| error.to_string())?;
 
@@ -194,8 +200,8 @@ impl Group {
 mod tests {
     use super::*;
 
-    fn set(nodes: &[u64]) -> BTreeSet<u64> {
-        nodes.iter().copied().collect()
+    fn set(nodes: &[u64]) -> BTreeSet<NodeId> {
+        nodes.iter().copied().map(NodeId::new).collect()
     }
 
     fn group(voters: &[u64], learners: &[u64], caught_up: &[u64]) -> Membership {
@@ -209,7 +215,7 @@ mod tests {
     }
 
     fn wanted(staying: &[u64], leaving: &[u64]) -> Wanted {
-        let members = staying.iter().map(|node| (*node, Member::default())).collect();
+        let members = staying.iter().map(|node| (NodeId::new(*node), Member::default())).collect();
         Wanted { members, voters: set(staying), leaving: set(leaving), unhealthy: BTreeSet::new() }
     }
 
@@ -217,26 +223,29 @@ mod tests {
     fn a_new_node_votes_when_it_is_caught_up_and_healthy() {
         let two = wanted(&[1, 2], &[]);
         assert_eq!(
-            group(&[1], &[], &[1]).next_step(&two, 1),
+            group(&[1], &[], &[1]).next_step(&two, NodeId::new(1)),
             Some(Step::AddLearners(wanted(&[2], &[]).members))
         );
-        assert_eq!(group(&[1], &[2], &[1]).next_step(&two, 1), None);
+        assert_eq!(group(&[1], &[2], &[1]).next_step(&two, NodeId::new(1)), None);
         let caught_up = group(&[1], &[2], &[1, 2]);
-        assert_eq!(caught_up.next_step(&two, 1), Some(Step::SetVoters(set(&[1, 2]))));
-        assert_eq!(caught_up.next_step(&wanted(&[1], &[2]), 1), Some(Step::RemoveLearners(set(&[2]))));
-        assert_eq!(caught_up.next_step(&Wanted { unhealthy: set(&[2]), ..two }, 1), None);
+        assert_eq!(caught_up.next_step(&two, NodeId::new(1)), Some(Step::SetVoters(set(&[1, 2]))));
+        assert_eq!(
+            caught_up.next_step(&wanted(&[1], &[2]), NodeId::new(1)),
+            Some(Step::RemoveLearners(set(&[2])))
+        );
+        assert_eq!(caught_up.next_step(&Wanted { unhealthy: set(&[2]), ..two }, NodeId::new(1)), None);
     }
 
     #[test]
     fn a_voter_stays_while_it_is_the_leader_or_the_quorum_needs_it() {
         let without = wanted(&[1, 2], &[3]);
-        assert_eq!(group(&[1, 2, 3], &[], &[1, 3]).next_step(&without, 1), None);
+        assert_eq!(group(&[1, 2, 3], &[], &[1, 3]).next_step(&without, NodeId::new(1)), None);
         assert_eq!(
-            group(&[1, 2, 3], &[], &[1, 2, 3]).next_step(&without, 3),
+            group(&[1, 2, 3], &[], &[1, 2, 3]).next_step(&without, NodeId::new(3)),
             Some(Step::HandOver(set(&[1, 2])))
         );
         assert_eq!(
-            group(&[1, 2, 3], &[], &[1, 2]).next_step(&without, 1),
+            group(&[1, 2, 3], &[], &[1, 2]).next_step(&without, NodeId::new(1)),
             Some(Step::SetVoters(set(&[1, 2])))
         );
     }
@@ -244,7 +253,7 @@ mod tests {
     #[test]
     fn a_replica_moves_without_lowering_the_replica_count() {
         let step = |leaving: &[u64], caught_up: &[u64]| {
-            group(&[1, 2, 3], &[4], caught_up).next_step(&wanted(&[1, 2, 4], leaving), 1)
+            group(&[1, 2, 3], &[4], caught_up).next_step(&wanted(&[1, 2, 4], leaving), NodeId::new(1))
         };
         assert_eq!(step(&[3], &[1, 2, 3]), None);
         assert_eq!(step(&[], &[1, 2]), None);
@@ -255,7 +264,10 @@ mod tests {
     #[test]
     fn the_next_leader_finishes_a_change() {
         let joint = Membership { is_joint: true, ..group(&[1, 2], &[], &[1, 2]) };
-        assert_eq!(joint.next_step(&Wanted::default(), 2), Some(Step::Finish));
-        assert_eq!(Membership { is_committed: false, ..joint }.next_step(&Wanted::default(), 2), None);
+        assert_eq!(joint.next_step(&Wanted::default(), NodeId::new(2)), Some(Step::Finish));
+        assert_eq!(
+            Membership { is_committed: false, ..joint }.next_step(&Wanted::default(), NodeId::new(2)),
+            None
+        );
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_raft_store::{Member, SnapshotData};
+use everlog_types::id::{NodeId, ShardId};
 use futures::{Stream, StreamExt as _};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -40,7 +41,7 @@ const BACKOFF_MS: [u64; 5] = [50, 100, 200, 400, 800];
 
 /// The factory for the clients of one group.
 pub(super) struct Network {
-    group: u64,
+    group: ShardId,
     peers: Peers,
     log: Bounded,
     transfers: Arc<Transfers>,
@@ -54,7 +55,7 @@ pub(super) struct Client {
 }
 
 impl Network {
-    pub(super) fn new(group: u64, peers: Peers, log: Bounded, transfers: Arc<Transfers>) -> Self {
+    pub(super) fn new(group: ShardId, peers: Peers, log: Bounded, transfers: Arc<Transfers>) -> Self {
         Self { group, peers, log, transfers }
     }
 }
@@ -63,8 +64,9 @@ impl RaftNetworkFactory<C> for Network {
     type Network = Client;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> Client {
+        let target = NodeId::new(target);
         if let Err(error) = self.peers.learn(target, &node.peer_address, Source::Gossip) {
-            tracing::error!(group = self.group, target, %error, "the member's address cannot be used");
+            tracing::error!(group = self.group.get(), target = target.get(), %error, "the member's address cannot be used");
         }
 
         Client {
@@ -106,7 +108,7 @@ impl RaftNetworkV2<C> for Client {
         // A heartbeat is a stream without entries. Once entries were sent, later requests must stay in order with them.
         let mut priority = Priority::Control;
         // No delay in group 0: every node reads the cluster's settings from its own replica.
-        let linger = if connection.group == 0 { Duration::ZERO } else { COMMIT_TIMEOUT };
+        let linger = if connection.group == ShardId::METADATA { Duration::ZERO } else { COMMIT_TIMEOUT };
         let answers = pipeline::requests(input, linger)
             .map(move |request| {
                 if !request.entries.is_empty() {

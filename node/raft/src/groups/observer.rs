@@ -10,6 +10,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use everlog_proto::cluster::{Notice, raft_message::Body};
 use everlog_raft_store::SnapshotData;
+use everlog_types::id::NodeId;
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
@@ -56,12 +57,13 @@ async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
         }
 
         let members = group.membership();
-        let observers: Vec<u64> = groups.members().into_keys().filter(|node| !members.has(*node)).collect();
+        let observers: Vec<NodeId> =
+            groups.members().into_keys().filter(|node| !members.has(*node)).collect();
         if observers.is_empty() || !members.voters.contains(&peers.identity().node_id) {
             continue;
         }
 
-        let position = groups.store().position(group.id());
+        let position = groups.store().position(group.id().group());
         let has_quorum =
             members.voters.len() == 1 || group.quorum_age().is_some_and(|age| age <= QUORUM_AGE_MAX);
         let notice = Notice { header: wire::snapshot_header(&group.vote(), &position).ok(), has_quorum };
@@ -104,7 +106,7 @@ pub(super) async fn handle_notice(group: &Group, notice: Notice) -> Result<Body,
 
 /// Whether the membership at `position` excludes this node, and this node knows no later one.
 fn excludes_me(group: &Group, position: &SnapshotMetaOf<C>) -> bool {
-    position.last_membership.membership().get_node(&group.me()).is_none()
+    position.last_membership.membership().get_node(&group.me().get()).is_none()
         && *group.raft().metrics().borrow_watched().membership_config.log_id() <= position.last_log_id
 }
 

@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use everlog_types::id::NodeId;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
 use openraft::type_config::alias::OneshotReceiverOf;
@@ -24,7 +25,7 @@ pub struct Applied {
 pub enum ProposeError {
     /// This node is not the leader in that term. The entry was not appended and never will be.
     #[error("not the leader in this term; the leader is {leader:?}")]
-    NotLeader { leader: Option<u64> },
+    NotLeader { leader: Option<NodeId> },
     /// The entry was not appended. A retry on the same node may succeed.
     #[error("not proposed: {0}")]
     NotProposed(&'static str),
@@ -109,7 +110,7 @@ impl Future for Proposal {
 fn rejected(error: ClientWriteError<C>) -> ProposeError {
     match error {
         ClientWriteError::ForwardToLeader(ForwardToLeader { leader_id, reason, .. }) => match reason {
-            ForwardReason::NotLeader => ProposeError::NotLeader { leader: leader_id },
+            ForwardReason::NotLeader => ProposeError::NotLeader { leader: leader_id.map(NodeId::new) },
             ForwardReason::LeadershipTransfer => ProposeError::NotProposed("leadership is being transferred"),
             ForwardReason::LeaseExpired => ProposeError::NotProposed("the leader has lost its quorum"),
         },

@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use everlog_raft_store::Store;
+use everlog_types::id::ShardId;
 
 use super::Group;
 use super::snapshot::Transfers;
@@ -36,9 +37,9 @@ async fn purge_once(groups: &Arc<Vec<Group>>, store: &Store, transfers: &Transfe
         let status = group.status();
 
         // An observer that becomes a member needs a snapshot, and openraft sends none while it has the first entry.
-        let first = u64::from(group.id() != 0 && status.voters.len() < nodes);
+        let first = u64::from(group.id() != ShardId::METADATA && status.voters.len() < nodes);
         let old = status.snapshot_index.saturating_sub(keep_entries).max(first);
-        let upto = excess.get(&group.id()).map_or(old, |excess| old.max(*excess));
+        let upto = excess.get(&group.id().group()).map_or(old, |excess| old.max(*excess));
         let upto = transfers.retained(group).map_or(upto, |retained| upto.min(retained));
 
         let triggered = if upto > status.snapshot_index && status.applied_index > status.snapshot_index {
@@ -50,7 +51,7 @@ async fn purge_once(groups: &Arc<Vec<Group>>, store: &Store, transfers: &Transfe
             Ok(())
         };
         if let Err(error) = triggered {
-            tracing::debug!(group = group.id(), %error, "the log was not purged");
+            tracing::debug!(group = group.id().get(), %error, "the log was not purged");
         }
     }
 }

@@ -40,6 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_proto::cluster::{self as proto, StatusReply};
+use everlog_types::id::{NodeId, ShardId};
 use openraft::raft::VoteRequest;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
@@ -60,7 +61,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 pub struct Recovery {
     /// The other voters according to the configuration and the data directory, for groups that have lost their
     /// membership.
-    pub remembered: Vec<u64>,
+    pub remembered: Vec<NodeId>,
     pub dir: Arc<DataDir>,
     pub groups: Groups,
     pub peers: Peers,
@@ -141,7 +142,7 @@ impl Recovery {
             }
             Action::Condemn => {
                 self.dir.clear_other_incarnations()?;
-                self.groups.get(0)?.condemn(OTHER_TIMELINE.to_owned()).await;
+                self.groups.get(ShardId::METADATA)?.condemn(OTHER_TIMELINE.to_owned()).await;
                 return Err(Error::Rejected(OTHER_TIMELINE.to_owned()));
             }
             Action::Claim => self.peers.identity().claim(),
@@ -178,11 +179,11 @@ impl Recovery {
     }
 
     fn last_log_id(&self, group: &Group) -> Option<LogIdOf<C>> {
-        self.groups.store().hard_state(group.id()).1
+        self.groups.store().hard_state(group.id().group()).1
     }
 
     /// Describes the state of the recovery for operators.
-    fn describe(&self, obstacle: Option<&Obstacle>, left: &[u64]) -> String {
+    fn describe(&self, obstacle: Option<&Obstacle>, left: &[ShardId]) -> String {
         let has_data =
             self.dir.loss().is_some_and(|loss| loss.kind != LossKind::Total && loss.waiver.is_none());
         let me = self.peers.identity().node_id;
@@ -211,7 +212,7 @@ impl Survey {
     pub async fn take(
         dir: &DataDir,
         peers: &Peers,
-        remembered: &[u64],
+        remembered: &[NodeId],
         own: Vec<proto::GroupStatus>,
     ) -> Survey {
         let answers = peers.statuses().await;
@@ -221,9 +222,9 @@ impl Survey {
 
         let voters = survey.all_other_voters();
         let members = survey.answers().values().flat_map(|status| &status.members);
-        for member in members.filter(|member| voters.contains(&member.node_id)) {
+        for member in members.filter(|member| voters.contains(&NodeId::new(member.node_id))) {
             // A node without a valid address is reported to the operator as not answering.
-            let _ = peers.learn(member.node_id, &member.peer_address, Source::Gossip);
+            let _ = peers.learn(NodeId::new(member.node_id), &member.peer_address, Source::Gossip);
         }
         survey
     }
@@ -245,7 +246,7 @@ impl Groups {
         }
 
         StatusReply {
-            node_id: identity.node_id,
+            node_id: identity.node_id.get(),
             cluster_id: identity.cluster_id().unwrap_or_default().to_owned(),
             initialized: dir.initialized(),
             unhealthy: node_health.grade() != Grade::Healthy,
@@ -256,8 +257,8 @@ impl Groups {
             admitted_incarnations,
             incarnation: dir.incarnation().token,
             damage: self.store().damage().unwrap_or_default(),
-            removed: dir.removed().into_iter().collect(),
-            reachable_peers: peers.reached(),
+            removed: dir.removed().into_iter().map(NodeId::get).collect(),
+            reachable_peers: peers.reached().into_iter().map(NodeId::get).collect(),
             ..StatusReply::default()
         }
     }
@@ -267,7 +268,7 @@ impl Groups {
         let status = |group: &Group| {
             // In this order: a log that is read after the trust is at least as advanced as it was then.
             let intact = group.trust() == Trust::Full;
-            let (vote, last) = self.store().hard_state(group.id());
+            let (vote, last) = self.store().hard_state(group.id().group());
             let vote = vote.as_ref().map(wire::vote);
             let last_log_id = last.as_ref().map(wire::log_id);
             proto::GroupStatus { intact, vote, last_log_id, ..group.status() }

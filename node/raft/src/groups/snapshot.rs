@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use everlog_common::metrics::RaftMetrics;
+use everlog_types::id::{NodeId, ShardId};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -44,9 +45,9 @@ pub(super) struct Transfers {
     /// One permit, so the rate limit of a transfer is that of the node.
     sending: Arc<Semaphore>,
     /// By group.
-    receiving: Mutex<BTreeMap<u64, Incoming>>,
+    receiving: Mutex<BTreeMap<ShardId, Incoming>>,
     /// By group and member: the index after which it needs entries, and when that expires.
-    retained: Mutex<BTreeMap<(u64, u64), (u64, Instant)>>,
+    retained: Mutex<BTreeMap<(ShardId, NodeId), (u64, Instant)>>,
     sent_bytes: Counter,
     received_bytes: Counter,
 }
@@ -90,7 +91,7 @@ impl Transfers {
         Some(parts.join(", "))
     }
 
-    pub(super) fn received_bytes(&self, group: u64) -> u64 {
+    pub(super) fn received_bytes(&self, group: ShardId) -> u64 {
         lock(&self.receiving).get(&group).map_or(0, |incoming| incoming.bytes)
     }
 
@@ -99,12 +100,12 @@ impl Transfers {
         self.groups.get_or_init(|| groups);
     }
 
-    fn group(&self, group: u64) -> Option<Group> {
-        self.groups.get()?.upgrade()?.get(group as usize).cloned()
+    fn group(&self, group: ShardId) -> Option<Group> {
+        self.groups.get()?.upgrade()?.get(group.index()).cloned()
     }
 
     /// Keeps the entries after an index in the log for a member.
-    fn retain(&self, group: u64, member: u64, after: u64) {
+    fn retain(&self, group: ShardId, member: NodeId, after: u64) {
         lock(&self.retained).insert((group, member), (after, Instant::now() + RETAINED_FOR));
     }
 
@@ -113,7 +114,7 @@ impl Transfers {
         let mut retained = lock(&self.retained);
         retained.retain(|_, (_, expires)| *expires > Instant::now());
 
-        let needs = retained.range((group.id(), 0)..=(group.id(), u64::MAX));
+        let needs = retained.range((group.id(), NodeId::new(0))..=(group.id(), NodeId::new(u64::MAX)));
         let needs = needs.map(|((_, member), (after, _))| {
             let lag = group.peer_lag().into_iter().find(|(node, _)| node == member);
             lag.map_or(0, |(_, lag)| group.status().last_log_index.saturating_sub(lag)).max(*after)

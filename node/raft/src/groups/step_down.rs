@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use everlog_proto::cluster::StatusReply;
+use everlog_types::id::NodeId;
 use tokio::time::Instant;
 
 use super::{Group, Groups, Leadership};
@@ -54,29 +55,30 @@ pub async fn step_down_when_unhealthy(groups: Groups, peers: Peers, node_health:
     }
 }
 
-fn is_led(group: &Group, others: &BTreeMap<u64, StatusReply>) -> bool {
+fn is_led(group: &Group, others: &BTreeMap<NodeId, StatusReply>) -> bool {
     let mut views = others.values().flat_map(|status| &status.groups);
-    group.leadership().borrow().is_me || views.any(|view| view.group == group.id() && view.serving)
+    group.leadership().borrow().is_me || views.any(|view| view.group == group.id().group() && view.serving)
 }
 
 /// Adopts the leader that the other nodes report. If this node is the leader, it resigns, provided that another voter
 /// can take over.
-async fn resign_or_follow(group: &Group, others: &BTreeMap<u64, StatusReply>) {
-    let known = others.values().flat_map(|status| &status.groups).filter(|known| known.group == group.id());
+async fn resign_or_follow(group: &Group, others: &BTreeMap<NodeId, StatusReply>) {
+    let known =
+        others.values().flat_map(|status| &status.groups).filter(|known| known.group == group.id().group());
     // Ignore reports that this node is the leader: it knows that better.
-    let elsewhere = known.filter(|known| others.contains_key(&known.leader));
+    let elsewhere = known.filter(|known| others.contains_key(&NodeId::new(known.leader)));
     if let Some(latest) = elsewhere.max_by_key(|known| known.term) {
         group.override_leadership(Leadership {
-            leader: Some(latest.leader),
+            leader: Some(NodeId::new(latest.leader)),
             term: latest.term,
             is_me: false,
         });
     }
 
     if group.leadership().borrow().is_me {
-        let able = |node: &u64| others.get(node).is_some_and(super::balance::is_eligible);
+        let able = |node: &NodeId| others.get(node).is_some_and(super::balance::is_eligible);
         if let Some(to) = group.successors().into_iter().find(able) {
-            tracing::info!(group = group.id(), to, "resigning as the leader");
+            tracing::info!(group = group.id().get(), to = to.get(), "resigning as the leader");
             group.resign(to).await;
         }
     }

@@ -10,21 +10,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::cluster::{Configuration, GroupStatus, StatusReply, loss::Kind};
-use everlog_types::mutant::{self, Mutant};
+use everlog_types::{
+    id::{NodeId, ShardId},
+    mutant::{self, Mutant},
+};
 
 use crate::data_dir::position;
 
 /// The statuses of the other nodes at one moment. The surveying node is never a witness.
 #[derive(Clone, Debug, Default)]
 pub struct Survey {
-    me: u64,
+    me: NodeId,
     shards: u64,
     /// This node's own view of each shard, if it has any.
     own: Vec<GroupStatus>,
     /// The other voters according to the configuration and the data directory, for shards whose voters no node reports.
-    remembered: BTreeSet<u64>,
-    removed: BTreeSet<u64>,
-    answers: BTreeMap<u64, StatusReply>,
+    remembered: BTreeSet<NodeId>,
+    removed: BTreeSet<NodeId>,
+    answers: BTreeMap<NodeId, StatusReply>,
 }
 
 /// The reason why a node cannot rely on the others yet.
@@ -34,36 +37,36 @@ pub enum Obstacle {
         "waiting for the vote and log position of nodes {0:?}. Start them. If they are permanently lost, use \
          `everlog cluster remove` if the others are a quorum without this node, and else `everlog cluster recover`"
     )]
-    Silent(BTreeSet<u64>),
+    Silent(BTreeSet<NodeId>),
     #[error(
         "nodes {nodes:?} may have lost state and are a quorum of shards {shards:?}, so acknowledged writes may be \
          missing. Put their original data directories back. If those are gone, see `everlog cluster recover --help`"
     )]
-    AtRisk { nodes: BTreeSet<u64>, shards: Vec<u64> },
+    AtRisk { nodes: BTreeSet<NodeId>, shards: Vec<ShardId> },
     #[error(
         "no other node has an undamaged and current copy of shards {0:?}; see `everlog cluster recover --help`"
     )]
-    NoGoodCopy(Vec<u64>),
+    NoGoodCopy(Vec<ShardId>),
 }
 
 impl Survey {
     pub(super) fn new(
-        me: u64,
+        me: NodeId,
         shards: u64,
         own: Vec<GroupStatus>,
-        remembered: BTreeSet<u64>,
-        mut removed: BTreeSet<u64>,
-        answers: BTreeMap<u64, StatusReply>,
+        remembered: BTreeSet<NodeId>,
+        mut removed: BTreeSet<NodeId>,
+        answers: BTreeMap<NodeId, StatusReply>,
     ) -> Survey {
-        removed.extend(answers.values().flat_map(|status| &status.removed));
+        removed.extend(answers.values().flat_map(|status| &status.removed).copied().map(NodeId::new));
         Survey { me, shards, own, remembered, removed, answers }
     }
 
-    pub(super) fn me(&self) -> u64 {
+    pub(super) fn me(&self) -> NodeId {
         self.me
     }
 
-    pub fn answers(&self) -> &BTreeMap<u64, StatusReply> {
+    pub fn answers(&self) -> &BTreeMap<NodeId, StatusReply> {
         &self.answers
     }
 
@@ -73,17 +76,18 @@ impl Survey {
     }
 
     /// Returns each node's view of a shard, including this node's.
-    pub(super) fn views(&self, shard: u64) -> impl Iterator<Item = (u64, &GroupStatus)> {
+    pub(super) fn views(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &GroupStatus)> {
         let groups = self.answers.iter().map(|(node, status)| (*node, &status.groups));
         let groups = groups.chain([(self.me, &self.own)]);
-        groups.filter_map(move |(node, groups)| Some((node, groups.get(shard as usize)?)))
+        groups.filter_map(move |(node, groups)| Some((node, groups.get(shard.index())?)))
     }
 
     /// Returns the other nodes that any node lists as a voter of any shard, except removed ones.
-    pub(super) fn all_other_voters(&self) -> BTreeSet<u64> {
+    pub(super) fn all_other_voters(&self) -> BTreeSet<NodeId> {
         let mut all = BTreeSet::new();
-        for shard in 0..self.shards {
-            let voters: Vec<u64> = self.views(shard).flat_map(|(_, view)| view.voters.clone()).collect();
+        for shard in ShardId::all(self.shards) {
+            let voters: Vec<NodeId> =
+                self.views(shard).flat_map(|(_, view)| view.voters.clone()).map(NodeId::new).collect();
             if self.answers.is_empty() || voters.is_empty() {
                 all.extend(&self.remembered);
             }
@@ -95,15 +99,15 @@ impl Survey {
     }
 
     /// Returns the view of the node with the most advanced log.
-    pub(super) fn latest(&self, shard: u64) -> Option<&GroupStatus> {
+    pub(super) fn latest(&self, shard: ShardId) -> Option<&GroupStatus> {
         let views = self.views(shard).map(|(_, view)| view).filter(|view| !view.configurations.is_empty());
         views.max_by_key(|view| position(view))
     }
 
-    fn is_witness(&self, node: u64, shard: u64) -> bool {
+    fn is_witness(&self, node: NodeId, shard: ShardId) -> bool {
         self.answers.get(&node).is_some_and(|status| {
             status.loss.as_ref().is_some_and(|loss| loss.accepted)
-                || status.groups.get(shard as usize).is_some_and(|view| view.intact)
+                || status.groups.get(shard.index()).is_some_and(|view| view.intact)
         })
     }
 
@@ -123,9 +127,14 @@ impl Survey {
 
         let mut nodes = BTreeSet::from([self.me]);
         let mut shards = Vec::new();
-        for shard in 0..self.shards {
-            let non_witnesses = |voters: &[u64]| -> Vec<u64> {
-                voters.iter().copied().filter(|node| !self.is_witness(*node, shard)).collect()
+        for shard in ShardId::all(self.shards) {
+            let non_witnesses = |voters: &[u64]| -> Vec<NodeId> {
+                voters
+                    .iter()
+                    .copied()
+                    .map(NodeId::new)
+                    .filter(|node| !self.is_witness(*node, shard))
+                    .collect()
             };
             let is_witnessed = |it: &Configuration| 2 * non_witnesses(&it.voters).len() <= it.voters.len();
             match self.latest(shard) {
@@ -144,42 +153,45 @@ impl Survey {
     pub fn check_replaceable(&self) -> Result<(), Obstacle> {
         self.check_premise()?;
 
-        let has_good_copy = |shard: &u64| {
-            let mut voters = self.latest(*shard).into_iter().flat_map(|view| &view.voters);
+        let has_good_copy = |shard: &ShardId| {
+            let mut voters =
+                self.latest(*shard).into_iter().flat_map(|view| &view.voters).copied().map(NodeId::new);
             let committed = self.views(*shard).map(|(_, view)| view.commit_index).max().unwrap_or_default();
             voters.any(|node| {
-                self.is_witness(*node, *shard)
-                    && self.answers[node].damage.is_empty()
-                    && self.has_reached(*node, *shard, committed)
+                self.is_witness(node, *shard)
+                    && self.answers[&node].damage.is_empty()
+                    && self.has_reached(node, *shard, committed)
             })
         };
 
-        let lacking: Vec<u64> = (0..self.shards).filter(|shard| !has_good_copy(shard)).collect();
+        let lacking: Vec<ShardId> = ShardId::all(self.shards).filter(|shard| !has_good_copy(shard)).collect();
         if lacking.is_empty() { Ok(()) } else { Err(Obstacle::NoGoodCopy(lacking)) }
     }
 
     /// Whether this node can discard its data without making a shard unavailable: all other voters have the entries
     /// that it has committed.
     pub fn is_redundant(&self) -> bool {
-        let others_have = |(shard, own): (u64, &GroupStatus)| {
-            let mut voters = self.latest(shard).into_iter().flat_map(|view| &view.voters);
-            voters.all(|node| *node == self.me || self.has_reached(*node, shard, own.commit_index))
+        let others_have = |(shard, own): (ShardId, &GroupStatus)| {
+            let mut voters =
+                self.latest(shard).into_iter().flat_map(|view| &view.voters).copied().map(NodeId::new);
+            voters.all(|node| node == self.me || self.has_reached(node, shard, own.commit_index))
         };
-        self.check_replaceable().is_ok() && (0..).zip(&self.own).all(others_have)
+        self.check_replaceable().is_ok()
+            && ShardId::all(self.own.len() as u64).zip(&self.own).all(others_have)
     }
 
-    fn has_reached(&self, node: u64, shard: u64, index: u64) -> bool {
+    fn has_reached(&self, node: NodeId, shard: ShardId, index: u64) -> bool {
         self.views(shard).any(|(of, view)| of == node && position(view).2 >= index)
     }
 
     /// Returns all other members that any node knows of.
-    pub(super) fn others(&self) -> BTreeSet<u64> {
+    pub(super) fn others(&self) -> BTreeSet<NodeId> {
         &self.all_other_voters() | &(&self.remembered - &self.removed)
     }
 
     /// Whether every other member reports that its directory is a copy.
     pub(super) fn are_all_copies(&self) -> bool {
-        let kind = |node: &u64| Some(self.answers.get(node)?.loss.as_ref()?.kind());
+        let kind = |node: &NodeId| Some(self.answers.get(node)?.loss.as_ref()?.kind());
         self.others().iter().all(|node| kind(node) == Some(Kind::Copied))
     }
 }
@@ -210,18 +222,28 @@ mod tests {
 
     /// Returns the survey of node 1, which is empty.
     fn survey<const N: usize>(answers: [(u64, StatusReply); N]) -> Survey {
-        Survey { me: 1, shards: 1, remembered: [2, 3].into(), answers: answers.into(), ..Survey::default() }
+        let answers = answers.map(|(node, status)| (NodeId::new(node), status)).into();
+        Survey {
+            me: NodeId::new(1),
+            shards: 1,
+            remembered: [2, 3].map(NodeId::new).into(),
+            answers,
+            ..Survey::default()
+        }
     }
 
     fn at_risk(nodes: &[u64]) -> Result<(), Obstacle> {
-        Err(Obstacle::AtRisk { nodes: nodes.iter().copied().collect(), shards: vec![0] })
+        Err(Obstacle::AtRisk {
+            nodes: nodes.iter().copied().map(NodeId::new).collect(),
+            shards: vec![ShardId::new(0)],
+        })
     }
 
     #[test]
     fn those_that_may_have_lost_state_must_be_no_quorum() {
         let intact = || node(view(9, &[&[1, 2, 3]], true));
         assert_eq!(survey([(2, intact()), (3, intact())]).check_premise(), Ok(()));
-        assert_eq!(survey([(2, intact())]).check_premise(), Err(Obstacle::Silent([3].into())));
+        assert_eq!(survey([(2, intact())]).check_premise(), Err(Obstacle::Silent([NodeId::new(3)].into())));
         assert_eq!(survey([(2, intact()), (3, empty())]).check_premise(), at_risk(&[1, 3]));
         assert_eq!(survey([(2, empty()), (3, empty())]).check_premise(), at_risk(&[1, 2, 3]));
 
@@ -248,7 +270,7 @@ mod tests {
         let joint = node(view(9, &[&[1, 2, 3], &[1, 3, 4]], true));
         assert_eq!(
             survey([(2, old()), (3, joint.clone())]).check_premise(),
-            Err(Obstacle::Silent([4].into()))
+            Err(Obstacle::Silent([NodeId::new(4)].into()))
         );
         assert_eq!(survey([(2, old()), (3, joint), (4, empty())]).check_premise(), at_risk(&[1, 4]));
         let moved = || node(view(9, &[&[3, 4, 5]], true));
@@ -265,7 +287,7 @@ mod tests {
         let damaged = StatusReply { damage: "a bad block".to_owned(), ..at(9) };
         assert_eq!(
             survey([(2, damaged), (3, at(5))]).check_replaceable(),
-            Err(Obstacle::NoGoodCopy(vec![0]))
+            Err(Obstacle::NoGoodCopy(vec![ShardId::new(0)]))
         );
     }
 
@@ -276,7 +298,7 @@ mod tests {
         assert_eq!(survey([(2, damaged()), (3, intact())]).check_replaceable(), Ok(()));
         assert_eq!(
             survey([(2, damaged()), (3, damaged())]).check_replaceable(),
-            Err(Obstacle::NoGoodCopy(vec![0]))
+            Err(Obstacle::NoGoodCopy(vec![ShardId::new(0)]))
         );
     }
 }

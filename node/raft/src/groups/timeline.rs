@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use everlog_proto::cluster::{GroupStatus, StatusReply};
+use everlog_types::id::NodeId;
 
 use super::Groups;
 use crate::data_dir::{self, DataDir, Loss, Timeline};
@@ -25,7 +26,7 @@ pub fn follow_timeline(
     dir: &DataDir,
     groups: &Groups,
     peers: &Peers,
-    others: &BTreeMap<u64, StatusReply>,
+    others: &BTreeMap<NodeId, StatusReply>,
 ) -> Result<(), data_dir::Error> {
     if dir.loss().is_some() {
         return Ok(());
@@ -56,7 +57,7 @@ impl LocalState {
     }
 
     /// Returns the newest timeline of another node that continues this node's data.
-    pub(super) fn successor(&self, others: &BTreeMap<u64, StatusReply>) -> Option<Timeline> {
+    pub(super) fn successor(&self, others: &BTreeMap<NodeId, StatusReply>) -> Option<Timeline> {
         let own = StatusReply {
             groups: self.groups.clone(),
             incarnation: self.token.clone(),
@@ -71,7 +72,7 @@ impl LocalState {
 }
 
 /// Whether more nodes are outside this node's timeline than in it. The newer timeline wins a tie.
-fn is_outnumbered(own: &Timeline, others: &BTreeMap<u64, StatusReply>) -> bool {
+fn is_outnumbered(own: &Timeline, others: &BTreeMap<NodeId, StatusReply>) -> bool {
     let active = others.values().filter(|status| status.loss.as_ref().is_none_or(|loss| loss.accepted));
     let (allies, rivals): (Vec<_>, Vec<_>) = active.partition(|status| own.continues(status));
     let newest = rivals.iter().map(|status| Timeline::of(status).term).max().unwrap_or_default();
@@ -112,7 +113,10 @@ mod tests {
     fn the_smaller_side_recovers() {
         let (first, second) = (Timeline::default(), second());
         let yields = |own: &Timeline, others: &[&Timeline]| {
-            is_outnumbered(own, &(1..).zip(others.iter().map(|timeline| node(timeline, 11))).collect())
+            is_outnumbered(
+                own,
+                &(1..).map(NodeId::new).zip(others.iter().map(|timeline| node(timeline, 11))).collect(),
+            )
         };
         assert!(yields(&first, &[&second, &second]) && !yields(&second, &[&first, &second]));
         assert!(yields(&second, &[&first, &first]) && !yields(&first, &[&first, &second]));

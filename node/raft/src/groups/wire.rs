@@ -8,6 +8,7 @@ use everlog_proto::cluster as proto;
 use everlog_proto::cluster::raft_message::Body;
 use everlog_raft_store::Payload;
 use everlog_raft_store::metadata::{InvalidMembership, Membership, Position};
+use everlog_types::id::NodeId;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -29,8 +30,8 @@ pub(super) enum Error {
     Invalid(#[from] InvalidMembership),
 }
 
-pub(super) fn leader_id(term: u64, node: u64) -> openraft::type_config::alias::CommittedLeaderIdOf<C> {
-    LeaderIdOf::<C>::new(term, node).to_committed()
+pub(super) fn leader_id(term: u64, node: NodeId) -> openraft::type_config::alias::CommittedLeaderIdOf<C> {
+    LeaderIdOf::<C>::new(term, node.get()).to_committed()
 }
 
 pub(super) fn term(log_id: &LogIdOf<C>) -> u64 {
@@ -41,17 +42,17 @@ pub(super) fn vote_term(vote: &VoteOf<C>) -> u64 {
     vote.leader_id().term()
 }
 
-pub(super) fn vote_node(vote: &VoteOf<C>) -> u64 {
-    *vote.leader_id().node_id()
+pub(super) fn vote_node(vote: &VoteOf<C>) -> NodeId {
+    NodeId::new(*vote.leader_id().node_id())
 }
 
 /// Returns the sort key of a vote.
 pub(super) fn vote_order(vote: &VoteOf<C>) -> (u64, u64, bool) {
-    (vote_term(vote), vote_node(vote), vote.is_committed())
+    (vote_term(vote), vote_node(vote).get(), vote.is_committed())
 }
 
-pub(super) fn vote_of(term: u64, node: u64, committed: bool) -> VoteOf<C> {
-    VoteOf::<C>::from_leader_id(LeaderIdOf::<C>::new(term, node), committed)
+pub(super) fn vote_of(term: u64, node: NodeId, committed: bool) -> VoteOf<C> {
+    VoteOf::<C>::from_leader_id(LeaderIdOf::<C>::new(term, node.get()), committed)
 }
 
 /// Returns the same vote as for a candidate, not yet granted by a quorum.
@@ -60,12 +61,12 @@ pub(super) fn uncommitted(vote: &VoteOf<C>) -> VoteOf<C> {
 }
 
 pub(super) fn vote(vote: &VoteOf<C>) -> proto::Vote {
-    proto::Vote { term: vote_term(vote), node: vote_node(vote), committed: vote.is_committed() }
+    proto::Vote { term: vote_term(vote), node: vote_node(vote).get(), committed: vote.is_committed() }
 }
 
 pub(super) fn parse_vote(vote: Option<proto::Vote>) -> Result<VoteOf<C>, Error> {
     let vote = vote.ok_or(Error::Missing("vote"))?;
-    Ok(vote_of(vote.term, vote.node, vote.committed))
+    Ok(vote_of(vote.term, NodeId::new(vote.node), vote.committed))
 }
 
 pub(super) fn log_id(log_id: &LogIdOf<C>) -> proto::LogId {
@@ -73,7 +74,7 @@ pub(super) fn log_id(log_id: &LogIdOf<C>) -> proto::LogId {
 }
 
 pub(super) fn parse_log_id(log_id: proto::LogId) -> LogIdOf<C> {
-    LogId::new(leader_id(log_id.term, log_id.node), log_id.index)
+    LogId::new(leader_id(log_id.term, NodeId::new(log_id.node)), log_id.index)
 }
 
 pub(super) fn append(request: AppendEntriesRequest<C>) -> Result<Body, Error> {
@@ -156,7 +157,7 @@ pub(super) fn parse_vote_request(request: proto::VoteRequest) -> Result<VoteRequ
         last_log_id: request.last_log_id.map(parse_log_id),
         leadership_transfer_from: request
             .transfer_from
-            .map(|from| vote_of(from.term, from.node, from.committed)),
+            .map(|from| vote_of(from.term, NodeId::new(from.node), from.committed)),
     })
 }
 

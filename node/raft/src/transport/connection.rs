@@ -6,6 +6,7 @@ use everlog_proto::cluster::{
     admin_client::AdminClient, diagnostics_client::DiagnosticsClient, operator_client::OperatorClient,
     peer_client::PeerClient,
 };
+use everlog_types::id::NodeId;
 use hyper_util::rt::TokioIo;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
@@ -124,7 +125,7 @@ pub(super) fn peer_client(channel: Channel) -> PeerClient<Channel> {
 }
 
 /// Adds the metadata that identifies the cluster, the target and the caller.
-pub(super) fn address<T>(request: &mut Request<T>, me: &Identity, node: u64) -> Result<(), Status> {
+pub(super) fn address<T>(request: &mut Request<T>, me: &Identity, node: NodeId) -> Result<(), Status> {
     let cluster_id =
         me.cluster_id().ok_or_else(|| not_applied("this node does not belong to a cluster yet"))?;
     let cluster_id =
@@ -135,8 +136,8 @@ pub(super) fn address<T>(request: &mut Request<T>, me: &Identity, node: u64) -> 
 
     let metadata = request.metadata_mut();
     metadata.insert(CLUSTER_ID, cluster_id);
-    metadata.insert(TARGET, number(node));
-    metadata.insert(FROM, number(me.node_id));
+    metadata.insert(TARGET, number(node.get()));
+    metadata.insert(FROM, number(me.node_id.get()));
     metadata.insert(VERSION, MetadataValue::from_static(env!("CARGO_PKG_VERSION")));
     metadata.insert(LEVEL, me.feature_level().into());
     me.fencing.annotate(metadata, node);

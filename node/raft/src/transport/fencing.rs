@@ -21,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use everlog_types::id::NodeId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -43,11 +44,11 @@ const RIVAL_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The incarnation of this process, and the latest of each other node.
 pub(super) struct Fencing {
-    me: u64,
+    me: NodeId,
     dir: Arc<DataDir>,
-    nodes: Mutex<BTreeMap<u64, Node>>,
+    nodes: Mutex<BTreeMap<NodeId, Node>>,
     /// By node: the time since which it rejects this process because another one is connected.
-    rival_since: Mutex<BTreeMap<u64, Instant>>,
+    rival_since: Mutex<BTreeMap<NodeId, Instant>>,
     /// Notified when a loss was recorded in the data directory.
     recovery_required: Notify,
     /// The id of the loss under which this process has claimed its node id.
@@ -64,7 +65,7 @@ struct Node {
 /// A guard that counts an open stream from the latest incarnation of a node.
 pub(super) struct Connected {
     fencing: Arc<Fencing>,
-    node: u64,
+    node: NodeId,
 }
 
 impl Drop for Connected {
@@ -76,7 +77,7 @@ impl Drop for Connected {
 }
 
 impl Fencing {
-    pub(super) fn new(me: u64, dir: Arc<DataDir>) -> Self {
+    pub(super) fn new(me: NodeId, dir: Arc<DataDir>) -> Self {
         let nodes = dir.other_incarnations().into_iter();
         let nodes = nodes.map(|(node, latest)| (node, Node { latest: Some(latest), streams: 0 })).collect();
         Self {
@@ -89,7 +90,7 @@ impl Fencing {
         }
     }
 
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<u64, Node>> {
+    fn nodes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Node>> {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -107,12 +108,12 @@ impl Fencing {
     }
 
     /// Returns the number of a node's latest incarnation.
-    pub(super) fn latest(&self, node: u64) -> Option<u64> {
+    pub(super) fn latest(&self, node: NodeId) -> Option<u64> {
         self.nodes().get(&node)?.latest.as_ref().map(|latest| latest.number)
     }
 
     /// Adds the timeline and both incarnations to the metadata of a call.
-    pub(super) fn annotate(&self, metadata: &mut MetadataMap, node: u64) {
+    pub(super) fn annotate(&self, metadata: &mut MetadataMap, node: NodeId) {
         put(metadata, INCARNATION, &self.dir.incarnation());
         metadata.insert(TIMELINE, self.dir.timeline_term().into());
         if let Some(latest) = self.nodes().get(&node).and_then(|node| node.latest.as_ref()) {
@@ -122,7 +123,7 @@ impl Fencing {
 
     /// Rejects a call that does not come from the caller's latest incarnation, or is meant for another one of this
     /// node.
-    pub(super) fn check(&self, from: u64, metadata: &MetadataMap) -> Result<(), Status> {
+    pub(super) fn check(&self, from: NodeId, metadata: &MetadataMap) -> Result<(), Status> {
         // First, since incarnations of different timelines are not comparable.
         let timeline = metadata.get(TIMELINE).and_then(|term| term.to_str().ok()?.parse().ok());
         let theirs: u64 = timeline.unwrap_or(0);
@@ -168,7 +169,7 @@ impl Fencing {
     }
 
     /// Persists a node's incarnation as the latest, or rejects it.
-    fn admit(&self, from: u64, theirs: &Incarnation) -> Result<(), Status> {
+    fn admit(&self, from: NodeId, theirs: &Incarnation) -> Result<(), Status> {
         let mut nodes = self.nodes();
         let node = nodes.entry(from).or_default();
         if node.latest.as_ref() == Some(theirs) {
@@ -195,7 +196,7 @@ impl Fencing {
     }
 
     /// Counts a stream that a node has opened.
-    pub(super) fn connect(self: &Arc<Self>, node: u64) -> Connected {
+    pub(super) fn connect(self: &Arc<Self>, node: NodeId) -> Connected {
         self.nodes().entry(node).or_default().streams += 1;
         Connected { fencing: self.clone(), node }
     }
@@ -215,7 +216,7 @@ impl Fencing {
     }
 
     /// Learns from the outcome of a call to a node.
-    pub(super) fn observe(&self, node: u64, answer: Result<(), &Status>) {
+    pub(super) fn observe(&self, node: NodeId, answer: Result<(), &Status>) {
         let metadata = answer.err().map(Status::metadata);
         if let Some(theirs) = metadata.and_then(|metadata| get(metadata, INCARNATION)) {
             // The node may have a new incarnation.

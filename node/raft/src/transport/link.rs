@@ -17,6 +17,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use everlog_proto::cluster::{LinkFrame, RaftMessage, raft_message::Body};
+use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -53,13 +54,13 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error, Clone)]
 pub enum LinkError {
     #[error("node {node} is not connected: {why}")]
-    Down { node: u64, why: String },
+    Down { node: NodeId, why: String },
     #[error("node {node} is not reading: its request queue is full")]
-    Full { node: u64 },
+    Full { node: NodeId },
     #[error("node {node} did not answer within {after:?}")]
-    Timeout { node: u64, after: Duration },
+    Timeout { node: NodeId, after: Duration },
     #[error("node {node} rejected: {why}")]
-    Rejected { node: u64, why: String },
+    Rejected { node: NodeId, why: String },
 }
 
 /// The traffic class of a request. Each has its own stream.
@@ -81,7 +82,7 @@ pub struct Link {
 /// A handle to one stream.
 #[derive(Clone)]
 struct StreamHandle {
-    node: u64,
+    node: NodeId,
     outgoing: mpsc::Sender<Outgoing>,
     state: watch::Receiver<LinkState>,
 }
@@ -99,13 +100,13 @@ impl LinkState {
 }
 
 struct Outgoing {
-    group: u64,
+    group: ShardId,
     body: Body,
     answer: oneshot::Sender<Result<Body, LinkError>>,
 }
 
 impl Link {
-    pub(super) fn start(me: Identity, node: u64, channel: Channel, metrics: Metrics) -> Self {
+    pub(super) fn start(me: Identity, node: NodeId, channel: Channel, metrics: Metrics) -> Self {
         let stream = |control: Option<&StreamHandle>| {
             let (outgoing, requests) = mpsc::channel(QUEUE_MAX);
             let (publish, state) = watch::channel(LinkState::down("not tried yet".to_owned()));
@@ -134,7 +135,7 @@ impl Link {
     pub fn request(
         &self,
         priority: Priority,
-        group: u64,
+        group: ShardId,
         body: Body,
         timeout: Duration,
     ) -> impl Future<Output = Result<Body, LinkError>> + Send + use<> {
@@ -226,7 +227,7 @@ impl Link {
 /// The task that keeps one stream open, and moves requests and replies over it.
 struct Task {
     me: Identity,
-    node: u64,
+    node: NodeId,
     channel: Channel,
     metrics: Metrics,
     requests: mpsc::Receiver<Outgoing>,
@@ -262,7 +263,7 @@ impl Task {
             let opened = match self.open().await {
                 Ok(Some((frames, answers))) => {
                     if self.control.is_none() {
-                        tracing::info!(node = self.node, "peer connected");
+                        tracing::info!(node = self.node.get(), "peer connected");
                     }
                     self.set(LinkState::Up(Instant::now()));
                     backoff = BACKOFF_MIN;
@@ -279,12 +280,12 @@ impl Task {
             };
             if is_new && self.control.is_none() && self.is_rejected {
                 tracing::warn!(
-                    node = self.node,
+                    node = self.node.get(),
                     why,
                     "a peer rejects this node; check the directories and the addresses"
                 );
             } else if is_new && self.control.is_none() {
-                tracing::info!(node = self.node, why, "peer not connected");
+                tracing::info!(node = self.node.get(), why, "peer not connected");
             }
             self.set(LinkState::Down { since, why: why.clone(), is_port_closed: self.is_port_closed });
 
@@ -433,7 +434,7 @@ impl Task {
                 self.metrics.raft.link_messages.get_or_create(&KindLabel { kind: kind(&body) }).inc();
                 let replaced = waiting.insert(*next_id, answer);
                 debug_assert!(replaced.is_none(), "the ids of a session are unique");
-                messages.push(RaftMessage { id: *next_id, group, body: Some(body) });
+                messages.push(RaftMessage { id: *next_id, group: group.group(), body: Some(body) });
                 *next_id += 1;
             }
             if messages.len() < FRAME_MESSAGES_MAX && bytes < FRAME_BYTES_FULL {
@@ -462,7 +463,7 @@ impl Task {
     }
 }
 
-fn reject(request: Outgoing, node: u64, why: &str) {
+fn reject(request: Outgoing, node: NodeId, why: &str) {
     let _ = request.answer.send(Err(LinkError::Down { node, why: why.to_owned() }));
 }
 

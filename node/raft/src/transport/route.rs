@@ -10,6 +10,7 @@
 use std::sync::{Arc, PoisonError, Weak};
 use std::time::Duration;
 
+use everlog_types::id::NodeId;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
 use tonic::{Status, body::Body};
@@ -33,7 +34,7 @@ impl Peers {
     /// addressed to the node.
     pub(super) async fn call_routed<T, Calling: Future<Output = Result<T, Status>>>(
         &self,
-        node: u64,
+        node: NodeId,
         metadata: &MetadataMap,
         call: impl Fn(Channel, MetadataMap) -> Calling,
     ) -> Result<T, Status> {
@@ -44,7 +45,7 @@ impl Peers {
 
         for (relay, peer) in self.others(node) {
             let mut metadata = metadata.clone();
-            metadata.insert(VIA, connection::number(relay));
+            metadata.insert(VIA, connection::number(relay.get()));
             match while_up(&peer.link, call(peer.channel.clone(), metadata)).await {
                 Err(status) if status.metadata().contains_key(NO_ROUTE) => {}
                 outcome => return outcome,
@@ -65,10 +66,10 @@ impl Peers {
     pub(super) async fn watch_quorum(peers: Weak<Inner>) {
         while let Some(inner) = peers.upgrade() {
             let peers = Peers { inner };
-            let all: Vec<u64> =
+            let all: Vec<NodeId> =
                 peers.known().into_iter().map(|(node, _)| node).chain([peers.identity().node_id]).collect();
             let lost_of =
-                |nodes: &[u64]| nodes.iter().filter(|node| peers.down_for(**node, CUT_OFF_AFTER)).count();
+                |nodes: &[NodeId]| nodes.iter().filter(|node| peers.down_for(**node, CUT_OFF_AFTER)).count();
             let others = all.len() - 1;
             let lost = lost_of(&all);
 
@@ -102,7 +103,7 @@ impl Peers {
     }
 
     /// Returns the nodes that could relay a call.
-    fn others(&self, but: u64) -> Vec<(u64, Arc<Peer>)> {
+    fn others(&self, but: NodeId) -> Vec<(NodeId, Arc<Peer>)> {
         let others = self.table().iter().map(|(node, peer)| (*node, peer.clone())).collect::<Vec<_>>();
         others.into_iter().filter(|(node, peer)| *node != but && peer.link.is_up()).collect()
     }

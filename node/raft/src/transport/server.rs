@@ -9,7 +9,10 @@ use axum::{
 use bytes::Bytes;
 use everlog_common::{limits::FRAME_BYTES_FULL, status::not_applied};
 use everlog_proto::cluster::{self as proto, raft_message::Body};
-use everlog_types::feature_level::FEATURE_LEVEL;
+use everlog_types::{
+    feature_level::FEATURE_LEVEL,
+    id::{NodeId, ShardId},
+};
 use futures::{
     FutureExt as _, Stream,
     future::BoxFuture,
@@ -34,11 +37,11 @@ const FRAME_MESSAGES_MAX: usize = 128;
 /// The handler of Raft messages. `handle` queues the message in its group before it returns; the future resolves to the
 /// reply.
 pub trait Inbox: Send + Sync + 'static {
-    fn handle(&self, from: u64, group: u64, body: Body) -> BoxFuture<'static, Body>;
+    fn handle(&self, from: NodeId, group: ShardId, body: Body) -> BoxFuture<'static, Body>;
 
     fn snapshot(
         &self,
-        from: u64,
+        from: NodeId,
         chunks: Streaming<proto::SnapshotChunk>,
     ) -> BoxStream<'static, Result<proto::SnapshotReply, Status>>;
 
@@ -100,7 +103,7 @@ async fn forwarded(
 }
 
 /// Rejects a call for another cluster or node, or from a fenced incarnation. Returns the caller's node id.
-fn check(me: &Identity, metadata: &MetadataMap) -> Result<u64, Status> {
+fn check(me: &Identity, metadata: &MetadataMap) -> Result<NodeId, Status> {
     let text = |key| metadata.get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let Some(cluster_id) = me.cluster_id() else {
         return Err(not_applied(format!("node {} does not belong to a cluster yet", me.node_id)));
@@ -202,7 +205,7 @@ impl proto::peer_server::Peer for PeerService {
     }
 }
 
-async fn answer_internal(peers: Peers, from: u64, request: Bytes) -> Body {
+async fn answer_internal(peers: Peers, from: NodeId, request: Bytes) -> Body {
     let answer = async { peers.handlers()?.internal.handle(from, request).await };
     let answer = connection::within(INTERNAL_TIMEOUT, answer).await;
     answer.map_or_else(|status| Body::Rejected(status.message().to_owned()), Body::Internal)
@@ -210,7 +213,7 @@ async fn answer_internal(peers: Peers, from: u64, request: Bytes) -> Body {
 
 /// Serves one stream. Requests are started in order, and answered as they complete.
 async fn answer_link(
-    from: u64,
+    from: NodeId,
     mut requests: Streaming<proto::LinkFrame>,
     answers: mpsc::Sender<Result<proto::LinkFrame, Status>>,
     inbox: Arc<dyn Inbox>,
@@ -219,32 +222,35 @@ async fn answer_link(
     let mut handling = FuturesUnordered::new();
     loop {
         tokio::select! {
-            frame = requests.message(), if handling.len() < HANDLING_MAX => {
-                let Ok(Some(frame)) = frame else { return };
-                for proto::RaftMessage { id, group, body } in frame.messages {
-                    let Some(body) = body else { continue };
-                    let answer = match body {
-                        Body::Probe(_) => std::future::ready(body).boxed(),
-                        Body::Internal(request) => answer_internal(peers.clone(), from, request).boxed(),
-                        body => inbox.handle(from, group, body),
-                    };
-                    handling.push(async move { proto::RaftMessage { id, group, body: Some(answer.await) } });
+                    frame = requests.message(), if handling.len() < HANDLING_MAX => {
+                        let Ok(Some(frame)) = frame else { return };
+                        for proto::RaftMessage { id, group, body } in frame.messages {
+                            let Some(body) = body else { continue };
+                            let answer = match body {
+                                Body::Probe(_) => std::future::ready(body).boxed(),
+                                Body::Internal(request) => answer_internal(peers.clone(), from, request).boxed(),
+        body => match ShardId::from_group(group) {
+        Ok(shard) => inbox.handle(from, shard, body),
+        Err(error) => std::future::ready(Body::Rejected(error.to_string())).boxed(),
+        },
+                            };
+                            handling.push(async move { proto::RaftMessage { id, group, body: Some(answer.await) } });
+                        }
+                    }
+                    Some(first) = handling.next(), if !handling.is_empty() => {
+                        let mut bytes = first.body.as_ref().map_or(0, link::size);
+                        let mut messages = vec![first];
+                        while messages.len() < FRAME_MESSAGES_MAX
+                            && bytes < FRAME_BYTES_FULL
+                            && let Some(Some(next)) = handling.next().now_or_never()
+                        {
+                            bytes += next.body.as_ref().map_or(0, link::size);
+                            messages.push(next);
+                        }
+                        if answers.send(Ok(proto::LinkFrame { messages })).await.is_err() {
+                            return;
+                        }
+                    }
                 }
-            }
-            Some(first) = handling.next(), if !handling.is_empty() => {
-                let mut bytes = first.body.as_ref().map_or(0, link::size);
-                let mut messages = vec![first];
-                while messages.len() < FRAME_MESSAGES_MAX
-                    && bytes < FRAME_BYTES_FULL
-                    && let Some(Some(next)) = handling.next().now_or_never()
-                {
-                    bytes += next.body.as_ref().map_or(0, link::size);
-                    messages.push(next);
-                }
-                if answers.send(Ok(proto::LinkFrame { messages })).await.is_err() {
-                    return;
-                }
-            }
-        }
     }
 }

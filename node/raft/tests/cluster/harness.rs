@@ -9,6 +9,7 @@ use everlog_common::{net::memory::MemoryNetwork, random};
 use everlog_raft::groups::{Applied, Group, ProposeError};
 use everlog_raft::transport::Peers;
 use everlog_raft_store::{Store, disk::sim::SimDisk};
+use everlog_types::id::{NodeId, ShardId};
 use tokio::{runtime::Runtime, time::Instant};
 
 use crate::node::Node;
@@ -33,10 +34,13 @@ impl Cluster {
     pub(crate) fn start(nodes: u64, change: impl Fn(&mut Config)) -> Self {
         random::seed_thread(nodes);
         let address = |id: u64| SocketAddr::from(([10, 0, 0, id as u8], 7333));
-        let member = |id| Member { id, peer: address(id).to_string(), api: String::new() };
+        let member = |id| Member { id: NodeId::new(id), peer: address(id).to_string(), api: String::new() };
         let config = |node_id| {
-            let mut config =
-                Config { node_id, peers: (1..=nodes).map(member).collect(), ..Config::default() };
+            let mut config = Config {
+                node_id: NodeId::new(node_id),
+                peers: (1..=nodes).map(member).collect(),
+                ..Config::default()
+            };
             config.peer.listen = address(node_id);
             config.store.segment_bytes = 1 << 20;
             config.raft.shards = 3;
@@ -92,7 +96,11 @@ impl Cluster {
     }
 
     pub(crate) fn group(&self, id: u64, group: u64) -> Group {
-        self.node(id).groups.get(group).expect("the group exists").clone()
+        self.node(id)
+            .groups
+            .get(ShardId::from_group(group).expect("a shard"))
+            .expect("the group exists")
+            .clone()
     }
 
     /// Returns the running processes.
@@ -143,7 +151,8 @@ impl Cluster {
         let Node { dir, groups, .. } = self.node(id);
         let knows_leader = |group: &Group| {
             let known = *group.leadership().borrow();
-            known.leader.is_some() && self.find_leader(group.id()).is_some_and(|(_, term)| term == known.term)
+            known.leader.is_some()
+                && self.find_leader(group.id().group()).is_some_and(|(_, term)| term == known.term)
         };
         dir.initialized() && dir.loss().is_none() && groups.iter().all(knows_leader)
     }

@@ -7,6 +7,7 @@ use everlog_common::net::Network as _;
 use everlog_proto::cluster::{self as proto, raft_message::Body};
 use everlog_raft::groups::TransferError;
 use everlog_raft::transport::Priority;
+use everlog_types::id::{NodeId, ShardId};
 
 use crate::harness::{Cluster, TIMEOUT};
 
@@ -18,7 +19,7 @@ fn restart_without_election_timeout(cluster: &mut Cluster, follower: u64, leader
     cluster.start_node(follower);
     cluster.wait_ready();
     cluster.wait_until("it is connected to the leader", || {
-        cluster.peers(follower).up_for(leader, Duration::from_secs(2))
+        cluster.peers(follower).up_for(NodeId::new(leader), Duration::from_secs(2))
     });
 }
 
@@ -38,7 +39,7 @@ fn a_dead_leader_is_replaced_and_rejoins_as_a_follower() {
     let group = cluster.group(first, 1);
     cluster.wait_until("the node has caught up", || group.status().applied_index >= after.index);
     cluster.wait_until("it knows the leader", || {
-        group.leadership().borrow().leader.is_some_and(|id| id != first)
+        group.leadership().borrow().leader.is_some_and(|id| id != NodeId::new(first))
     });
 }
 
@@ -77,7 +78,7 @@ fn a_follower_that_wrongly_suspects_its_leader_renews_the_lease() {
 
     proxy.crash();
     cluster.wait_until("it suspects the leader", || {
-        cluster.peers(mistaken).down_for(leader, Duration::from_secs(2))
+        cluster.peers(mistaken).down_for(NodeId::new(leader), Duration::from_secs(2))
     });
     let written = cluster.propose(leader, 0, term, "alive").expect("it is still the leader");
     let group = cluster.group(mistaken, 0);
@@ -90,9 +91,13 @@ fn a_follower_that_wrongly_suspects_its_leader_renews_the_lease() {
         pre_vote: true,
     });
     let peers = cluster.peers(other);
-    cluster.wait_until("the followers are connected", || peers.up_for(mistaken, Duration::ZERO));
-    let reply =
-        cluster.run(peers.link(mistaken).expect("known").request(Priority::Control, 0, pre_vote, TIMEOUT));
+    cluster.wait_until("the followers are connected", || peers.up_for(NodeId::new(mistaken), Duration::ZERO));
+    let reply = cluster.run(peers.link(NodeId::new(mistaken)).expect("known").request(
+        Priority::Control,
+        ShardId::new(0),
+        pre_vote,
+        TIMEOUT,
+    ));
     assert!(matches!(reply, Ok(Body::VoteReply(proto::VoteReply { granted: false, .. }))), "{reply:?}");
 }
 
@@ -104,8 +109,8 @@ fn leadership_is_transferred_without_an_election_timeout() {
     let (to, started) = (group.successors()[0], cluster.now());
     cluster.run(group.transfer_leader(to)).expect("transferred");
     let (new, new_term) = cluster.leader(1);
-    assert!(cluster.now() - started < Duration::from_millis(cluster.configs[&to].raft.election_min_ms));
-    assert_eq!(new, to);
+    assert!(cluster.now() - started < Duration::from_millis(cluster.configs[&to.get()].raft.election_min_ms));
+    assert_eq!(new, to.get());
     assert!(new_term > old_term);
     assert!(cluster.propose(old, 1, old_term, "no").is_err());
     cluster.propose(new, 1, new_term, "yes").expect("applied");
@@ -117,10 +122,16 @@ fn leadership_is_not_transferred_to_a_node_that_cannot_accept_it() {
     let mut cluster = Cluster::start(3, |_| {});
     let (leader, term) = cluster.leader(1);
     let (group, dead) = (cluster.group(leader, 1), cluster.other(&[leader]));
-    assert_eq!(cluster.run(group.transfer_leader(9)), Err(TransferError::NotAVoter { group: 1, to: 9 }));
+    assert_eq!(
+        cluster.run(group.transfer_leader(NodeId::new(9))),
+        Err(TransferError::NotAVoter { group: ShardId::new(1), to: NodeId::new(9) })
+    );
     cluster.kill(dead);
     cluster.run_for(Duration::from_secs(2));
-    assert_eq!(cluster.run(group.transfer_leader(dead)), Err(TransferError::Silent { to: dead }));
+    assert_eq!(
+        cluster.run(group.transfer_leader(NodeId::new(dead))),
+        Err(TransferError::Silent { to: NodeId::new(dead) })
+    );
     assert_eq!(cluster.leader(1), (leader, term));
 }
 

@@ -18,7 +18,7 @@ use everlog_raft::{
     transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source},
 };
 use everlog_raft_store::{Store, counting_machine::Counting, disk::sim::SimDisk};
-use everlog_types::time::Time;
+use everlog_types::{id::NodeId, time::Time};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto,
@@ -98,7 +98,7 @@ async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, me
         dir: dir.clone(),
         groups: groups.clone(),
         peers: peers.clone(),
-        requested: watch::channel(me == 1).1,
+        requested: watch::channel(me == NodeId::new(1)).1,
         obstacles: watch::Sender::default(),
     };
     let remembered = dir.others(&config).into_keys().collect();
@@ -130,7 +130,7 @@ async fn serve(mut listener: Box<dyn Listener>, routes: Routes) {
 fn admin(dir: &Arc<DataDir>, groups: &Groups, peers: &Peers, config: &Config) -> Routes {
     let (own_dir, groups, own_peers) = (dir.clone(), groups.clone(), peers.clone());
     let member = |it: everlog_common::config::Member| proto::MemberStatus {
-        node_id: it.id,
+        node_id: it.id.get(),
         peer_address: it.peer,
         api_address: it.api,
     };
@@ -175,7 +175,7 @@ struct Echo;
 
 #[tonic::async_trait]
 impl InternalHandler for Echo {
-    async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
+    async fn handle(&self, _from: NodeId, request: Bytes) -> Result<Bytes, Status> {
         Ok(request)
     }
 }

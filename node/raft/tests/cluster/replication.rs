@@ -5,6 +5,7 @@ use std::time::Duration;
 use everlog_common::limits::ENTRY_BYTES_MAX;
 use everlog_raft::groups::{ProposeError, ReadError, Step};
 use everlog_raft_store::{Payload, disk::DataDisk as _};
+use everlog_types::id::NodeId;
 
 use crate::harness::Cluster;
 use everlog_raft_store::counting_machine::{applied_entries, payload};
@@ -29,7 +30,7 @@ fn proposals_are_fenced_by_their_term() {
         assert!(matches!(rejected, ProposeError::NotLeader { .. }), "term {wrong}: {rejected}");
     }
     let rejected = cluster.propose(cluster.other(&[leader]), 0, term, "no");
-    assert_eq!(rejected, Err(ProposeError::NotLeader { leader: Some(leader) }));
+    assert_eq!(rejected, Err(ProposeError::NotLeader { leader: Some(NodeId::new(leader)) }));
     assert_eq!(cluster.group(leader, 0).status().last_log_index, last, "nothing was appended");
 }
 
@@ -72,7 +73,10 @@ fn reads_are_confirmed_by_a_quorum() {
     assert!(cluster.run(group.read_index()).expect("confirmed") >= written.index);
 
     let follower = cluster.group(cluster.other(&[leader]), 0);
-    assert_eq!(cluster.run(follower.read_index()), Err(ReadError::NotLeader { leader: Some(leader) }));
+    assert_eq!(
+        cluster.run(follower.read_index()),
+        Err(ReadError::NotLeader { leader: Some(NodeId::new(leader)) })
+    );
 
     // The isolated node still considers itself the leader, and must not serve reads.
     for id in cluster.ids().into_iter().filter(|id| *id != leader) {
@@ -120,7 +124,7 @@ fn half_of_the_voters_cannot_remove_a_voter() {
     cluster.propose(leader, 0, term, "before").expect("applied");
     cluster.kill(removed);
     cluster.kill(lagging);
-    voters.remove(&removed);
+    voters.remove(&NodeId::new(removed));
     let changed = cluster.run(group.change_members(Step::SetVoters(voters), cluster.peers(leader)));
 
     assert!(changed.is_err());

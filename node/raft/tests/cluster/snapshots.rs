@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everlog_common::random;
 use everlog_raft_store::disk::DataDisk as _;
+use everlog_types::id::NodeId;
 
 use crate::harness::Cluster;
 
@@ -91,7 +92,7 @@ fn a_snapshot_survives_a_change_of_leader() {
     let (mut cluster, leader, absent) = with_absent_member(200_000);
     start_transfer(&mut cluster, absent);
     let successor = cluster.other(&[leader, absent]);
-    cluster.run(cluster.group(leader, 0).transfer_leader(successor)).expect("transferred");
+    cluster.run(cluster.group(leader, 0).transfer_leader(NodeId::new(successor))).expect("transferred");
     wait_caught_up(&cluster, absent);
     let written = |id| cluster.store(id).metrics().snapshots_written;
     assert_eq!((written(leader), written(successor)), (1, 0));

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use everlog_common::status::NOT_APPLIED;
 use everlog_proto::{cluster as proto, prost::Message as _};
+use everlog_types::id::NodeId;
 use tonic::{Code, Status, metadata::MetadataMap};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
@@ -10,7 +11,7 @@ use crate::harness::{Cluster, TIMEOUT};
 
 /// Sends an internal request from node 1. Every node echoes it.
 fn echo(cluster: &Cluster, to: u64) -> Result<Bytes, Status> {
-    cluster.run(cluster.peers(1).internal(to, "hello".into()))
+    cluster.run(cluster.peers(1).internal(NodeId::new(to), "hello".into()))
 }
 
 fn is_not_applied(status: &Status) -> bool {
@@ -51,7 +52,13 @@ fn public_calls_are_forwarded_unchanged() {
     let cluster = Cluster::start(3, |_| {});
     let forward = |path: &str, service: &str| {
         let request = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
-        cluster.run(cluster.peers(1).forward(2, path, request.into(), MetadataMap::new(), TIMEOUT))
+        cluster.run(cluster.peers(1).forward(
+            NodeId::new(2),
+            path,
+            request.into(),
+            MetadataMap::new(),
+            TIMEOUT,
+        ))
     };
     let reply = forward(CHECK, "").expect("answered").into_inner();
     assert_eq!(HealthCheckResponse::decode(reply).expect("a reply").status, 1);

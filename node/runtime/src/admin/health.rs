@@ -6,6 +6,7 @@ use everlog_raft::{
     groups::{Group, Groups},
     transport::Peers,
 };
+use everlog_types::id::ShardId;
 
 /// A replica is caught up if it lags by at most this many entries.
 pub const LAG_MAX: u64 = 1_000;
@@ -41,7 +42,7 @@ pub fn check_replicas(groups: &Groups, peers: &Peers, wanted: usize) -> Result<(
 }
 
 /// Returns the shards for which this node can serve or forward requests.
-pub fn shards_served(groups: &Groups, peers: &Peers) -> Vec<u64> {
+pub fn shards_served(groups: &Groups, peers: &Peers) -> Vec<ShardId> {
     groups.iter().filter(|group| has_leader(group, peers)).map(Group::id).collect()
 }
 

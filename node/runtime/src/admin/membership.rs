@@ -13,7 +13,7 @@ use std::{
 };
 
 use everlog_common::config::Config;
-use everlog_engine::cluster::{Cluster, Member, MemberState, NodeId, NodeInfo, Reply, Request};
+use everlog_engine::cluster::{Cluster, Member, MemberState, NodeInfo, Reply, Request};
 use everlog_raft::{
     data_dir::DataDir,
     groups::{Group, Step},
@@ -22,7 +22,10 @@ use everlog_raft::{
 };
 use everlog_raft_store::{Payload, threads::spawn_blocking};
 use everlog_state::{base::reject::Reject, entity::entry::Entry};
-use everlog_types::feature_level::FEATURE_LEVEL;
+use everlog_types::{
+    feature_level::FEATURE_LEVEL,
+    id::{NodeId, ShardId},
+};
 use futures::future::{join_all, join3};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::watch, time::sleep};
@@ -30,7 +33,7 @@ use tokio::{sync::watch, time::sleep};
 use self::plan::{Change, GroupConfig, Transition, View};
 use crate::drivers::{
     barrier,
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
     retry::Retry,
     rpc::{Handlers, rpcs},
@@ -52,7 +55,7 @@ struct AnnounceMember(NodeInfo);
 /// Succeeds if the committed configuration of the shard no longer contains the node.
 #[derive(Debug, Serialize, Deserialize)]
 struct ConfirmLeft {
-    shard: u16,
+    shard: ShardId,
     node: NodeId,
 }
 
@@ -216,7 +219,7 @@ impl Reconciler {
             if *state == MemberState::Removed {
                 peers.forget(info.id);
             } else if let Err(error) = peers.learn(info.id, &info.peer_address, Source::Members) {
-                tracing::debug!(node = info.id, %error, "a member has no valid address");
+                tracing::debug!(node = info.id.get(), %error, "a member has no valid address");
             }
         }
 
@@ -293,7 +296,7 @@ impl Reconciler {
         let is_healthy = |node: &NodeId| {
             statuses.get(node).is_some_and(|it| {
                 it.initialized
-                    && it.reachable_peers.contains(&context.me())
+                    && it.reachable_peers.contains(&context.me().get())
                     && !(it.recovering || it.draining || it.low_disk_space)
             })
         };
@@ -316,7 +319,7 @@ impl Reconciler {
         let cluster = self.context.cluster.borrow().clone();
         let view = view(&self.context, &cluster);
         let step = |group: &Group| {
-            group.membership().next_step(&view.wanted(group.id() as u16, unhealthy)?, self.context.me())
+            group.membership().next_step(&view.wanted(group.id(), unhealthy)?, self.context.me())
         };
         let led = self.context.groups.iter().filter(|group| group.leadership().borrow().is_me);
         led.filter_map(|group| Some((group, step(group)?))).collect()
@@ -325,7 +328,7 @@ impl Reconciler {
     /// Records in the list how far the groups have come, if this node is the leader of shard 0.
     async fn record_progress(&self) -> Result<(), Reject> {
         let context = &self.context;
-        if !context.router.is_leader(CLUSTER_SHARD) {
+        if !context.router.is_leader(ShardId::METADATA) {
             return Ok(());
         }
         let cluster = context.cluster.borrow().clone();
@@ -339,7 +342,7 @@ impl Reconciler {
                 Transition::Promote(node) => {
                     cluster::decide_as_leader(context, Request::Promote { node }).await?;
                     tracing::info!(
-                        node,
+                        node = node.get(),
                         name = name(node),
                         "a node has joined, and votes in all of its shards"
                     );
@@ -349,7 +352,7 @@ impl Reconciler {
                         context.rpc.call_leader(shard, ConfirmLeft { shard, node }).await?;
                     }
                     cluster::decide_as_leader(context, Request::Left { node }).await?;
-                    tracing::info!(node, name = name(node), "a node has left the cluster");
+                    tracing::info!(node = node.get(), name = name(node), "a node has left the cluster");
                 }
             }
         }

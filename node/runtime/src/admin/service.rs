@@ -17,6 +17,7 @@ use everlog_raft::{
     health::NodeHealth,
     transport::{Identity, Peers},
 };
+use everlog_types::id::{NodeId, ShardId};
 use serde_json::json;
 use tokio::{sync::watch, time::Instant};
 use tonic::{Request, Response, Status};
@@ -60,18 +61,21 @@ impl proto::admin_server::Admin for Admin {
         let not_ready = failing(&checks);
         let problem = |(check, message): (&str, String)| proto::Problem { check: check.to_owned(), message };
 
-        let member = |(node_id, member): (u64, everlog_raft_store::Member)| proto::MemberStatus {
-            node_id,
+        let member = |(node_id, member): (NodeId, everlog_raft_store::Member)| proto::MemberStatus {
+            node_id: node_id.get(),
             peer_address: member.peer_address,
             api_address: member.api_address,
         };
-        let mut members: BTreeMap<u64, proto::MemberStatus> =
+        let mut members: BTreeMap<NodeId, proto::MemberStatus> =
             self.groups.members().into_iter().map(|known| (known.0, member(known))).collect();
         let is_bootstrapped = !members.is_empty();
         // Configured addresses take precedence, since this node dials them.
         for Member { id, peer, api } in self.configured.iter().cloned() {
             if !is_bootstrapped || members.contains_key(&id) {
-                members.insert(id, proto::MemberStatus { node_id: id, peer_address: peer, api_address: api });
+                members.insert(
+                    id,
+                    proto::MemberStatus { node_id: id.get(), peer_address: peer, api_address: api },
+                );
             }
         }
         for (node, address) in self.peers.known() {
@@ -88,7 +92,7 @@ impl proto::admin_server::Admin for Admin {
             members: members.into_values().collect(),
             ready,
             not_ready,
-            shards_served: shards_served(&self.groups, &self.peers),
+            shards_served: shards_served(&self.groups, &self.peers).into_iter().map(ShardId::group).collect(),
             problems: self.cluster_health.failures().into_iter().map(problem).collect(),
             feature_level: everlog_types::feature_level::FEATURE_LEVEL,
             disk_free_bytes: self.disk_space.local().free,
@@ -152,13 +156,15 @@ impl proto::admin_server::Admin for Admin {
         request: Request<proto::TransferLeaderRequest>,
     ) -> Result<Response<proto::TransferLeaderReply>, Status> {
         let proto::TransferLeaderRequest { group, to } = request.into_inner();
-        let group = self.groups.get(group).map_err(|error| Status::not_found(error.to_string()))?;
+        let shard = ShardId::from_group(group).map_err(|error| Status::not_found(error.to_string()))?;
+        let group = self.groups.get(shard).map_err(|error| Status::not_found(error.to_string()))?;
         let to = match to {
             0 => self.successor(group).await.map_err(status)?,
             to => {
+                let to = NodeId::new(to);
                 group.check_transfer(to).map_err(status)?;
                 if to != self.me.id && !groups::accepts_leadership(&self.peers, to).await {
-                    return Err(status(TransferError::Unwilling { to }));
+                    return Err(status(TransferError::Unwilling { to: to }));
                 }
                 to
             }
@@ -166,7 +172,7 @@ impl proto::admin_server::Admin for Admin {
 
         group.transfer_leader(to).await.map_err(status)?;
         let leader = group.leadership().borrow().leader.unwrap_or_default();
-        Ok(Response::new(proto::TransferLeaderReply { leader }))
+        Ok(Response::new(proto::TransferLeaderReply { leader: leader.get() }))
     }
 
     async fn recover(
@@ -200,7 +206,7 @@ impl proto::admin_server::Admin for Admin {
             let (applied_index, hash) =
                 group.state_hash().await.map_err(|error| Status::internal(error.to_string()))?;
             if !group.is_observer() {
-                groups.push(proto::GroupHash { group: group.id(), applied_index, hash });
+                groups.push(proto::GroupHash { group: group.id().group(), applied_index, hash });
             }
         }
         Ok(Response::new(proto::HashesReply { groups }))
@@ -209,7 +215,7 @@ impl proto::admin_server::Admin for Admin {
 
 impl Admin {
     /// Selects the best voter to transfer leadership to.
-    async fn successor(&self, group: &Group) -> Result<u64, TransferError> {
+    async fn successor(&self, group: &Group) -> Result<NodeId, TransferError> {
         for to in group.successors() {
             if group.check_transfer(to).is_ok() && groups::accepts_leadership(&self.peers, to).await {
                 return Ok(to);

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use everlog_engine::cluster::Request;
 use everlog_state::base::reject::Reject;
-use everlog_types::feature_level::FEATURE_LEVEL;
+use everlog_types::{feature_level::FEATURE_LEVEL, id::ShardId};
 use tokio::time::{Instant, sleep};
 
 use crate::drivers::{
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
 };
 
@@ -47,7 +47,7 @@ pub async fn raise_when_due(context: NodeContext, after: Duration) {
     while !after.is_zero() && context.cluster.borrow().feature_level < FEATURE_LEVEL {
         sleep(CHECK_EVERY).await;
         if started.elapsed() >= after
-            && context.router.is_leader(CLUSTER_SHARD)
+            && context.router.is_leader(ShardId::METADATA)
             && let Ok(request) = request(&context, after).await
         {
             match cluster::decide_as_leader(&context, request).await {

@@ -1,6 +1,7 @@
 //! Read barriers: Raft's read index, on this node or on the leader of a shard.
 
 use everlog_state::base::reject::Reject;
+use everlog_types::id::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -11,7 +12,7 @@ use super::{
 /// Requests the commit index of a shard. The node confirms its leadership with a quorum, and applies up to that index.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ReadIndex {
-    pub shard: u16,
+    pub shard: ShardId,
 }
 
 rpcs! { ReadIndex => u64; }
@@ -21,11 +22,11 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 }
 
 /// The commit index of a shard, from its leader.
-pub async fn commit_index(context: &NodeContext, shard: u16) -> Result<u64, Reject> {
+pub async fn commit_index(context: &NodeContext, shard: ShardId) -> Result<u64, Reject> {
     context.rpc.call_leader(shard, ReadIndex { shard }).await
 }
 
 /// Makes the following local reads of a shard linearizable. Fails unless this node is its leader.
-pub async fn read_index(context: &NodeContext, shard: u16) -> Result<u64, Reject> {
+pub async fn read_index(context: &NodeContext, shard: ShardId) -> Result<u64, Reject> {
     context.group(shard)?.read_index().await.map_err(|error| Reject::Unavailable(error.to_string()))
 }

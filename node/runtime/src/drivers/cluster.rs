@@ -23,6 +23,7 @@ use everlog_state::base::{
     codec::Proto,
     reject::Reject,
 };
+use everlog_types::id::ShardId;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
@@ -36,8 +37,6 @@ use super::{
     rpc::{Handlers, rpcs},
 };
 
-/// The shard that stores the cluster metadata.
-pub const CLUSTER_SHARD: u16 = 0;
 const DEFAULT_RETENTION_HOURS: i64 = 24;
 /// Timeout of a change, including its wait for earlier ones. A change that times out may still be committed.
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -95,7 +94,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 
 /// Commits a change through the leader of shard 0. On success it is visible on this node.
 pub async fn decide(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
-    let leader = context.rpc.leader(CLUSTER_SHARD)?;
+    let leader = context.rpc.leader(ShardId::METADATA)?;
     let reply = context.rpc.call(leader, ChangeCluster { request, audited: audit::current_call() }).await?;
     if leader != context.me() {
         refresh(context).await?;
@@ -114,7 +113,7 @@ async fn commit(
     change: ChangeCluster,
 ) -> Result<Reply, Reject> {
     let ChangeCluster { request, audited } = change;
-    let group = context.group(CLUSTER_SHARD)?;
+    let group = context.group(ShardId::METADATA)?;
     let known = *group.leadership().borrow();
     if !known.is_me {
         return Err(unavailable());
@@ -172,8 +171,8 @@ fn audit_events(event: AuditEvent, reply: &Reply) -> Vec<AuditEvent> {
 
 /// Waits until this node's replica has applied every change that was acknowledged before the call.
 pub async fn refresh(context: &NodeContext) -> Result<(), Reject> {
-    let index = barrier::commit_index(context, CLUSTER_SHARD).await?;
-    let group = context.group(CLUSTER_SHARD)?;
+    let index = barrier::commit_index(context, ShardId::METADATA).await?;
+    let group = context.group(ShardId::METADATA)?;
     let caught_up = async {
         while group.status().applied_index < index {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -249,12 +248,12 @@ pub fn namespace_request(name: &str) -> RegisterNamespaceRequest {
 
 /// Creates whatever is missing of the initial contents, whenever this node is the leader of shard 0.
 pub async fn bootstrap(context: NodeContext, bootstrap: Bootstrap) {
-    let Ok(group) = context.group(CLUSTER_SHARD) else { return };
+    let Ok(group) = context.group(ShardId::METADATA) else { return };
     let mut leadership = group.leadership();
     let create_next = || async {
         let missing = bootstrap.next(&context.cluster.borrow());
         match missing {
-            Some(request) if context.router.is_leader(CLUSTER_SHARD) => {
+            Some(request) if context.router.is_leader(ShardId::METADATA) => {
                 decide_as_leader(&context, request).await.map(|_| true)
             }
             _ => Ok(false),

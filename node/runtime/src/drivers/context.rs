@@ -15,7 +15,10 @@ use everlog_raft::{
 };
 use everlog_raft_store::{Payload, Tables};
 use everlog_state::base::reject::Reject;
-use everlog_types::key::RunKey;
+use everlog_types::{
+    id::{BlockId, NodeId, ShardId, SlotId},
+    key::RunKey,
+};
 
 use super::{
     audit_buffer::AuditBuffer,
@@ -108,7 +111,7 @@ impl NodeContext {
     }
 
     /// The id of this node.
-    pub fn me(&self) -> u64 {
+    pub fn me(&self) -> NodeId {
         self.router.me()
     }
 
@@ -126,26 +129,26 @@ impl NodeContext {
     }
 
     /// The blocks of the shards of which this node is the leader.
-    pub fn led_blocks(&self) -> Vec<u16> {
+    pub fn led_blocks(&self) -> Vec<BlockId> {
         let led = self.router.shards().filter(|shard| self.router.is_leader(*shard));
         led.flat_map(|shard| self.slots().blocks(shard)).collect()
     }
 
-    pub fn group(&self, shard: u16) -> Result<&Group, Reject> {
-        self.groups.get(shard.into()).map_err(|error| Reject::Unavailable(error.to_string()))
+    pub fn group(&self, shard: ShardId) -> Result<&Group, Reject> {
+        self.groups.get(shard).map_err(|error| Reject::Unavailable(error.to_string()))
     }
 
-    pub fn shard(&self, shard: u16) -> Option<&ShardHandle> {
-        self.shards.get(usize::from(shard))
+    pub fn shard(&self, shard: ShardId) -> Option<&ShardHandle> {
+        self.shards.get(shard.index())
     }
 
     /// This node's driver of the shard that owns `slot`.
-    pub fn shard_of(&self, slot: u16) -> Option<&ShardHandle> {
+    pub fn shard_of(&self, slot: SlotId) -> Option<&ShardHandle> {
         self.shard(self.router.shard_of_slot(slot))
     }
 
     /// Commits an entry directly, bypassing the shard's driver. Fails unless this node is the leader.
-    pub async fn propose(&self, shard: u16, entry: Vec<u8>) -> Result<(), Reject> {
+    pub async fn propose(&self, shard: ShardId, entry: Vec<u8>) -> Result<(), Reject> {
         let group = self.group(shard)?;
         let term = group.leadership().borrow().term;
         let committed = group.propose(term, Payload::new(entry)).await;
@@ -168,13 +171,13 @@ impl NodeContext {
     }
 
     /// Sends a request to all nodes. Returns their replies, and the ids of the nodes that did not reply in time.
-    pub async fn call_members<R: rpc::Rpc + Clone>(&self, request: R) -> (Vec<R::Reply>, Vec<u64>) {
-        let mut nodes: Vec<u64> = self.cluster.borrow().active_members().map(|it| it.info.id).collect();
+    pub async fn call_members<R: rpc::Rpc + Clone>(&self, request: R) -> (Vec<R::Reply>, Vec<NodeId>) {
+        let mut nodes: Vec<NodeId> = self.cluster.borrow().active_members().map(|it| it.info.id).collect();
         if !nodes.contains(&self.me()) {
             nodes.push(self.me());
         }
 
-        let call = |node: u64| self.rpc.call_within(node, request.clone(), MEMBER_TIMEOUT);
+        let call = |node: NodeId| self.rpc.call_within(node, request.clone(), MEMBER_TIMEOUT);
         let replies = futures::future::join_all(nodes.clone().into_iter().map(call)).await;
         let failed = nodes.into_iter().zip(&replies).filter(|(_, reply)| reply.is_err());
         let failed = failed.map(|(node, _)| node).collect();

@@ -16,7 +16,10 @@ use everlog_engine::{
 };
 use everlog_proto::api::enums::v1::EventType;
 use everlog_state::{entity::entry::Entry, workflow::record::Record};
-use everlog_types::key::{WorkflowKey, slot};
+use everlog_types::{
+    id::ShardId,
+    key::{WorkflowKey, slot},
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -191,14 +194,14 @@ impl Load {
     }
 
     /// Counts the requests of a tick that began `at`.
-    pub fn requested(&self, at: Instant, id: u16, shard: &Shard, requests: &[Requested]) {
+    pub fn requested(&self, at: Instant, id: ShardId, shard: &Shard, requests: &[Requested]) {
         // A follower rejects requests, and their senders repeat them at the leader.
         if requests.is_empty() || !shard.is_leader() {
             return;
         }
 
         let now = at - self.origin;
-        let mut sketches = self.lock(id.into());
+        let mut sketches = self.lock(id.index());
         for Requested { key, is_workflow, is_read } in requests {
             let work = Work { reads: f64::from(*is_read), writes: f64::from(!*is_read), ..Work::default() };
             if *is_workflow {
@@ -210,9 +213,9 @@ impl Load {
     }
 
     /// Counts the events of an entry that was committed `at`.
-    pub fn committed(&self, at: Instant, shard: u16, entry: &Entry) {
+    pub fn committed(&self, at: Instant, shard: ShardId, entry: &Entry) {
         let now = at - self.origin;
-        let mut sketches = self.lock(shard.into());
+        let mut sketches = self.lock(shard.index());
         for change in entry.of_runs() {
             let mut work = Work::default();
             for event in change.records.iter().flat_map(Record::counted_events) {
@@ -241,7 +244,7 @@ impl Load {
     pub fn task_started(&self, matched: &Match, waited: Duration) {
         let namespace_id = &matched.queue.namespace_id;
         let name = matched.task_queue();
-        let mut sketches = self.lock(slot(namespace_id, name).into());
+        let mut sketches = self.lock(slot(namespace_id, name).index());
         let starts = &mut sketches.starts.add(self.origin.elapsed(), namespace_id, name, 1).value.amounts;
         let kind = matched.queue.kind;
         starts.tasks[kind as usize] += 1.0;

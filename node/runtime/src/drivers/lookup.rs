@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use everlog_raft_store::Tables;
 use everlog_state::base::reject::Reject;
+use everlog_types::id::{ShardId, SlotId};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +19,7 @@ use super::{
 
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadRows {
-    shard: u16,
+    shard: ShardId,
     namespace_id: String,
     keys: Vec<Bytes>,
 }
@@ -35,7 +36,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 /// Runs a linearizable read of a shard's rows in the pool of readers. Fails unless this node is the leader.
 pub async fn on_leader<T: Send + 'static>(
     context: &NodeContext,
-    shard: u16,
+    shard: ShardId,
     namespace_id: &str,
     read: impl FnOnce(&Tables) -> T + Send + 'static,
 ) -> Result<T, Reject> {
@@ -53,10 +54,10 @@ pub async fn on_leader<T: Send + 'static>(
 pub async fn rows(
     context: &NodeContext,
     namespace_id: &str,
-    keys: Vec<(u16, Vec<u8>)>,
+    keys: Vec<(SlotId, Vec<u8>)>,
 ) -> Result<Vec<Option<Bytes>>, Reject> {
     let mut values = vec![None; keys.len()];
-    let mut by_shard = BTreeMap::<u16, (Vec<usize>, Vec<Bytes>)>::new();
+    let mut by_shard = BTreeMap::<ShardId, (Vec<usize>, Vec<Bytes>)>::new();
     for (position, (slot, key)) in keys.into_iter().enumerate() {
         let (positions, keys) = by_shard.entry(context.router.shard_of_slot(slot)).or_default();
         positions.push(position);

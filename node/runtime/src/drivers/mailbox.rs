@@ -20,7 +20,10 @@ use everlog_engine::{
     workflow::reply::Reply,
 };
 use everlog_state::base::{audit::AuditedCall, reject::Reject};
-use everlog_types::key::RunKey;
+use everlog_types::{
+    id::{ShardId, SlotId},
+    key::RunKey,
+};
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, timeout_at},
@@ -34,7 +37,7 @@ const CAPACITY: usize = 20 * 1024;
 /// The receiving end of a mailbox.
 pub struct Inbox(pub(super) Receiver<Message>);
 
-pub fn channel(shard: u16) -> (ShardHandle, Inbox) {
+pub fn channel(shard: ShardId) -> (ShardHandle, Inbox) {
     let (inbox, receiver) = shares::channel(CAPACITY);
     let handle = ShardHandle {
         id: shard,
@@ -72,7 +75,7 @@ pub(super) enum Message {
     OfferRejected {
         run: RunKey,
     },
-    QueuesMoved(Arc<BTreeSet<u16>>),
+    QueuesMoved(Arc<BTreeSet<SlotId>>),
     /// The clock has jumped.
     Wake,
     /// Propose nothing before this instant.
@@ -85,7 +88,7 @@ pub(super) enum Message {
 /// A cheap handle to a shard of this node.
 #[derive(Clone)]
 pub struct ShardHandle {
-    id: u16,
+    id: ShardId,
     inbox: Sender<Message>,
     next_call: Arc<AtomicU64>,
     held_until: watch::Sender<Instant>,
@@ -197,7 +200,7 @@ impl ShardHandle {
     }
 
     /// The queues of these slots may have moved to another node.
-    pub fn queues_moved(&self, slots: Arc<BTreeSet<u16>>) {
+    pub fn queues_moved(&self, slots: Arc<BTreeSet<SlotId>>) {
         let _ = self.inbox.try_send_reserved(Message::QueuesMoved(slots));
     }
 }
@@ -216,7 +219,7 @@ mod tests {
 
     #[test]
     fn abandoned_calls_of_one_namespace_do_not_fill_the_mailbox() {
-        let (shard, _inbox) = channel(0);
+        let (shard, _inbox) = channel(ShardId::new(0));
         let is_rejected = |namespace_id: &str| {
             let call = shard.call((WorkflowKey::new(namespace_id, "order"), Request::Wake));
             matches!(call.now_or_never(), Some(Err(Reject::Overloaded(_))))

@@ -46,6 +46,7 @@ use everlog_state::{
     task::{Notice, Offer, OfferedTask},
 };
 use everlog_types::{
+    id::ShardId,
     key::{RunKey, slot},
     time::Time,
 };
@@ -185,7 +186,7 @@ pub struct Matching {
 
 /// The partition of a task queue. A shard has adjacent slots, so the queues of any node spread over all partitions.
 fn partition_of(namespace_id: &str, name: &str) -> usize {
-    usize::from(slot(namespace_id, name)) % PARTITIONS
+    slot(namespace_id, name).index() % PARTITIONS
 }
 
 /// Spawns the drivers, and registers the RPCs between queues and shards.
@@ -248,7 +249,7 @@ impl Matching {
     }
 
     /// Sends a pending task of a local shard, or a notice about it, to the owner of its queue.
-    pub fn offer(&self, shard: u16, offer: Offer, notice: Option<Notice>) {
+    pub fn offer(&self, shard: ShardId, offer: Offer, notice: Option<Notice>) {
         let owning_shard = self.context.router.shard_of(&offer.run.workflow.namespace_id, &offer.queue);
         // The effect of a lost notice ends with a lease.
         let run = notice.is_none().then(|| offer.run.clone());

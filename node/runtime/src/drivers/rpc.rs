@@ -24,6 +24,7 @@ use everlog_state::base::{
     codec::{self, CodecError},
     reject::Reject,
 };
+use everlog_types::id::{NodeId, ShardId};
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::time::Instant;
@@ -116,7 +117,7 @@ impl Handlers {
 
 #[tonic::async_trait]
 impl InternalHandler for Handlers {
-    async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
+    async fn handle(&self, _from: NodeId, request: Bytes) -> Result<Bytes, Status> {
         let malformed = |error: CodecError| Status::invalid_argument(format!("malformed RPC: {error}"));
         let (name, body) = split_request(&request).map_err(malformed)?;
         let method =
@@ -146,30 +147,35 @@ impl Client {
     }
 
     /// Calls the leader of a shard. Fails with [`Reject::Unavailable`] if none is known.
-    pub async fn call_leader<R: Rpc>(&self, shard: u16, request: R) -> Reply<R> {
+    pub async fn call_leader<R: Rpc>(&self, shard: ShardId, request: R) -> Reply<R> {
         self.send(self.leader(shard)?, request, None).await
     }
 
     /// Like [`Self::call_leader`], with a timeout other than the transport's default.
-    pub async fn call_leader_within<R: Rpc>(&self, shard: u16, request: R, timeout: Duration) -> Reply<R> {
+    pub async fn call_leader_within<R: Rpc>(
+        &self,
+        shard: ShardId,
+        request: R,
+        timeout: Duration,
+    ) -> Reply<R> {
         self.send(self.leader(shard)?, request, Some(timeout)).await
     }
 
-    pub async fn call<R: Rpc>(&self, node: u64, request: R) -> Reply<R> {
+    pub async fn call<R: Rpc>(&self, node: NodeId, request: R) -> Reply<R> {
         self.send(node, request, None).await
     }
 
     /// Like [`Self::call`], with a timeout other than the transport's default. It applies to remote calls only.
-    pub async fn call_within<R: Rpc>(&self, node: u64, request: R, timeout: Duration) -> Reply<R> {
+    pub async fn call_within<R: Rpc>(&self, node: NodeId, request: R, timeout: Duration) -> Reply<R> {
         self.send(node, request, Some(timeout)).await
     }
 
     /// The leader of a shard, or the error for callers if none is known.
-    pub fn leader(&self, shard: u16) -> Result<u64, Reject> {
+    pub fn leader(&self, shard: ShardId) -> Result<NodeId, Reject> {
         self.router.leader(shard).ok_or_else(|| Reject::Unavailable(NO_LEADER.into()))
     }
 
-    async fn send<R: Rpc>(&self, node: u64, request: R, timeout: Option<Duration>) -> Reply<R> {
+    async fn send<R: Rpc>(&self, node: NodeId, request: R, timeout: Option<Duration>) -> Reply<R> {
         if node == self.router.me() {
             let reply = self.handlers.get().and_then(|handlers| handlers.upgrade()?.call(request));
             return reply
@@ -188,7 +194,7 @@ impl Client {
 
     async fn exchange(
         &self,
-        node: u64,
+        node: NodeId,
         request: Bytes,
         is_batched: bool,
         timeout: Option<Duration>,
@@ -259,7 +265,7 @@ mod tests {
         let handlers = handlers();
         for (number, expected) in [(8, Ok(4)), (7, Err(Reject::InvalidArgument("odd".into())))] {
             assert_eq!(handlers.call(Halve(number)).unwrap().await, expected);
-            let reply = handlers.handle(2, encode_request(&Halve(number))).await.unwrap();
+            let reply = handlers.handle(NodeId::new(2), encode_request(&Halve(number))).await.unwrap();
             assert_eq!(decode_reply::<Halve>(&reply).unwrap(), expected);
         }
     }
@@ -268,10 +274,10 @@ mod tests {
     async fn unknown_and_truncated_requests_are_rejected() {
         let request = encode_request(&Halve(8));
         assert_eq!(request[..8], *b"I\x02\x05Halve");
-        let unknown = Handlers::default().handle(2, request.clone()).await.unwrap_err();
+        let unknown = Handlers::default().handle(NodeId::new(2), request.clone()).await.unwrap_err();
         assert_eq!(unknown.code(), Code::Unimplemented);
         for length in 0..request.len() {
-            let truncated = handlers().handle(2, request.slice(..length)).await.unwrap_err();
+            let truncated = handlers().handle(NodeId::new(2), request.slice(..length)).await.unwrap_err();
             assert_eq!(truncated.code(), Code::InvalidArgument, "{length} bytes");
         }
     }

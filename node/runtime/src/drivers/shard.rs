@@ -36,7 +36,7 @@ use everlog_state::{
     base::{audit::Envelope, reject::Reject},
     entity::entry::Entry,
 };
-use everlog_types::time::Time;
+use everlog_types::{id::ShardId, time::Time};
 use futures::{
     StreamExt,
     future::BoxFuture,
@@ -67,7 +67,7 @@ const IDLE_WAKE: Duration = Duration::from_secs(60);
 
 /// The dependencies of a shard's driver.
 pub struct Environment {
-    pub id: u16,
+    pub id: ShardId,
     pub group: Group,
     pub world: NodeWorld,
     pub prefetcher: Arc<Prefetcher>,
@@ -328,7 +328,7 @@ impl Driver {
         if known.is_me || self.shard.is_leader() {
             self.environment.context.metrics.leadership_changed(known.is_me);
             tracing::debug!(
-                shard = self.environment.id,
+                shard = self.environment.id.get(),
                 term = known.term,
                 is_leader = known.is_me,
                 "leadership"
@@ -344,7 +344,7 @@ impl Driver {
                 self.input(Input::Committed { proposal });
             }
             Err(error) => {
-                tracing::debug!(shard = self.environment.id, %error, "a proposal was lost");
+                tracing::debug!(shard = self.environment.id.get(), %error, "a proposal was lost");
                 self.input(Input::Lost { proposal });
                 self.resume_as_leader();
             }

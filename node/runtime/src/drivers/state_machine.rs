@@ -36,7 +36,10 @@ use everlog_state::{
     entity::entry::{ENTRY_KIND, Entry},
     workflow::draft::{self, DraftCommand},
 };
-use everlog_types::time::Time;
+use everlog_types::{
+    id::{BlockId, ShardId},
+    time::Time,
+};
 use tokio::sync::watch;
 
 use super::{
@@ -125,7 +128,7 @@ impl StateMachine {
     pub fn load(&self, tables: &Tables) -> Result<(), CodecError> {
         let _ = self.tables.set(tables.clone());
         self.loaded(tables)?;
-        for shard in 0..self.shards {
+        for shard in ShardId::all(self.shards.into()) {
             self.quarantine.load(shard, self.slots.of(shard), tables);
         }
         self.deployments.load(tables)
@@ -154,12 +157,16 @@ impl StateMachine {
     }
 }
 
+fn shard_of(group: u64) -> ShardId {
+    ShardId::from_group(group).expect("a node opens only the groups of its shards")
+}
+
 impl Machine for StateMachine {
     fn apply(&self, group: u64, index: u64, term: u64, payload: &Payload, batch: &mut Batch) -> Bytes {
-        let shard = group as u16;
+        let shard = shard_of(group);
         self.quarantine.load(shard, self.slots.of(shard), batch.tables());
         let slot = self.slots.of(shard).first().copied().unwrap_or_default();
-        let event_logs = &self.event_logs[usize::from(shard)];
+        let event_logs = &self.event_logs[shard.index()];
         let has_event_log = event_logs.get(batch.tables(), self.slots.blocks(shard));
         let position = LogPosition { slot, index, term, has_event_log };
 
@@ -190,7 +197,7 @@ impl Machine for StateMachine {
                 if let Some(clock) = &self.test_clock
                     && let Some(entry) = prepared.or_else(|| Entry::decode(bytes).ok().map(Arc::new))
                 {
-                    clock.applied(group, index, &entry, &self.rows(batch));
+                    clock.applied(shard, index, &entry, &self.rows(batch));
                 }
                 outcome
             }
@@ -201,7 +208,7 @@ impl Machine for StateMachine {
             },
             Some(&event_log::COMMAND_KIND) => {
                 event_logs.set(Some(true));
-                let blocks: Vec<u16> = self.slots.blocks(shard).collect();
+                let blocks: Vec<BlockId> = self.slots.blocks(shard).collect();
                 self.apply_command(position, bytes, batch, |rows| {
                     event_log::EventLogCommand::decode(bytes)?.apply(rows, &blocks)
                 })
@@ -227,17 +234,17 @@ impl Machine for StateMachine {
     }
 
     fn ranges(&self, group: u64) -> Vec<KeyRange> {
-        self.slots.ranges(group as u16)
+        self.slots.ranges(shard_of(group))
     }
 
     fn restored(&self, group: u64) {
-        self.event_logs[group as usize].set(None);
+        let shard = shard_of(group);
+        self.event_logs[shard.index()].set(None);
         let Some(tables) = self.tables.get() else { return };
-        let shard = group as u16;
         self.quarantine.invalidate(shard);
         self.quarantine.load(shard, self.slots.of(shard), tables);
 
-        if group != 0 {
+        if shard != ShardId::METADATA {
             return;
         }
         *self.is_loaded() = false;
@@ -316,7 +323,7 @@ impl StateMachine {
 struct EventLogFlag(Mutex<Option<bool>>);
 
 impl EventLogFlag {
-    fn get(&self, tables: &Tables, mut blocks: impl Iterator<Item = u16>) -> bool {
+    fn get(&self, tables: &Tables, mut blocks: impl Iterator<Item = BlockId>) -> bool {
         let heads = |block| event_log::read::heads(&CountingReader::new(tables), block);
         let is_on = |block| heads(block).map_or(true, |all| all.iter().any(event_log::Head::is_on));
         *self.lock().get_or_insert_with(|| blocks.any(is_on))

@@ -14,7 +14,7 @@ use everlog_common::{
 use everlog_engine::entity::open::OpenEntities;
 use everlog_raft::groups::Groups;
 use everlog_state::{base::rows::Rows, entity::entry::Entry, workflow::execution::Activity};
-use everlog_types::time::Time;
+use everlog_types::{id::ShardId, time::Time};
 use tokio::{sync::Notify, time::Instant};
 
 use super::mailbox::ShardHandle;
@@ -42,7 +42,7 @@ struct Applied {
     /// The last time at which a run finished.
     finished_at: Option<Instant>,
     /// The last entry of each group that any node has applied.
-    indexes: BTreeMap<u64, u64>,
+    indexes: BTreeMap<ShardId, u64>,
 }
 
 impl TestClock {
@@ -60,7 +60,7 @@ impl TestClock {
     }
 
     /// Tracks an entry, once: the first node to apply it wins.
-    pub(super) fn applied(&self, group: u64, index: u64, entry: &Entry, rows: &impl Rows) {
+    pub(super) fn applied(&self, group: ShardId, index: u64, entry: &Entry, rows: &impl Rows) {
         let mut state = self.state();
         if state.indexes.get(&group).is_none_or(|last| *last < index) {
             state.indexes.insert(group, index);

@@ -23,6 +23,7 @@ use everlog_common::{
 use everlog_engine::shard::ShardMemory;
 use everlog_raft::{groups::Leadership, transport};
 use everlog_raft_store::Machine;
+use everlog_types::id::{ShardId, SlotId};
 use tokio::sync::watch;
 
 use super::{
@@ -174,7 +175,7 @@ impl Everlog {
             tasks.spawn_finite("orphaned activities", orphans::time_out(context(), context().clock.time()));
         }
         for group in node.groups.iter() {
-            let follow = follow_leader(context(), matching.clone(), group.id() as u16, group.leadership());
+            let follow = follow_leader(context(), matching.clone(), group.id(), group.leadership());
             tasks.spawn("queue ownership", follow);
         }
     }
@@ -235,7 +236,7 @@ impl Application for Everlog {
 
         machine.report(&node.metrics);
         let (shards, inboxes): (Vec<_>, Vec<_>) =
-            node.groups.iter().map(|it| mailbox::channel(it.id() as u16)).unzip();
+            node.groups.iter().map(|it| mailbox::channel(it.id())).unzip();
         let quotas = Arc::new(Quotas::new(dynamic.clone()));
         let context = NodeContext::new(
             node.groups.clone(),
@@ -303,7 +304,7 @@ impl Application for Everlog {
 
         for (group, inbox) in node.groups.iter().zip(inboxes) {
             let environment = Environment {
-                id: group.id() as u16,
+                id: group.id(),
                 group: group.clone(),
                 world: world.clone(),
                 prefetcher: prefetcher.clone(),
@@ -451,10 +452,10 @@ fn dynamic_config(config: &Config) -> anyhow::Result<Document> {
 async fn follow_leader(
     context: NodeContext,
     matching: Matching,
-    shard: u16,
+    shard: ShardId,
     mut leadership: watch::Receiver<Leadership>,
 ) {
-    let slots: Arc<BTreeSet<u16>> = Arc::new(context.slots().of(shard).iter().copied().collect());
+    let slots: Arc<BTreeSet<SlotId>> = Arc::new(context.slots().of(shard).iter().copied().collect());
     while leadership.changed().await.is_ok() {
         matching.moved().await;
         for shard in &context.shards {

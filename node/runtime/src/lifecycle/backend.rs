@@ -42,7 +42,11 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     deployment::state::PolledQueue,
 };
-use everlog_types::{key::RunKey, time::Time};
+use everlog_types::{
+    id::{NodeId, ShardId, SlotId},
+    key::RunKey,
+    time::Time,
+};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -185,10 +189,10 @@ impl LocalNode for NodeBackend {
 
 #[tonic::async_trait]
 impl Shards for NodeBackend {
-    fn locate(&self, slot: u16) -> Place {
+    fn locate(&self, slot: SlotId) -> Place {
         let shard = self.context.router.shard_of_slot(slot);
         match self.context.router.leader(shard) {
-            Some(node) if node == self.context.me() => Place::Here(u64::from(shard)),
+            Some(node) if node == self.context.me() => Place::Here(shard),
             Some(node) => Place::There(node),
             None => Place::Unknown,
         }
@@ -196,7 +200,7 @@ impl Shards for NodeBackend {
 
     async fn forward(
         &self,
-        node: u64,
+        node: NodeId,
         path: &'static str,
         request: Bytes,
         mut metadata: MetadataMap,
@@ -221,14 +225,19 @@ impl Shards for NodeBackend {
         Ok(response.into_inner())
     }
 
-    async fn call(&self, shard: u64, request: EntityRequest, deadline: Instant) -> Result<Reply, CallError> {
+    async fn call(
+        &self,
+        shard: ShardId,
+        request: EntityRequest,
+        deadline: Instant,
+    ) -> Result<Reply, CallError> {
         // A workflow task completion may start activities eagerly, which needs the queues' concurrency limits.
         if matches!(request, EntityRequest::Workflow(_, RunRequest::CompleteWorkflowTask { .. })) {
             cluster::ensure_caught_up(&self.context).await.map_err(|_| CallError::NotHere)?;
         }
 
         // A leader that is stepping down, or not ready yet, applies nothing, so any call is safe to retry.
-        let serves = self.context.router.is_leader(shard as u16)
+        let serves = self.context.router.is_leader(shard)
             && self.node.groups.get(shard).is_ok_and(|group| !group.is_closed());
         if !serves {
             return Err(CallError::NotHere);

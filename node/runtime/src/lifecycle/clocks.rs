@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
 
+use everlog_types::id::NodeId;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{family::Family, gauge::Gauge},
@@ -68,7 +69,7 @@ pub async fn synchronize(
     metrics.register(|registry| registry.register("everlog_clock_offset_seconds", help, offsets.clone()));
 
     let me = peers.identity().node_id;
-    let mut samples = BTreeMap::<u64, ClockSample>::new();
+    let mut samples = BTreeMap::<NodeId, ClockSample>::new();
     let mut steering = Steering::new();
     loop {
         let mut members = groups.voters();
@@ -83,7 +84,7 @@ pub async fn synchronize(
         let reading = |sample: &ClockSample| Reading { ahead: sample.at_origin - ours, error: sample.error };
         offsets.clear();
         for (peer, sample) in &samples {
-            offsets.get_or_create(&PeerLabel { peer: *peer }).set(reading(sample).ahead as f64 / 1e9);
+            offsets.get_or_create(&PeerLabel { peer: peer.get() }).set(reading(sample).ahead as f64 / 1e9);
         }
         let others: Vec<Reading> = samples.values().map(reading).collect();
 
@@ -101,7 +102,7 @@ pub async fn synchronize(
     }
 }
 
-async fn read_clock(clock: &Clock, peers: &Peers, node: u64) -> Option<(u64, ClockSample)> {
+async fn read_clock(clock: &Clock, peers: &Peers, node: NodeId) -> Option<(NodeId, ClockSample)> {
     let before = clock.elapsed();
     let time = peers.machine_time(node).await.ok()?;
     let error = (clock.elapsed() - before) / 2;

@@ -14,7 +14,10 @@ use std::{
 
 use everlog_proto::cluster::StatusReply;
 use everlog_raft::{groups::Groups, health::Cause, transport::Peers};
-use everlog_types::mutant::{self, Mutant};
+use everlog_types::{
+    id::{NodeId, ShardId},
+    mutant::{self, Mutant},
+};
 use tokio::time::Instant;
 
 use super::Node;
@@ -111,7 +114,7 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
         shards_where(&checked, "lagging shards", |group| {
             let status = group.status();
             // A shard that is still moving to this node does not affect readiness.
-            let is_needed = group.id() == 0 || status.voters.contains(&me);
+            let is_needed = group.id() == ShardId::METADATA || status.voters.contains(&me.get());
             is_needed && status.commit_index > status.applied_index + LAG_MAX
         })
     });
@@ -149,7 +152,7 @@ impl Coverage {
             let others = if before < all { peers.statuses().await } else { BTreeMap::new() };
             // Sampled before and after the requests, so that a leader change between them does not count as a
             // difference.
-            let mine = shards_served(groups, peers);
+            let mine: Vec<u64> = shards_served(groups, peers).into_iter().map(ShardId::group).collect();
             let served = before.max(mine.len());
             let most = most_served(&others, peers.identity().node_id, &mine);
 
@@ -172,13 +175,15 @@ impl Coverage {
 
 /// The most shards that any ready node serves. A follower does not notice that its leader has lost quorum, so a shard
 /// counts only if its leader serves it too, or has not responded.
-fn most_served(others: &BTreeMap<u64, StatusReply>, me: u64, mine: &[u64]) -> usize {
+fn most_served(others: &BTreeMap<NodeId, StatusReply>, me: NodeId, mine: &[u64]) -> usize {
     let served_by =
-        |node: u64| if node == me { Some(mine) } else { Some(&*others.get(&node)?.shards_served) };
+        |node: NodeId| if node == me { Some(mine) } else { Some(&*others.get(&node)?.shards_served) };
     let served = |status: &StatusReply| {
         let claimed = status.groups.iter().filter(|view| status.shards_served.contains(&view.group));
         claimed
-            .filter(|view| served_by(view.leader).is_none_or(|shards| shards.contains(&view.group)))
+            .filter(|view| {
+                served_by(NodeId::new(view.leader)).is_none_or(|shards| shards.contains(&view.group))
+            })
             .count()
     };
     others.values().filter(|status| status.ready).map(served).max().unwrap_or_default()
@@ -196,8 +201,11 @@ mod tests {
         let groups = [(0, 1), (1, 2), (2, 3)].map(view).into();
         let other =
             StatusReply { ready: true, shards_served: vec![0, 1, 2], groups, ..StatusReply::default() };
-        let others = BTreeMap::from([(2, other)]);
-        assert_eq!([most_served(&others, 1, &[1]), most_served(&others, 1, &[0, 1])], [2, 3]);
+        let others = BTreeMap::from([(NodeId::new(2), other)]);
+        assert_eq!(
+            [most_served(&others, NodeId::new(1), &[1]), most_served(&others, NodeId::new(1), &[0, 1])],
+            [2, 3]
+        );
     }
 
     #[test]

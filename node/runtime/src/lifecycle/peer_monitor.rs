@@ -6,6 +6,7 @@ use std::{
 };
 
 use everlog_proto::cluster::{StatusReply, StatusRequest};
+use everlog_types::id::NodeId;
 
 use everlog_raft::{
     data_dir::{self, DataDir},
@@ -28,13 +29,13 @@ pub(super) async fn watch(
     node_health: &NodeHealth,
 ) -> Result<(), data_dir::Error> {
     let me = peers.identity().node_id;
-    let mut unresponsive = BTreeMap::<u64, u64>::new();
+    let mut unresponsive = BTreeMap::<NodeId, u64>::new();
     let mut unreached = 0;
 
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let statuses = peers.statuses().await;
-        if statuses.values().any(|status| status.removed.contains(&me)) {
+        if statuses.values().any(|status| status.removed.contains(&me.get())) {
             tracing::warn!(
                 "this node was removed from the cluster, and exits; its data directory can be deleted"
             );
@@ -48,7 +49,7 @@ pub(super) async fn watch(
             *failures = if statuses.contains_key(&node) { 0 } else { *failures + 1 };
             if *failures == FAILURES_MIN {
                 tracing::warn!(
-                    node,
+                    node = node.get(),
                     address,
                     "a node is not responding, or belongs to another cluster; restart, replace or remove it"
                 );
@@ -58,7 +59,7 @@ pub(super) async fn watch(
         // An unreachable node could still win elections, and then no request would reach its shards.
         let is_unreached = peers.identity().has_claimed()
             && statuses.values().any(|status| !status.recovering)
-            && !statuses.values().any(|status| status.reachable_peers.contains(&me));
+            && !statuses.values().any(|status| status.reachable_peers.contains(&me.get()));
         unreached = if is_unreached { unreached + 1 } else { 0 };
         let why = "no other node can reach this one; check `peer.advertise`, their `peers`, and the firewall";
         if unreached == FAILURES_MIN {
@@ -83,14 +84,15 @@ pub(super) async fn locate(join: &[String], peers: &Peers) {
 
         let found = identify(join, peers).await;
         let members = found.iter().flat_map(|status| &status.members);
-        let hints = members.filter(|it| missing.get(&it.node_id).is_some_and(|old| *old != it.peer_address));
+        let hints = members
+            .filter(|it| missing.get(&NodeId::new(it.node_id)).is_some_and(|old| *old != it.peer_address));
         let hints: BTreeSet<String> = hints.map(|it| it.peer_address.clone()).collect();
         let hinted = identify(&Vec::from_iter(hints), peers).await;
 
         // Use the advertised address: the dialed one may belong to a load balancer.
         for StatusReply { node_id: node, peer_address: address, .. } in found.into_iter().chain(hinted) {
-            if missing.get(&node).is_some_and(|old| *old != address)
-                && let Err(error) = peers.learn(node, &address, Source::Announcement)
+            if missing.get(&NodeId::new(node)).is_some_and(|old| *old != address)
+                && let Err(error) = peers.learn(NodeId::new(node), &address, Source::Announcement)
             {
                 tracing::debug!(node, %error, "a member has an invalid address");
             }

@@ -20,7 +20,10 @@ use everlog_raft::{
     transport::Peers,
 };
 use everlog_raft_store::{Error as StoreError, Machine, Store, disk, threads};
-use everlog_types::mutant::{self, Mutant};
+use everlog_types::{
+    id::NodeId,
+    mutant::{self, Mutant},
+};
 use tokio::sync::watch;
 use tonic::service::Routes;
 
@@ -64,7 +67,7 @@ impl Opening<'_> {
     pub(super) async fn open(&self, mut port: Port) -> anyhow::Result<(Arc<Store>, Groups, Port)> {
         let config = self.config;
         let dir = self.dir;
-        let others: Vec<u64> = dir.others(config).into_keys().collect();
+        let others: Vec<NodeId> = dir.others(config).into_keys().collect();
         let may_truncate = !others.is_empty() || config.store.truncate_damaged_tail;
         let mut is_quarantined = dir.finish_quarantine()?.is_some();
 
@@ -108,7 +111,11 @@ impl Opening<'_> {
         }
     }
 
-    async fn try_open(&self, others: &[u64], allow_tail_loss: bool) -> anyhow::Result<(Arc<Store>, Groups)> {
+    async fn try_open(
+        &self,
+        others: &[NodeId],
+        allow_tail_loss: bool,
+    ) -> anyhow::Result<(Arc<Store>, Groups)> {
         let config = self.config;
         if mutant::is(Mutant::DamageForgotten) {
             let _ = disk::at(&config.data_dir).remove("sstables/damage");
@@ -143,12 +150,12 @@ impl Opening<'_> {
         Ok((store, groups))
     }
 
-    async fn survey(&self, others: &[u64]) -> Survey {
+    async fn survey(&self, others: &[NodeId]) -> Survey {
         Survey::take(self.dir, self.peers, others, Vec::new()).await
     }
 
     /// Serves the damage as this node's status until the store can be replaced.
-    async fn stand_by(&self, port: Port, others: &[u64], why: &str) -> anyhow::Result<Port> {
+    async fn stand_by(&self, port: Port, others: &[NodeId], why: &str) -> anyhow::Result<Port> {
         let (state, reported) = watch::channel(Some(why.to_owned()));
         self.health.check("data", move || reported.borrow().clone().map_or(Ok(()), Err));
 
@@ -185,18 +192,18 @@ impl Opening<'_> {
         let me = self.config.me();
         let members = self.peers.known().into_iter().chain([(me.id, me.peer.clone())]);
         let members = members.map(|(node_id, peer_address)| MemberStatus {
-            node_id,
+            node_id: node_id.get(),
             peer_address,
             ..Default::default()
         });
         let status = StatusReply {
-            node_id: me.id,
+            node_id: me.id.get(),
             cluster_id: self.dir.cluster_id().unwrap_or_default(),
             initialized: self.dir.initialized(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             process_id: u64::from(threads::process_id()),
             members: members.collect(),
-            removed: self.dir.removed().into_iter().collect(),
+            removed: self.dir.removed().into_iter().map(NodeId::get).collect(),
             api_address: me.api,
             peer_address: me.peer,
             recovering: true,
@@ -241,7 +248,7 @@ pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
     let super::Node { config, dir, store, groups, peers, .. } = node;
     loop {
         tokio::time::sleep(SURVEY_INTERVAL).await;
-        let others: Vec<u64> = dir.others(config).into_keys().collect();
+        let others: Vec<NodeId> = dir.others(config).into_keys().collect();
         let damage = if others.is_empty() { None } else { store.damage() };
         node.node_health.set(Cause::Damage, damage.clone().map(|why| (Grade::Unhealthy, why)));
         let Some(why) = damage else { continue };
@@ -249,7 +256,7 @@ pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
         let survey = Survey::take(dir, peers, &others, groups.statuses()).await;
         // One node is repaired at a time, the lowest id first.
         let is_ahead =
-            |it: &StatusReply| it.recovering || (!it.damage.is_empty() && it.node_id < config.node_id);
+            |it: &StatusReply| it.recovering || (!it.damage.is_empty() && it.node_id < config.node_id.get());
         if survey.is_redundant() && !survey.answers().values().any(is_ahead) && has_space_for_a_copy(dir) {
             groups::transfer_all_leadership(groups, peers).await;
             return anyhow::anyhow!(why);

@@ -22,6 +22,7 @@ use everlog_raft::{
     transport::{Dialer, Identity, Peers, Source},
 };
 use everlog_raft_store::{Machine, Store};
+use everlog_types::id::NodeId;
 use tokio::{sync::watch, time::Instant};
 
 use super::{
@@ -96,7 +97,7 @@ impl Startup {
         &self,
         network: Arc<dyn Network>,
         servers: &Servers,
-    ) -> anyhow::Result<(Peers, Vec<u64>)> {
+    ) -> anyhow::Result<(Peers, Vec<NodeId>)> {
         let Startup { config, dir, .. } = self;
         dir.begin_incarnation(everlog_common::random::uuid().to_string())?;
         let identity = Identity::new(config.node_id, dir);
@@ -211,7 +212,7 @@ impl Startup {
 }
 
 /// Lets the Raft groups take part in their cluster. Returns the inputs of the recovery task.
-pub(super) async fn activate(node: &Node, others: Vec<u64>) -> anyhow::Result<Recovery> {
+pub(super) async fn activate(node: &Node, others: Vec<NodeId>) -> anyhow::Result<Recovery> {
     let Node { metrics, dir, node_health, store, groups, peers, .. } = node;
     metrics::store::report(metrics, store.clone());
     node_health.report(metrics);

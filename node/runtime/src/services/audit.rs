@@ -9,14 +9,16 @@ use everlog_state::base::{
     audit::{AuditEvent, AuditRecord, Envelope, row_key},
     reject::Reject,
 };
-use everlog_types::time::Time;
+use everlog_types::{
+    id::{BlockId, ShardId, SlotId},
+    time::Time,
+};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::drivers::{
     barrier,
-    cluster::CLUSTER_SHARD,
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
@@ -32,12 +34,12 @@ pub struct AuditCursor {
     /// The start for slots that are not in `read`.
     pub since: Time,
     /// The time of the last record read, by slot.
-    pub read: BTreeMap<u16, Time>,
+    pub read: BTreeMap<SlotId, Time>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadAuditLog {
-    shard: u16,
+    shard: ShardId,
     cursor: AuditCursor,
 }
 
@@ -56,7 +58,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
         page(&context, shard, cursor, Time::NEVER).await
     });
     handlers.add(context, async |context, AppendAuditLog(events)| {
-        write(&context, CLUSTER_SHARD, events, Vec::new()).await
+        write(&context, ShardId::METADATA, events, Vec::new()).await
     });
 }
 
@@ -85,15 +87,15 @@ pub async fn flush(context: NodeContext) {
 }
 
 async fn append(context: &NodeContext, events: Vec<AuditEvent>) -> bool {
-    context.rpc.call_leader(CLUSTER_SHARD, AppendAuditLog(events)).await.is_ok()
+    context.rpc.call_leader(ShardId::METADATA, AppendAuditLog(events)).await.is_ok()
 }
 
 /// Commits an envelope without an entry. Fails unless this node is the leader.
 async fn write(
     context: &NodeContext,
-    shard: u16,
+    shard: ShardId,
     events: Vec<AuditEvent>,
-    expired: Vec<(u16, Time)>,
+    expired: Vec<(SlotId, Time)>,
 ) -> Result<(), Reject> {
     context.propose(shard, Envelope { at: context.clock.time(), events, expired }.wrap(&[])).await
 }
@@ -106,14 +108,14 @@ pub async fn read(context: &NodeContext, cursor: &AuditCursor) -> Result<Vec<Aud
 
 async fn page(
     context: &NodeContext,
-    shard: u16,
+    shard: ShardId,
     cursor: AuditCursor,
     before: Time,
 ) -> Result<Vec<AuditRecord>, Reject> {
     let context = context.clone();
     let read = spawn_blocking(move || {
         // Before a restore with another shard count, any block may have been the first of a shard.
-        let rows = context.slots().blocks(shard).flat_map(|slot| {
+        let rows = context.slots().blocks(shard).map(BlockId::first_slot).flat_map(|slot| {
             let from = cursor.read.get(&slot).map_or(cursor.since, |last| Time(last.0.saturating_add(1)));
             context.tables.scan(row_key(slot, from.min(before)), row_key(slot, before)).take(PAGE_RECORDS)
         });
@@ -135,13 +137,17 @@ pub async fn expire(context: NodeContext, retention: Duration) {
         sleep(EXPIRE_EVERY).await;
         for shard in context.router.shards() {
             if let Err(reject) = expire_in(&context, shard, context.clock.time() - retention).await {
-                tracing::warn!(shard, ?reject, "cannot delete expired audit records; will retry");
+                tracing::warn!(
+                    shard = shard.get(),
+                    ?reject,
+                    "cannot delete expired audit records; will retry"
+                );
             }
         }
     }
 }
 
-async fn expire_in(context: &NodeContext, shard: u16, before: Time) -> Result<(), Reject> {
+async fn expire_in(context: &NodeContext, shard: ShardId, before: Time) -> Result<(), Reject> {
     let mut cursor = AuditCursor::default();
     while context.router.is_leader(shard) && context.clock.is_certain() {
         let expired: Vec<_> =

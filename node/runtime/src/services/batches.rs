@@ -13,6 +13,7 @@ use everlog_engine::{
 };
 use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Operation;
 use everlog_state::base::reject::Reject;
+use everlog_types::id::ShardId;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -23,7 +24,7 @@ use tokio::{
 use self::job::{Action, Input, Job, JobId};
 use super::visibility;
 use crate::drivers::{
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
     lookup, overrides,
     retry::Retry,
@@ -61,7 +62,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 
 /// Keeps one task per running batch while this node is the leader of shard 0, and none otherwise.
 pub async fn supervise(context: NodeContext) {
-    let Ok(group) = context.group(CLUSTER_SHARD) else { return };
+    let Ok(group) = context.group(ShardId::METADATA) else { return };
     let mut leadership = group.leadership();
     let mut cluster = context.cluster.clone();
     let mut tasks: BTreeMap<JobId, JoinHandle<()>> = BTreeMap::new();

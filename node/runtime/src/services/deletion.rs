@@ -15,7 +15,7 @@ use everlog_engine::{
     visibility::{ALL_DIVISIONS, Part, Row},
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use futures::{StreamExt as _, stream};
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ use super::{
     visibility::{self, ListQuery},
 };
 use crate::drivers::{
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
@@ -89,7 +89,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 
 /// Empties and purges deleted namespaces, a page of each in turn, while this node is the leader of shard 0.
 pub async fn purge_namespaces(context: NodeContext, metrics: Metrics) {
-    let Ok(group) = context.group(CLUSTER_SHARD) else { return };
+    let Ok(group) = context.group(ShardId::METADATA) else { return };
     let mut leadership = group.leadership();
     let mut view = context.cluster.clone();
     let remaining: Gauge = metrics.add(

@@ -16,12 +16,12 @@ use everlog_state::{
     base::{audit::AuditedCall, codec::Proto, reject::Reject},
     deployment::{name::dotted_or_unversioned, state::PolledQueue},
 };
-use everlog_types::time::Time;
+use everlog_types::{id::ShardId, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::drainage;
 use crate::drivers::{
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
     matching::{Matching, QueueName},
     rpc::{Handlers, rpcs},
@@ -93,7 +93,7 @@ pub async fn register_poller(
     let request = DeploymentRequest::Polled { build_id: version.build_id.clone(), queue, others };
     context
         .rpc
-        .call_leader(CLUSTER_SHARD, ChangeDeployment { key, request, audited: audit::current_call() })
+        .call_leader(ShardId::METADATA, ChangeDeployment { key, request, audited: audit::current_call() })
         .await
 }
 
@@ -105,7 +105,7 @@ pub async fn await_propagation(context: &NodeContext, key: &DeploymentKey) {
         let request = AwaitRouting { key: key.clone(), revision };
         if let Err(reject) = context.rpc.call_within(node, request, PROPAGATION_TIMEOUT).await {
             tracing::warn!(
-                node,
+                node = node.get(),
                 deployment = key.name(),
                 ?reject,
                 "a node may still route by the old configuration"

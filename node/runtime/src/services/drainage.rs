@@ -13,11 +13,11 @@ use everlog_engine::{
 };
 use everlog_proto::api::enums::v1::VersionDrainageStatus;
 use everlog_state::base::reject::Reject;
+use everlog_types::id::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::visibility::{self, ListQuery};
 use crate::drivers::{
-    cluster::CLUSTER_SHARD,
     context::NodeContext,
     retry::Retry,
     rpc::{Handlers, rpcs},
@@ -46,7 +46,7 @@ pub async fn report_used_again(context: NodeContext) {
         tokio::time::sleep(CHECK_EVERY).await;
         for (key, build_id) in context.machine.deployments().take_used_again() {
             let report = ReportPinned { key, build_id };
-            let send = || context.rpc.call_leader(CLUSTER_SHARD, report.clone());
+            let send = || context.rpc.call_leader(ShardId::METADATA, report.clone());
             if let Err(reject) = Retry::LEADER_CHANGE.run(send).await {
                 tracing::debug!(?reject, "cannot report that a version has a pinned workflow");
             }
@@ -59,7 +59,7 @@ pub async fn watch(context: NodeContext) {
     let mut checked_all = context.clock.time();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;
-        if !context.router.is_leader(CLUSTER_SHARD) {
+        if !context.router.is_leader(ShardId::METADATA) {
             continue;
         }
 

@@ -11,11 +11,11 @@ use everlog_engine::cluster::Cluster;
 use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Operation;
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::threads::spawn_blocking;
-use everlog_types::time::Time;
+use everlog_types::{id::ShardId, time::Time};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, sleep};
 
-use crate::drivers::{barrier, cluster::CLUSTER_SHARD, context::NodeContext, retry::Retry};
+use crate::drivers::{barrier, context::NodeContext, retry::Retry};
 
 /// The least time that followers get to receive the entries that an erasure purges.
 const LOG_GRACE_MIN: Duration = Duration::from_secs(2);
@@ -62,7 +62,7 @@ impl Eraser {
         // If the clock was set back, the last erasure lies in the future.
         let elapsed = Duration::from_secs(now.proto().seconds.abs_diff(self.erased.get()));
         // Each node has its own interval, so that the replicas do not all compact at once.
-        let interval = period / 2 - period / 64 * (self.context.me() % 8) as u32;
+        let interval = period / 2 - period / 64 * (self.context.me().get() % 8) as u32;
         if elapsed >= interval {
             self.erase((period * 3 / 4).saturating_sub(elapsed)).await?;
         }
@@ -72,19 +72,19 @@ impl Eraser {
     /// Erases everything whose deletion was acknowledged before this call, by any node. Fails if such a deletion is
     /// still running.
     pub async fn erase_now(&self) -> Result<()> {
-        self.catch_up(CLUSTER_SHARD).await?;
+        self.catch_up(ShardId::METADATA).await?;
         let is_deleting = is_deleting(&self.context.cluster.borrow(), self.context.clock.time());
         ensure!(!is_deleting, "a deleted namespace or a batch is still deleting workflows");
         self.erase(Duration::ZERO).await
     }
 
-    async fn catch_up(&self, shard: u16) -> Result<()> {
+    async fn catch_up(&self, shard: ShardId) -> Result<()> {
         let tables = &self.context.tables;
         let committed = Retry::LEADER_CHANGE.run(|| barrier::commit_index(&self.context, shard)).await;
         let committed = committed.ok().with_context(|| format!("shard {shard} has no leader"))?;
 
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        while !tables.is_metadata_only(shard.into()) && tables.applied(shard.into()) < Some(committed) {
+        while !tables.is_metadata_only(shard.group()) && tables.applied(shard.group()) < Some(committed) {
             ensure!(Instant::now() < deadline, "the node lags in shard {shard}");
             sleep(CATCH_UP_POLL_INTERVAL).await;
         }

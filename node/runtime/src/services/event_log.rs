@@ -14,6 +14,7 @@ use everlog_engine::{
 };
 use everlog_raft_store::Tables;
 use everlog_state::base::reject::Reject;
+use everlog_types::id::{BlockId, ShardId};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -32,13 +33,13 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadEventLog {
-    shard: u16,
+    shard: ShardId,
     query: Query,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct SetEventRetention {
-    shard: u16,
+    shard: ShardId,
     namespace_id: String,
     retention: Duration,
 }
@@ -65,14 +66,15 @@ pub async fn retain(context: &NodeContext, namespace_id: &str, retention: Durati
 pub async fn read(context: &NodeContext, query: &Query) -> Result<Page, Reject> {
     let mut page =
         query.merge(broadcast(context, |shard| ReadEventLog { shard, query: query.clone() }).await?)?;
-    let bodies = lookup::rows(context, &query.namespace_id, query.body_rows(&page)).await?;
+    let keys = query.body_rows(&page).into_iter().map(|(block, key)| (block.first_slot(), key)).collect();
+    let bodies = lookup::rows(context, &query.namespace_id, keys).await?;
     query.add_bodies(&mut page, bodies)?;
     Ok(page)
 }
 
 async fn broadcast<R: Rpc>(
     context: &NodeContext,
-    request: impl Fn(u16) -> R,
+    request: impl Fn(ShardId) -> R,
 ) -> Result<Vec<R::Reply>, Reject> {
     let request = &request;
     let call = |shard| Retry::LEADER_CHANGE.run(move || context.rpc.call_leader(shard, request(shard)));
@@ -88,7 +90,7 @@ async fn read_shard(
     let filter = Filter::parse(&query.filter, &attributes.unwrap_or_default())?;
 
     let blocks: Vec<_> = context.slots().blocks(shard).collect();
-    let shards = context.router.shards().len();
+    let shards = context.router.shards().count();
     let namespace_id = query.namespace_id.clone();
     let read = move |tables: &Tables| query.read(&CountingReader::new(tables), &blocks, shards, &filter);
     lookup::on_leader(&context, shard, &namespace_id, read).await?
@@ -108,14 +110,14 @@ pub async fn expire(context: NodeContext) {
         for shard in context.router.shards() {
             for block in context.slots().blocks(shard) {
                 if let Err(reject) = expire_in(&context, shard, block).await {
-                    tracing::warn!(shard, ?reject, "cannot delete expired events; will retry");
+                    tracing::warn!(shard = shard.get(), ?reject, "cannot delete expired events; will retry");
                 }
             }
         }
     }
 }
 
-async fn expire_in(context: &NodeContext, shard: u16, block: u16) -> Result<(), Reject> {
+async fn expire_in(context: &NodeContext, shard: ShardId, block: BlockId) -> Result<(), Reject> {
     let mut has_more = true;
     while has_more && context.router.is_leader(shard) && context.clock.is_certain() {
         has_more = false;

@@ -8,6 +8,7 @@ use std::{
 
 use everlog_engine::{cluster::Namespace, visibility::Stored};
 use everlog_state::base::reject::Reject;
+use everlog_types::id::{BlockId, ShardId};
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -19,8 +20,8 @@ const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn from_shard<R: Rpc>(
     context: &NodeContext,
-    shard: u16,
-    request: impl Fn(u16) -> R,
+    shard: ShardId,
+    request: impl Fn(ShardId) -> R,
 ) -> Result<R::Reply, Reject> {
     let reply = timeout(SHARD_TIMEOUT, RETRY.run(|| context.rpc.call_leader(shard, request(shard)))).await;
     reply.map_err(|_| Reject::Unavailable(format!("the leader of shard {shard} did not reply")))?
@@ -29,7 +30,7 @@ pub(super) async fn from_shard<R: Rpc>(
 /// The replies of all shards, and the shards that failed.
 pub(super) async fn from_all<R: Rpc>(
     context: &NodeContext,
-    request: impl Fn(u16) -> R,
+    request: impl Fn(ShardId) -> R,
 ) -> (Vec<R::Reply>, Vec<u32>) {
     let replies = join_all(context.router.shards().map(|shard| from_shard(context, shard, &request))).await;
     let unavailable =
@@ -41,11 +42,11 @@ pub(super) async fn from_all<R: Rpc>(
 /// Fails unless this node is the leader.
 pub(super) async fn read_shard<T: Send + 'static>(
     context: &NodeContext,
-    shard: u16,
+    shard: ShardId,
     charged: &str,
-    read: impl FnOnce(&dyn Stored, &[u16]) -> T + Send + 'static,
+    read: impl FnOnce(&dyn Stored, &[BlockId]) -> T + Send + 'static,
 ) -> Result<T, Reject> {
-    let blocks: Vec<u16> = context.slots().blocks(shard).collect();
+    let blocks: Vec<BlockId> = context.slots().blocks(shard).collect();
     lookup::on_leader(context, shard, charged, move |tables| read(&CountingReader::new(tables), &blocks))
         .await
 }

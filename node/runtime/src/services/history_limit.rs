@@ -12,7 +12,7 @@ use everlog_engine::{
     workflow::request::Request,
 };
 use everlog_state::{base::reject::Reject, workflow::execution::Pause};
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -22,7 +22,7 @@ use super::{
     visibility::{self, ListQuery},
 };
 use crate::drivers::{
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
@@ -64,7 +64,7 @@ pub async fn wake_paused(context: NodeContext) {
     loop {
         sleep(CHECK_EVERY).await;
         let mut known = std::mem::take(&mut all);
-        if !context.router.is_leader(CLUSTER_SHARD) {
+        if !context.router.is_leader(ShardId::METADATA) {
             continue;
         }
 

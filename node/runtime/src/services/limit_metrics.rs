@@ -13,6 +13,7 @@ use everlog_state::{
     base::rows::{self, Kind},
     semaphore::rows::{List, split_key},
 };
+use everlog_types::id::BlockId;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::Instant;
 
@@ -53,7 +54,7 @@ pub async fn report(context: NodeContext, metrics: Metrics) {
 fn count(context: &NodeContext, holders: &LimitedFamily<Gauge>, waiters: &LimitedFamily<Gauge>) {
     let cluster = context.cluster.borrow().clone();
     let led = context.router.shards().filter(|shard| context.router.is_leader(*shard));
-    let scan = |block: u16| {
+    let scan = |block: BlockId| {
         context.tables.scan(rows::kind_start(block, Kind::Semaphore), rows::kind_end(block, Kind::Semaphore))
     };
 

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use everlog_engine::derived::{Version, rebuild::RebuildStep};
 use everlog_state::base::reject::Reject;
+use everlog_types::id::{BlockId, ShardId};
 use tokio::time::{Instant, sleep};
 
 use crate::drivers::{context::NodeContext, readers::Class, scan::CountingReader};
@@ -24,16 +25,18 @@ pub async fn run(context: NodeContext) {
             }
             match rebuild_shard(&context, shard, wanted).await {
                 Ok(()) => {
-                    tracing::info!(shard, version = wanted.0, "derived rows are up to date");
+                    tracing::info!(shard = shard.get(), version = wanted.0, "derived rows are up to date");
                     *version = wanted;
                 }
-                Err(reject) => tracing::warn!(shard, ?reject, "cannot rebuild derived rows; will retry"),
+                Err(reject) => {
+                    tracing::warn!(shard = shard.get(), ?reject, "cannot rebuild derived rows; will retry")
+                }
             }
         }
     }
 }
 
-async fn rebuild_shard(context: &NodeContext, shard: u16, wanted: Version) -> Result<(), Reject> {
+async fn rebuild_shard(context: &NodeContext, shard: ShardId, wanted: Version) -> Result<(), Reject> {
     for block in context.slots().blocks(shard) {
         while let Some(step) = next_step(context, block, wanted).await? {
             let started = Instant::now();
@@ -48,7 +51,7 @@ async fn rebuild_shard(context: &NodeContext, shard: u16, wanted: Version) -> Re
 
 async fn next_step(
     context: &NodeContext,
-    block: u16,
+    block: BlockId,
     wanted: Version,
 ) -> Result<Option<RebuildStep>, Reject> {
     let planned = context.readers.run(Class::Scan, "", move |tables, _| {

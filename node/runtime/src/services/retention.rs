@@ -3,12 +3,13 @@
 
 mod sweeper;
 
+use everlog_types::id::ShardId;
 use tokio::time::{Instant, sleep};
 
 use self::sweeper::{Action, Input, Observed, Sweeper};
 use super::{deletion, visibility};
 use crate::drivers::{
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
 };
 
@@ -24,7 +25,7 @@ pub async fn enforce(context: NodeContext) {
             dynamic: &context.dynamic,
             now: context.clock.time(),
             uptime: started.elapsed(),
-            may_delete: context.router.is_leader(CLUSTER_SHARD) && context.clock.is_certain(),
+            may_delete: context.router.is_leader(ShardId::METADATA) && context.clock.is_certain(),
         };
 
         let result = match sweeper.step(&observed, input) {

@@ -5,19 +5,22 @@ use std::time::Duration;
 use everlog_common::audit::on_behalf;
 use everlog_engine::{
     base::{context::DecisionContext, limits::Limits},
-    cluster::{Cluster, NodeId, Request, SettingChange, SettingValues, decide},
+    cluster::{Cluster, Request, SettingChange, SettingValues, decide},
 };
 use everlog_state::base::{
     audit::{AuditEvent, AuditedCall},
     reject::Reject,
 };
-use everlog_types::access::Principal;
+use everlog_types::{
+    access::Principal,
+    id::{NodeId, ShardId},
+};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::drivers::{
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
     retry::Retry,
     rpc::{Handlers, rpcs},
@@ -72,8 +75,8 @@ pub async fn confirm(context: &NodeContext, changes: &[SettingChange]) -> Vec<No
 }
 
 /// Catches up with the cluster's settings, announces those of this node's file, and then lets the node serve.
-pub async fn load(context: NodeContext, values: SettingValues, shards_served: impl Fn() -> Vec<u64>) {
-    let Ok(group) = context.group(CLUSTER_SHARD) else { return };
+pub async fn load(context: NodeContext, values: SettingValues, shards_served: impl Fn() -> Vec<ShardId>) {
+    let Ok(group) = context.group(ShardId::METADATA) else { return };
     let dynamic = &context.dynamic;
     let mut leadership = group.leadership();
     let request = Request::AnnounceSettings { node: context.me(), values };
@@ -104,9 +107,9 @@ pub async fn load(context: NodeContext, values: SettingValues, shards_served: im
 }
 
 /// Whether the node has metadata from before its start, and reaches the leader of some shard but not of shard 0.
-fn lacks_only_metadata(context: &NodeContext, served: &[u64]) -> bool {
+fn lacks_only_metadata(context: &NodeContext, served: &[ShardId]) -> bool {
     let has_metadata = context.cluster.borrow().signing_key.is_set();
-    has_metadata && !served.is_empty() && !served.contains(&CLUSTER_SHARD.into())
+    has_metadata && !served.is_empty() && !served.contains(&ShardId::METADATA.into())
 }
 
 async fn announce(context: &NodeContext, request: &Request) -> Result<(), Reject> {

@@ -10,7 +10,7 @@ use std::{
 
 use everlog_common::metrics::sample::{Latencies, Sample};
 use everlog_proto::inspect::v1::{GetTimeSeriesResponse, TimeSeriesPoint};
-use everlog_types::time::Time;
+use everlog_types::{id::NodeId, time::Time};
 use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -95,7 +95,7 @@ pub async fn get(context: &NodeContext, seconds: u32) -> GetTimeSeriesResponse {
     GetTimeSeriesResponse {
         interval: Some(prost_types::Duration { seconds: INTERVAL_SECONDS, nanos: 0 }),
         points: intervals.iter().map(|(end, samples)| point(*end, samples)).collect(),
-        unreachable_nodes,
+        unreachable_nodes: unreachable_nodes.into_iter().map(NodeId::get).collect(),
     }
 }
 

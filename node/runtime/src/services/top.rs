@@ -15,7 +15,7 @@ use everlog_proto::{
     inspect::v1::{GetTopResponse, LoadRates, NamespaceLoad, TaskQueueLoad, WorkflowLoad, WorkflowTypeLoad},
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::time::proto_duration;
+use everlog_types::{id::NodeId, time::proto_duration};
 use serde::{Deserialize, Serialize};
 
 use crate::drivers::{
@@ -125,7 +125,7 @@ pub async fn get(
         workflow_types: ranked(all.types).take(limit).map(workflow_type).collect(),
         task_queues: queues.into_iter().map(|(_, load)| load).collect(),
         workflows: ranked(all.workflows).take(limit).map(workflow).collect(),
-        unreachable_nodes,
+        unreachable_nodes: unreachable_nodes.into_iter().map(NodeId::get).collect(),
     }
 }
 
@@ -174,7 +174,7 @@ fn slowest_and_busiest<T>(mut queues: Vec<T>, limit: usize, rank: impl Fn(&T) ->
 /// The shard of a workflow id or a task queue, and its leader or zero.
 fn locate(context: &NodeContext, namespace_id: &str, name: &str) -> (u32, u64) {
     let shard = context.router.shard_of(namespace_id, name);
-    (shard.into(), context.router.leader(shard).unwrap_or_default())
+    (shard.into(), context.router.leader(shard).unwrap_or_default().get())
 }
 
 fn rates(work: Work) -> Option<LoadRates> {

@@ -21,7 +21,7 @@ use everlog_proto::inspect::v1::{GetUsageResponse, NamespaceUsage, NodeUsage, Wo
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{Store, threads::spawn_blocking};
 use everlog_state::base::{reject::Reject, usage::Account};
-use everlog_types::time::proto_duration;
+use everlog_types::{id::ShardId, time::proto_duration};
 use futures::future::join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,7 @@ const METRICS_EVERY: Duration = Duration::from_secs(15);
 /// Requests the counters of some owners, or of all.
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadUsage {
-    shard: u16,
+    shard: ShardId,
     owners: Option<Vec<String>>,
 }
 
@@ -209,7 +209,7 @@ impl UsageMeter {
             Ok(disk) => disk.forecast(bytes, per_day),
             Err(_) => NodeUsage { unavailable: true, ..NodeUsage::default() },
         };
-        NodeUsage { node: info.id, name: info.name.clone(), ..usage }
+        NodeUsage { node: info.id.get(), name: info.name.clone(), ..usage }
     }
 
     fn disk(&self) -> Disk {

@@ -32,7 +32,10 @@ use everlog_engine::{
 };
 use everlog_raft_store::threads::spawn_blocking;
 use everlog_state::{base::reject::Reject, task::Offer};
-use everlog_types::time::Time;
+use everlog_types::{
+    id::{BlockId, NodeId, ShardId},
+    time::Time,
+};
 use futures::future::try_join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
@@ -112,7 +115,7 @@ impl ListQuery {
     }
 
     /// Key prefixes to scan for a list without an index. `None` for workflows, which have indexes.
-    fn prefixes(&self, blocks: &[u16]) -> Option<Vec<Vec<u8>>> {
+    fn prefixes(&self, blocks: &[BlockId]) -> Option<Vec<Vec<u8>>> {
         let standalone = |block, kind| standalone::list::list_start(block, kind, &self.namespace_id);
         let prefix = |&block| match self.kind {
             ListKind::Workflows => None,
@@ -125,7 +128,7 @@ impl ListQuery {
 }
 
 /// For each shard, the sort key up to and including which it has been read. Empty at the start.
-type Cursors = BTreeMap<u16, Vec<u8>>;
+type Cursors = BTreeMap<ShardId, Vec<u8>>;
 
 /// Requests the first `limit` matches of some shards, merged.
 #[derive(Debug, Serialize, Deserialize)]
@@ -276,7 +279,7 @@ async fn scatter<R: Rpc>(
     request: impl Fn(Cursors) -> R,
 ) -> Result<Vec<R::Reply>, Reject> {
     let round = || async {
-        let mut by_leader = BTreeMap::<u64, Cursors>::new();
+        let mut by_leader = BTreeMap::<NodeId, Cursors>::new();
         for (&shard, cursor) in cursors {
             by_leader.entry(context.rpc.leader(shard)?).or_default().insert(shard, cursor.clone());
         }
@@ -294,14 +297,19 @@ struct Scanner {
 
 impl Scanner {
     /// Runs `read` on each of the shards in parallel, on blocking threads. Fails unless this node leads all of them.
-    async fn scan<T, F>(&self, query: &ListQuery, cursors: Cursors, read: F) -> Result<Vec<(u16, T)>, Reject>
+    async fn scan<T, F>(
+        &self,
+        query: &ListQuery,
+        cursors: Cursors,
+        read: F,
+    ) -> Result<Vec<(ShardId, T)>, Reject>
     where
         T: Send + 'static,
         F: Fn(Search<'_>, &dyn Stored, Option<Vec<Vec<u8>>>) -> Result<T, SearchError>,
         F: Copy + Send + 'static,
     {
         let no_leader = || Reject::Unavailable(NO_LEADER.into());
-        let scan_shard = |(shard, after): (u16, Vec<u8>)| {
+        let scan_shard = |(shard, after): (ShardId, Vec<u8>)| {
             let scanner = self.clone();
             let query = query.clone();
             async move {
@@ -311,7 +319,7 @@ impl Scanner {
                 let namespace_id = query.namespace_id.clone();
                 let found = self.context.readers.run(Class::Scan, &namespace_id, move |tables, _| {
                     let Scanner { context, metrics } = &scanner;
-                    let blocks: Vec<u16> = context.slots().blocks(shard).collect();
+                    let blocks: Vec<BlockId> = context.slots().blocks(shard).collect();
                     let tables = CountingReader::new(tables);
                     let queue_of =
                         |offer: &Offer| queued::queue_of(&context.machine.deployments().read(), offer);
@@ -336,7 +344,7 @@ impl Scanner {
 fn search<'a>(
     context: &NodeContext,
     query: &'a ListQuery,
-    blocks: &'a [u16],
+    blocks: &'a [BlockId],
     after: &'a [u8],
 ) -> Result<Search<'a>, Reject> {
     let namespace_id = &query.namespace_id;

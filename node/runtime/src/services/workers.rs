@@ -12,7 +12,7 @@ use everlog_api::backend::{WorkerFilter, WorkerPage, WorkerShutdown};
 use everlog_engine::worker::{self, Part, Selection, Workers};
 use everlog_proto::api::worker::v1::WorkerHeartbeat;
 use everlog_state::base::reject::Reject;
-use everlog_types::time::Time;
+use everlog_types::{id::NodeId, time::Time};
 use futures::future::join_all;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -147,6 +147,6 @@ async fn gather(context: &NodeContext, namespace_id: &str, wanted: Selection) ->
     worker::merge(join_all(all_nodes(context).map(list)).await.into_iter().flatten().collect())
 }
 
-fn all_nodes(context: &NodeContext) -> impl Iterator<Item = u64> {
+fn all_nodes(context: &NodeContext) -> impl Iterator<Item = NodeId> {
     context.peers.known().into_iter().map(|(node, _)| node).chain([context.me()])
 }

@@ -14,6 +14,7 @@ use std::{
     time::Duration,
 };
 
+use everlog_types::id::NodeId;
 use prometheus_client::metrics::gauge::Gauge;
 
 use everlog_common::metrics::Metrics;
@@ -123,7 +124,7 @@ pub async fn watch(
 
         // A node that does not respond is assumed to have space.
         let others = peers.statuses().await;
-        let has_space = |node: &&u64| match others.get(node) {
+        let has_space = |node: &&NodeId| match others.get(node) {
             Some(status) => !status.low_disk_space,
             None => **node != peers.identity().node_id || !disk_space.is_low_locally(),
         };

@@ -32,6 +32,7 @@ use everlog_runtime::{
     services::audit,
 };
 use everlog_state::base::{backup_mark::MARKS_MAX, reject::Reject};
+use everlog_types::id::{NodeId, ShardId};
 use futures::{
     StreamExt as _, TryStreamExt as _,
     future::{join_all, try_join_all},
@@ -127,7 +128,7 @@ struct Cut {
     header: Header,
     pinned: Pinned,
     /// The first page of each stream, with the node that serves it.
-    streams: Vec<(u64, ReadBackupPage)>,
+    streams: Vec<(NodeId, ReadBackupPage)>,
 }
 
 /// Table snapshots that stay pinned on their nodes until this is dropped.
@@ -135,7 +136,7 @@ struct Pinned {
     context: NodeContext,
     id: u64,
     /// By shard.
-    nodes: Vec<u64>,
+    nodes: Vec<NodeId>,
 }
 
 impl Drop for Pinned {
@@ -275,7 +276,7 @@ impl Cut {
         let to = sealed::writer(to, encryption).map_err(|error| io::Error::other(format!("{error:#}")))?;
         let mut writer = file::Writer::new(to, &self.header)?;
 
-        let read = |(node, request): (u64, ReadBackupPage)| {
+        let read = |(node, request): (NodeId, ReadBackupPage)| {
             let context = self.pinned.context.clone();
             let next = ReadBackupPage { page: request.page + 1, ..request.clone() };
             let page =
@@ -291,7 +292,7 @@ impl Cut {
                 in_flight.push_back(read((node, next)));
             }
             for chunk in &chunks {
-                writer.chunk(node, chunk)?;
+                writer.chunk(node.get(), chunk)?;
             }
         }
         writer.finish()
@@ -299,7 +300,7 @@ impl Cut {
 }
 
 /// Returns the base if the backup `next` can build on it. `unmarked` is a shard that lacks its mark.
-fn check_base<'a>(base: &'a Base, next: &Header, unmarked: Option<u16>) -> anyhow::Result<&'a Header> {
+fn check_base<'a>(base: &'a Base, next: &Header, unmarked: Option<ShardId>) -> anyhow::Result<&'a Header> {
     let base = match base {
         Base::Backup(base) => base,
         Base::Missing(why) => bail!("{why}"),

@@ -21,6 +21,7 @@ use everlog_runtime::{
         rpc::{Handlers, rpcs},
     },
 };
+use everlog_types::id::NodeId;
 use http::{HeaderMap, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -143,7 +144,7 @@ async fn member(context: &NodeContext, admin: &Admin, Member { info, state, .. }
 
 async fn run_action(
     State(Console { context, backups, .. }): State<Console>,
-    Path((action, node)): Path<(String, u64)>,
+    Path((action, node)): Path<(String, NodeId)>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Result<(), (StatusCode, String)> {

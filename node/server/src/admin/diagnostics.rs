@@ -64,7 +64,7 @@ impl diagnostics_server::Diagnostics for Diagnostics {
     ) -> Result<Response<proto::ReplicaSizesReply>, Status> {
         let context = &self.context;
         let replicas = context.groups.iter().map(|group| proto::ReplicaSize {
-            stored_bytes: context.tables.estimated_bytes(&context.machine.ranges(group.id())),
+            stored_bytes: context.tables.estimated_bytes(&context.machine.ranges(group.id().group())),
             received_bytes: context.groups.snapshot_received_bytes(group.id()),
         });
         Ok(Response::new(proto::ReplicaSizesReply { replicas: replicas.collect() }))

@@ -28,7 +28,11 @@ use everlog_state::base::{
     audit::{AuditEvent, AuditRecord, AuditedCall},
     reject::Reject,
 };
-use everlog_types::{access::Principal, time::Time};
+use everlog_types::{
+    access::Principal,
+    id::{NodeId, SlotId},
+    time::Time,
+};
 use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status};
 
@@ -62,7 +66,7 @@ impl operator_server::Operator for Operator {
             members: cluster.members.values().map(member).collect(),
             replication_factor: cluster.placement.replicas.into(),
             placement: placement
-                .map(|it| proto::Configuration { voters: it.iter().copied().collect() })
+                .map(|it| proto::Configuration { voters: it.iter().copied().map(NodeId::get).collect() })
                 .collect(),
             feature_level: cluster.feature_level,
         }))
@@ -72,24 +76,32 @@ impl operator_server::Operator for Operator {
         let proto::JoinRequest { name, zone, peer_address, api_address, feature_level } =
             request.get_ref().clone();
         // The cluster assigns the id.
-        let node = NodeInfo { id: 0, name, zone, peer_address, public_address: api_address, feature_level };
+        let node = NodeInfo {
+            id: NodeId::default(),
+            name,
+            zone,
+            peer_address,
+            public_address: api_address,
+            feature_level,
+        };
         let join = async {
             typed::cluster::JOINED.extract(membership::change(&self.context, plan::Change::Join(node)).await?)
         };
         let node_id = audited(&request, join).await?;
-        Ok(Response::new(proto::JoinReply { node_id }))
+        Ok(Response::new(proto::JoinReply { node_id: node_id.get() }))
     }
 
     async fn drain(&self, request: Request<proto::DrainRequest>) -> Replied<proto::Done> {
-        self.change_members(&request, plan::Change::Drain(request.get_ref().node_id)).await
+        self.change_members(&request, plan::Change::Drain(NodeId::new(request.get_ref().node_id))).await
     }
 
     async fn resume(&self, request: Request<proto::ResumeRequest>) -> Replied<proto::Done> {
-        self.commit(&request, Change::Resume { node: request.get_ref().node_id }).await
+        self.commit(&request, Change::Resume { node: NodeId::new(request.get_ref().node_id) }).await
     }
 
     async fn remove(&self, request: Request<proto::RemoveRequest>) -> Replied<proto::Done> {
-        let proto::RemoveRequest { node_id: node, allow_fewer_replicas } = *request.get_ref();
+        let proto::RemoveRequest { node_id, allow_fewer_replicas } = *request.get_ref();
+        let node = NodeId::new(node_id);
         self.change_members(&request, plan::Change::Remove { node, allow_fewer_replicas }).await
     }
 
@@ -231,9 +243,11 @@ impl operator_server::Operator for Operator {
         request: Request<proto::ReadAuditLogRequest>,
     ) -> Replied<proto::ReadAuditLogReply> {
         let proto::ReadAuditLogRequest { since_unix_nanos, read_until } = request.into_inner();
-        let read =
-            read_until.into_iter().filter_map(|(slot, time)| Some((slot.try_into().ok()?, Time(time))));
-        let cursor = AuditCursor { since: Time(since_unix_nanos), read: read.collect() };
+        let mut cursor = AuditCursor { since: Time(since_unix_nanos), ..AuditCursor::default() };
+        for (slot, time) in read_until {
+            let slot = SlotId::try_from(slot).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            cursor.read.insert(slot, Time(time));
+        }
 
         let records = audit::read(&self.context, &cursor).await.map_err(of_reject)?;
         let has_more = records.len() >= audit::PAGE_RECORDS;
@@ -307,7 +321,7 @@ fn member(Member { info, state, .. }: &Member) -> proto::Member {
         MemberState::Removed => State::Removed,
     };
     proto::Member {
-        node_id: info.id,
+        node_id: info.id.get(),
         name: info.name.clone(),
         zone: info.zone.clone(),
         peer_address: info.peer_address.clone(),

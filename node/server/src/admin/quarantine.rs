@@ -21,6 +21,7 @@ use everlog_runtime::{
     services::audit,
 };
 use everlog_state::base::reject::Reject;
+use everlog_types::id::ShardId;
 use futures::future::{join, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -31,13 +32,13 @@ const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A linearizable read of a shard's quarantined entities.
 #[derive(Debug, Serialize, Deserialize)]
 struct ListQuarantine {
-    shard: u16,
+    shard: ShardId,
 }
 
 /// Commits a command. Idempotent.
 #[derive(Debug, Serialize, Deserialize)]
 struct ChangeQuarantine {
-    shard: u16,
+    shard: ShardId,
     command: QuarantineCommand,
 }
 
@@ -58,7 +59,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 
 pub async fn list(context: &NodeContext) -> ListQuarantineReply {
     let (found, unconfirmed) = gather(context).await;
-    let entity = |(shard, it): (u16, Quarantine)| QuarantinedEntity {
+    let entity = |(shard, it): (ShardId, Quarantine)| QuarantinedEntity {
         entity: Some(name_of(context, &it.entity)),
         shard: shard.into(),
         index: it.index,
@@ -112,7 +113,7 @@ pub async fn change(context: &NodeContext, action: Action, name: &EntityName) ->
 
 /// The quarantined entities of all shards, and the shards whose leader did not reply. For those, the result has this
 /// node's own view, which may be stale or empty.
-async fn gather(context: &NodeContext) -> (Vec<(u16, Quarantine)>, Vec<u16>) {
+async fn gather(context: &NodeContext) -> (Vec<(ShardId, Quarantine)>, Vec<ShardId>) {
     let list = |shard| retry(move || context.rpc.call_leader(shard, ListQuarantine { shard }));
     // The refresh is for the names of namespaces. If it fails, their ids are shown.
     let (replies, _) =

@@ -18,6 +18,7 @@ use everlog_runtime::{
     services::settings,
 };
 use everlog_state::base::reject::Reject;
+use everlog_types::id::NodeId;
 
 pub async fn get(context: &NodeContext, name: proto::SettingName) -> Result<proto::Setting, Reject> {
     let name = stored_name(&from_proto(name)).map_err(invalid)?;
@@ -57,7 +58,7 @@ pub async fn change(
     let Typed { request, expected } = typed::cluster::change_settings(edit);
     let changes = expected.extract(membership::commit(context, request).await?)?;
 
-    let unconfirmed_nodes = settings::confirm(context, &changes).await;
+    let unconfirmed_nodes = settings::confirm(context, &changes).await.into_iter().map(NodeId::get).collect();
     warnings.extend(missing_namespaces(&context.cluster.borrow(), &changes));
     let changes = changes.into_iter().map(|SettingChange { name, old, new }| change_settings_reply::Change {
         name: Some(to_proto(name)),

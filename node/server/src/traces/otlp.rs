@@ -3,6 +3,7 @@
 use std::time::SystemTime;
 
 use everlog_common::traces::{self, CallSpan, Commit, ShardSpan, Tracer};
+use everlog_types::id::{NodeId, ShardId};
 use http::HeaderMap;
 use opentelemetry::{
     Context, KeyValue,
@@ -23,7 +24,7 @@ const HEADERS: [&str; 2] = ["traceparent", "tracestate"];
 type Carrier = std::collections::HashMap<String, String>;
 
 /// Starts the exporter, and installs the tracer.
-pub(super) fn start(node: u64) -> anyhow::Result<Shutdown> {
+pub(super) fn start(node: NodeId) -> anyhow::Result<Shutdown> {
     crate::tls::prepare();
     let mut resource =
         Resource::builder().with_attribute(KeyValue::new("service.instance.id", node.to_string()));
@@ -59,14 +60,14 @@ impl Tracer for OtlpTracer {
         Box::new(OtlpCallSpan(self.child(&parent, span)))
     }
 
-    fn begin_shard(&self, shard: u16) -> Option<Box<dyn ShardSpan>> {
+    fn begin_shard(&self, shard: ShardId) -> Option<Box<dyn ShardSpan>> {
         let parent = Context::current();
         if !parent.span().is_recording() {
             return None;
         }
 
         let span = SpanBuilder::from_name("shard")
-            .with_attributes([KeyValue::new("everlog.shard", i64::from(shard))]);
+            .with_attributes([KeyValue::new("everlog.shard", i64::from(shard.get()))]);
         let context = self.child(&parent, span);
         Some(Box::new(OtlpShardSpan { tracer: self.clone(), context, began: traces::now() }))
     }
@@ -108,7 +109,7 @@ struct OtlpShardSpan {
 }
 
 impl ShardSpan for OtlpShardSpan {
-    fn waited_for(&self, commit: &Commit, me: u64) {
+    fn waited_for(&self, commit: &Commit, me: NodeId) {
         let span = |name: &'static str, key: &'static str, value: u64| {
             let span = SpanBuilder::from_name(name).with_start_time(commit.proposed.max(self.began));
             span.with_attributes([KeyValue::new(key, value as i64)])
@@ -117,7 +118,7 @@ impl ShardSpan for OtlpShardSpan {
         let entry = self.tracer.child(&self.context, span("commit", "everlog.index", commit.index));
         for (node, at) in &commit.durable {
             let name = if *node == me { "log" } else { "replica" };
-            let log = self.tracer.child(&entry, span(name, "everlog.node", *node));
+            let log = self.tracer.child(&entry, span(name, "everlog.node", node.get()));
             log.span().end_with_timestamp(self.began.max(*at));
         }
     }

@@ -2,7 +2,10 @@
 //!
 //! An [`Envelope`] wraps that entry. Its events become rows in the shard's first slot, ordered by time.
 
-use everlog_types::time::Time;
+use everlog_types::{
+    id::{ShardId, SlotId},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::base::{
@@ -21,9 +24,9 @@ const VERSION: u8 = 1;
 pub struct AuditRecord {
     /// Strictly increasing within a slot.
     pub at: Time,
-    pub slot: u16,
+    pub slot: SlotId,
     /// Shard and index of the Raft entry that carried the event.
-    pub shard: u16,
+    pub shard: ShardId,
     pub index: u64,
     pub event: AuditEvent,
 }
@@ -49,7 +52,7 @@ pub struct Envelope {
     pub at: Time,
     pub events: Vec<AuditEvent>,
     /// Records to delete because their retention has passed, by slot and time.
-    pub expired: Vec<(u16, Time)>,
+    pub expired: Vec<(SlotId, Time)>,
 }
 
 impl Envelope {
@@ -66,7 +69,7 @@ impl Envelope {
         Ok((codec::decode_body(codec::take_framed(&mut entry)?)?, entry))
     }
 
-    pub fn apply(self, rows: &mut impl Rows, slot: u16, shard: u16, index: u64) {
+    pub fn apply(self, rows: &mut impl Rows, slot: SlotId, shard: ShardId, index: u64) {
         // Keep times strictly increasing despite clock skew between leaders: readers resume after a time.
         let latest = rows::kind_start(slot, Kind::Audit);
         let mut at = Time(rows.get(&latest).and_then(|it| it.try_into().ok()).map_or(0, i64::from_be_bytes));
@@ -86,7 +89,7 @@ impl Envelope {
     }
 }
 
-pub fn row_key(slot: u16, at: Time) -> Vec<u8> {
+pub fn row_key(slot: SlotId, at: Time) -> Vec<u8> {
     rows::time_key(slot, Kind::Audit, at)
 }
 
@@ -98,7 +101,8 @@ mod tests {
     fn an_envelope_round_trips() {
         let event =
             AuditEvent { operation: "Signal".into(), entity: "workflow w".into(), ..AuditEvent::default() };
-        let envelope = Envelope { at: Time(7), events: vec![event], expired: vec![(64, Time(3))] };
+        let envelope =
+            Envelope { at: Time(7), events: vec![event], expired: vec![(SlotId::new(64), Time(3))] };
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/envelope-1.bin");
         let stored = crate::testing::golden_file(path, || envelope.wrap(b"entry"));
         assert_eq!(stored, envelope.wrap(b"entry"));

@@ -4,7 +4,7 @@
 //! backup would omit those. A mark is committed after the cut of its backup, so a replica that has it continues that
 //! backup.
 
-use everlog_types::time::Time;
+use everlog_types::{id::SlotId, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -34,13 +34,13 @@ impl BackupMark {
     }
 
     /// The key of the mark in the shard whose first slot is `slot`.
-    pub fn key(&self, slot: u16) -> Vec<u8> {
+    pub fn key(&self, slot: SlotId) -> Vec<u8> {
         let mut key = rows::time_key(slot, Kind::BackupMark, self.time);
         key.extend(self.id.to_be_bytes());
         key
     }
 
-    pub fn apply(&self, rows: &mut impl Rows, slot: u16) {
+    pub fn apply(&self, rows: &mut impl Rows, slot: SlotId) {
         let marks =
             rows.scan(rows::kind_start(slot, Kind::BackupMark), rows::kind_end(slot, Kind::BackupMark));
         for (key, _) in marks.into_iter().rev().skip(MARKS_MAX - 1) {

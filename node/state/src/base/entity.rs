@@ -6,6 +6,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
+use everlog_types::id::SlotId;
+
 use super::rows::Rows;
 
 /// The key of an entity. Each kind implements this in its `rows` module.
@@ -29,7 +31,7 @@ pub trait EntityKey: Clone + Ord + fmt::Debug {
         Vec::new()
     }
 
-    fn slot(&self) -> u16 {
+    fn slot(&self) -> SlotId {
         let (_, namespace_id, id) = self.named();
         everlog_types::key::slot(namespace_id, id)
     }

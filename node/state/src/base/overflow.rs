@@ -145,11 +145,7 @@ impl<S> Visitor<S> for Restore<'_, S> {
 }
 
 /// Decodes a state row with some of its overflow rows. The content of the others is missing from the result.
-pub(crate) fn decode_rows<S: StoredState>(
-    key: &[u8],
-    row: &[u8],
-    overflow: Vec<Row>,
-) -> Result<S, CodecError> {
+pub fn decode_rows<S: StoredState>(key: &[u8], row: &[u8], overflow: Vec<Row>) -> Result<S, CodecError> {
     let (inline, _) = row.split_last_chunk::<{ size_of::<u32>() }>().ok_or(CodecError::Short)?;
     let mut state = S::decode(inline)?;
 

@@ -7,6 +7,7 @@
 use std::{fmt::Debug, sync::Arc};
 
 use everlog_types::{
+    id::SlotId,
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -179,17 +180,22 @@ pub fn replace(rows: &mut impl Rows, old: Option<Row>, new: Option<Row>) {
     }
 }
 
-/// The first key of a slot. Its keys are `slot_start(slot)..slot_start(slot + 1)`.
-pub fn slot_start(slot: u16) -> Vec<u8> {
+/// The first key of a slot.
+pub fn slot_start(slot: SlotId) -> Vec<u8> {
     slot.to_be_bytes().to_vec()
 }
 
-pub fn kind_start(slot: u16, kind: Kind) -> Vec<u8> {
-    key_with_capacity(slot, kind, 0)
+/// The exclusive upper bound of the keys of a slot.
+pub fn slot_end(slot: SlotId) -> Vec<u8> {
+    (slot.get() + 1).to_be_bytes().to_vec()
+}
+
+pub fn kind_start(slot: impl Into<SlotId>, kind: Kind) -> Vec<u8> {
+    key_with_capacity(slot.into(), kind, 0)
 }
 
 /// Like [`kind_start`], with capacity for `more` bytes, so that appending the rest of a key does not reallocate.
-fn key_with_capacity(slot: u16, kind: Kind, more: usize) -> Vec<u8> {
+fn key_with_capacity(slot: SlotId, kind: Kind, more: usize) -> Vec<u8> {
     let mut key = Vec::with_capacity(size_of::<u16>() + size_of::<Kind>() + more);
     key.extend(slot.to_be_bytes());
     key.push(kind as u8);
@@ -197,8 +203,8 @@ fn key_with_capacity(slot: u16, kind: Kind, more: usize) -> Vec<u8> {
 }
 
 /// The exclusive upper bound of the keys of a kind in a slot.
-pub fn kind_end(slot: u16, kind: Kind) -> Vec<u8> {
-    let mut key = slot_start(slot);
+pub fn kind_end(slot: impl Into<SlotId>, kind: Kind) -> Vec<u8> {
+    let mut key = slot_start(slot.into());
     key.push(kind as u8 + 1);
     key
 }
@@ -210,7 +216,7 @@ pub fn current_key(workflow: &WorkflowKey) -> Vec<u8> {
 }
 
 /// The key at which a scan for runs with pending work starts: after `run`, or at the start of the slot.
-pub fn pending_after(slot: u16, run: Option<&RunKey>) -> Vec<u8> {
+pub fn pending_after(slot: SlotId, run: Option<&RunKey>) -> Vec<u8> {
     let Some(run) = run else { return kind_start(slot, Kind::PendingWork) };
     let mut key = run_row(Kind::PendingWork, run);
     key.push(0);
@@ -257,7 +263,7 @@ pub fn wake_key(at: Time, run: &RunKey) -> Vec<u8> {
 }
 
 /// The key prefix of time-ordered rows at `at`.
-pub fn time_key(slot: u16, kind: Kind, at: Time) -> Vec<u8> {
+pub fn time_key(slot: SlotId, kind: Kind, at: Time) -> Vec<u8> {
     let mut key = key_with_capacity(slot, kind, size_of::<Time>());
     key.extend(time_bytes(at));
     key
@@ -299,7 +305,7 @@ pub fn executions_start(workflow: &WorkflowKey) -> Vec<u8> {
 }
 
 /// The key prefix of a namespace's rows of one kind in a slot.
-pub fn namespace_start(slot: u16, kind: Kind, namespace_id: &str) -> Vec<u8> {
+pub fn namespace_start(slot: impl Into<SlotId>, kind: Kind, namespace_id: &str) -> Vec<u8> {
     let mut key = kind_start(slot, kind);
     push_text(&mut key, namespace_id);
     key

@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use everlog_types::key::{RunKey, StandaloneKind, WorkflowKey};
+use everlog_types::{
+    id::SlotId,
+    key::{RunKey, StandaloneKind, WorkflowKey},
+};
 use serde::{Deserialize, Serialize};
 
 /// The id of a standalone execution, shared by all its runs. It is hashed to a slot like a workflow id.
@@ -32,7 +35,7 @@ impl StandaloneKey {
         &self.named.workflow_id
     }
 
-    pub fn slot(&self) -> u16 {
+    pub fn slot(&self) -> SlotId {
         self.named.slot()
     }
 
@@ -50,7 +53,7 @@ impl StandaloneRun {
         &self.run.workflow.workflow_id
     }
 
-    pub fn slot(&self) -> u16 {
+    pub fn slot(&self) -> SlotId {
         self.run.workflow.slot()
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Each block has its own counters.
 
-use everlog_types::key::block;
+use everlog_types::id::SlotId;
 use serde::{Deserialize, Serialize};
 
 use super::rows::{self, Kind, Rows};
@@ -32,7 +32,7 @@ pub struct Amount {
 /// The amount that one stored object adds to a counter.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Charge<'a> {
-    pub slot: u16,
+    pub slot: SlotId,
     pub owner: &'a str,
     pub account: Account,
     pub workflow_type: &'a str,
@@ -65,7 +65,7 @@ impl std::ops::AddAssign for Amount {
 }
 
 impl<'a> Charge<'a> {
-    pub fn of_bytes(slot: u16, owner: &'a str, account: Account, bytes: usize) -> Charge<'a> {
+    pub fn of_bytes(slot: SlotId, owner: &'a str, account: Account, bytes: usize) -> Charge<'a> {
         Charge {
             slot,
             owner,
@@ -76,7 +76,7 @@ impl<'a> Charge<'a> {
     }
 
     pub fn key(&self) -> Vec<u8> {
-        let mut key = rows::namespace_start(block(self.slot), Kind::Usage, self.owner);
+        let mut key = rows::namespace_start(self.slot.block(), Kind::Usage, self.owner);
         key.push(self.account as u8);
         key.extend(self.workflow_type.as_bytes());
         key

@@ -1,12 +1,10 @@
 //! The members of the cluster.
 
-use everlog_types::time::Time;
+use everlog_types::{id::NodeId, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use crate::base::reject::Reject;
-
-pub type NodeId = u64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {

@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use everlog_types::limits::REPLICAS_DEFAULT;
+use everlog_types::{id::NodeId, limits::REPLICAS_DEFAULT};
 use serde::{Deserialize, Serialize};
-
-use super::NodeId;
 
 /// The desired placement. Each shard's leader changes its group's membership to match it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

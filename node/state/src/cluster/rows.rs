@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, ops::Range};
 
-use everlog_types::time::Time;
+use everlog_types::{id::NodeId, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -27,7 +27,7 @@ pub type Written = (Vec<u8>, Option<Vec<u8>>);
 /// Identifies an object that has its own row.
 enum Name {
     Head,
-    Member(u64),
+    Member(NodeId),
     Namespace(String),
     Purge(String),
     Placement,
@@ -101,7 +101,7 @@ impl Name {
     fn key(&self) -> Vec<u8> {
         let (letter, texts): (u8, &[&str]) = match self {
             Name::Head => (b'h', &[]),
-            Name::Member(id) => return [START, b"m", &id.to_be_bytes()].concat(),
+            Name::Member(id) => return [START, b"m", &id.get().to_be_bytes()].concat(),
             Name::Namespace(id) => (b'n', &[id]),
             Name::Purge(id) => (b'p', &[id]),
             Name::Placement => (b's', &[]),
@@ -222,7 +222,7 @@ mod tests {
     fn keys_match_the_golden_file() {
         let names = [
             Name::Head,
-            Name::Member(7),
+            Name::Member(NodeId::new(7)),
             Name::Namespace("namespace".into()),
             Name::Purge("namespace".into()),
             Name::Placement,

@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use everlog_types::id::NodeId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Cluster, MemberState, NodeId};
+use super::{Cluster, MemberState};
 use crate::base::codec;
 
 /// A key with its constraints, of which an empty one matches everything.

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use everlog_types::id::SlotId;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -137,7 +138,7 @@ impl EntityKey for DeploymentKey {
         rows.delete_range(from, to);
     }
 
-    fn slot(&self) -> u16 {
+    fn slot(&self) -> SlotId {
         DeploymentKey::SLOT
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use everlog_proto::api::enums::v1::{VersionDrainageStatus, WorkerDeploymentVersionStatus as Status};
-use everlog_types::{key::WorkflowKey, time::Time};
+use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::name::WorkerVersion;
@@ -18,7 +18,7 @@ pub struct DeploymentKey(WorkflowKey);
 
 impl DeploymentKey {
     /// Every node needs all deployments, so they are stored in shard 0, which every node replicates.
-    pub const SLOT: u16 = 0;
+    pub const SLOT: SlotId = SlotId::FIRST;
 
     pub fn new(namespace_id: &str, name: &str) -> DeploymentKey {
         DeploymentKey(WorkflowKey::new(namespace_id, name))
@@ -32,7 +32,7 @@ impl DeploymentKey {
         &self.0.workflow_id
     }
 
-    pub fn slot(&self) -> u16 {
+    pub fn slot(&self) -> SlotId {
         DeploymentKey::SLOT
     }
 }

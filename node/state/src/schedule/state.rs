@@ -11,6 +11,7 @@ use std::{
 
 use everlog_proto::api::schedule::v1::Schedule;
 use everlog_types::{
+    id::SlotId,
     key::WorkflowKey,
     mutant::{self, Mutant},
     time::Time,
@@ -58,7 +59,7 @@ impl ScheduleKey {
         &self.0.workflow_id
     }
 
-    pub fn slot(&self) -> u16 {
+    pub fn slot(&self) -> SlotId {
         self.0.slot()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use everlog_types::{key::WorkflowKey, time::Time};
+use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
 
 use super::{
     Kind as StandaloneKind, StandaloneKey, StandaloneRun,
@@ -94,7 +94,7 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, StandaloneRun)> {
 }
 
 /// The key prefixes of a namespace's rows of one kind in a slot.
-pub fn namespace_starts(slot: u16, row: Kind, namespace_id: &str) -> [Vec<u8>; 2] {
+pub fn namespace_starts(slot: SlotId, row: Kind, namespace_id: &str) -> [Vec<u8>; 2] {
     [StandaloneKind::Activity, StandaloneKind::Operation].map(|kind| {
         let mut bytes = kind_start(slot, row, kind);
         rows::push_text(&mut bytes, namespace_id);
@@ -102,7 +102,7 @@ pub fn namespace_starts(slot: u16, row: Kind, namespace_id: &str) -> [Vec<u8>; 2
     })
 }
 
-pub fn kind_start(slot: u16, row: Kind, kind: StandaloneKind) -> Vec<u8> {
+pub fn kind_start(slot: SlotId, row: Kind, kind: StandaloneKind) -> Vec<u8> {
     let mut bytes = rows::kind_start(slot, row);
     bytes.push(kind.letter());
     bytes

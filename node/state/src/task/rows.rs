@@ -10,7 +10,8 @@
 //! the states, and written with them.
 
 use everlog_types::{
-    key::{WorkflowKey, block},
+    id::BlockId,
+    key::WorkflowKey,
     mutant::{self, Mutant},
 };
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed, xxh3_128_with_seed};
@@ -37,7 +38,7 @@ impl Offer {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BacklogId {
-    pub block: u16,
+    pub block: BlockId,
     pub hash: u128,
 }
 
@@ -53,12 +54,12 @@ pub struct Position {
 }
 
 /// The key prefix of a namespace's tasks in a block.
-pub fn namespace_start(block: u16, namespace_id: &str) -> Vec<u8> {
+pub fn namespace_start(block: BlockId, namespace_id: &str) -> Vec<u8> {
     [rows::kind_start(block, Kind::Task), namespace_hash(namespace_id).to_be_bytes().to_vec()].concat()
 }
 
 /// The key prefix of the counts of a namespace's backlogs in a block.
-pub fn counts_start(block: u16, namespace_id: &str) -> Vec<u8> {
+pub fn counts_start(block: BlockId, namespace_id: &str) -> Vec<u8> {
     [rows::kind_start(block, Kind::TaskCount), namespace_hash(namespace_id).to_be_bytes().to_vec()].concat()
 }
 
@@ -95,17 +96,20 @@ impl BacklogId {
     pub fn parse(key: &[u8]) -> Option<(BacklogId, &[u8])> {
         let (&[high, low, _], rest) = key.split_first_chunk()?;
         let (hash, rest) = rest.split_first_chunk()?;
-        Some((BacklogId { block: u16::from_be_bytes([high, low]), hash: u128::from_be_bytes(*hash) }, rest))
+        Some((
+            BacklogId { block: BlockId::from_be_bytes([high, low]), hash: u128::from_be_bytes(*hash) },
+            rest,
+        ))
     }
 }
 
 impl Position {
     pub fn of(offer: &Offer) -> Position {
-        Position::in_block(offer, block(offer.run.workflow.slot()))
+        Position::in_block(offer, offer.run.workflow.slot().block())
     }
 
     /// The position that the task would have among those of any block.
-    pub fn in_block(offer: &Offer, block: u16) -> Position {
+    pub fn in_block(offer: &Offer, block: BlockId) -> Position {
         let Offer { run, task, placement, .. } = offer;
         let chain = |seed, text: &str| xxh3_64_with_seed(text.as_bytes(), seed);
 
@@ -130,7 +134,7 @@ impl Position {
         rank[24..].copy_from_slice(&event_id.to_be_bytes());
 
         // Each block orders the flows differently. If not all fit into memory, the blocks offer different ones.
-        Position { backlog, flow: chain(backlog.block.into(), &offer.fairness.key), rank }
+        Position { backlog, flow: chain(backlog.block.first_slot().get().into(), &offer.fairness.key), rank }
     }
 
     pub fn key(&self) -> Vec<u8> {
@@ -182,7 +186,7 @@ fn add_to_count(rows: &mut impl Rows, backlog: BacklogId, by: i64) {
 
 /// Finds the tasks of an id by reading all of its block. For an entity whose state is unreadable.
 pub fn search(rows: &impl Rows, id: &WorkflowKey, is_standalone: bool) -> Vec<Offer> {
-    let block = block(id.slot());
+    let block = id.slot().block();
     let all = rows.scan(rows::kind_start(block, Kind::Task), rows::kind_end(block, Kind::Task));
     let offers = all.iter().filter_map(|(_, row)| Offer::decode(row).ok());
     offers.filter(|offer| offer.run.workflow == *id && offer.task.is_standalone() == is_standalone).collect()

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use everlog_types::key::{RunKey, WorkflowKey, block};
+use everlog_types::key::{RunKey, WorkflowKey};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -90,7 +90,7 @@ pub fn steps(row: &[u8]) -> Option<u64> {
 
 /// The key prefix of a workflow's drafts. They are stored by block, so that abandoned ones are cheap to find.
 pub fn start(workflow: &WorkflowKey) -> Vec<u8> {
-    let mut key = rows::namespace_start(block(workflow.slot()), Kind::Draft, &workflow.namespace_id);
+    let mut key = rows::namespace_start(workflow.slot().block(), Kind::Draft, &workflow.namespace_id);
     rows::push_text(&mut key, &workflow.workflow_id);
     key
 }

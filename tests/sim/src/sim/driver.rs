@@ -17,7 +17,10 @@ use everlog_state::{
     base::{reject::Reject, token::TaskToken},
     task::Offer,
 };
-use everlog_types::time::Time;
+use everlog_types::{
+    id::{SLOTS, ShardId, SlotId},
+    time::Time,
+};
 
 use crate::{
     event_queue::{Answer, Caller, Event, Message, PollBy, PolledTask},
@@ -123,7 +126,7 @@ impl Sim {
             }
             Output::Offer(offer) => self.offer(node, shard, offer),
             Output::Notify(offer, notice) => {
-                let (key, task) = Task::offered(shard as u16, offer);
+                let (key, task) = Task::offered(ShardId::new(shard as u16), offer);
                 if let Some(owner) = self.owner_of(node, &key) {
                     self.send(Some(node), owner, Message::Notify { key, task, notice });
                 }
@@ -328,7 +331,7 @@ impl Sim {
 
     fn offer(&mut self, node: usize, shard: usize, offer: Offer) {
         let run = offer.run.clone();
-        let (key, task) = Task::offered(shard as u16, offer);
+        let (key, task) = Task::offered(ShardId::new(shard as u16), offer);
         let owner = self.owner_of(node, &key);
         let sent = owner.is_some_and(|owner| self.send(Some(node), owner, Message::Offer { key, task }));
         if !sent && self.random.gen_bool(0.7) {
@@ -351,10 +354,10 @@ impl Sim {
         let shards = self.settings.shards;
         self.nodes[node].queues.close_where(clock, |key| {
             let slot = everlog_types::key::slot(&key.namespace_id, &key.name);
-            leaders[usize::from(slot) * shards / usize::from(everlog_types::key::SLOTS)] != Some(node)
+            leaders[slot.index() * shards / usize::from(SLOTS)] != Some(node)
         });
         self.drain_queues(node);
-        let slots = std::sync::Arc::new((0..everlog_types::key::SLOTS).collect());
+        let slots = std::sync::Arc::new(SlotId::all().collect());
         for shard in 0..shards {
             if self.nodes[node].drivers[shard].leader_term.is_some() {
                 self.push_input(node, shard, Input::QueuesMoved { slots: std::sync::Arc::clone(&slots) });

@@ -23,7 +23,10 @@ use everlog_proto::{
     inspect::v1::{ReplayOutcome, ReplayWorkflowRequest, ReplayWorkflowResponse, ReplayedEvent},
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::key::{RunKey, WorkflowKey};
+use everlog_types::{
+    id::ShardId,
+    key::{RunKey, WorkflowKey},
+};
 use prost::Message;
 use tokio::time::Instant;
 use tonic::Status;
@@ -134,7 +137,7 @@ fn response(outcome: ReplayOutcome, message: impl Into<String>) -> ReplayWorkflo
 /// The check of one run, on the leader of its shard.
 struct Check<'a> {
     scope: &'a Scope,
-    shard: u64,
+    shard: ShardId,
     run: &'a RunKey,
     candidate: Candidate,
     deadline: Instant,

@@ -16,6 +16,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::base::{reject::Reject, token::TaskToken};
+use everlog_types::id::ShardId;
 use tonic::{Code, Status};
 
 use crate::{
@@ -42,7 +43,7 @@ pub(super) async fn completed(scope: &Scope, token: &TaskToken, page: &Page) -> 
     .await
 }
 
-async fn started_task(scope: &Scope, shard: u64, token: &TaskToken) -> Result<StartedTask, RouteError> {
+async fn started_task(scope: &Scope, shard: ShardId, token: &TaskToken) -> Result<StartedTask, RouteError> {
     let read = typed::workflow::read(token.run.run_id.to_string());
     let state = call_local(scope, shard, token.workflow(), read).await?;
     let task = state.started.filter(|task| state.execution.is_running() && task.has_token(token));
@@ -67,7 +68,7 @@ fn check(scope: &Scope, page: &Page) -> Result<(), Status> {
 
 async fn buffer(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     token: &TaskToken,
     task: &StartedTask,
     page: &Page,
@@ -95,7 +96,7 @@ async fn buffer(
 
 async fn finish(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     token: &TaskToken,
     task: &StartedTask,
     page: &Page,

@@ -22,6 +22,7 @@ use everlog_raft_store::{
     counting_machine::{Counting, payload},
 };
 use everlog_runtime::lifecycle::{self, Application, Node, Services};
+use everlog_types::id::{NodeId, ShardId};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use tonic::{Status, service::Routes};
@@ -53,7 +54,7 @@ impl Application for Bare {
 
 #[tonic::async_trait]
 impl InternalHandler for Bare {
-    async fn handle(&self, _from: u64, request: Bytes) -> Result<Bytes, Status> {
+    async fn handle(&self, _from: NodeId, request: Bytes) -> Result<Bytes, Status> {
         Ok(request)
     }
 }
@@ -121,7 +122,12 @@ impl Cluster {
     }
 
     pub(crate) fn group(&self, id: u64, group: u64) -> Group {
-        self.running(id).node.groups.get(group).expect("the group exists").clone()
+        self.running(id)
+            .node
+            .groups
+            .get(ShardId::from_group(group).expect("a shard"))
+            .expect("the group exists")
+            .clone()
     }
 
     pub(crate) fn ids(&self) -> Vec<u64> {
@@ -223,7 +229,7 @@ fn configs(nodes: u64, data: &Path, change: impl Fn(&mut Config)) -> Vec<Config>
     let address = |at: u64| SocketAddr::from(([127, 0, 0, 1], ports[at as usize]));
     let peers: Vec<Member> = (0..nodes)
         .map(|at| Member {
-            id: at + 1,
+            id: NodeId::new(at + 1),
             peer: address(at * 3).to_string(),
             api: address(at * 3 + 1).to_string(),
         })
@@ -231,7 +237,7 @@ fn configs(nodes: u64, data: &Path, change: impl Fn(&mut Config)) -> Vec<Config>
     (0..nodes)
         .map(|at| {
             let mut config = Config {
-                node_id: at + 1,
+                node_id: NodeId::new(at + 1),
                 data_dir: data.join(format!("node-{}", at + 1)),
                 bootstrap_expect: nodes as usize,
                 peers: if nodes > 1 { peers.clone() } else { Vec::new() },

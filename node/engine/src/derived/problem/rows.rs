@@ -9,10 +9,7 @@ use everlog_state::base::{
     codec::{self, CodecError},
     rows::{self, Kind, Rows},
 };
-use everlog_types::{
-    key::{RunKey, block},
-    time::Time,
-};
+use everlog_types::{id::BlockId, key::RunKey, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::Group;
@@ -38,15 +35,15 @@ impl GroupCount {
 }
 
 /// The key of a group's count, or the key prefix of its runs.
-pub fn group_key(kind: Kind, slot: u16, namespace_id: &str, group: &Group) -> Vec<u8> {
-    let mut key = rows::namespace_start(block(slot), kind, namespace_id);
+pub fn group_key(kind: Kind, block: BlockId, namespace_id: &str, group: &Group) -> Vec<u8> {
+    let mut key = rows::namespace_start(block, kind, namespace_id);
     key.push(group.cause as u8);
     key.extend(group.hash().to_be_bytes());
     key
 }
 
 pub fn run_key(run: &RunKey, group: &Group, since: Time) -> Vec<u8> {
-    let mut key = group_key(Kind::Problem, run.workflow.slot(), &run.workflow.namespace_id, group);
+    let mut key = group_key(Kind::Problem, run.workflow.slot().block(), &run.workflow.namespace_id, group);
     key.extend(rows::time_bytes(since));
     rows::push_text(&mut key, &run.workflow.workflow_id);
     rows::push_text(&mut key, &run.run_id);

@@ -8,7 +8,7 @@ use everlog_state::base::{
     reject::Reject,
     rows::{self, Kind},
 };
-use everlog_types::time::Time;
+use everlog_types::{id::BlockId, time::Time};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -33,13 +33,13 @@ pub struct Position {
 }
 
 /// By block.
-pub type Positions = BTreeMap<u16, Position>;
+pub type Positions = BTreeMap<BlockId, Position>;
 
 /// A consumer's positions. The epochs of all blocks are hashed into one number to keep the cursor short.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Cursor {
     /// By block: the number of the next event.
-    pub numbers: BTreeMap<u16, u64>,
+    pub numbers: BTreeMap<BlockId, u64>,
     pub epochs: u64,
 }
 
@@ -72,7 +72,7 @@ pub struct Query {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Found {
-    pub block: u16,
+    pub block: BlockId,
     pub number: u64,
     pub epoch: u64,
     /// The epoch of the event before it.
@@ -112,7 +112,7 @@ impl Query {
     pub fn read(
         &self,
         tables: &impl Stored,
-        blocks: &[u16],
+        blocks: &[BlockId],
         shards: usize,
         filter: &Filter,
     ) -> Result<Page, Reject> {
@@ -250,7 +250,7 @@ impl Query {
     }
 
     /// The block and the key of the row of each [large](Logged::Large) event of a merged page.
-    pub fn body_rows(&self, page: &Page) -> Vec<(u16, Vec<u8>)> {
+    pub fn body_rows(&self, page: &Page) -> Vec<(BlockId, Vec<u8>)> {
         let large = page.events.iter().filter(|found| found.event.body_bytes() > 0);
         large.map(|found| (found.block, body_key(found.block, &self.namespace_id, found.number))).collect()
     }
@@ -277,7 +277,7 @@ impl Record {
 }
 
 /// The logs of all namespaces in a block.
-pub fn heads(tables: &impl Stored, block: u16) -> Result<Vec<Head>, CodecError> {
+pub fn heads(tables: &impl Stored, block: BlockId) -> Result<Vec<Head>, CodecError> {
     let from = rows::kind_start(block, Kind::EventLogHead);
     let to = rows::kind_end(block, Kind::EventLogHead);
     tables.scan(from, to).map(|(_, bytes)| Head::decode(&bytes)).collect()
@@ -288,7 +288,7 @@ impl Head {
     pub fn expired(
         &self,
         tables: &impl Stored,
-        block: u16,
+        block: BlockId,
         now: Time,
     ) -> Result<Option<EventLogCommand>, CodecError> {
         let mut numbers = Vec::new();
@@ -316,7 +316,7 @@ impl EventLogCommand {
 /// The rows that contain these events, each with the number of its last event.
 fn records<'a, S: Stored>(
     tables: &'a S,
-    block: u16,
+    block: BlockId,
     namespace_id: &str,
     numbers: std::ops::Range<u64>,
 ) -> impl Iterator<Item = Result<(u64, Record), CodecError>> + use<'a, S> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use everlog_state::base::reject::Reject;
-use everlog_types::key::{SLOTS, SLOTS_PER_BLOCK};
+use everlog_types::id::{BlockId, SlotId};
 use expect_test::expect;
 
 use super::{
@@ -41,8 +41,8 @@ struct Replica {
     now: Time,
 }
 
-fn blocks() -> Vec<u16> {
-    (0..SLOTS).step_by(SLOTS_PER_BLOCK.into()).collect()
+fn blocks() -> Vec<BlockId> {
+    BlockId::all().collect()
 }
 
 impl Replica {
@@ -66,7 +66,7 @@ impl Replica {
             self.now = self.now + Duration::from_secs(1);
             let entry = everlog_state::entity::entry::Entry::decode(&bytes).unwrap();
             let bytes = everlog_state::entity::entry::Entry { at: self.now, ..entry }.encode();
-            let position = LogPosition { slot: 0, index: 0, term: 0, has_event_log: true };
+            let position = LogPosition { slot: SlotId::FIRST, index: 0, term: 0, has_event_log: true };
             assert_eq!(
                 quarantine::apply(&mut self.tables, position, &bytes, None, |_| false).quarantined,
                 []
@@ -96,7 +96,7 @@ impl Replica {
         let parts =
             blocks.chunks(blocks.len() / SHARDS).map(|of| query.read(&self.tables, of, SHARDS, &filter));
         let mut page = query.merge(parts.collect::<Result<_, _>>()?)?;
-        let body = |(_, key): (u16, Vec<u8>)| self.tables.rows().get(&key).cloned().map(Into::into);
+        let body = |(_, key): (BlockId, Vec<u8>)| self.tables.rows().get(&key).cloned().map(Into::into);
         let bodies = query.body_rows(&page).into_iter().map(body).collect();
         query.add_bodies(&mut page, bodies)?;
         Ok(page)
@@ -199,8 +199,8 @@ fn large_events_and_runs_with_a_division_are_read_too() {
     let search_attributes = [("TemporalNamespaceDivision".to_owned(), division.into())].into_iter().collect();
     let run = Row { search_attributes, ..Row::default() };
     let events = vec![Logged::History { event_type: 1, bytes: vec![7; 100_000].into() }; 2];
-    let mut head = Head::load(&replica.tables, 0, "ns").unwrap();
-    head.append(&mut replica.tables, 0, Time(1), run, events.clone());
+    let mut head = Head::load(&replica.tables, BlockId::FIRST, "ns").unwrap();
+    head.append(&mut replica.tables, BlockId::FIRST, Time(1), run, events.clone());
     let found = replica.page(Start::Earliest, "", 100).unwrap().events;
     assert_eq!(found.into_iter().map(|found| found.event).collect::<Vec<_>>(), events);
 }

@@ -1,7 +1,10 @@
 //! Tests of entries that fail to apply, and of the operator's commands.
 
 use everlog_state::workflow::record::{Change, Event, Record};
-use everlog_types::key::{RunKey, WorkflowKey};
+use everlog_types::{
+    id::SlotId,
+    key::{RunKey, WorkflowKey},
+};
 
 use super::*;
 use crate::{
@@ -12,7 +15,7 @@ use crate::{
 };
 
 const NAMESPACE: &str = "ns";
-const POSITION: LogPosition = LogPosition { slot: 0, index: 7, term: 3, has_event_log: false };
+const POSITION: LogPosition = LogPosition { slot: SlotId::FIRST, index: 7, term: 3, has_event_log: false };
 
 fn workflow(id: &str) -> Entity {
     Entity::Workflow(WorkflowKey::new(NAMESPACE, id))
@@ -111,7 +114,7 @@ fn an_unreadable_entry_is_quarantined() {
     bytes.truncate(bytes.len() - 1);
     let mut tables = MemoryTables::default();
     let outcome = apply(&mut tables, POSITION, &bytes, None, |_| false);
-    let entity = Entity::Entry { slot: 0, index: 7 };
+    let entity = Entity::Entry { slot: SlotId::FIRST, index: 7 };
     assert_eq!(outcome.quarantined[0].entity, entity);
     assert_eq!(tables.rows().keys().collect::<Vec<_>>(), [&row_key(&entity)]);
 }

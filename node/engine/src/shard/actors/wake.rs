@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use everlog_state::base::rows;
-use everlog_types::time::Time;
+use everlog_types::{id::SlotId, time::Time};
 
 use super::{Actor, Actors, Asleep, Sleeping, WAKES_PER_TICK_MAX, WOKEN_MAX, WOKEN_TIMEOUT};
 use crate::shard::{Output, StateReader, proposer::Proposer};
@@ -105,7 +105,7 @@ impl<A: Actor> Actors<A> {
     fn wake_slot(
         &mut self,
         now: Time,
-        slot: u16,
+        slot: SlotId,
         limit: usize,
         reader: &dyn StateReader,
         proposer: &mut Proposer,
@@ -148,7 +148,7 @@ impl<A: Actor> Actors<A> {
     }
 
     /// Sets the time at which the first unread row of a slot is due.
-    fn set_slot_wake(&mut self, slot: u16, at: Option<Time>) -> &mut Sleeping {
+    fn set_slot_wake(&mut self, slot: SlotId, at: Option<Time>) -> &mut Sleeping {
         let sleeping = self.sleeping.entry(slot).or_default();
         if let Some(old) = std::mem::replace(&mut sleeping.at, at) {
             self.slot_wakes.remove(&(old, slot));
@@ -165,7 +165,7 @@ impl<A: Actor> Actors<A> {
     }
 
     /// Notes that this slot has a wake-up row at `at`, rewinding its scan position if needed.
-    pub(super) fn sleep(&mut self, slot: u16, at: Time) {
+    pub(super) fn sleep(&mut self, slot: SlotId, at: Time) {
         let Some(kind) = A::WAKE_ROWS else { return };
         let known = self.sleeping.get(&slot).and_then(|sleeping| sleeping.at);
         let sleeping = self.set_slot_wake(slot, Some(known.map_or(at, |known| known.min(at))));

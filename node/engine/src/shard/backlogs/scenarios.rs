@@ -24,7 +24,8 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::{
-    key::{RunKey, SLOTS, SLOTS_PER_BLOCK, WorkflowKey},
+    id::{BlockId, SLOTS, SLOTS_PER_BLOCK, ShardId, SlotId},
+    key::{RunKey, WorkflowKey},
     time::{Time, proto_duration},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -135,8 +136,10 @@ impl Node {
     }
 
     fn on(tables: MemoryTables, now: Time, slots: u16) -> Node {
-        let (shard, reader) =
-            (Shard::with_memory((0..slots).collect(), MEMORY), Counted { tables, ..Counted::default() });
+        let (shard, reader) = (
+            Shard::with_memory((0..slots).map(SlotId::new).collect(), MEMORY),
+            Counted { tables, ..Counted::default() },
+        );
         let mut node = Node {
             shard,
             queues: Queues::new(),
@@ -173,7 +176,7 @@ impl Node {
         loop {
             self.next_id += 1;
             let key = WorkflowKey::new(self.namespace_id, &self.next_id.to_string());
-            if key.slot() < SLOTS_PER_BLOCK {
+            if key.slot().block() == BlockId::FIRST {
                 return key;
             }
         }
@@ -243,7 +246,7 @@ impl Node {
 
     fn route(&self, offer: Offer) -> (QueueKey, Task) {
         let is_ramped = percentile(&offer.run.workflow.workflow_id) < self.reader.ramp;
-        let (key, task) = Task::offered(0, offer);
+        let (key, task) = Task::offered(ShardId::new(0), offer);
         (key.of_version(is_ramped.then(|| WorkerVersion::new("d", "2"))), task)
     }
 
@@ -445,7 +448,7 @@ fn quarantined_workflows_leave_the_backlog_even_if_their_states_are_unreadable()
         (quarantine(2), 1),
         (QuarantineCommand::Remove(entity(2)), 1),
     ] {
-        let position = LogPosition { slot: 0, index: 0, term: 1, has_event_log: false };
+        let position = LogPosition { slot: SlotId::FIRST, index: 0, term: 1, has_event_log: false };
         quarantine::apply_command(&mut node.reader.tables, position, &command);
         node.change_leader();
         assert_eq!(node.backlog(&workflows("q")), left, "after {command:?}");

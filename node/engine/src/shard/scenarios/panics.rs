@@ -10,7 +10,8 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::{
-    key::{RunKey, SLOTS, WorkflowKey},
+    id::SlotId,
+    key::{RunKey, WorkflowKey},
     time::Time,
 };
 
@@ -71,7 +72,7 @@ fn start(call: u64, id: &str) -> Input {
 #[test]
 fn a_decision_that_panics_is_abandoned_and_other_entities_continue() {
     let now = Time(1);
-    let mut shard = Shard::new((0..SLOTS).collect());
+    let mut shard = Shard::new(SlotId::all().collect());
     let read = Input::request(3, (key("broken"), Request::Read { run_id: BROKEN_RUN.into() }));
     for input in [Input::BecomeLeader { term: 1, seed: 7 }, start(1, "another"), start(2, "broken"), read] {
         shard.handle(now, input, &Panicking);

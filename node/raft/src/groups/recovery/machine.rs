@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use everlog_proto::cluster::StatusReply;
+use everlog_types::id::{NodeId, ShardId};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use super::Trust;
@@ -33,9 +34,9 @@ pub(super) enum Action {
     /// Persist each vote, then move its group to [`Trust::Above`].
     Promise(Vec<Promise>),
     /// Move the group to [`Trust::Full`].
-    Restore(u64),
+    Restore(ShardId),
     /// Publish the progress, and wait for the next tick.
-    Wait { obstacle: Option<Obstacle>, groups_left: Vec<u64>, warn: bool },
+    Wait { obstacle: Option<Obstacle>, groups_left: Vec<ShardId>, warn: bool },
     /// Sync the log, then clear the loss.
     Finish,
 }
@@ -43,7 +44,7 @@ pub(super) enum Action {
 /// An upper bound of what this member may have promised in one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Promise {
-    pub(super) group: u64,
+    pub(super) group: ShardId,
     /// The highest vote of any member.
     pub(super) vote: VoteOf<C>,
     /// The end of the most advanced log.
@@ -84,7 +85,7 @@ impl Machine {
     pub(super) fn on_tick(&mut self, groups: &[(Trust, Option<LogIdOf<C>>)]) -> Vec<Action> {
         let mut actions = Vec::new();
         let mut groups_left = Vec::new();
-        for (group, (trust, last)) in (0..).zip(groups) {
+        for (group, (trust, last)) in ShardId::all(groups.len() as u64).zip(groups) {
             match trust {
                 Trust::Full => {}
                 Trust::Above(floor) if last >= floor => actions.push(Action::Restore(group)),
@@ -137,7 +138,7 @@ impl Decision {
             return;
         }
 
-        let shards = 0..groups.len() as u64;
+        let shards = ShardId::all(groups.len() as u64);
         let views = shards.clone().flat_map(|shard| survey.views(shard));
         let terms = views.map(|(_, view)| position(view).0.max(view.vote.map_or(0, |vote| vote.term)));
         let highest = terms.chain(survey.answers().values().map(|it| Timeline::of(it).term)).max();
@@ -204,26 +205,35 @@ impl Decision {
         // A node that stands by with a damaged store has no votes to report, and fences nothing.
         let is_needed = |it: &&StatusReply| loss.waiver != Some(Waiver::Operator) || !it.groups.is_empty();
         let voters = survey.all_other_voters();
-        let answers = survey.answers().values().filter(|it| voters.contains(&it.node_id)).filter(is_needed);
+        let answers = survey
+            .answers()
+            .values()
+            .filter(|it| voters.contains(&NodeId::new(it.node_id)))
+            .filter(is_needed);
         // An answer counts only if its node had already admitted this incarnation, and so rejected earlier ones.
-        let unfenced: BTreeSet<u64> =
-            answers.filter(|it| !it.admitted_incarnations.contains(token)).map(|it| it.node_id).collect();
+        let unfenced: BTreeSet<NodeId> = answers
+            .filter(|it| !it.admitted_incarnations.contains(token))
+            .map(|it| NodeId::new(it.node_id))
+            .collect();
         if !unfenced.is_empty() {
             return Err(Obstacle::Silent(unfenced));
         }
 
-        let first_vote = wire::vote_of(first_term, 0, false);
-        let promises = (0..).zip(groups).filter(|(_, own)| !own.intact).map(|(group, _)| {
-            let votes = survey.views(group).filter_map(|(_, view)| wire::parse_vote(view.vote).ok());
-            let vote = votes.chain([first_vote]).max_by_key(wire::vote_order).expect("there is a first vote");
+        let first_vote = wire::vote_of(first_term, NodeId::new(0), false);
+        let promises =
+            ShardId::all(groups.len() as u64).zip(groups).filter(|(_, own)| !own.intact).map(|(group, _)| {
+                let votes = survey.views(group).filter_map(|(_, view)| wire::parse_vote(view.vote).ok());
+                let vote =
+                    votes.chain([first_vote]).max_by_key(wire::vote_order).expect("there is a first vote");
 
-            // The voters may never reach the end of a non-voter's log.
-            let voters = survey.latest(group).map(|view| &view.voters[..]).unwrap_or_default();
-            let counted =
-                survey.views(group).filter(|(node, _)| voters.contains(node) || *node == survey.me());
-            let floor = counted.filter_map(|(_, view)| view.last_log_id).map(wire::parse_log_id).max();
-            Promise { group, vote, floor }
-        });
+                // The voters may never reach the end of a non-voter's log.
+                let voters = survey.latest(group).map(|view| &view.voters[..]).unwrap_or_default();
+                let counted = survey
+                    .views(group)
+                    .filter(|(node, _)| voters.contains(&node.get()) || *node == survey.me());
+                let floor = counted.filter_map(|(_, view)| view.last_log_id).map(wire::parse_log_id).max();
+                Promise { group: group, vote, floor }
+            });
         self.actions.push(Action::Promise(promises.collect()));
         Ok(())
     }
@@ -272,9 +282,9 @@ mod tests {
     fn survey(machine: &mut Machine, me: u64, loss: Loss, answers: &[StatusReply]) -> Vec<Action> {
         assert!(machine.needs_survey(loss.waiver));
         let groups = vec![view(1, 5, false)];
-        let answers = answers.iter().map(|status| (status.node_id, status.clone())).collect();
-        let others = (1..=3).filter(|node| *node != me).collect();
-        let survey = Survey::new(me, 1, groups.clone(), others, BTreeSet::new(), answers);
+        let answers = answers.iter().map(|status| (NodeId::new(status.node_id), status.clone())).collect();
+        let others = (1..=3).filter(|node| *node != me).map(NodeId::new).collect();
+        let survey = Survey::new(NodeId::new(me), 1, groups.clone(), others, BTreeSet::new(), answers);
         let local =
             LocalState { token: TOKEN.to_owned(), loss: Some(loss), timeline: Timeline::default(), groups };
         machine.on_survey(survey, local, 7)
@@ -285,7 +295,7 @@ mod tests {
     }
 
     fn promise(vote: VoteOf<C>, floor: u64) -> Action {
-        Action::Promise(vec![Promise { group: 0, vote, floor: log_id(floor) }])
+        Action::Promise(vec![Promise { group: ShardId::new(0), vote, floor: log_id(floor) }])
     }
 
     #[test]
@@ -300,14 +310,14 @@ mod tests {
         let claim = [Action::EnterTimeline(Timeline::default(), None), Action::Claim];
         let unfenced = StatusReply { admitted_incarnations: Vec::new(), ..intact(3, 6, 7) };
         assert_eq!(survey(&mut machine, 1, stale(), &[intact(2, 4, 9), unfenced]), claim);
-        let obstacle = Some(Obstacle::Silent([3].into()));
+        let obstacle = Some(Obstacle::Silent([NodeId::new(3)].into()));
         assert_eq!(
             machine.on_tick(&[(Trust::None, None)]),
-            [Action::Wait { obstacle, groups_left: vec![0], warn: false }]
+            [Action::Wait { obstacle, groups_left: vec![ShardId::new(0)], warn: false }]
         );
 
         let actions = survey(&mut machine, 1, stale(), &[intact(2, 4, 9), intact(3, 6, 7)]);
-        assert_eq!(actions, [&claim[..], &[promise(wire::vote_of(6, 2, true), 9)]].concat());
+        assert_eq!(actions, [&claim[..], &[promise(wire::vote_of(6, NodeId::new(2), true), 9)]].concat());
         assert!(!machine.needs_survey(None));
         assert!(machine.needs_survey(Some(Waiver::Operator)));
     }
@@ -316,7 +326,7 @@ mod tests {
     fn the_log_of_a_non_voter_does_not_raise_the_floor() {
         let actions =
             decide(1, loss(LossKind::Total, 1), &[intact(2, 4, 9), intact(3, 4, 9), intact(4, 4, 20)]);
-        assert_eq!(actions.last(), Some(&promise(wire::vote_of(4, 2, true), 9)));
+        assert_eq!(actions.last(), Some(&promise(wire::vote_of(4, NodeId::new(2), true), 9)));
     }
 
     #[test]
@@ -324,11 +334,18 @@ mod tests {
         let (mut machine, above) = (Machine::default(), Trust::Above(log_id(9)));
         assert_eq!(
             machine.on_tick(&[(above, log_id(8)), (above, log_id(9)), (Trust::None, log_id(9))]),
-            [Action::Restore(1), Action::Wait { obstacle: None, groups_left: vec![0, 2], warn: false }]
+            [
+                Action::Restore(ShardId::new(1)),
+                Action::Wait {
+                    obstacle: None,
+                    groups_left: vec![ShardId::new(0), ShardId::new(2)],
+                    warn: false
+                }
+            ]
         );
         assert_eq!(
             machine.on_tick(&[(above, log_id(10)), (Trust::Full, None)]),
-            [Action::Restore(0), Action::Finish]
+            [Action::Restore(ShardId::new(0)), Action::Finish]
         );
     }
 
@@ -343,7 +360,7 @@ mod tests {
         };
         let (enter, first_vote) = (
             Action::EnterTimeline(timeline.clone(), Some(Waiver::AllCopies)),
-            wire::vote_of(timeline.term, 0, false),
+            wire::vote_of(timeline.term, NodeId::new(0), false),
         );
         let expected = [enter, Action::Claim, promise(first_vote, 9)];
         assert_eq!(decide(1, loss(LossKind::Copied, 1), &[copied(2), copied(3)]), expected);
@@ -360,7 +377,7 @@ mod tests {
             panic!("{actions:?}")
         };
         assert!(timeline.term > TIMELINE_GAP_TERMS && !timeline.is_of_copies);
-        assert_eq!(*last, promise(wire::vote_of(timeline.term, 0, false), 5));
+        assert_eq!(*last, promise(wire::vote_of(timeline.term, NodeId::new(0), false), 5));
     }
 
     #[test]

@@ -9,6 +9,7 @@ use everlog_raft_store::{
     SnapshotData, SnapshotWriter,
     threads::{block_on, spawn_blocking},
 };
+use everlog_types::id::{NodeId, ShardId};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver as _;
@@ -34,7 +35,7 @@ type Replies = mpsc::UnboundedSender<Result<SnapshotReply, Status>>;
 /// Answers an offer, and receives the snapshot if it is accepted. A complete snapshot is installed even if its sender
 /// has disconnected.
 pub(in crate::groups) fn receive(
-    from: u64,
+    from: NodeId,
     groups: Groups,
     chunks: Streaming<SnapshotChunk>,
 ) -> BoxStream<'static, Result<SnapshotReply, Status>> {
@@ -48,19 +49,20 @@ pub(in crate::groups) fn receive(
 
 /// Returns the last reply.
 async fn run(
-    from: u64,
+    from: NodeId,
     groups: &Groups,
     mut chunks: Streaming<SnapshotChunk>,
     replies: &Replies,
 ) -> Result<SnapshotReply, Status> {
     let offer = next(&mut chunks).await?.and_then(|chunk| chunk.offer);
     let offer = offer.ok_or_else(|| Status::invalid_argument("the snapshot has no offer"))?;
-    let group = groups.get(offer.group).map_err(|error| Status::not_found(error.to_string()))?;
+    let shard = ShardId::from_group(offer.group).map_err(|error| Status::not_found(error.to_string()))?;
+    let group = groups.get(shard).map_err(|error| Status::not_found(error.to_string()))?;
     if group.trust() == Trust::None {
         return Err(Status::unavailable(RECOVERING));
     }
 
-    let (permit, writer) = match accept(groups, offer).await {
+    let (permit, writer) = match accept(groups, shard, offer).await {
         Ok(accepted) => accepted,
         Err(rejection) => {
             let receiving = lock(&groups.transfers.receiving).get(&group.id()).and_then(|it| it.index);
@@ -81,7 +83,7 @@ async fn run(
     let incoming = Incoming { index, bytes: 0, expected_bytes: offer.bytes };
     lock(&permit.transfers.receiving).insert(group.id(), incoming);
     let (snapshot, bytes) = write(chunks, writer, &permit).await?;
-    tracing::info!(group = group.id(), from, index, bytes, "snapshot received");
+    tracing::info!(group = group.id().get(), from = from.get(), index, bytes, "snapshot received");
 
     install(group, vote, SnapshotOf::<C, SnapshotData> { meta, snapshot }).await?;
     position(groups, group).await
@@ -90,11 +92,11 @@ async fn run(
 /// One of the [`RECEIVING_MAX`] permits, released on drop.
 struct ReceivePermit {
     transfers: Arc<Transfers>,
-    group: u64,
+    group: ShardId,
 }
 
 impl ReceivePermit {
-    fn take(transfers: &Arc<Transfers>, group: u64) -> Option<ReceivePermit> {
+    fn take(transfers: &Arc<Transfers>, group: ShardId) -> Option<ReceivePermit> {
         let mut receiving = lock(&transfers.receiving);
         if receiving.len() >= RECEIVING_MAX || receiving.contains_key(&group) {
             return None;
@@ -118,13 +120,16 @@ impl Drop for ReceivePermit {
 }
 
 /// Accepts an offer, or returns the reason for rejecting it.
-async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(ReceivePermit, SnapshotWriter), String> {
+async fn accept(
+    groups: &Groups,
+    shard: ShardId,
+    offer: SnapshotOffer,
+) -> Result<(ReceivePermit, SnapshotWriter), String> {
     if offer.is_probe {
         return Err("nothing was offered".to_owned());
     }
 
-    let permit =
-        ReceivePermit::take(&groups.transfers, offer.group).ok_or("it is receiving other snapshots")?;
+    let permit = ReceivePermit::take(&groups.transfers, shard).ok_or("it is receiving other snapshots")?;
     let store = groups.store.clone();
     let writer = spawn_blocking(move || store.receive_snapshot(offer.bytes)).await;
     Ok((permit, writer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?))
@@ -132,7 +137,7 @@ async fn accept(groups: &Groups, offer: SnapshotOffer) -> Result<(ReceivePermit,
 
 /// Returns the last entry that the group has applied, once that is durable in the log or in an installed snapshot.
 async fn position(groups: &Groups, group: &Group) -> Result<SnapshotReply, Status> {
-    let applied = groups.store().position(group.id()).last_log_id;
+    let applied = groups.store().position(group.id().group()).last_log_id;
     // An observer has an applied index, but not the rows.
     let applied = if group.is_observer() { None } else { applied };
 
@@ -163,7 +168,7 @@ async fn write(
         if logged.elapsed() >= LOG_PROGRESS_EVERY {
             logged = Instant::now();
             tracing::info!(
-                group = permit.group,
+                group = permit.group.get(),
                 progress = permit.transfers.progress(),
                 "receiving a snapshot"
             );
@@ -229,20 +234,22 @@ mod tests {
     #[test]
     fn a_node_receives_two_snapshots_at_once_and_one_of_each_group() {
         let transfers = Arc::new(Transfers::new(1, &Default::default()));
-        let first = ReceivePermit::take(&transfers, 1);
-        assert!(first.is_some() && ReceivePermit::take(&transfers, 1).is_none());
-        let second = ReceivePermit::take(&transfers, 2);
-        assert!(second.is_some() && ReceivePermit::take(&transfers, 3).is_none());
+        let first = ReceivePermit::take(&transfers, ShardId::new(1));
+        assert!(first.is_some() && ReceivePermit::take(&transfers, ShardId::new(1)).is_none());
+        let second = ReceivePermit::take(&transfers, ShardId::new(2));
+        assert!(second.is_some() && ReceivePermit::take(&transfers, ShardId::new(3)).is_none());
         drop(first);
-        assert!(ReceivePermit::take(&transfers, 3).is_some());
+        assert!(ReceivePermit::take(&transfers, ShardId::new(3)).is_some());
     }
 
     #[test]
     fn progress_counts_finished_snapshots_and_those_in_flight() {
         let transfers = Arc::new(Transfers::new(1, &Default::default()));
-        let [first, second] = [1, 2].map(|group| ReceivePermit::take(&transfers, group).unwrap());
+        let [first, second] =
+            [1, 2].map(|group| ReceivePermit::take(&transfers, ShardId::new(group)).unwrap());
         assert_eq!(transfers.progress(), None);
-        lock(&transfers.receiving).insert(2, Incoming { expected_bytes: 9_000_000, ..Incoming::default() });
+        lock(&transfers.receiving)
+            .insert(ShardId::new(2), Incoming { expected_bytes: 9_000_000, ..Incoming::default() });
         first.count(5_000_000);
         second.count(2_000_000);
         drop(first);

@@ -8,7 +8,10 @@ use everlog_raft_store::{
     SnapshotData,
     threads::{block_on, spawn_blocking},
 };
-use everlog_types::mutant::{self, Mutant};
+use everlog_types::{
+    id::{NodeId, ShardId},
+    mutant::{self, Mutant},
+};
 use futures::Stream;
 use openraft::{
     RaftLogReader as _,
@@ -66,7 +69,12 @@ pub(in crate::groups) async fn catch_up(
                 // The transport already logs a member that is down.
                 if !is_logged && began.elapsed() >= WARN_AFTER && catching_up.is_connected() {
                     let why = format!("{error:#}");
-                    tracing::warn!(group, target, why, "a lagging member is waiting for a snapshot");
+                    tracing::warn!(
+                        group = group.get(),
+                        target = target.get(),
+                        why,
+                        "a lagging member is waiting for a snapshot"
+                    );
                     is_logged = true;
                 }
                 sleep(rejected).await;
@@ -104,7 +112,7 @@ impl CatchUp<'_> {
         let transfers = self.transfers;
         let permit =
             timeout(PROBE_EVERY, transfers.sending.clone().acquire_owned()).await.ok().transpose()?;
-        let offer = SnapshotOffer { group, bytes: self.bytes, is_probe: permit.is_none() };
+        let offer = SnapshotOffer { group: group.group(), bytes: self.bytes, is_probe: permit.is_none() };
         let (mut transfer, reply) =
             timeout(OFFER_TIMEOUT, Transfer::offer(self.connection, transfers, offer)).await??;
 
@@ -137,8 +145,8 @@ impl CatchUp<'_> {
         };
 
         tracing::warn!(
-            group,
-            target,
+            group = group.get(),
+            target = target.get(),
             why = format!("{error:#}"),
             "a snapshot failed, and will be sent again"
         );
@@ -195,8 +203,8 @@ impl CatchUp<'_> {
 
 /// One call: an offer, and the snapshot if that is accepted.
 struct Transfer {
-    group: u64,
-    target: u64,
+    group: ShardId,
+    target: NodeId,
     transfers: Arc<Transfers>,
     chunks: Option<mpsc::Sender<SnapshotChunk>>,
     replies: Streaming<SnapshotReply>,
@@ -283,7 +291,7 @@ impl Transfer {
 
 /// Keeps the entries after a snapshot in the log until this is dropped. A large shard sends no chunk for minutes while
 /// it is scanned and while it is installed.
-async fn keep_retained(transfers: Arc<Transfers>, group: u64, member: u64, after: u64) -> Infallible {
+async fn keep_retained(transfers: Arc<Transfers>, group: ShardId, member: NodeId, after: u64) -> Infallible {
     loop {
         transfers.retain(group, member, after);
         sleep(RETAINED_FOR / 12).await;

@@ -6,12 +6,15 @@
 
 use std::collections::BTreeSet;
 
-use everlog_engine::cluster::{Cluster, Member, MemberState, NodeId, NodeInfo, Request};
+use everlog_engine::cluster::{Cluster, Member, MemberState, NodeInfo, Request};
 use everlog_raft::groups::Wanted;
 use everlog_state::base::reject::Reject;
-use everlog_types::mutant::{self, Mutant};
+use everlog_types::{
+    id::{NodeId, ShardId},
+    mutant::{self, Mutant},
+};
 
-use crate::{admin::health::QUORUM_ADVICE, drivers::cluster::CLUSTER_SHARD};
+use crate::admin::health::QUORUM_ADVICE;
 
 /// The Raft configuration of one shard, as this node knows it.
 #[derive(Clone, Debug, Default)]
@@ -114,12 +117,12 @@ impl View<'_> {
     }
 
     /// The configuration that a shard's leader should move towards. `None` until the shards have been placed.
-    pub fn wanted(&self, shard: u16, unhealthy: &BTreeSet<NodeId>) -> Option<Wanted> {
-        let voters = self.cluster.placement.voters.get(usize::from(shard))?.clone();
+    pub fn wanted(&self, shard: ShardId, unhealthy: &BTreeSet<NodeId>) -> Option<Wanted> {
+        let voters = self.cluster.placement.voters.get(shard.index())?.clone();
 
         // Every member replicates shard 0. That is how a node learns that it is leaving, so it leaves shard 0 last.
         let is_wanted = |member: &&Member| match shard {
-            CLUSTER_SHARD => {
+            ShardId::METADATA => {
                 member.stays() || self.groups.iter().skip(1).any(|it| it.contains(member.info.id))
             }
             _ => voters.contains(&member.info.id),
@@ -166,10 +169,10 @@ mod tests {
 
     use super::*;
 
-    fn node(id: NodeId) -> NodeInfo {
+    fn node(id: u64) -> NodeInfo {
         let name = format!("node-{id}");
         NodeInfo {
-            id,
+            id: NodeId::new(id),
             peer_address: name.clone(),
             public_address: name.clone(),
             name,
@@ -183,14 +186,14 @@ mod tests {
         use MemberState::{Learner, Leaving, Voter};
         let mut cluster = Cluster::initial(2);
         for (id, state) in [(1, Voter), (2, Voter), (3, Leaving), (4, Learner)] {
-            cluster.members.insert(id, Member { info: node(id), state, joined: Time(0) });
+            cluster.members.insert(NodeId::new(id), Member { info: node(id), state, joined: Time(0) });
         }
-        cluster.placement.voters = vec![[1, 2, 4].into(); 2];
+        cluster.placement.voters = vec![[1, 2, 4].map(NodeId::new).into(); 2];
         cluster
     }
 
-    fn group(voters: &[NodeId], learners: &[NodeId]) -> GroupConfig {
-        let set = |nodes: &[NodeId]| nodes.iter().copied().collect();
+    fn group(voters: &[u64], learners: &[u64]) -> GroupConfig {
+        let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId::new).collect();
         GroupConfig { voters: set(voters), learners: set(learners), is_stable: true }
     }
 
@@ -202,9 +205,9 @@ mod tests {
             wanted.members.into_keys().collect::<Vec<_>>()
         };
         let (old, new) = (group(&[1, 2, 3], &[]), group(&[1, 2, 4], &[]));
-        assert_eq!(members(vec![old.clone(), old.clone()], 0), [1, 2, 3, 4]);
-        assert_eq!(members(vec![old.clone(), old.clone()], 1), [1, 2, 4]);
-        assert_eq!(members(vec![old, new], 0), [1, 2, 4]);
+        assert_eq!(members(vec![old.clone(), old.clone()], ShardId::new(0)), [1, 2, 3, 4].map(NodeId::new));
+        assert_eq!(members(vec![old.clone(), old.clone()], ShardId::new(1)), [1, 2, 4].map(NodeId::new));
+        assert_eq!(members(vec![old, new], ShardId::new(0)), [1, 2, 4].map(NodeId::new));
     }
 
     #[test]
@@ -215,19 +218,24 @@ mod tests {
         let done = || group(&[1, 2, 4], &[]);
         assert_eq!(transitions(done(), group(&[1, 2, 3], &[4])), []);
         assert_eq!(transitions(done(), GroupConfig { is_stable: false, ..group(&[1, 2, 3, 4], &[]) }), []);
-        assert_eq!(transitions(group(&[1, 2, 4], &[3]), done()), [Transition::Promote(4)]);
-        assert_eq!(transitions(done(), done()), [Transition::ConfirmLeft(3), Transition::Promote(4)]);
+        assert_eq!(transitions(group(&[1, 2, 4], &[3]), done()), [Transition::Promote(NodeId::new(4))]);
+        assert_eq!(
+            transitions(done(), done()),
+            [Transition::ConfirmLeft(NodeId::new(3)), Transition::Promote(NodeId::new(4))]
+        );
     }
 
     #[test]
     fn a_change_needs_a_quorum_in_every_shard() {
         let cluster = replacement();
         let view = View { cluster: &cluster, groups: vec![group(&[1, 2, 4], &[]), group(&[1, 3, 4], &[])] };
-        let rejection = |change, live: &[NodeId]| match view.admit(change, live.to_vec()) {
+        let rejection = |change, live: &[u64]| match view
+            .admit(change, live.iter().copied().map(NodeId::new).collect())
+        {
             Err(Reject::FailedPrecondition(why)) => why.split(". ").next().map(str::to_owned),
             _ => None,
         };
-        let remove = || Change::Remove { node: 3, allow_fewer_replicas: false };
+        let remove = || Change::Remove { node: NodeId::new(3), allow_fewer_replicas: false };
         assert_eq!(rejection(remove(), &[1, 4]), None);
         assert_eq!(rejection(remove(), &[1, 2]).unwrap(), "cannot remove node 3: shards without a quorum: 1");
         assert_eq!(rejection(Change::Join(node(9)), &[1]), None, "a new name replaces nobody");
@@ -235,9 +243,9 @@ mod tests {
             rejection(Change::Join(node(2)), &[1]).unwrap(),
             "cannot replace node 2: shards without a quorum: 0 1"
         );
-        assert_eq!(rejection(Change::Drain(2), &[1, 2, 4]), None);
+        assert_eq!(rejection(Change::Drain(NodeId::new(2)), &[1, 2, 4]), None);
         assert_eq!(
-            rejection(Change::Drain(4), &[1, 2, 4]).unwrap(),
+            rejection(Change::Drain(NodeId::new(4)), &[1, 2, 4]).unwrap(),
             "cannot drain node 4: without it, shard 1 would have no quorum"
         );
     }

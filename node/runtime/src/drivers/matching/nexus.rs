@@ -17,7 +17,7 @@ use everlog_state::base::{
     fairness::Fairness,
     token::{TaskToken, TokenTask},
 };
-use everlog_types::{key::WorkflowKey, time::Time};
+use everlog_types::{id::ShardId, key::WorkflowKey, time::Time};
 use prost::Message as _;
 use tokio::sync::oneshot;
 
@@ -86,7 +86,7 @@ impl NexusRequests {
         let until = now + dispatch.within;
         let task = Task {
             key: TaskKey::nexus(&dispatch.namespace_id, id),
-            shard: 0,
+            shard: ShardId::new(0),
             queued_at: now,
             priority_key: 0,
             fairness: Fairness::default(),

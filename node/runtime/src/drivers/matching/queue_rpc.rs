@@ -5,6 +5,7 @@ use everlog_state::{
     base::reject::Reject,
     task::{Notice, Offer},
 };
+use everlog_types::id::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::Matching;
@@ -22,7 +23,7 @@ pub struct QueueName {
 /// mailbox is full.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct OfferTask {
-    pub shard: u16,
+    pub shard: ShardId,
     pub offer: Offer,
     pub notice: Option<Notice>,
 }

@@ -20,7 +20,7 @@ use everlog_state::{
     },
     workflow::draft::DraftCommand,
 };
-use everlog_types::{access::Principal, key::RunKey};
+use everlog_types::{access::Principal, id::ShardId, key::RunKey};
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit, oneshot};
 
 use super::world::NodeWorld;
@@ -65,7 +65,7 @@ impl Prefetcher {
     /// whose retry would otherwise never get further than the first attempt.
     pub(super) async fn run(
         self: Arc<Self>,
-        shard: u16,
+        shard: ShardId,
         submission: Submission,
         mut reply: oneshot::Sender<Result<Reply, Reject>>,
     ) {
@@ -111,12 +111,12 @@ impl Prefetcher {
     /// Sets `drafted` as soon as a draft may exist.
     async fn submit(
         &self,
-        shard: u16,
+        shard: ShardId,
         submission: Submission,
         drafted: &mut Option<RunKey>,
     ) -> Result<Reply, Reject> {
         let Submission { request, span, audited } = submission;
-        let handle = &self.context.shards[usize::from(shard)];
+        let handle = &self.context.shards[shard.index()];
         let principal = audited.as_ref().map(|audited| &audited.event.principal);
 
         let mut request = self.read(Class::Bulk, &request.entity(), |world| prefetch(request, world)).await?;
@@ -169,10 +169,10 @@ impl Prefetcher {
         self.workflows.get_or_create(&format!("{namespace_id}/{id}"), Mutex::default).lock_owned().await
     }
 
-    async fn discard(&self, shard: u16, run: RunKey) {
+    async fn discard(&self, shard: ShardId, run: RunKey) {
         if let Err(reject) = self.context.propose(shard, DraftCommand::Discard { run }.encode()).await {
             tracing::debug!(
-                shard,
+                shard = shard.get(),
                 ?reject,
                 "cannot discard the draft of a reset; the leader's next sweep does"
             );

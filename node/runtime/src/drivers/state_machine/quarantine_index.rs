@@ -11,6 +11,7 @@ use everlog_common::metrics::Metrics;
 use everlog_engine::entity::{Entity, quarantine::Quarantine};
 use everlog_raft_store::Tables;
 use everlog_state::base::rows::{self, Kind};
+use everlog_types::id::{ShardId, SlotId};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 
@@ -46,12 +47,12 @@ impl QuarantineIndex {
         QuarantineIndex((0..shards).map(|_| ShardIndex::default()).collect())
     }
 
-    fn shard(&self, shard: u16) -> Option<&ShardIndex> {
-        self.0.get(usize::from(shard))
+    fn shard(&self, shard: ShardId) -> Option<&ShardIndex> {
+        self.0.get(shard.index())
     }
 
     /// Loads a shard from its rows, unless it is loaded already. The log is replayed before the node has started.
-    pub(super) fn load(&self, shard: u16, slots: &[u16], tables: &Tables) {
+    pub(super) fn load(&self, shard: ShardId, slots: &[SlotId], tables: &Tables) {
         let Some(index) = self.shard(shard).filter(|index| index.read().is_none()) else { return };
 
         let rows = slots.iter().flat_map(|slot| {
@@ -66,14 +67,14 @@ impl QuarantineIndex {
     }
 
     /// Drops a shard's index after a snapshot has replaced its rows.
-    pub(super) fn invalidate(&self, shard: u16) {
+    pub(super) fn invalidate(&self, shard: ShardId) {
         if let Some(index) = self.shard(shard) {
             *index.write() = None;
         }
     }
 
     /// Applies the quarantines and releases of one entry.
-    pub(super) fn update(&self, shard: u16, quarantined: Vec<Quarantine>, released: &[Entity]) {
+    pub(super) fn update(&self, shard: ShardId, quarantined: Vec<Quarantine>, released: &[Entity]) {
         if quarantined.is_empty() && released.is_empty() {
             return;
         }
@@ -81,7 +82,16 @@ impl QuarantineIndex {
 
         for Quarantine { entity, index, term, reason, .. } in &quarantined {
             let (kind, namespace_id, id) = entity.named();
-            tracing::error!(shard, index, term, kind, namespace_id, id, reason, "entity quarantined");
+            tracing::error!(
+                shard = shard.get(),
+                index,
+                term,
+                kind,
+                namespace_id,
+                id,
+                reason,
+                "entity quarantined"
+            );
         }
 
         {
@@ -95,21 +105,21 @@ impl QuarantineIndex {
         shard_index.changes.send_replace(());
     }
 
-    pub fn get(&self, shard: u16, entity: &Entity) -> Option<Arc<Quarantine>> {
+    pub fn get(&self, shard: ShardId, entity: &Entity) -> Option<Arc<Quarantine>> {
         self.shard(shard)?.read().as_ref()?.get(entity).cloned()
     }
 
-    pub fn is_empty(&self, shard: u16) -> bool {
+    pub fn is_empty(&self, shard: ShardId) -> bool {
         self.shard(shard).is_none_or(|index| index.len() == 0)
     }
 
-    pub fn list(&self, shard: u16) -> Vec<Quarantine> {
+    pub fn list(&self, shard: ShardId) -> Vec<Quarantine> {
         let Some(index) = self.shard(shard) else { return Vec::new() };
         index.read().iter().flat_map(BTreeMap::values).map(|it| (**it).clone()).collect()
     }
 
     /// Signals each quarantine and release in a shard. Either makes the cached state of its driver stale.
-    pub fn changes(&self, shard: u16) -> Option<watch::Receiver<()>> {
+    pub fn changes(&self, shard: ShardId) -> Option<watch::Receiver<()>> {
         self.shard(shard).map(|index| index.changes.subscribe())
     }
 

@@ -21,6 +21,7 @@ use everlog_engine::{
 };
 use everlog_proto::api::enums::v1::ExecutionType;
 use everlog_state::base::reject::Reject;
+use everlog_types::id::SlotId;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::services::visibility::ListQuery;
@@ -81,7 +82,7 @@ pub(super) enum Action {
     /// Read these rows, given by slot and key.
     Read {
         namespace_id: String,
-        rows: Vec<(u16, Vec<u8>)>,
+        rows: Vec<(SlotId, Vec<u8>)>,
     },
     Operate {
         operations: Vec<Work>,

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 use everlog_engine::{cluster::Namespace, derived::size::Measure, usage};
 use everlog_proto::inspect::v1::{HistorySize, ListLargestHistoriesResponse};
 use everlog_state::base::codec::Proto;
+use everlog_types::id::ShardId;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -18,7 +19,7 @@ use crate::{
 /// Requests a shard's first runs by each measure.
 #[derive(Debug, Serialize, Deserialize)]
 struct FindLargestHistories {
-    shard: u16,
+    shard: ShardId,
     namespace_ids: BTreeSet<String>,
     limit: usize,
 }
@@ -31,7 +32,9 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
         gather::read_shard(&context, shard, &gather::charged(&namespace_ids), move |stored, blocks| {
             let by = |measure| {
                 let runs = usage::largest_histories(stored, blocks, &namespace_ids, measure, limit);
-                runs.into_iter().map(|run| Proto(HistorySize { shard: shard.into(), node, ..run })).collect()
+                runs.into_iter()
+                    .map(|run| Proto(HistorySize { shard: shard.into(), node: node.get(), ..run }))
+                    .collect()
             };
             (by(Measure::Events), by(Measure::Bytes))
         })

@@ -12,7 +12,7 @@ use everlog_state::{
     standalone, task,
     workflow::execution::Execution,
 };
-use everlog_types::key::SLOTS_PER_BLOCK;
+use everlog_types::id::{BlockId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use crate::drivers::{
@@ -34,7 +34,7 @@ const LISTED: [(Kind, &[Kind]); 3] = [
 
 #[derive(Debug, Serialize, Deserialize)]
 struct MeasureUsage {
-    shard: u16,
+    shard: ShardId,
     namespace_id: String,
 }
 
@@ -73,15 +73,15 @@ struct Scanner<'a> {
 }
 
 impl Scanner<'_> {
-    fn block_bytes(&self, block: u16) -> u64 {
+    fn block_bytes(&self, block: BlockId) -> u64 {
         let shared =
             [Kind::Index, Kind::Tally, Kind::Task, Kind::EventLog, Kind::EventLogBody, Kind::Deployment];
-        let mut bytes: u64 = shared.into_iter().map(|kind| self.bytes(block, kind)).sum();
+        let mut bytes: u64 = shared.into_iter().map(|kind| self.bytes(block.first_slot(), kind)).sum();
         for (list, kinds) in LISTED {
-            let listed = self.bytes(block, list);
+            let listed = self.bytes(block.first_slot(), list);
             // Most lists of most namespaces are empty, which spares a scan of each slot.
             if listed > 0 {
-                let slots = block..block + SLOTS_PER_BLOCK;
+                let slots = block.slots();
                 let sizes = slots.flat_map(|slot| kinds.iter().map(move |kind| self.bytes(slot, *kind)));
                 bytes += listed + sizes.sum::<u64>();
             }
@@ -94,12 +94,12 @@ impl Scanner<'_> {
         self.tables.scan(from, to).map(|(key, value)| key.len() + value.to_bytes().len()).sum()
     }
 
-    fn bytes(&self, slot: u16, kind: Kind) -> u64 {
+    fn bytes(&self, slot: SlotId, kind: Kind) -> u64 {
         let prefixes = match kind {
             Kind::Standalone | Kind::StandaloneList => {
                 standalone::rows::namespace_starts(slot, kind, self.namespace_id).into()
             }
-            Kind::Task => vec![task::rows::namespace_start(slot, self.namespace_id)],
+            Kind::Task => vec![task::rows::namespace_start(slot.block(), self.namespace_id)],
             _ => vec![rows::namespace_start(slot, kind, self.namespace_id)],
         };
         let scans = prefixes.into_iter().map(|it: Vec<u8>| self.tables.scan(it.clone(), rows::end_of(&it)));

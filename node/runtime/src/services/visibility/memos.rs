@@ -17,7 +17,10 @@ use everlog_state::{
     schedule::{self, state::ScheduleState},
     workflow::execution::Execution,
 };
-use everlog_types::key::{RunKey, WorkflowKey};
+use everlog_types::{
+    id::SlotId,
+    key::{RunKey, WorkflowKey},
+};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +64,7 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
 
 impl ReadMemo {
     /// The slot and the namespace id.
-    fn location(&self) -> (u16, String) {
+    fn location(&self) -> (SlotId, String) {
         match self {
             ReadMemo::Run(run) => (run.workflow.slot(), run.workflow.namespace_id.to_string()),
             ReadMemo::Schedule(key) => (key.slot(), key.namespace_id().to_owned()),

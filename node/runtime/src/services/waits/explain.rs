@@ -13,7 +13,10 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     task::Offer,
 };
-use everlog_types::key::{RunKey, WorkflowKey};
+use everlog_types::{
+    id::ShardId,
+    key::{RunKey, WorkflowKey},
+};
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -37,21 +40,21 @@ const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Requests a run, and the waits in its own state.
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadWaits {
-    shard: u16,
+    shard: ShardId,
     run: RunKey,
 }
 
 /// Requests the state of a task's queue, and the `Cause` for which its tasks wait.
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadQueueState {
-    shard: u16,
+    shard: ShardId,
     offer: Offer,
 }
 
 /// Requests the number of a shard's tasks that precede one, and whether that is a lower bound.
 #[derive(Debug, Serialize, Deserialize)]
 struct CountTasksAhead {
-    shard: u16,
+    shard: ShardId,
     offer: Offer,
 }
 
@@ -108,7 +111,7 @@ async fn read_waits(
 ) -> Result<(Proto<Explanation>, Vec<RunWait>), Reject> {
     let workflow_id = run.workflow.workflow_id.to_string();
     let mut explanation =
-        Explanation { workflow_id, shard: shard.into(), node: context.me(), ..Default::default() };
+        Explanation { workflow_id, shard: shard.into(), node: context.me().get(), ..Default::default() };
 
     let read = context.ask(typed::workflow::read(run.run_id.to_string()).to(run.workflow.clone())).await;
     if let Some(quarantine) = context.machine.quarantine().get(shard, &Entity::Workflow(run.workflow)) {

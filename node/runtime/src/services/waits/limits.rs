@@ -14,6 +14,7 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     semaphore::{Ticket, limit_of_queue, queue_of_limit},
 };
+use everlog_types::id::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::gather;
@@ -25,7 +26,7 @@ use crate::drivers::{
 /// Requests a shard's limits, and whether it has more.
 #[derive(Debug, Serialize, Deserialize)]
 struct ListSemaphores {
-    shard: u16,
+    shard: ShardId,
     namespace_ids: BTreeSet<String>,
     name: String,
 }
@@ -33,7 +34,7 @@ struct ListSemaphores {
 /// Requests the limit of a ticket, the number of waiters before it, and whether that is a lower bound.
 #[derive(Debug, Serialize, Deserialize)]
 struct LocateTicket {
-    shard: u16,
+    shard: ShardId,
     ticket: Ticket,
 }
 
@@ -95,7 +96,7 @@ pub async fn concurrency_limits(
 
 /// Adds the holders and the ticket's position to a wait.
 pub(super) async fn look_up(context: &NodeContext, ticket: &Ticket, wait: &mut Wait) -> Result<(), Reject> {
-    let shard = context.router.shard_of_slot(ticket.semaphore.block());
+    let shard = context.router.shard_of_slot(ticket.semaphore.block().first_slot());
     let (Proto(limit), (ahead, is_partial)) =
         gather::from_shard(context, shard, |shard| LocateTicket { shard, ticket: ticket.clone() }).await?;
     wait.position = ahead + 1;

@@ -9,6 +9,7 @@ use everlog_engine::{
 };
 use everlog_proto::inspect::v1::ListProblemsResponse;
 use everlog_state::base::{codec::Proto, reject::Reject};
+use everlog_types::id::ShardId;
 use serde::{Deserialize, Serialize};
 
 use super::gather;
@@ -21,7 +22,7 @@ use crate::drivers::{
 /// Requests the problems of a shard's entities, and of the task queues that it owns.
 #[derive(Debug, Serialize, Deserialize)]
 struct FindProblems {
-    shard: u16,
+    shard: ShardId,
     namespace_ids: BTreeSet<String>,
     min_age: Duration,
 }

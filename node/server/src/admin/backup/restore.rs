@@ -192,7 +192,7 @@ impl Opened {
         // Shard 0 comes first, and stores the cluster state.
         let mut last = Some(Payload::new(cluster::encode_records(&records)));
         for group in &mut self.groups {
-            group.force_new_cluster(last.take(), me.id, membership::plan::raft_member(&me)).await?;
+            group.force_new_cluster(last.take(), me.id.get(), membership::plan::raft_member(&me)).await?;
         }
 
         storage::close_store(&self.store, dir.path()).await?;

@@ -6,7 +6,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use anyhow::{Result, ensure};
 use everlog_common::metrics::Metrics;
 use everlog_raft_store::threads::{block_on, spawn_blocking};
-use everlog_runtime::{drivers::cluster::CLUSTER_SHARD, services::audit};
+use everlog_runtime::services::audit;
+use everlog_types::id::ShardId;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::time::sleep;
 
@@ -79,7 +80,7 @@ fn create_backup(backups: &Backups, target: &mut Target, is_forced: bool) -> Res
     let newest = ours.iter().rev().find(|it| target.chain(&it.name()).is_ok());
     backups.set_newest(newest);
     let is_due = newest.is_none_or(|header| now.since(header.time).as_secs() >= config.every_seconds);
-    if !(is_forced || (is_due && context.router.is_leader(CLUSTER_SHARD))) {
+    if !(is_forced || (is_due && context.router.is_leader(ShardId::METADATA))) {
         return Ok(());
     }
 

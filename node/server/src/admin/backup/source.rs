@@ -18,6 +18,7 @@ use everlog_runtime::drivers::{
     rpc::{Handlers, rpcs},
 };
 use everlog_state::base::{backup_mark::BackupMark, reject::Reject};
+use everlog_types::id::ShardId;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,
@@ -34,7 +35,7 @@ const PAGE_WAIT: Duration = Duration::from_secs(1);
 /// Suspends a shard's proposals, replacing any earlier hold. Zero releases it.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct HoldProposals {
-    pub shard: u16,
+    pub shard: ShardId,
     pub millis: u16,
 }
 
@@ -49,7 +50,7 @@ pub(super) struct PinTables {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PinnedShards {
     /// The shards of which the node has a replica.
-    pub shards: BTreeMap<u16, PinnedShard>,
+    pub shards: BTreeMap<ShardId, PinnedShard>,
     pub feature_level: u32,
 }
 
@@ -64,7 +65,7 @@ pub(super) struct PinnedShard {
 /// Commits the mark of a backup whose cut has been found. Idempotent.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MarkBackup {
-    pub shard: u16,
+    pub shard: ShardId,
     pub mark: BackupMark,
 }
 
@@ -75,7 +76,7 @@ pub(super) struct MarkBackup {
 pub(super) struct ReadBackupPage {
     pub id: u64,
     /// The shards, each with the last sequence number that the base has, or 0.
-    pub shards: BTreeMap<u16, u64>,
+    pub shards: BTreeMap<ShardId, u64>,
     pub page: u64,
 }
 
@@ -146,10 +147,10 @@ fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> 
     let view = context.tables.pin();
     let mut shards = BTreeMap::new();
     for shard in context.router.shards() {
-        let Some(index) = view.applied(shard.into()) else { continue };
+        let Some(index) = view.applied(shard.group()) else { continue };
         let slot = context.slots().of(shard).first().copied().unwrap_or_default();
         let pinned = PinnedShard {
-            end: End { index, sequence: view.sequence(shard.into()) },
+            end: End { index, sequence: view.sequence(shard.group()) },
             continues_base: base.is_some_and(|mark| context.tables.get(&mark.key(slot)).is_some()),
             stored_bytes: context.tables.estimated_bytes(&context.slots().ranges(shard)),
         };
@@ -188,9 +189,9 @@ async fn read(context: &NodeContext, pins: &Pins, request: ReadBackupPage) -> an
 }
 
 impl Stream {
-    fn start(context: &NodeContext, view: &View, shards: &BTreeMap<u16, u64>) -> Stream {
-        let export = |(&shard, &after): (&u16, &u64)| Export {
-            group: shard.into(),
+    fn start(context: &NodeContext, view: &View, shards: &BTreeMap<ShardId, u64>) -> Stream {
+        let export = |(&shard, &after): (&ShardId, &u64)| Export {
+            group: shard.group(),
             ranges: context.slots().ranges(shard),
             after,
         };

@@ -12,7 +12,8 @@ use everlog_state::{
     workflow::{execution::Execution, record::Event},
 };
 use everlog_types::{
-    key::{RunKey, SLOTS, WorkflowKey},
+    id::SlotId,
+    key::{RunKey, WorkflowKey},
     time::Time,
 };
 
@@ -76,7 +77,7 @@ fn to_order(request: Request) -> EntityRequest {
 
 /// Decides a request on a new leader. Returns its entries and replies as text, and the number of history rows read.
 fn decide(tables: &MemoryTables, request: EntityRequest) -> (String, usize) {
-    let (reader, mut shard) = (Counting(tables, Cell::new(0)), Shard::new((0..SLOTS).collect()));
+    let (reader, mut shard) = (Counting(tables, Cell::new(0)), Shard::new(SlotId::all().collect()));
     let now = tables.executions().iter().map(|run| run.latest).max().unwrap_or(Time(0));
     shard.handle(now, Input::BecomeLeader { term: 9, seed: 9 }, &reader);
     shard.handle(now, Input::request(1, request), &reader);
