@@ -6,6 +6,7 @@ use bytes::Bytes;
 use everlog_engine::{base::limits::Limits, cluster::Namespace};
 use everlog_proto::prost::Message;
 use everlog_state::base::token::TaskToken;
+use everlog_types::id::NamespaceId;
 use http::{HeaderMap, HeaderName};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
@@ -90,7 +91,7 @@ impl Call {
 }
 
 impl Scope {
-    pub fn namespace_id(&self) -> &str {
+    pub fn namespace_id(&self) -> &NamespaceId {
         &self.namespace.id
     }
 }

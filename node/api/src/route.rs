@@ -15,7 +15,7 @@ use bytes::Bytes;
 use everlog_common::status::{NOT_APPLIED, not_applied};
 use everlog_state::base::reject::Reject;
 use everlog_types::{
-    id::{NodeId, ShardId, SlotId},
+    id::{NamespaceId, NodeId, ShardId, SlotId},
     key::slot,
 };
 use futures::future::BoxFuture;
@@ -56,7 +56,7 @@ pub enum Retry {
 /// call. Since `here` cannot consume what it captures, handlers first rebind their values as references.
 pub async fn to_leader<F: Future<Output = Result<Bytes, RouteError>> + Send>(
     call: &Call,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     key: &str,
     retry: Retry,
     here: impl Fn(ShardId) -> F + Sync,

@@ -6,7 +6,7 @@ use everlog_common::{remote::Remote, tenant::Tenant};
 use everlog_engine::cluster::{Cluster, Namespace, Request, custom_attributes};
 use everlog_proto::api::workflowservice::v1::RegisterNamespaceRequest;
 use everlog_state::base::{codec::Proto, reject::Reject};
-use everlog_types::{access::Role, time::proto_duration};
+use everlog_types::{access::Role, id::NamespaceId, time::proto_duration};
 use http::HeaderMap;
 use tonic::Status;
 
@@ -207,7 +207,7 @@ impl Shared {
         Ok(())
     }
 
-    pub async fn namespace_by_id(&self, id: &str) -> Result<Arc<Namespace>, Status> {
+    pub async fn namespace_by_id(&self, id: &NamespaceId) -> Result<Arc<Namespace>, Status> {
         if let Ok(namespace) = self.cluster().namespace_by_id(id)
             && !namespace.is_soft_deleted()
         {

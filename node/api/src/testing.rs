@@ -46,7 +46,7 @@ use everlog_state::{
     workflow::execution::{Execution, WorkflowTask},
 };
 use everlog_types::{
-    id::{NodeId, ShardId, SlotId},
+    id::{NamespaceId, NodeId, ShardId, SlotId},
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -137,7 +137,7 @@ impl Default for Fake {
 
 pub fn namespace(name: &str, id: &str) -> Namespace {
     Namespace {
-        id: id.to_owned(),
+        id: id.into(),
         name: name.to_owned(),
         state: NamespaceState::Registered as i32,
         description: String::new(),
@@ -166,7 +166,7 @@ pub fn done(request: &WorkflowRequest) -> Reply {
 
 /// Returns a run with `events` events. Its history is in `Fake::rows`.
 pub fn run(events: i64, status: WorkflowExecutionStatus) -> Execution {
-    let key = WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID);
+    let key = WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID);
     Execution {
         next_event_id: events + 1,
         status: status as i32,
@@ -437,17 +437,23 @@ impl Matching for Fake {
         pending().await
     }
 
-    async fn respond_nexus_task(&self, _: &str, _: u64, _: NexusTaskOutcome) -> bool {
+    async fn respond_nexus_task(&self, _: &NamespaceId, _: u64, _: NexusTaskOutcome) -> bool {
         false
     }
 
-    async fn dispatch_nexus_task(&self, _: &str, _: &str, _: NexusRequest, _: Duration) -> NexusTaskOutcome {
+    async fn dispatch_nexus_task(
+        &self,
+        _: &NamespaceId,
+        _: &str,
+        _: NexusRequest,
+        _: Duration,
+    ) -> NexusTaskOutcome {
         NexusTaskOutcome::TimedOut
     }
 
     async fn describe_task_queue(
         &self,
-        _namespace_id: &str,
+        _namespace_id: &NamespaceId,
         _request: DescribeTaskQueueRequest,
     ) -> Result<DescribeTaskQueueResponse, CallError> {
         Ok(DescribeTaskQueueResponse::default())
@@ -480,11 +486,14 @@ impl Versioning for Fake {
         None
     }
 
-    fn count_deployments(&self, _: &str) -> usize {
+    fn count_deployments(&self, _: &NamespaceId) -> usize {
         0
     }
 
-    async fn list_deployments(&self, _namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError> {
+    async fn list_deployments(
+        &self,
+        _namespace_id: &NamespaceId,
+    ) -> Result<Vec<Arc<DeploymentState>>, CallError> {
         Ok(self.deployments.lock().unwrap().clone())
     }
 
@@ -492,7 +501,7 @@ impl Versioning for Fake {
 
     async fn queue_stats(
         &self,
-        _: &str,
+        _: &NamespaceId,
         _: &WorkerVersion,
         _: &PolledQueue,
     ) -> Result<VersionedQueueStats, CallError> {
@@ -536,17 +545,27 @@ impl Waits for Fake {
 
 #[tonic::async_trait]
 impl Workers for Fake {
-    fn record_heartbeats(&self, _: &str, _: &[WorkerHeartbeat]) {}
+    fn record_heartbeats(&self, _: &NamespaceId, _: &[WorkerHeartbeat]) {}
 
-    async fn list_workers(&self, _: &str, _: &WorkerFilter, _: Option<String>, _: usize) -> WorkerPage {
+    async fn list_workers(
+        &self,
+        _: &NamespaceId,
+        _: &WorkerFilter,
+        _: Option<String>,
+        _: usize,
+    ) -> WorkerPage {
         WorkerPage::default()
     }
 
-    async fn count_workers(&self, _: &str, _: &WorkerFilter) -> i64 {
+    async fn count_workers(&self, _: &NamespaceId, _: &WorkerFilter) -> i64 {
         0
     }
 
-    async fn describe_worker(&self, _namespace_id: &str, key: &str) -> Result<WorkerHeartbeat, CallError> {
+    async fn describe_worker(
+        &self,
+        _namespace_id: &NamespaceId,
+        key: &str,
+    ) -> Result<WorkerHeartbeat, CallError> {
         Err(Reject::NotFound(format!("Worker {key} not found")).into())
     }
 
@@ -558,7 +577,7 @@ impl Visibility for Fake {
     async fn list(
         &self,
         _: ListKind,
-        _: &str,
+        _: &NamespaceId,
         query: &str,
         page_size: usize,
         _: &[u8],
@@ -567,18 +586,18 @@ impl Visibility for Fake {
         Ok(ListPage::default())
     }
 
-    async fn count(&self, _: ListKind, _: &str, _: &str) -> Result<Counts, CallError> {
+    async fn count(&self, _: ListKind, _: &NamespaceId, _: &str) -> Result<Counts, CallError> {
         panic!("injected panic")
     }
 
-    async fn stored_bytes(&self, _namespace_id: &str) -> Result<u64, CallError> {
+    async fn stored_bytes(&self, _namespace_id: &NamespaceId) -> Result<u64, CallError> {
         Ok(0)
     }
 }
 
 #[tonic::async_trait]
 impl EventLog for Fake {
-    async fn set_retention(&self, _: &str, _: Duration) -> Result<(), CallError> {
+    async fn set_retention(&self, _: &NamespaceId, _: Duration) -> Result<(), CallError> {
         Err(CallError::NotHere)
     }
 

@@ -299,12 +299,12 @@ mod tests {
     fn a_client_that_waits_for_a_result_skips_time() {
         let time = TimeSkipping::new(Clock::default(), Skips::ForResults);
         let tomorrow = time.now() + DAY;
-        let awaited = time.await_result(&WorkflowKey::new("n", "w"));
+        let awaited = time.await_result(&WorkflowKey::new(&"n".into(), "w"));
         assert!(!time.is_locked() && time.skip_to(tomorrow));
         drop(awaited);
         assert!(time.is_locked());
         let manual = TimeSkipping::new(Clock::default(), Skips::Unlocked);
-        let _awaited = manual.await_result(&WorkflowKey::new("n", "w"));
+        let _awaited = manual.await_result(&WorkflowKey::new(&"n".into(), "w"));
         assert!(manual.is_locked(), "the official clients unlock it themselves");
     }
 

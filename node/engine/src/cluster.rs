@@ -28,7 +28,7 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     cluster::{signing_key, slots},
 };
-use everlog_types::id::NodeId;
+use everlog_types::id::{NamespaceId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use crate::base::context::DecisionContext;
@@ -132,7 +132,7 @@ pub enum Request {
     },
     /// Removes a deleted namespace once all its runs are deleted.
     PurgeNamespace {
-        id: String,
+        id: NamespaceId,
     },
     /// Types are the API's `IndexedValueType`.
     AddSearchAttributes {
@@ -144,13 +144,13 @@ pub enum Request {
         attributes: Vec<String>,
     },
     ConfigureTaskQueue {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         request: Proto<UpdateTaskQueueConfigRequest>,
         /// Limit on fairness weight overrides, in the request and in the queue.
         weights_max: usize,
     },
     StartBatch {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         request: Proto<StartBatchOperationRequest>,
         /// The memory of the decoded request.
         request_bytes: u32,
@@ -158,7 +158,7 @@ pub enum Request {
         running_max: usize,
     },
     StopBatch {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         job_id: String,
     },
     /// Records the progress of a batch operation.
@@ -181,10 +181,10 @@ pub enum Request {
     SetSigningKey(SigningKey),
     /// Suspends a namespace, and keeps its name and its data.
     SoftDeleteNamespace {
-        id: String,
+        id: NamespaceId,
     },
     RestoreNamespace {
-        id: String,
+        id: NamespaceId,
     },
     /// Deletes a batch or the settings of a task queue, for an operator.
     DeleteObject {

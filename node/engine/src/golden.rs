@@ -127,7 +127,7 @@ fn tokens_of_operations() {
 fn keys_of_rows() {
     let make = |sampler: &mut Sampler| -> Vec<Vec<u8>> {
         let (run, at): (StandaloneRun, Time) = (sampler.make(), sampler.make());
-        let limit = SemaphoreKey::new("namespace", "limit");
+        let limit = SemaphoreKey::new(&"namespace".into(), "limit");
         let place = semaphore::rows::position(&sampler.make());
         vec![
             quarantine::row_key(&sampler.make()),
@@ -138,7 +138,7 @@ fn keys_of_rows() {
             everlog_state::standalone::rows::current_key(&run.key()),
             everlog_state::standalone::rows::state_key(&run),
             everlog_state::standalone::rows::wake_key(at, &run),
-            standalone::list::list_start(run.slot().block(), run.kind, "namespace"),
+            standalone::list::list_start(run.slot().block(), run.kind, &"namespace".into()),
         ]
     };
     let decode = |bytes: &[u8]| codec::decode::<Vec<Vec<u8>>>(0, 1, bytes);

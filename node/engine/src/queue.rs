@@ -35,7 +35,10 @@ use everlog_state::{
     base::fairness::{PRIORITY_DEFAULT, PRIORITY_MAX, PRIORITY_MIN},
     task::Notice,
 };
-use everlog_types::time::{Time, proto_duration};
+use everlog_types::{
+    id::NamespaceId,
+    time::{Time, proto_duration},
+};
 
 use self::{
     backlog::{Backlog, Matched},
@@ -89,7 +92,7 @@ pub const SHUTDOWNS_REMEMBERED_MAX: usize = 16 * 1024;
 /// Identifies a versioned queue. A user-visible task queue has a separate one for each task kind and worker version.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct QueueKey {
-    pub namespace_id: Arc<str>,
+    pub namespace_id: NamespaceId,
     pub name: Arc<str>,
     pub kind: QueueKind,
     /// `None` for unversioned workers.
@@ -98,8 +101,8 @@ pub struct QueueKey {
 
 impl QueueKey {
     /// The queue of the unversioned workers.
-    pub fn unversioned(namespace_id: &str, name: &str, kind: QueueKind) -> QueueKey {
-        QueueKey { namespace_id: namespace_id.into(), name: name.into(), kind, version: None }
+    pub fn unversioned(namespace_id: &NamespaceId, name: &str, kind: QueueKind) -> QueueKey {
+        QueueKey { namespace_id: namespace_id.clone(), name: name.into(), kind, version: None }
     }
 
     pub fn of_version(&self, version: Option<WorkerVersion>) -> QueueKey {

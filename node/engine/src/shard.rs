@@ -36,7 +36,7 @@ use everlog_state::{
     task::{Notice, Offer, OfferedTask},
 };
 use everlog_types::{
-    id::SlotId,
+    id::{NamespaceId, SlotId},
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -125,7 +125,7 @@ pub enum Input {
     },
     /// Replaces the ids of the namespaces whose entities make no progress, because they are soft-deleted.
     Suspend {
-        namespaces: Arc<BTreeSet<String>>,
+        namespaces: Arc<BTreeSet<NamespaceId>>,
     },
 }
 
@@ -207,7 +207,7 @@ macro_rules! kinds {
             }
 
             /// Returns whether a namespace has resumed.
-            fn suspend(&mut self, now: Time, namespaces: &Arc<BTreeSet<String>>, proposer: &mut Proposer) -> bool {
+            fn suspend(&mut self, now: Time, namespaces: &Arc<BTreeSet<NamespaceId>>, proposer: &mut Proposer) -> bool {
                 [$(self.$actors.suspend(now, namespaces.clone(), proposer)),*].contains(&true)
             }
 

@@ -19,7 +19,7 @@ use everlog_state::{
     schedule, semaphore, standalone,
     workflow::{execution::Execution, history_rows, record::Change, run_rows},
 };
-use everlog_types::key::RunKey;
+use everlog_types::{id::NamespaceId, key::RunKey};
 
 use crate::{
     base::limits::Limits,
@@ -196,7 +196,7 @@ impl Rows for MemoryTables {
 }
 
 impl StateReader for MemoryTables {
-    fn limits(&self, _: &str) -> Arc<Limits> {
+    fn limits(&self, _: &NamespaceId) -> Arc<Limits> {
         self.limits.clone()
     }
 

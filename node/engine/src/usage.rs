@@ -10,7 +10,7 @@ use everlog_state::base::{
     rows::{self, Kind},
     usage::{self, Account, Amount},
 };
-use everlog_types::id::BlockId;
+use everlog_types::id::{BlockId, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -42,7 +42,7 @@ impl Usage {
         for &block in blocks {
             let present = || scan::names(stored, rows::kind_start(block, Kind::Usage)).collect();
             for owner in owners.map_or_else(present, <[String]>::to_vec) {
-                let start = rows::namespace_start(block, Kind::Usage, &owner);
+                let start = rows::owner_start(block, Kind::Usage, &owner);
                 let owned = all.0.entry(owner).or_default();
                 for (key, row) in scan::with_prefix(stored, &start).take(BLOCK_COUNTERS_MAX) {
                     let Some((account, workflow_type)) = usage::parse(&key[start.len()..]) else { continue };
@@ -92,7 +92,7 @@ impl Usage {
 pub fn largest_histories(
     stored: &dyn Stored,
     blocks: &[BlockId],
-    namespace_ids: &BTreeSet<String>,
+    namespace_ids: &BTreeSet<NamespaceId>,
     measure: Measure,
     limit: usize,
 ) -> Vec<HistorySize> {
@@ -106,11 +106,11 @@ pub fn largest_histories(
     }
     found.sort();
 
-    let read = |(rest, namespace, workflow_type): (Vec<u8>, String, Vec<u8>)| {
+    let read = |(rest, namespace, workflow_type): (Vec<u8>, NamespaceId, Vec<u8>)| {
         let run = rows::parse_ranked_run(&namespace, &rest)?;
         let state = read::execution_core(stored, &run)?;
         Some(HistorySize {
-            namespace,
+            namespace: namespace.to_string(),
             workflow_id: run.workflow.workflow_id.to_string(),
             run_id: run.run_id.to_string(),
             workflow_type: String::from_utf8(workflow_type).ok()?,
@@ -152,7 +152,7 @@ mod tests {
             .for_each(|line| scenario.step(line));
 
         let usage = Usage::read(&scenario.tables, &blocks(), None);
-        let namespaces: BTreeSet<_> = usage.0.keys().cloned().collect();
+        let namespaces: BTreeSet<NamespaceId> = usage.0.keys().map(|id| id.as_str().into()).collect();
         let Amount { bytes, open, closed } = usage.amount(namespaces.first().unwrap(), Account::Workflows);
         let stored = scenario.tables.rows().values().map(Vec::len).sum::<usize>() as u64;
         assert!(

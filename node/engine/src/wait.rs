@@ -256,10 +256,11 @@ impl Waits<'_> {
 
     fn of_child(&mut self, child: &Child) {
         let initiated = &child.initiated;
-        let namespace_id = &*self.run.key().workflow.namespace_id;
+        let namespace_id = &self.run.key().workflow.namespace_id;
         let name = initiated.workflow_type.as_ref().map(|it| it.name.clone()).unwrap_or_default();
         // The caller may have no role in another namespace.
-        let is_followed = child.is_started() && ["", namespace_id].contains(&&*initiated.namespace_id);
+        let is_followed =
+            child.is_started() && ["", namespace_id.as_str()].contains(&&*initiated.namespace_id);
         let key = WorkflowKey::new(namespace_id, &initiated.workflow_id);
         let wait = Wait { name, id: initiated.workflow_id.clone(), ..Wait::default() };
         self.add(Cause::Child, child.initiated_time, wait, is_followed.then_some(Lookup::Child(key)));

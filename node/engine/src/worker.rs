@@ -19,7 +19,7 @@ use std::{
 };
 
 use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
-use everlog_types::time::Time;
+use everlog_types::{id::NamespaceId, time::Time};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -50,10 +50,10 @@ pub fn is_system(heartbeat: &WorkerHeartbeat) -> bool {
 /// The heartbeats that one node has received.
 #[derive(Debug, Default)]
 pub struct Workers {
-    namespaces: BTreeMap<Arc<str>, NamespaceWorkers>,
+    namespaces: BTreeMap<NamespaceId, NamespaceWorkers>,
     /// The namespaces by the time of their oldest heartbeat, and by their size.
-    by_age: BTreeSet<(Time, Arc<str>)>,
-    by_size: BTreeSet<(usize, Arc<str>)>,
+    by_age: BTreeSet<(Time, NamespaceId)>,
+    by_size: BTreeSet<(usize, NamespaceId)>,
     bytes: usize,
 }
 
@@ -107,10 +107,10 @@ pub struct Part {
 
 impl Workers {
     /// Stores a heartbeat, which may report a shutdown.
-    pub fn record(&mut self, now: Time, namespace_id: &str, heartbeat: &WorkerHeartbeat) {
+    pub fn record(&mut self, now: Time, namespace_id: &NamespaceId, heartbeat: &WorkerHeartbeat) {
         self.expire(now);
         if heartbeat.encoded_len() <= HEARTBEAT_BYTES_MAX {
-            self.change(namespace_id.into(), |workers| workers.record(now, heartbeat));
+            self.change(namespace_id.clone(), |workers| workers.record(now, heartbeat));
         }
 
         while self.bytes > WORKERS_BYTES_MAX
@@ -120,7 +120,7 @@ impl Workers {
         }
     }
 
-    pub fn part(&mut self, now: Time, namespace_id: &str, selection: &Selection) -> Part {
+    pub fn part(&mut self, now: Time, namespace_id: &NamespaceId, selection: &Selection) -> Part {
         self.expire(now);
         let Some(workers) = self.namespaces.get(namespace_id) else {
             return Part { is_last: true, ..Part::default() };
@@ -165,7 +165,7 @@ impl Workers {
     }
 
     /// Changes the workers of a namespace, and updates the indexes.
-    fn change(&mut self, namespace_id: Arc<str>, change: impl FnOnce(&mut NamespaceWorkers)) {
+    fn change(&mut self, namespace_id: NamespaceId, change: impl FnOnce(&mut NamespaceWorkers)) {
         let mut workers = self.namespaces.remove(&namespace_id).unwrap_or_default();
         if let Some((oldest, _)) = workers.order.first() {
             self.by_age.remove(&(*oldest, namespace_id.clone()));

@@ -51,7 +51,7 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::{
-    id::{ShardId, SlotId},
+    id::{NamespaceId, ShardId, SlotId},
     key::{RunKey, WorkflowKey},
     time::{Time, proto_duration},
 };
@@ -297,7 +297,7 @@ impl Leader {
 
     /// Starts the workflow and runs its first step, which costs more than later ones.
     fn with_workflow(payload_bytes: usize) -> Leader {
-        let workflow = WorkflowKey::new(UUID, "order-1234567890");
+        let workflow = WorkflowKey::new(&UUID.into(), "order-1234567890");
         let mut leader = Leader {
             shard: Shard::new(vec![workflow.slot()]),
             tables: Tables::default(),
@@ -531,7 +531,7 @@ impl Rows for Tables {
 }
 
 impl StateReader for Tables {
-    fn limits(&self, _: &str) -> Arc<Limits> {
+    fn limits(&self, _: &NamespaceId) -> Arc<Limits> {
         self.limits.clone()
     }
 

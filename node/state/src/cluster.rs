@@ -23,7 +23,7 @@ use std::{
 
 use everlog_types::{
     feature_level::FIRST_FEATURE_LEVEL,
-    id::{NodeId, ShardId, SlotId},
+    id::{NamespaceId, NodeId, ShardId, SlotId},
     time::Time,
 };
 use serde::{Deserialize, Serialize};
@@ -57,12 +57,12 @@ pub struct Cluster {
     pub slots: SlotMap,
     pub placement: ShardPlacement,
     /// By id. Copy-on-write, so that cloning the cluster is cheap.
-    pub namespaces: Shared<BTreeMap<String, Arc<Namespace>>>,
+    pub namespaces: Shared<BTreeMap<NamespaceId, Arc<Namespace>>>,
     /// Task queues with custom settings. In an `Arc`, so that cloning the cluster is cheap.
     pub task_queues: Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>,
     pub batches: batches::Batches,
     /// The time from which the runs of a deleted namespace may be purged, by namespace id.
-    pub purges: BTreeMap<String, Time>,
+    pub purges: BTreeMap<NamespaceId, Time>,
     /// Nexus endpoints, by id.
     pub endpoints: BTreeMap<String, Arc<Endpoint>>,
     /// By name.
@@ -71,9 +71,9 @@ pub struct Cluster {
     /// Replaced only when it changes.
     pub settings: Arc<StoredSettings>,
     /// The ids of the soft-deleted namespaces. Not stored; replaced only when it changes.
-    pub soft_deleted: Arc<BTreeSet<String>>,
+    pub soft_deleted: Arc<BTreeSet<NamespaceId>>,
     /// Indexes from name to id. Not stored.
-    names: Shared<BTreeMap<String, String>>,
+    names: Shared<BTreeMap<String, NamespaceId>>,
     endpoint_names: BTreeMap<String, String>,
     pub usage: usage::Usage,
 }
@@ -93,19 +93,19 @@ pub enum Record {
     },
     Namespace(Namespace),
     NamespacePurged {
-        id: String,
+        id: NamespaceId,
     },
     TaskQueue(TaskQueueSettings),
     Batch(Box<batches::Batch>),
     /// A batch operation progressed or closed.
     BatchUpdated(batches::BatchUpdate),
     BatchDeleted {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         job_id: String,
     },
     /// The time from which the runs of a deleted namespace may be purged.
     NamespacePurgeDue {
-        id: String,
+        id: NamespaceId,
         at: Time,
     },
     Endpoint(Endpoint),
@@ -171,8 +171,8 @@ impl Cluster {
         found.ok_or_else(|| Reject::NamespaceNotFound { namespace: name.to_owned() })
     }
 
-    pub fn namespace_by_id(&self, id: &str) -> Result<&Arc<Namespace>, Reject> {
-        self.namespaces.get(id).ok_or_else(|| Reject::NamespaceNotFound { namespace: id.to_owned() })
+    pub fn namespace_by_id(&self, id: &NamespaceId) -> Result<&Arc<Namespace>, Reject> {
+        self.namespaces.get(id).ok_or_else(|| Reject::NamespaceNotFound { namespace: id.to_string() })
     }
 
     /// Looks up a namespace by either name or id, as DescribeNamespace and DeleteNamespace do.
@@ -180,7 +180,7 @@ impl Cluster {
         match (name, id) {
             ("", "") => Err(Reject::InvalidArgument("Namespace not set on request.".into())),
             (name, "") => self.namespace(name),
-            ("", id) => self.namespace_by_id(id),
+            ("", id) => self.namespace_by_id(&id.into()),
             _ => Err(Reject::InvalidArgument(
                 "Only one of namespace name or Id should be set on request.".into(),
             )),
@@ -209,7 +209,7 @@ impl Cluster {
         self.usage.remove(self.namespaces.insert(namespace.id.clone(), Arc::new(namespace)).as_deref());
     }
 
-    fn drop_namespace(&mut self, id: &str) {
+    fn drop_namespace(&mut self, id: &NamespaceId) {
         if let Some(namespace) = self.namespaces.remove(id) {
             self.names.remove(&namespace.name);
             self.usage.remove(Some(&*namespace));

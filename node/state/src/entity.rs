@@ -5,7 +5,10 @@ pub mod quarantine;
 
 use std::fmt;
 
-use everlog_types::{id::SlotId, key::WorkflowKey};
+use everlog_types::{
+    id::{NamespaceId, SlotId},
+    key::WorkflowKey,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -31,21 +34,21 @@ macro_rules! entities {
                 match self { $(Entity::$kind(key) => key.slot(),)* Entity::Entry { slot, .. } => *slot }
             }
 
-            pub fn namespace_id(&self) -> &str {
-                match self { $(Entity::$kind(key) => key.named().1,)* Entity::Entry { .. } => "" }
+            pub fn namespace_id(&self) -> &NamespaceId {
+                match self { $(Entity::$kind(key) => key.named().1,)* Entity::Entry { .. } => NamespaceId::none() }
             }
 
             /// The kind's name, the namespace id and the entity's id.
-            pub fn named(&self) -> (&'static str, &str, String) {
+            pub fn named(&self) -> (&'static str, &NamespaceId, String) {
                 let (kind, namespace_id, id) = match self {
                     $(Entity::$kind(key) => key.named(),)*
-                    Entity::Entry { index, .. } => return ("entry", "", index.to_string()),
+                    Entity::Entry { index, .. } => return ("entry", NamespaceId::none(), index.to_string()),
                 };
                 (kind, namespace_id, id.to_owned())
             }
 
             /// Looks up an entity by kind and id. Returns `None` for kinds that an operator cannot quarantine.
-            pub fn of_name(kind: &str, namespace_id: &str, id: &str) -> Option<Entity> {
+            pub fn of_name(kind: &str, namespace_id: &NamespaceId, id: &str) -> Option<Entity> {
                 let mut all = Vec::new();
                 $(all.extend(<$key>::with_id(namespace_id, id).into_iter().map(Entity::$kind));)*
                 all.into_iter().find(|entity| entity.named().0 == kind)

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payload;
 use everlog_types::{
-    id::BlockId,
+    id::{BlockId, NamespaceId},
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -137,7 +137,7 @@ pub fn queue_of_limit(name: &str) -> Option<&str> {
 }
 
 impl SemaphoreKey {
-    pub fn new(namespace_id: &str, name: &str) -> SemaphoreKey {
+    pub fn new(namespace_id: &NamespaceId, name: &str) -> SemaphoreKey {
         SemaphoreKey(WorkflowKey::new(namespace_id, name))
     }
 

@@ -1,6 +1,12 @@
-//! The ids of nodes, shards, blocks and slots. Each is printed and serialized as the value that it wraps.
+//! The ids of nodes, shards, blocks, slots and namespaces. Each is printed and serialized as the value that it wraps.
 
-use std::{fmt, num::ParseIntError, str::FromStr};
+use std::{
+    fmt,
+    num::ParseIntError,
+    ops::Deref,
+    str::FromStr,
+    sync::{Arc, LazyLock},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -207,6 +213,58 @@ impl BlockId {
 impl From<BlockId> for SlotId {
     fn from(block: BlockId) -> SlotId {
         block.first_slot()
+    }
+}
+
+/// The id of a namespace, which unlike its name never changes and is never reused. Cheap to clone.
+///
+/// An id can be read as text, but text becomes an id only by conversion. It does not implement `Borrow<str>`, so that a
+/// map of ids cannot be searched for a name.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct NamespaceId(#[serde(with = "crate::arc_str")] Arc<str>);
+
+impl NamespaceId {
+    /// The empty id, for an object that belongs to no namespace.
+    pub fn none() -> &'static NamespaceId {
+        static NONE: LazyLock<NamespaceId> = LazyLock::new(NamespaceId::default);
+        &NONE
+    }
+
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl Deref for NamespaceId {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.0
+    }
+}
+
+impl From<&str> for NamespaceId {
+    fn from(text: &str) -> NamespaceId {
+        NamespaceId(text.into())
+    }
+}
+
+impl From<String> for NamespaceId {
+    fn from(text: String) -> NamespaceId {
+        NamespaceId(text.into())
+    }
+}
+
+impl fmt::Display for NamespaceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+impl fmt::Debug for NamespaceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&self.0, f)
     }
 }
 

@@ -8,20 +8,19 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{SLOTS, SlotId};
+use crate::id::{NamespaceId, SLOTS, SlotId};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WorkflowKey {
-    #[serde(with = "arc_str")]
-    pub namespace_id: Arc<str>,
-    #[serde(with = "arc_str")]
+    pub namespace_id: NamespaceId,
+    #[serde(with = "crate::arc_str")]
     pub workflow_id: Arc<str>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RunKey {
     pub workflow: WorkflowKey,
-    #[serde(with = "arc_str")]
+    #[serde(with = "crate::arc_str")]
     pub run_id: Arc<str>,
 }
 
@@ -56,8 +55,8 @@ impl StandaloneKind {
 }
 
 impl WorkflowKey {
-    pub fn new(namespace_id: &str, workflow_id: &str) -> WorkflowKey {
-        WorkflowKey { namespace_id: namespace_id.into(), workflow_id: workflow_id.into() }
+    pub fn new(namespace_id: &NamespaceId, workflow_id: &str) -> WorkflowKey {
+        WorkflowKey { namespace_id: namespace_id.clone(), workflow_id: workflow_id.into() }
     }
 
     pub fn run(&self, run_id: &str) -> RunKey {
@@ -70,7 +69,7 @@ impl WorkflowKey {
 }
 
 /// The slot of a workflow id or of a task-queue name.
-pub fn slot(namespace_id: &str, key: &str) -> SlotId {
+pub fn slot(namespace_id: &NamespaceId, key: &str) -> SlotId {
     let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
     hasher.update(namespace_id.as_bytes());
     hasher.update(&[0]);
@@ -87,34 +86,5 @@ impl fmt::Debug for WorkflowKey {
 impl fmt::Debug for RunKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}/{}", self.workflow, self.run_id)
-    }
-}
-
-mod arc_str {
-    use std::{fmt, sync::Arc};
-
-    use serde::{Deserializer, Serializer, de};
-
-    pub(super) fn serialize<S: Serializer>(value: &Arc<str>, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(value)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<str>, D::Error> {
-        deserializer.deserialize_str(Visitor)
-    }
-
-    /// Copies the text once, instead of through a `String`.
-    struct Visitor;
-
-    impl de::Visitor<'_> for Visitor {
-        type Value = Arc<str>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a string")
-        }
-
-        fn visit_str<E: de::Error>(self, text: &str) -> Result<Arc<str>, E> {
-            Ok(text.into())
-        }
     }
 }

@@ -1,6 +1,7 @@
 //! The vocabulary that all crates of a node share. It rarely changes, so an edit of the engine does not rebuild Raft.
 
 pub mod access;
+mod arc_str;
 pub mod audit;
 pub mod budget;
 pub mod feature_level;

@@ -11,8 +11,9 @@ const INTERVAL_NANOS: i64 = 20_000;
 /// A partition's work per task: a poll waits, the task is offered, and they match.
 #[divan::bench(sample_size = 10_000)]
 fn offer_and_poll(bencher: Bencher) {
-    let (mut queues, key) = (Queues::new(), QueueKey::unversioned("namespace", "hot", QueueKind::Activity));
-    let (run, mut number) = (WorkflowKey::new("namespace", "order").run("run"), 0_i64);
+    let (mut queues, key) =
+        (Queues::new(), QueueKey::unversioned(&"namespace".into(), "hot", QueueKind::Activity));
+    let (run, mut number) = (WorkflowKey::new(&"namespace".into(), "order").run("run"), 0_i64);
     bencher.counter(ItemsCount::new(1_u64)).bench_local(|| {
         number += 1;
         let now = Time(number * INTERVAL_NANOS);

@@ -199,7 +199,7 @@ mod tests {
 
     fn token(namespace: &str, run_id: &str) -> TaskToken {
         let task = TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 7 };
-        TaskToken { run: WorkflowKey::new(namespace, "w").run(run_id), task }
+        TaskToken { run: WorkflowKey::new(&namespace.into(), "w").run(run_id), task }
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,6 +14,7 @@ use std::{
 use everlog_common::status::exhausted;
 use everlog_engine::{cluster::Namespace, visibility::ALL_DIVISIONS};
 use everlog_proto::api::enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope};
+use everlog_types::id::NamespaceId;
 use tokio::{
     sync::Notify,
     task::JoinSet,
@@ -56,7 +57,7 @@ enum Resource {
 }
 
 /// A namespace id and a resource.
-type Key = (String, Resource);
+type Key = (NamespaceId, Resource);
 
 pub struct Quotas {
     dynamic: Arc<DynamicConfig>,
@@ -65,7 +66,7 @@ pub struct Quotas {
     due: Mutex<Vec<Key>>,
     is_due: Notify,
     /// Open connections by namespace id, keyed by the address of each connection's liveness token.
-    connections: Mutex<HashMap<String, HashMap<usize, Weak<()>>>>,
+    connections: Mutex<HashMap<NamespaceId, HashMap<usize, Weak<()>>>>,
 }
 
 #[derive(Default)]
@@ -249,13 +250,18 @@ impl Quotas {
     }
 
     /// Counts a connection against a namespace's quota, from its first call there until it closes or is asked to close.
-    pub fn connect(&self, namespace_id: &str, connection: &Weak<()>, max: usize) -> Result<(), Status> {
+    pub fn connect(
+        &self,
+        namespace_id: &NamespaceId,
+        connection: &Weak<()>,
+        max: usize,
+    ) -> Result<(), Status> {
         if max == 0 || connection.strong_count() == 0 {
             return Ok(());
         }
 
         let mut all = lock(&self.connections);
-        let known = all.entry(namespace_id.to_owned()).or_default();
+        let known = all.entry(namespace_id.clone()).or_default();
         let address = connection.as_ptr().addr();
         if !known.contains_key(&address) {
             known.retain(|_, connection| connection.strong_count() > 0);
@@ -300,11 +306,11 @@ mod tests {
     fn a_connection_counts_against_the_quota_until_it_closes() {
         let (quotas, one, other) = (Quotas::new(Arc::default()), Arc::new(()), Arc::new(()));
         let (first, second) = (Arc::downgrade(&one), Arc::downgrade(&other));
-        assert!(quotas.connect("a", &first, 1).is_ok());
-        assert!(quotas.connect("a", &second, 1).is_err());
-        assert!(quotas.connect("a", &first, 1).is_ok());
-        assert!(quotas.connect("b", &second, 1).is_ok());
+        assert!(quotas.connect(&"a".into(), &first, 1).is_ok());
+        assert!(quotas.connect(&"a".into(), &second, 1).is_err());
+        assert!(quotas.connect(&"a".into(), &first, 1).is_ok());
+        assert!(quotas.connect(&"b".into(), &second, 1).is_ok());
         drop(one);
-        assert!(quotas.connect("a", &second, 1).is_ok());
+        assert!(quotas.connect(&"a".into(), &second, 1).is_ok());
     }
 }

@@ -18,13 +18,15 @@ pub struct WaitingCalls {
 
 impl WaitingCalls {
     /// Returns `None` if `max` calls of this operation are already waiting.
-    pub fn try_acquire(&self, namespace_id: &str, operation: &'static str, max: usize) -> Option<WaitPermit> {
+    ///
+    /// `namespace` is an id, or a name for event streams. An operation must always use the same kind.
+    pub fn try_acquire(&self, namespace: &str, operation: &'static str, max: usize) -> Option<WaitPermit> {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() >= COUNTERS_MAX {
             waiting.retain(|_, count| count.load(Ordering::Relaxed) > 0);
         }
 
-        let count = waiting.entry((namespace_id.to_owned(), operation)).or_default();
+        let count = waiting.entry((namespace.to_owned(), operation)).or_default();
         // Increments happen only under the lock; a concurrently dropped permit can only decrement.
         if count.load(Ordering::Relaxed) >= max {
             return None;

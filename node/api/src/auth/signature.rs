@@ -82,8 +82,8 @@ mod tests {
 
     #[test]
     fn a_task_token_needs_a_valid_signature() {
-        let token = |namespace| TaskToken {
-            run: WorkflowKey::new(namespace, "w").run("r"),
+        let token = |namespace: &str| TaskToken {
+            run: WorkflowKey::new(&namespace.into(), "w").run("r"),
             task: TokenTask::Nexus { id: 1 },
         };
         let mut signed = token("mine").encode();
@@ -98,7 +98,7 @@ mod tests {
 
     #[test]
     fn a_callback_token_names_its_operation_with_and_without_a_signature() {
-        let operation = |id| OperationRef::for_standalone(WorkflowKey::new("n", "w").run("r"), id);
+        let operation = |id| OperationRef::for_standalone(WorkflowKey::new(&"n".into(), "w").run("r"), id);
         let signed = signer(1).callback_token(&operation("a"));
         assert_eq!(OperationRef::decode(&signed), Some(operation("a")));
         assert!(signer(1).has_signed(&signed) && !signer(2).has_signed(&signed));

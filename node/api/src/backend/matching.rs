@@ -17,6 +17,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::base::codec::Proto;
+use everlog_types::id::NamespaceId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -45,12 +46,17 @@ pub trait Matching: Send + Sync {
     -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError>;
 
     /// Passes a worker's response to the Nexus request `id`. Returns `false` if that request is no longer waiting.
-    async fn respond_nexus_task(&self, namespace_id: &str, id: u64, outcome: NexusTaskOutcome) -> bool;
+    async fn respond_nexus_task(
+        &self,
+        namespace_id: &NamespaceId,
+        id: u64,
+        outcome: NexusTaskOutcome,
+    ) -> bool;
 
     /// Sends a Nexus request to a worker of `queue`, on whichever node owns it, and waits for the response.
     async fn dispatch_nexus_task(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         queue: &str,
         request: NexusRequest,
         within: Duration,
@@ -58,7 +64,7 @@ pub trait Matching: Send + Sync {
 
     async fn describe_task_queue(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         request: DescribeTaskQueueRequest,
     ) -> Result<DescribeTaskQueueResponse, CallError>;
 
@@ -69,7 +75,7 @@ pub trait Matching: Send + Sync {
 /// A worker's long poll for a task.
 #[derive(Clone, Debug)]
 pub struct Poll {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub namespace: String,
     pub queue: String,
     pub sticky: bool,

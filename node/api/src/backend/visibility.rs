@@ -6,6 +6,7 @@ use everlog_engine::{
     entity::event_log::read::{Page, Query},
     visibility::{Counts, Row},
 };
+use everlog_types::id::NamespaceId;
 use serde::{Deserialize, Serialize};
 
 use super::CallError;
@@ -17,17 +18,22 @@ pub trait Visibility: Send + Sync {
     async fn list(
         &self,
         kind: ListKind,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         query: &str,
         page_size: usize,
         token: &[u8],
     ) -> Result<ListPage, CallError>;
 
     /// Counts the rows that match `query`, per group if it has `GROUP BY`.
-    async fn count(&self, kind: ListKind, namespace_id: &str, query: &str) -> Result<Counts, CallError>;
+    async fn count(
+        &self,
+        kind: ListKind,
+        namespace_id: &NamespaceId,
+        query: &str,
+    ) -> Result<Counts, CallError>;
 
     /// Returns the total size of a namespace's workflows in bytes. Slow if there are many.
-    async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError>;
+    async fn stored_bytes(&self, namespace_id: &NamespaceId) -> Result<u64, CallError>;
 }
 
 /// The kind of entity to list or count.
@@ -53,7 +59,7 @@ pub struct ListPage {
 #[tonic::async_trait]
 pub trait EventLog: Send + Sync {
     /// Sets how long events are retained. Zero disables the log.
-    async fn set_retention(&self, namespace_id: &str, retention: Duration) -> Result<(), CallError>;
+    async fn set_retention(&self, namespace_id: &NamespaceId, retention: Duration) -> Result<(), CallError>;
 
     /// Reads one page, merged from all shards.
     async fn read(&self, query: &Query) -> Result<Page, CallError>;

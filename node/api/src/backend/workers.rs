@@ -8,6 +8,7 @@ use everlog_engine::{
 };
 use everlog_proto::api::{taskqueue::v1::TaskQueueStats, worker::v1::WorkerHeartbeat};
 use everlog_state::{base::codec::Proto, deployment::state::PolledQueue};
+use everlog_types::id::NamespaceId;
 use serde::{Deserialize, Serialize};
 
 use super::CallError;
@@ -15,20 +16,24 @@ use super::CallError;
 /// The workers of the cluster. Each node keeps the heartbeats that it receives in memory; reads merge all nodes.
 #[tonic::async_trait]
 pub trait Workers: Send + Sync {
-    fn record_heartbeats(&self, namespace_id: &str, heartbeats: &[WorkerHeartbeat]);
+    fn record_heartbeats(&self, namespace_id: &NamespaceId, heartbeats: &[WorkerHeartbeat]);
 
     /// Returns a page of the workers whose keys sort after `after`.
     async fn list_workers(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         filter: &WorkerFilter,
         after: Option<String>,
         page_size: usize,
     ) -> WorkerPage;
 
-    async fn count_workers(&self, namespace_id: &str, filter: &WorkerFilter) -> i64;
+    async fn count_workers(&self, namespace_id: &NamespaceId, filter: &WorkerFilter) -> i64;
 
-    async fn describe_worker(&self, namespace_id: &str, key: &str) -> Result<WorkerHeartbeat, CallError>;
+    async fn describe_worker(
+        &self,
+        namespace_id: &NamespaceId,
+        key: &str,
+    ) -> Result<WorkerHeartbeat, CallError>;
 
     /// Completes the worker's polls on all nodes with empty responses, and releases its sticky queue immediately.
     async fn shutdown_worker(&self, worker: WorkerShutdown);
@@ -59,7 +64,7 @@ pub struct WorkerPage {
 /// A worker that is shutting down.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WorkerShutdown {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     /// Empty if the worker has no sticky queue.
     pub sticky_queue: String,
     /// Empty if the worker's polls are not to be canceled.
@@ -73,10 +78,13 @@ pub trait Versioning: Send + Sync {
     fn deployment(&self, key: &DeploymentKey) -> Option<Arc<DeploymentState>>;
 
     /// Counts a namespace's deployments in this node's copy.
-    fn count_deployments(&self, namespace_id: &str) -> usize;
+    fn count_deployments(&self, namespace_id: &NamespaceId) -> usize;
 
     /// Returns all deployments of a namespace, most recently changed first, and then by name.
-    async fn list_deployments(&self, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError>;
+    async fn list_deployments(
+        &self,
+        namespace_id: &NamespaceId,
+    ) -> Result<Vec<Arc<DeploymentState>>, CallError>;
 
     /// Waits until every node routes new tasks by the deployment's current routing configuration.
     async fn await_routing(&self, key: &DeploymentKey);
@@ -84,7 +92,7 @@ pub trait Versioning: Send + Sync {
     /// Fetches the statistics of one version's queue from the queue's owner.
     async fn queue_stats(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         version: &WorkerVersion,
         queue: &PolledQueue,
     ) -> Result<VersionedQueueStats, CallError>;

@@ -59,7 +59,7 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
     }
 
     let start = Request::StartBatch {
-        namespace_id: scope.namespace_id().to_owned(),
+        namespace_id: scope.namespace_id().clone(),
         request_bytes: decoded_size::of_decoded(&request).try_into().unwrap_or(u32::MAX),
         request: Proto(request),
         running_max: scope.call.shared.api(&scope.namespace.name).batches_max,
@@ -74,7 +74,7 @@ pub(crate) async fn stop(scope: Scope, request: StopBatchOperationRequest) -> Ca
         return Err(invalid("Reason is not set on request."));
     }
 
-    let stop = Request::StopBatch { namespace_id: scope.namespace_id().to_owned(), job_id: request.job_id };
+    let stop = Request::StopBatch { namespace_id: scope.namespace_id().clone(), job_id: request.job_id };
     change(&scope, stop).await?;
     Ok(encode(&StopBatchOperationResponse {}))
 }

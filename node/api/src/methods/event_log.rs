@@ -18,7 +18,7 @@ use everlog_proto::{
     },
 };
 use everlog_types::{
-    id::BlockId,
+    id::{BlockId, NamespaceId},
     time::{duration, fault},
 };
 use prost::{
@@ -72,7 +72,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
 
     let events_max = usize::try_from(request.page_size).ok().filter(|size| *size > 0);
     let mut query = Query {
-        namespace_id: scope.namespace_id().to_owned(),
+        namespace_id: scope.namespace_id().clone(),
         start: log.start(&request.cursor)?,
         filter: request.filter,
         event_types,
@@ -99,7 +99,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
 struct LogId(u64);
 
 impl LogId {
-    fn new(cluster_id: &str, namespace_id: &str) -> LogId {
+    fn new(cluster_id: &str, namespace_id: &NamespaceId) -> LogId {
         LogId(xxhash_rust::xxh3::xxh3_64(format!("{cluster_id}\0{namespace_id}").as_bytes()))
     }
 
@@ -201,17 +201,17 @@ mod tests {
 
     #[test]
     fn the_cursor_encoding_is_stable() {
-        let cursor = LogId::new("cluster", "ns").cursor(&sample()).into_bytes();
+        let cursor = LogId::new("cluster", &"ns".into()).cursor(&sample()).into_bytes();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-cursor-1.bin");
         assert_eq!(everlog_state::testing::golden_file(path, || cursor.clone()), cursor);
     }
 
     #[test]
     fn a_modified_or_foreign_cursor_is_rejected() {
-        let log = LogId::new("cluster", "ns");
+        let log = LogId::new("cluster", &"ns".into());
         let cursor = log.cursor(&sample());
         assert_eq!(log.start(&cursor).unwrap(), Start::At(sample()));
-        for other in [LogId::new("restored", "ns"), LogId::new("cluster", "other")] {
+        for other in [LogId::new("restored", &"ns".into()), LogId::new("cluster", &"other".into())] {
             assert_eq!(other.start(&cursor).unwrap_err().code(), Code::FailedPrecondition);
         }
         for at in 1..cursor.len() {

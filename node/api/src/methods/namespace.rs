@@ -86,7 +86,7 @@ pub(crate) async fn describe(call: Call, request: DescribeNamespaceRequest) -> C
             check_name(shared, &request.namespace)?;
             shared.namespace(&request.namespace).await?
         }
-        (true, false) => shared.namespace_by_id(&request.id).await?,
+        (true, false) => shared.namespace_by_id(&request.id.as_str().into()).await?,
     };
     Ok(encode(&description(&call, &namespace)))
 }
@@ -182,7 +182,7 @@ pub(crate) async fn deprecate(call: Call, request: DeprecateNamespaceRequest) ->
 pub(crate) async fn delete(call: Call, request: DeleteNamespaceRequest) -> CallResult {
     let shared = &call.shared;
     let name = if request.namespace.is_empty() && !request.namespace_id.is_empty() {
-        shared.namespace_by_id(&request.namespace_id).await?.name.clone()
+        shared.namespace_by_id(&request.namespace_id.as_str().into()).await?.name.clone()
     } else {
         request.namespace.clone()
     };
@@ -288,7 +288,7 @@ fn description(call: &Call, namespace: &Namespace) -> DescribeNamespaceResponse 
             description: namespace.description.clone(),
             owner_email: namespace.owner_email.clone(),
             data: namespace.data.clone().into_iter().collect(),
-            id: namespace.id.clone(),
+            id: namespace.id.to_string(),
             // Capabilities that are not listed are unsupported, and SDKs do not use them.
             capabilities: Some(Capabilities {
                 eager_workflow_start: settings.limits.eager_workflow_start,

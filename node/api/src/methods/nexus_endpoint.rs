@@ -19,6 +19,7 @@ use everlog_proto::{
     prost::Message,
 };
 use everlog_state::base::codec::Proto;
+use everlog_types::id::NamespaceId;
 use tonic::{Code, Status};
 use uuid::Uuid;
 
@@ -133,7 +134,7 @@ async fn checked(call: &Call, spec: Option<nexus::EndpointSpec>) -> Result<Endpo
 
     let target = match variant {
         Variant::Worker(worker) => {
-            let mut namespace_id = String::new();
+            let mut namespace_id = NamespaceId::default();
             if worker.namespace.is_empty() {
                 errors.push("target namespace not set".into());
             } else {

@@ -291,7 +291,7 @@ fn canonicalize(scope: &Scope, schedule: &mut Schedule) -> Result<usize, Status>
 /// Returns the size of the arguments that Temporal would pass to its scheduler workflow: the schedule, its initial
 /// patch, and its identifiers.
 fn create_args_size(scope: &Scope, request: &CreateScheduleRequest, schedule_bytes: usize) -> usize {
-    let names = [&scope.namespace.name, scope.namespace_id(), &request.schedule_id];
+    let names = [scope.namespace.name.as_str(), scope.namespace_id(), &request.schedule_id];
     let state = names.iter().map(|name| field_len(name.len())).sum::<usize>() + field_len_of_number(1);
     let patch = request.initial_patch.as_ref().map_or(0, |patch| field_len(patch.encoded_len()));
     field_len(schedule_bytes) + patch + field_len(state)

@@ -164,7 +164,7 @@ fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> R
             continue;
         }
         scope.call.caller.check(&scope.call.shared.backend, Requirement::Role(Role::Write), Some(name))?;
-        let id = scope.call.shared.cluster().namespace(name).map_err(status::of_reject)?.id.clone();
+        let id = scope.call.shared.cluster().namespace(name).map_err(status::of_reject)?.id.to_string();
         ids.insert(name.clone(), id);
     }
 

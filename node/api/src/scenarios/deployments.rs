@@ -8,7 +8,7 @@ use everlog_proto::api::workflowservice::v1::*;
 use crate::testing::{Fake, NAMESPACE, NAMESPACE_ID};
 
 fn deployment(name: &str, changed_at: i64) -> Arc<DeploymentState> {
-    let mut state = DeploymentState::fresh(DeploymentKey::new(NAMESPACE_ID, name));
+    let mut state = DeploymentState::fresh(DeploymentKey::new(&NAMESPACE_ID.into(), name));
     state.head.conflict_token = changed_at;
     Arc::new(state)
 }

@@ -205,7 +205,7 @@ async fn a_change_that_could_undo_a_later_one_is_not_retried() {
 #[tokio::test(start_paused = true)]
 async fn the_response_to_a_query_is_not_retried() {
     let token = TaskToken {
-        run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
+        run: WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID),
         task: TokenTask::Query { id: 4, nonce: 1 },
     };
     let request = RespondQueryTaskCompletedRequest { task_token: signed(&token), ..Default::default() };

@@ -31,7 +31,7 @@ fn poll() -> PollWorkflowTaskQueueRequest {
 }
 
 fn task(from: i64, to: i64) -> WorkflowTaskReply {
-    let run = WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID);
+    let run = WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID);
     WorkflowTaskReply {
         response: PollWorkflowTaskQueueResponse { task_token: b"token".to_vec(), ..Default::default() },
         history: HistorySpan { run, from, to, suffix: vec![event(to + 1), event(to + 2)] },
@@ -128,7 +128,7 @@ async fn a_completion_response_carries_the_next_task() {
     };
     let fake = Fake { replies: Box::new(replies), rows: vec![vec![1, 2, 3], vec![4]], ..Fake::default() };
     let token = TaskToken {
-        run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
+        run: WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID),
         task: TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 1 },
     };
     let request = RespondWorkflowTaskCompletedRequest { task_token: signed(&token), ..Default::default() };
@@ -145,7 +145,7 @@ async fn a_completion_response_carries_the_next_task() {
 async fn a_workflow_task_heartbeat_timeout_is_not_found() {
     let fake = Fake { replies: Box::new(|_| Ok(Reply::HeartbeatTimedOut)), ..Fake::default() };
     let token = TaskToken {
-        run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
+        run: WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID),
         task: TokenTask::Workflow { scheduled_event_id: 2, started_event_id: 3, attempt: 1, nonce: 1 },
     };
     let request = RespondWorkflowTaskCompletedRequest { task_token: signed(&token), ..Default::default() };
@@ -193,7 +193,7 @@ async fn an_activity_may_be_named_by_its_id() {
 #[tokio::test]
 async fn an_activity_failure_must_be_an_application_failure() {
     let token = TaskToken {
-        run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
+        run: WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID),
         task: TokenTask::Activity {
             scheduled_event_id: 5,
             attempt: 1,
@@ -215,7 +215,7 @@ async fn an_activity_failure_must_be_an_application_failure() {
 #[tokio::test]
 async fn an_oversized_query_result_fails_the_query() {
     let token = TaskToken {
-        run: WorkflowKey::new(NAMESPACE_ID, "w").run(RUN_ID),
+        run: WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID),
         task: TokenTask::Query { id: 4, nonce: 1 },
     };
     let large = Payload { data: vec![0; 2 << 20], ..Payload::default() };

@@ -263,8 +263,9 @@ impl Node {
 
     /// All ids are in one block, which thus is as full as with 64 times as many.
     fn new_id(&self) -> String {
-        let is_in_block =
-            |id: &u64| key::slot(&self.namespace_id, &format!("id-{id}")).block() == BlockId::FIRST;
+        let is_in_block = |id: &u64| {
+            key::slot(&self.namespace_id.as_str().into(), &format!("id-{id}")).block() == BlockId::FIRST
+        };
         self.next_id.update(|last| (last + 1..).find(is_in_block).expect("an id"));
         self.expand("$last")
     }

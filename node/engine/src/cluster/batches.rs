@@ -15,6 +15,7 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     cluster::batches::{key, kind},
 };
+use everlog_types::id::NamespaceId;
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Record, Reply, usage::Charged};
@@ -31,7 +32,7 @@ pub const BATCHES_MAX: usize = 100;
 /// A progress report for a running batch.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Step {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub job_id: String,
     pub run_id: String,
     /// The expected cursor (compare-and-swap). A mismatch means that another executor has taken over.
@@ -49,7 +50,7 @@ pub enum Progress {
 
 pub(super) fn start(
     cluster: &Cluster,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     request: &StartBatchOperationRequest,
     request_bytes: u32,
     running_max: usize,
@@ -64,7 +65,7 @@ pub(super) fn start(
     }
 
     let batch = Batch {
-        namespace_id: namespace_id.to_owned(),
+        namespace_id: namespace_id.clone(),
         job_id: request.job_id.clone(),
         run_id: ctx.uuid(),
         start_request_id: ctx.uuid(),
@@ -103,7 +104,7 @@ pub(super) fn start(
 
 pub(super) fn stop(
     cluster: &Cluster,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     job_id: &str,
     ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
@@ -163,7 +164,7 @@ pub(super) fn deletion(batch: &Batch) -> Record {
 }
 
 /// Records that delete the batches of a purged namespace.
-pub(super) fn purge(cluster: &Cluster, namespace_id: &str) -> Vec<Record> {
+pub(super) fn purge(cluster: &Cluster, namespace_id: &NamespaceId) -> Vec<Record> {
     of_namespace(cluster, namespace_id).map(|batch| deletion(batch)).collect()
 }
 

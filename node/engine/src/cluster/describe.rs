@@ -73,7 +73,7 @@ fn info(namespace: &Namespace, features: &Features, limits: &crate::base::limits
         description: namespace.description.clone(),
         owner_email: namespace.owner_email.clone(),
         data: namespace.data.clone().into_iter().collect(),
-        id: namespace.id.clone(),
+        id: namespace.id.to_string(),
         capabilities: Some(features.capabilities),
         limits: Some(Limits {
             blob_size_limit_error: limits.blob_bytes_max as i64,

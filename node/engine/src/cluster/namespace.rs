@@ -8,7 +8,10 @@ use everlog_proto::api::{
     workflowservice::v1::{RegisterNamespaceRequest, UpdateNamespaceRequest},
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::time::{is_negative, set_duration};
+use everlog_types::{
+    id::NamespaceId,
+    time::{is_negative, set_duration},
+};
 
 use super::{
     Cluster, NAMESPACE_INFO_BYTES_MAX, NAMESPACE_NAME_BYTES_MAX, NAMESPACES_MAX, Record, Reply, attributes,
@@ -51,7 +54,7 @@ pub(super) fn register(
     }
 
     let namespace = Namespace {
-        id: ctx.uuid(),
+        id: ctx.uuid().into(),
         name: name.clone(),
         state: NamespaceState::Registered as i32,
         description: request.description.clone(),
@@ -155,7 +158,7 @@ pub(super) fn delete(
     ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let mut namespace = (**cluster.namespace_by(name, id)?).clone();
-    if namespace.id == SYSTEM_NAMESPACE_ID {
+    if namespace.id.as_str() == SYSTEM_NAMESPACE_ID {
         return Err(Reject::FailedPrecondition("unable to delete system namespace".into()));
     }
     if namespace.is_deleted() && namespace.name.contains("-deleted-") {
@@ -167,7 +170,7 @@ pub(super) fn delete(
         let name = format!("{}-deleted-{}", namespace.name, namespace.id.get(..bytes)?);
         cluster.namespace(&name).is_err().then_some(name)
     });
-    namespace.name = long_enough.unwrap_or_else(|| namespace.id.clone());
+    namespace.name = long_enough.unwrap_or_else(|| namespace.id.to_string());
     namespace.state = NamespaceState::Deleted as i32;
 
     let at = ctx.now + delay.unwrap_or(PURGE_DELAY);
@@ -178,9 +181,9 @@ pub(super) fn delete(
     Ok((records, reply))
 }
 
-pub(super) fn soft_delete(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, Reply), Reject> {
+pub(super) fn soft_delete(cluster: &Cluster, id: &NamespaceId) -> Result<(Vec<Record>, Reply), Reject> {
     let namespace = cluster.namespace_by_id(id)?;
-    if id == SYSTEM_NAMESPACE_ID {
+    if id.as_str() == SYSTEM_NAMESPACE_ID {
         return Err(Reject::FailedPrecondition("unable to delete system namespace".into()));
     }
     if namespace.is_deleted() {
@@ -195,7 +198,7 @@ pub(super) fn soft_delete(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, R
 
 pub(super) fn restore(
     cluster: &Cluster,
-    id: &str,
+    id: &NamespaceId,
     ctx: &DecisionContext<'_>,
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let namespace = cluster.namespace_by_id(id)?;
@@ -214,12 +217,12 @@ pub(super) fn restore(
     Ok(put_namespace(Namespace { state, restore, ..(**namespace).clone() }))
 }
 
-pub(super) fn purge(cluster: &Cluster, id: &str) -> Result<(Vec<Record>, Reply), Reject> {
+pub(super) fn purge(cluster: &Cluster, id: &NamespaceId) -> Result<(Vec<Record>, Reply), Reject> {
     match cluster.namespaces.get(id) {
         None => Ok((Vec::new(), Reply::Done)),
         Some(namespace) if namespace.is_deleted() => {
             let mut records = batches::purge(cluster, id);
-            records.push(Record::NamespacePurged { id: id.to_owned() });
+            records.push(Record::NamespacePurged { id: id.clone() });
             Ok((records, Reply::Done))
         }
         Some(namespace) => {

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use everlog_state::base::reject::Reject;
+use everlog_types::id::NamespaceId;
 use serde::{Deserialize, Serialize};
 
 use super::{Cluster, Record, Reply, batches, usage::Charged as _};
@@ -48,7 +49,7 @@ pub(super) fn delete(
 }
 
 /// The batches and task queue settings of a namespace, with their bytes.
-pub fn objects(cluster: &Cluster, namespace_id: &str) -> BTreeMap<ObjectName, usize> {
+pub fn objects(cluster: &Cluster, namespace_id: &NamespaceId) -> BTreeMap<ObjectName, usize> {
     let mut objects = BTreeMap::new();
     for batch in batches::of_namespace(cluster, namespace_id) {
         objects.insert(ObjectName::Batch(batch.job_id.clone()), batch.bytes());

@@ -9,6 +9,7 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     semaphore::{QUEUE_LIMIT_KEY, SLOTS_MAX},
 };
+use everlog_types::id::NamespaceId;
 
 use super::{Cluster, Record, Reply};
 use crate::base::context::DecisionContext;
@@ -26,7 +27,7 @@ const PARTITION_PREFIX: &str = "/_sys/";
 
 pub(super) fn configure(
     cluster: &Cluster,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     request: &UpdateTaskQueueConfigRequest,
     weights_max: usize,
     ctx: &DecisionContext,
@@ -34,7 +35,7 @@ pub(super) fn configure(
     let request = &with_limit_as_weight(request)?;
     check(request, weights_max)?;
 
-    let id = (namespace_id.to_owned(), request.task_queue.clone(), request.task_queue_type);
+    let id = (namespace_id.clone(), request.task_queue.clone(), request.task_queue_type);
     let before = cluster.task_queues.get(&id);
     if before.is_none() && cluster.task_queues_of(namespace_id).count() >= TASK_QUEUES_SET_MAX {
         return Err(Reject::FailedPrecondition(format!(

@@ -167,7 +167,8 @@ fn remove(attributes: &[&str]) -> Request {
 fn with_orders() -> Cluster {
     let mut cluster = Cluster::initial(4);
     let mut orders = Namespace::system(Time(0));
-    (orders.name, orders.id) = ("orders".to_owned(), "11111111-2222-4333-8444-555555555555".to_owned());
+    orders.name = "orders".to_owned();
+    orders.id = "11111111-2222-4333-8444-555555555555".into();
     (orders.description, orders.owner_email) = (String::new(), String::new());
     apply(&mut cluster, &Record::Namespace(orders));
     cluster
@@ -342,7 +343,7 @@ fn the_size_of_the_cluster_state_is_limited() {
     let ctx = DecisionContext::new(Time(0), 1, &limits);
     let large = |number: usize| {
         let mut namespace = Namespace::system(Time(0));
-        (namespace.id, namespace.name) = (format!("id-{number}"), format!("large-{number}"));
+        (namespace.id, namespace.name) = (format!("id-{number}").into(), format!("large-{number}"));
         namespace.description = "d".repeat(1 << 20);
         Record::Namespace(namespace)
     };

@@ -4,7 +4,7 @@
 //! they are equal on all replicas.
 
 use everlog_state::base::reject::Reject;
-use everlog_types::budget;
+use everlog_types::{budget, id::NamespaceId};
 
 use super::{CLUSTER_BYTES_MAX, Cluster, Request};
 pub(super) use everlog_state::cluster::usage::{Charged, Usage};
@@ -15,7 +15,7 @@ pub const NAMESPACE_BYTES_MAX: usize = 16 << 20;
 const SMALL_NAMESPACE_BYTES: usize = 16 << 10;
 
 /// Returns whether a namespace may hold `bytes` in all, next to what the others hold.
-pub(super) fn allows(usage: &Usage, namespace_id: &str, bytes: usize) -> bool {
+pub(super) fn allows(usage: &Usage, namespace_id: &NamespaceId, bytes: usize) -> bool {
     let total = usage.total - usage.held(namespace_id) + bytes;
     if bytes <= SMALL_NAMESPACE_BYTES {
         return total <= CLUSTER_BYTES_MAX - CLUSTER_BYTES_MAX / budget::RESERVE_DIVISOR / 2;

@@ -343,7 +343,7 @@ mod tests {
             let request =
                 Proto(StartBatchOperationRequest { operation: Some(operation), ..Default::default() });
             let work = Work {
-                target: WorkflowKey::new("n", "id").run("run"),
+                target: WorkflowKey::new(&"n".into(), "id").run("run"),
                 since: Time::default(),
                 since_run_id: String::new(),
                 request: request.into(),

@@ -9,7 +9,7 @@ use everlog_state::deployment::{
     name::WorkerVersion,
     state::{DeploymentKey, DeploymentState, PolledQueue},
 };
-use everlog_types::{budget::Budget, time::Time};
+use everlog_types::{budget::Budget, id::NamespaceId, time::Time};
 
 pub use everlog_state::deployment::routing::{Placement, Target};
 
@@ -22,7 +22,7 @@ const NAMESPACE_BYTES_MAX: usize = 32 << 20;
 pub struct Directory {
     deployments: BTreeMap<DeploymentKey, Arc<DeploymentState>>,
     /// Names of the deployments that have a queue, by namespace and queue.
-    by_queue: BTreeMap<(String, PolledQueue), BTreeSet<String>>,
+    by_queue: BTreeMap<(NamespaceId, PolledQueue), BTreeSet<String>>,
     bytes: Budget,
 }
 
@@ -53,7 +53,7 @@ impl Directory {
         }
 
         for queue in state.versions.values().flat_map(|version| &version.queues) {
-            let key = (state.key.namespace_id().to_owned(), queue.clone());
+            let key = (state.key.namespace_id().clone(), queue.clone());
             self.by_queue.entry(key).or_default().insert(state.key.name().to_owned());
         }
         self.bytes.acquire(state.key.namespace_id(), state.directory_bytes());
@@ -74,7 +74,7 @@ impl Directory {
     fn unlist(&mut self, state: &DeploymentState) {
         self.bytes.release(state.key.namespace_id(), state.directory_bytes());
         for queue in state.versions.values().flat_map(|version| &version.queues) {
-            let key = (state.key.namespace_id().to_owned(), queue.clone());
+            let key = (state.key.namespace_id().clone(), queue.clone());
             if let Some(names) = self.by_queue.get_mut(&key) {
                 names.remove(state.key.name());
                 if names.is_empty() {
@@ -98,11 +98,16 @@ impl Directory {
     }
 
     /// The number of deployments in a namespace.
-    pub fn count(&self, namespace_id: &str) -> usize {
+    pub fn count(&self, namespace_id: &NamespaceId) -> usize {
         self.deployments.keys().filter(|key| key.namespace_id() == namespace_id).count()
     }
 
-    pub fn has_queue(&self, namespace_id: &str, version: &WorkerVersion, queue: &PolledQueue) -> bool {
+    pub fn has_queue(
+        &self,
+        namespace_id: &NamespaceId,
+        version: &WorkerVersion,
+        queue: &PolledQueue,
+    ) -> bool {
         let key = DeploymentKey::new(namespace_id, &version.deployment);
         self.get(&key).is_some_and(|state| state.has_queue(&version.build_id, queue))
     }
@@ -111,7 +116,7 @@ impl Directory {
     /// changed last wins.
     pub fn target(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         queue: &PolledQueue,
         workflow_id: &str,
         placement: &Placement,
@@ -134,7 +139,7 @@ impl Directory {
     }
 
     /// The target for unpinned tasks outside the ramp.
-    pub fn current(&self, namespace_id: &str, queue: &PolledQueue) -> Target {
+    pub fn current(&self, namespace_id: &NamespaceId, queue: &PolledQueue) -> Target {
         let current = latest(self.of_queue(namespace_id, queue).into_iter().filter_map(|state| {
             let routing = &state.head.routing;
             let build_id = routing.current.as_ref()?;
@@ -149,7 +154,7 @@ impl Directory {
     }
 
     /// The deployment whose ramp applies to a queue, if any.
-    pub fn ramping(&self, namespace_id: &str, queue: &PolledQueue) -> Option<&DeploymentState> {
+    pub fn ramping(&self, namespace_id: &NamespaceId, queue: &PolledQueue) -> Option<&DeploymentState> {
         latest(self.of_queue(namespace_id, queue).into_iter().filter_map(|state| {
             let routing = &state.head.routing;
             let build_id = routing.ramp.as_ref()?.build_id.as_ref().or(routing.current.as_ref())?;
@@ -157,8 +162,8 @@ impl Directory {
         }))
     }
 
-    pub fn of_queue(&self, namespace_id: &str, queue: &PolledQueue) -> Vec<&DeploymentState> {
-        let names = self.by_queue.get(&(namespace_id.to_owned(), queue.clone()));
+    pub fn of_queue(&self, namespace_id: &NamespaceId, queue: &PolledQueue) -> Vec<&DeploymentState> {
+        let names = self.by_queue.get(&(namespace_id.clone(), queue.clone()));
         let keys = names.into_iter().flatten().map(|name| DeploymentKey::new(namespace_id, name));
         keys.filter_map(|key| self.deployments.get(&key).map(|state| &**state)).collect()
     }
@@ -166,7 +171,7 @@ impl Directory {
     /// The version whose workers may get a task of this queue, or `None` for unversioned workers.
     pub fn dispatch_version(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         queue: &PolledQueue,
         workflow_id: &str,
         is_activity: bool,

@@ -48,7 +48,7 @@ impl Runner {
         }
         let request = self.request(&words);
         let before = self.state.clone();
-        let fresh = DeploymentState::fresh(DeploymentKey::new("n", "shop"));
+        let fresh = DeploymentState::fresh(DeploymentKey::new(&"n".into(), "shop"));
         let ctx = DecisionContext::new(self.now, 1, &self.limits);
         let mut tx = DeploymentTransaction::new(&ctx, before.clone().unwrap_or(fresh));
         let answer = decide(&mut tx, before.is_some(), &request);
@@ -442,7 +442,8 @@ fn tasks_follow_their_pinned_version_or_the_routing_config() {
     let mut directory = Directory::default();
     directory.put(&state_of(&["polled 1", "polled 2", "polled 2 new", "current 1"]));
     let dispatch_version = |directory: &Directory, name: &str, is_activity: bool, placement: &Placement| {
-        let dispatch_version = directory.dispatch_version("n", &queue(name), "w", is_activity, placement);
+        let dispatch_version =
+            directory.dispatch_version(&"n".into(), &queue(name), "w", is_activity, placement);
         dispatch_version.map_or("none".to_owned(), |version| version.build_id)
     };
     let free = Placement::default();
@@ -487,7 +488,8 @@ fn a_ramp_takes_its_share_and_always_the_same_workflows() {
         let ramp = format!("ramp 2 {percentage}");
         directory.put(&state_of(&["polled 1", "polled 2", "current 1", &ramp]));
         let goes_to_2 = |id: &usize| {
-            let target = directory.target("n", &queue("q"), &format!("workflow-{id}"), &Placement::default());
+            let target =
+                directory.target(&"n".into(), &queue("q"), &format!("workflow-{id}"), &Placement::default());
             target.version.unwrap().build_id == "2"
         };
         (0..10_000).filter(goes_to_2).collect::<Vec<_>>()

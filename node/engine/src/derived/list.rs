@@ -26,7 +26,7 @@ impl Row {
         let has_large_memo = overflows(&execution.visible.memo);
 
         Row {
-            namespace_id: key.workflow.namespace_id.to_string(),
+            namespace_id: key.workflow.namespace_id.clone(),
             workflow_id: key.workflow.workflow_id.to_string(),
             run_id: key.run_id.to_string(),
             workflow_type: execution.workflow_type().to_owned(),
@@ -44,7 +44,7 @@ impl Row {
             has_large_memo,
             search_attributes: encode_payloads(&search_attributes(execution, version)),
             parent: parent.map(|parent| Parent {
-                namespace_id: start.parent_workflow_namespace_id.clone(),
+                namespace_id: start.parent_workflow_namespace_id.as_str().into(),
                 workflow_id: parent.workflow_id.clone(),
                 run_id: parent.run_id.clone(),
             }),

@@ -16,7 +16,7 @@ use everlog_state::{
     },
     workflow::execution::Execution,
 };
-use everlog_types::id::BlockId;
+use everlog_types::id::{BlockId, NamespaceId};
 use prost::Message;
 
 use crate::visibility::index;
@@ -46,7 +46,7 @@ impl Measure {
     }
 
     /// The key prefix of a namespace's runs in the block of `slot`.
-    pub(crate) fn start(self, block: BlockId, namespace_id: &str) -> Vec<u8> {
+    pub(crate) fn start(self, block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
         let mut key = rows::namespace_start(block, Kind::LargeHistory, namespace_id);
         key.push(self as u8);
         key

@@ -37,7 +37,7 @@ use everlog_state::{
     },
 };
 use everlog_types::{
-    id::BlockId,
+    id::{BlockId, NamespaceId},
     mutant::{self, Mutant},
     time::Time,
 };
@@ -57,7 +57,7 @@ const INLINE_BYTES_MAX: usize = 2 << 10;
 /// The log of one namespace in one block. `removed <= first <= next`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Head {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     /// Zero disables the log.
     pub retention: Duration,
     /// Rows with a lower number are deleted.
@@ -111,9 +111,9 @@ impl Logged {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum EventLogCommand {
     /// Sets the retention in all blocks of the shard.
-    Retain { namespace_id: String, retention: Duration },
+    Retain { namespace_id: NamespaceId, retention: Duration },
     /// Deletes the oldest rows of a block.
-    Expire { namespace_id: String, block: BlockId, numbers: Vec<u64> },
+    Expire { namespace_id: NamespaceId, block: BlockId, numbers: Vec<u64> },
 }
 
 macro_rules! stored {
@@ -210,10 +210,10 @@ impl Head {
         !self.retention.is_zero()
     }
 
-    fn load(rows: &impl Rows, block: BlockId, namespace_id: &str) -> Result<Head, CodecError> {
+    fn load(rows: &impl Rows, block: BlockId, namespace_id: &NamespaceId) -> Result<Head, CodecError> {
         match rows.get(&head_key(block, namespace_id)) {
             Some(bytes) => Head::decode(&bytes),
-            None => Ok(Head { namespace_id: namespace_id.to_owned(), ..Head::default() }),
+            None => Ok(Head { namespace_id: namespace_id.clone(), ..Head::default() }),
         }
     }
 
@@ -326,7 +326,7 @@ fn started_by(state: &ScheduleState, action: &Action) -> Row {
     let attributes = attributes.chain([(schedule::start::STARTED_BY.to_owned(), by)]);
 
     Row {
-        namespace_id: state.key.namespace_id().to_owned(),
+        namespace_id: state.key.namespace_id().clone(),
         workflow_id: action.workflow_id.clone(),
         run_id: action.run_id.clone(),
         workflow_type: start_info.workflow_type.unwrap_or_default().name,
@@ -342,19 +342,19 @@ fn started_by(state: &ScheduleState, action: &Action) -> Row {
     }
 }
 
-fn head_key(block: BlockId, namespace_id: &str) -> Vec<u8> {
+fn head_key(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
     rows::namespace_start(block, Kind::EventLogHead, namespace_id)
 }
 
-fn record_key(block: BlockId, namespace_id: &str, number: u64) -> Vec<u8> {
+fn record_key(block: BlockId, namespace_id: &NamespaceId, number: u64) -> Vec<u8> {
     numbered_key(block, Kind::EventLog, namespace_id, number)
 }
 
-fn body_key(block: BlockId, namespace_id: &str, number: u64) -> Vec<u8> {
+fn body_key(block: BlockId, namespace_id: &NamespaceId, number: u64) -> Vec<u8> {
     numbered_key(block, Kind::EventLogBody, namespace_id, number)
 }
 
-fn numbered_key(block: BlockId, kind: Kind, namespace_id: &str, number: u64) -> Vec<u8> {
+fn numbered_key(block: BlockId, kind: Kind, namespace_id: &NamespaceId, number: u64) -> Vec<u8> {
     let mut key = rows::namespace_start(block, kind, namespace_id);
     key.extend(number.to_be_bytes());
     key
@@ -372,8 +372,8 @@ mod tests {
         everlog_state::testing::check_golden_keys(
             path,
             [
-                head_key(SlotId::new(64).block(), "namespace"),
-                record_key(SlotId::new(64).block(), "namespace", 7),
+                head_key(SlotId::new(64).block(), &"namespace".into()),
+                record_key(SlotId::new(64).block(), &"namespace".into(), 7),
             ],
         );
     }

@@ -10,7 +10,7 @@ use std::{
 
 use everlog_proto::api::taskqueue::v1::{PollerInfo, TaskQueueStats};
 use everlog_state::task::Notice;
-use everlog_types::{budget::Budget, time::Time};
+use everlog_types::{budget::Budget, id::NamespaceId, time::Time};
 
 use super::{
     Config, Output, PRIORITY_DEFAULT, PollId, Poller, Queue, QueueKey, QueueKind, Rejection,
@@ -39,7 +39,7 @@ pub struct Queues {
     configs: BTreeMap<QueueKey, Arc<Config>>,
     /// Workers that shut down recently, by [`worker_hash`], and when each entry expires.
     shut_down: BTreeSet<u128>,
-    shutdowns: VecDeque<(Time, u128, Box<str>)>,
+    shutdowns: VecDeque<(Time, u128, NamespaceId)>,
     shutdown_counts: Budget,
     /// The sum of [`Entry::bytes`].
     memory: Budget,
@@ -105,7 +105,7 @@ impl Description {
 }
 
 /// A fixed-size id for a worker, whose key may be arbitrarily long.
-fn worker_hash(namespace_id: &str, worker_instance_key: &str) -> u128 {
+fn worker_hash(namespace_id: &NamespaceId, worker_instance_key: &str) -> u128 {
     xxhash_rust::xxh3::xxh3_128(format!("{namespace_id}\0{worker_instance_key}").as_bytes())
 }
 
@@ -202,7 +202,7 @@ impl Queues {
     pub fn shut_down_worker(
         &mut self,
         now: Time,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         worker_instance_key: &str,
         sticky_queue: &str,
     ) {
@@ -211,13 +211,13 @@ impl Queues {
         let is_new = !worker_instance_key.is_empty() && !self.shut_down.contains(&hash);
         if is_new && self.shutdown_counts.try_acquire(namespace_id, 1) {
             self.shut_down.insert(hash);
-            self.shutdowns.push_back((now + SHUTDOWN_REMEMBERED, hash, namespace_id.into()));
+            self.shutdowns.push_back((now + SHUTDOWN_REMEMBERED, hash, namespace_id.clone()));
         }
 
         let is_own = |key: &QueueKey| key.kind == QueueKind::Sticky && *key.name == *sticky_queue;
         let queues = self.queues.range(QueueKey::unversioned(namespace_id, "", QueueKind::Workflow)..);
         let keys: Vec<QueueKey> = queues
-            .take_while(|(key, _)| *key.namespace_id == *namespace_id)
+            .take_while(|(key, _)| key.namespace_id == *namespace_id)
             .filter(|(key, entry)| is_own(key) || entry.queue.knows(worker_instance_key))
             .map(|(key, _)| key.clone())
             .collect();
@@ -323,12 +323,12 @@ impl Queues {
     pub fn summaries(
         &self,
         now: Time,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         name: Option<&str>,
     ) -> BTreeMap<QueueKey, Summary> {
         let first = QueueKey::unversioned(namespace_id, name.unwrap_or_default(), QueueKind::Workflow);
         let queues = self.queues.range(first..).take_while(|(key, _)| {
-            *key.namespace_id == *namespace_id && name.is_none_or(|name| *key.name == *name)
+            key.namespace_id == *namespace_id && name.is_none_or(|name| *key.name == *name)
         });
 
         let mut summaries = BTreeMap::<QueueKey, Summary>::new();

@@ -36,7 +36,7 @@ fn run(seed: u64) -> usize {
     let limits = crate::base::limits::Limits::default();
     let ctx = DecisionContext::new(Time(0), seed, &limits);
     let below = |bound: u64| ctx.rng() % bound;
-    let key = QueueKey::unversioned("n", "q", QueueKind::Workflow);
+    let key = QueueKey::unversioned(&"n".into(), "q", QueueKind::Workflow);
     let (mut queues, mut model) = (Queues::new(), Model::default());
     let mut now = Time(1_000_000_000_000);
     let mut matches = 0;
@@ -120,7 +120,7 @@ impl Model {
 }
 
 fn task(number: u64, queued_at: Time, priority_key: i32) -> Task {
-    let run = WorkflowKey::new("n", &number.to_string()).run("r");
+    let run = WorkflowKey::new(&"n".into(), &number.to_string()).run("r");
     let task = OfferedTask::Workflow { scheduled_event_id: 2, attempt: 1, sticky: false, stamp: 0 };
     Task {
         key: TaskKey { run, task },

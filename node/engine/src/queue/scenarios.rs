@@ -70,7 +70,7 @@ impl Runner {
             "fail" => self.queues.match_failed(self.now, &queue(), &task(words[1], words[2])),
             "shutdown" => {
                 let sticky_queue = if words[1] == "sticky" { "q" } else { "" };
-                self.queues.shut_down_worker(self.now, "n", words[2], sticky_queue);
+                self.queues.shut_down_worker(self.now, &"n".into(), words[2], sticky_queue);
             }
             "configure" => {
                 let mut config = Config {
@@ -155,7 +155,7 @@ fn key(kind: &str) -> QueueKey {
         "activity" => QueueKind::Activity,
         other => panic!("unknown queue {other}"),
     };
-    QueueKey::unversioned("n", "q", kind)
+    QueueKey::unversioned(&"n".into(), "q", kind)
 }
 
 /// A task whose workflow id is its name; a name that begins with `query` is a query.
@@ -166,7 +166,7 @@ fn task(queue: &str, name: &str) -> Task {
         (_, "activity") => OfferedTask::Activity { scheduled_event_id: 5, attempt: 1, stamp: 0 },
         _ => OfferedTask::Workflow { scheduled_event_id: 2, attempt: 1, sticky, stamp: 0 },
     };
-    let key = TaskKey { run: WorkflowKey::new("n", name).run("r"), task: offered };
+    let key = TaskKey { run: WorkflowKey::new(&"n".into(), name).run("r"), task: offered };
     Task {
         key,
         shard: ShardId::new(0),

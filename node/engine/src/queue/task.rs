@@ -5,7 +5,7 @@ use everlog_state::{
     task::OfferedTask,
 };
 use everlog_types::{
-    id::ShardId,
+    id::{NamespaceId, ShardId},
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -41,7 +41,7 @@ pub struct Task {
 
 impl TaskKey {
     /// The key of a Nexus request, which is identified by its id alone. A ramp divides requests by that id.
-    pub fn nexus(namespace_id: &str, id: u64) -> TaskKey {
+    pub fn nexus(namespace_id: &NamespaceId, id: u64) -> TaskKey {
         TaskKey {
             run: WorkflowKey::new(namespace_id, &id.to_string()).run(""),
             task: OfferedTask::Nexus { id },

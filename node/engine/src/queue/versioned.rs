@@ -88,7 +88,7 @@ mod tests {
 
     /// Versions 1 and 2 poll for workflow tasks of `orders`; only 2 polls for its activities, and 2 is current.
     fn directory() -> Directory {
-        let mut state = DeploymentState::fresh(DeploymentKey::new("n", "shop"));
+        let mut state = DeploymentState::fresh(DeploymentKey::new(&"n".into(), "shop"));
         for (build_id, kind) in
             [("1", QueueKind::Workflow), ("2", QueueKind::Workflow), ("2", QueueKind::Activity)]
         {
@@ -119,7 +119,7 @@ mod tests {
             _ => OfferedTask::Workflow { scheduled_event_id: 2, attempt: 1, sticky, stamp: 0 },
         };
         let task = Task {
-            key: TaskKey { run: WorkflowKey::new("n", "w").run("r"), task },
+            key: TaskKey { run: WorkflowKey::new(&"n".into(), "w").run("r"), task },
             shard: ShardId::new(0),
             queued_at: Time(0),
             priority_key: 0,
@@ -127,7 +127,7 @@ mod tests {
             deadline: None,
             placement,
         };
-        match place(directory, &QueueKey::unversioned("n", name, kind), &task) {
+        match place(directory, &QueueKey::unversioned(&"n".into(), name, kind), &task) {
             Some(Some(version)) => version.build_id.clone(),
             Some(None) => "unversioned".to_owned(),
             None => "leaves".to_owned(),

@@ -17,7 +17,10 @@ use everlog_state::{
     },
     schedule::state::{Encoded, ScheduleKey, ScheduleState},
 };
-use everlog_types::{id::BlockId, time::Time};
+use everlog_types::{
+    id::{BlockId, NamespaceId},
+    time::Time,
+};
 use prost::Message;
 
 use super::{decide::action_result, start};
@@ -49,7 +52,7 @@ pub(super) fn row(state: &ScheduleState) -> Row {
     }
 
     Row {
-        namespace_id: state.key.namespace_id().to_owned(),
+        namespace_id: state.key.namespace_id().clone(),
         workflow_id: state.key.schedule_id().to_owned(),
         run_id: state.incarnation.clone(),
         status: WorkflowExecutionStatus::Running as i32,
@@ -124,7 +127,7 @@ pub fn list_row(state: &ScheduleState) -> Option<rows::Row> {
 }
 
 /// The key prefix of a namespace's schedule visibility rows in the block of `slot`.
-pub fn list_start(block: BlockId, namespace_id: &str) -> Vec<u8> {
+pub fn list_start(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
     let mut bytes = rows::kind_start(block, Kind::ScheduleList);
     rows::push_text(&mut bytes, namespace_id);
     bytes

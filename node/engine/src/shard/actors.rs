@@ -24,7 +24,10 @@ use everlog_state::{
     base::{entity::EntityKey, reject::Reject, rows},
     entity::entry::Part,
 };
-use everlog_types::{id::SlotId, time::Time};
+use everlog_types::{
+    id::{NamespaceId, SlotId},
+    time::Time,
+};
 
 use super::{
     Call, CallReply, StateReader,
@@ -260,7 +263,7 @@ pub(super) struct Actors<A: Actor> {
     /// When the sweep continues. It commits nothing, so it is paced by time instead of by the log.
     sweep_at: Time,
     /// The ids of the suspended namespaces.
-    suspended: Arc<BTreeSet<String>>,
+    suspended: Arc<BTreeSet<NamespaceId>>,
 }
 
 impl<A: Actor> Default for Actors<A> {
@@ -313,7 +316,7 @@ impl<A: Actor> Actors<A> {
     pub(super) fn suspend(
         &mut self,
         now: Time,
-        namespaces: Arc<BTreeSet<String>>,
+        namespaces: Arc<BTreeSet<NamespaceId>>,
         proposer: &mut Proposer,
     ) -> bool {
         let before = std::mem::replace(&mut self.suspended, namespaces);

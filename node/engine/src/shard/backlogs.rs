@@ -16,7 +16,6 @@ mod window;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
     time::Duration,
 };
 
@@ -29,7 +28,7 @@ use everlog_state::{
 };
 use everlog_types::{
     budget::interleave,
-    id::{BlockId, SlotId},
+    id::{BlockId, NamespaceId, SlotId},
     key::RunKey,
     time::Time,
 };
@@ -130,7 +129,7 @@ impl Totals {
 #[derive(Debug, Default)]
 struct Backlog {
     /// Set by its first change. Its id is only a hash.
-    namespace_id: Option<Arc<str>>,
+    namespace_id: Option<NamespaceId>,
     /// The percentage of workflows that a ramp routes to another version.
     ramp: f32,
     /// The tasks outside and inside the ramp, so that a version without workers does not block the other one.
@@ -156,7 +155,7 @@ impl Backlog {
     }
 
     /// `None` if it was just loaded, and no task has been read yet.
-    fn namespace_id(&mut self) -> Option<Arc<str>> {
+    fn namespace_id(&mut self) -> Option<NamespaceId> {
         let first = self.windows.iter_mut().flat_map(Window::offered).next();
         self.namespace_id.as_ref().or(first.map(|it| &it.offer.run.workflow.namespace_id)).cloned()
     }

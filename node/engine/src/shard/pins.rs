@@ -4,7 +4,7 @@
 //! for a worker are counted apart from the others, so that long polls cannot block the tasks that would end them.
 
 use everlog_state::base::reject::Reject;
-use everlog_types::budget::Budget;
+use everlog_types::{budget::Budget, id::NamespaceId};
 
 use super::StateReader;
 
@@ -44,7 +44,7 @@ impl Pins {
     /// Rejects a request if the namespace's other actors have reached the limit. `own` is the pin of its actor.
     pub(super) fn check(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         wait: Wait,
         own: Pin,
         reader: &dyn StateReader,
@@ -66,7 +66,7 @@ impl Pins {
     }
 
     /// Replaces the pin of an actor.
-    pub(super) fn set(&mut self, namespace_id: &str, pin: &mut Pin, new: Pin) {
+    pub(super) fn set(&mut self, namespace_id: &NamespaceId, pin: &mut Pin, new: Pin) {
         if *pin != new {
             self.0[usize::from(new.is_for_worker)].acquire(namespace_id, new.bytes);
             self.0[usize::from(pin.is_for_worker)].release(namespace_id, pin.bytes);

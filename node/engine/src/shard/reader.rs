@@ -14,7 +14,10 @@ use everlog_state::{
     task::Offer,
     workflow::{execution::Execution, history_rows, record::EncodedEvent},
 };
-use everlog_types::key::{RunKey, WorkflowKey};
+use everlog_types::{
+    id::NamespaceId,
+    key::{RunKey, WorkflowKey},
+};
 
 use crate::{
     base::limits::Limits,
@@ -25,7 +28,7 @@ use crate::{
 
 /// Read access to a shard's tables. The storage layer implements the row lookups; the provided methods decode them.
 pub trait StateReader {
-    fn limits(&self, namespace_id: &str) -> Arc<Limits>;
+    fn limits(&self, namespace_id: &NamespaceId) -> Arc<Limits>;
     fn row(&self, key: &[u8]) -> Option<Vec<u8>>;
     /// The first `limit` rows in `from..to`.
     fn first_rows(&self, from: Vec<u8>, to: Vec<u8>, limit: usize) -> Vec<Row>;
@@ -55,7 +58,7 @@ pub trait StateReader {
     }
 
     /// Whether workers of a version have polled a queue. Deployments are in shard 0, so the answer may be stale.
-    fn has_queue(&self, _namespace_id: &str, _version: &WorkerVersion, _queue: &PolledQueue) -> bool {
+    fn has_queue(&self, _namespace_id: &NamespaceId, _version: &WorkerVersion, _queue: &PolledQueue) -> bool {
         true
     }
 

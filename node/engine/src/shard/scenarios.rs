@@ -100,7 +100,7 @@ fn steady_requests_starve_neither_offers_nor_timeouts() {
         workflow_run_timeout: Some(everlog_types::time::proto_duration(Duration::from_secs(1))),
         ..Default::default()
     };
-    let key = WorkflowKey::new("n", "order");
+    let key = WorkflowKey::new(&"n".into(), "order");
     shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     shard.handle(now, Input::request(0, (key.clone(), Request::Start(Box::new(start)))), &tables);
     let mut is_offered = false;
@@ -156,7 +156,7 @@ fn the_entry_size_limit_applies_to_all_entity_kinds() {
     let payload = || Payload { data: vec![b'x'; BYTES], ..Payload::default() };
     let input = || Some(Payloads { payloads: vec![payload()], ..Default::default() });
 
-    let key = DeploymentKey::new("n", "shop");
+    let key = DeploymentKey::new(&"n".into(), "shop");
     let deployment = |call, request| Input::request(call, (key.clone(), request));
     let (build_id, request_id, identity) = ("1".to_owned(), String::new(), String::new());
     let create = DeploymentRequest::Create { request_id: "r".into(), identity: String::new(), others: 0 };
@@ -169,7 +169,7 @@ fn the_entry_size_limit_applies_to_all_entity_kinds() {
     let of_deployment =
         entries_of_all(deployment(0, create), [deployment(1, version)].into_iter().chain(metadata));
 
-    let key = ScheduleKey::new("n", "nightly");
+    let key = ScheduleKey::new(&"n".into(), "nightly");
     let schedule = |input| {
         let start = NewWorkflowExecutionInfo { workflow_id: "w".into(), input, ..Default::default() };
         let action = Some(ScheduleAction { action: Some(Action::StartWorkflow(start)) });
@@ -185,7 +185,7 @@ fn the_entry_size_limit_applies_to_all_entity_kinds() {
 
     let activity = |call: u64, input| {
         let request = StartActivityExecutionRequest { input, ..Default::default() };
-        let key = StandaloneKey::new(Kind::Activity, "n", &call.to_string());
+        let key = StandaloneKey::new(Kind::Activity, &"n".into(), &call.to_string());
         Input::request(call, (key, StandaloneRequest::StartActivity(Box::new(request))))
     };
     let starts = (1..=REQUESTS).map(|call| activity(call, input()));
@@ -209,7 +209,7 @@ fn most_written(
     shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     let mut together = |request: &dyn Fn() -> Request| {
         for run in 0..runs {
-            let key = WorkflowKey::new("n", &run.to_string());
+            let key = WorkflowKey::new(&"n".into(), &run.to_string());
             shard.handle(now, Input::request(run as u64, (key, request())), &tables);
         }
         shard.end_tick(now, &tables);
@@ -253,7 +253,7 @@ fn deletions_of_long_histories_of_one_workflow_id_are_cut_into_several_entries()
     const RUNS: usize = 8;
     let (mut shard, mut tables, now) =
         (Shard::new(SlotId::all().collect()), MemoryTables::default(), Time(1));
-    let key = WorkflowKey::new("n", "cron");
+    let key = WorkflowKey::new(&"n".into(), "cron");
     shard.handle(now, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
     for run in 0..RUNS {
         let run = key.run(&run.to_string());
@@ -293,7 +293,7 @@ fn only_the_request_with_undecodable_records_is_rejected() {
             continued_failure: Some(failure),
             ..Default::default()
         };
-        let workflow = WorkflowKey::new("n", &levels.to_string());
+        let workflow = WorkflowKey::new(&"n".into(), &levels.to_string());
         let input = Input::request(levels, (workflow, Request::Start(Box::new(request))));
         shard.handle(now, input, &tables);
     }
@@ -564,7 +564,7 @@ fn simultaneous_timers_are_woken_in_small_batches() {
             workflow_start_delay: Some(prost_types::Duration { seconds: 3600, nanos: 0 }),
             ..Default::default()
         };
-        let key = WorkflowKey::new("n", &id);
+        let key = WorkflowKey::new(&"n".into(), &id);
         shard.handle(start, Input::request(call, (key, Request::Start(Box::new(request)))), &tables);
     }
     let proposed = woken(&mut shard, &tables, start);

@@ -22,7 +22,7 @@ use everlog_state::{
     },
 };
 use everlog_types::{
-    id::BlockId,
+    id::{BlockId, NamespaceId},
     time::{Time, proto_duration},
 };
 
@@ -37,7 +37,7 @@ const OPERATION_DIVISION: &str = "131748067";
 pub(super) fn row(state: &Standalone) -> Row {
     let attributes = state.args.search_attributes.iter();
     let mut row = Row {
-        namespace_id: state.run.run.workflow.namespace_id.to_string(),
+        namespace_id: state.run.run.workflow.namespace_id.clone(),
         workflow_id: state.id().to_owned(),
         run_id: state.run_id().to_owned(),
         start_time: state.start_time.0,
@@ -164,7 +164,7 @@ pub fn list_row(state: &Standalone) -> Option<rows::Row> {
 }
 
 /// The key prefix of a namespace's visibility rows in the slot's block, which are in list order.
-pub fn list_start(block: BlockId, kind: StandaloneKind, namespace_id: &str) -> Vec<u8> {
+pub fn list_start(block: BlockId, kind: StandaloneKind, namespace_id: &NamespaceId) -> Vec<u8> {
     let mut bytes = kind_start(block.first_slot(), Kind::StandaloneList, kind);
     rows::push_text(&mut bytes, namespace_id);
     bytes

@@ -217,7 +217,7 @@ impl World {
 }
 
 fn key() -> StandaloneKey {
-    StandaloneKey::new(Kind::Activity, NAMESPACE, "a")
+    StandaloneKey::new(Kind::Activity, &NAMESPACE.into(), "a")
 }
 
 fn token(task: &PollActivityTaskQueueResponse) -> AttemptRef {

@@ -223,7 +223,7 @@ impl Scenario {
             }
             "soft-delete" | "restore" => {
                 let namespaces =
-                    Arc::new(BTreeSet::from_iter((verb == "soft-delete").then(|| NAMESPACE.to_owned())));
+                    Arc::new(BTreeSet::from_iter((verb == "soft-delete").then(|| NAMESPACE.into())));
                 self.input(Input::Suspend { namespaces });
                 Ok(Reply::Done)
             }
@@ -326,7 +326,7 @@ impl Scenario {
     }
 
     fn held_task(&self, id: &str) -> bool {
-        self.shard.holds_task(&WorkflowKey::new(NAMESPACE, id))
+        self.shard.holds_task(&WorkflowKey::new(&NAMESPACE.into(), id))
     }
 
     fn print(&mut self, text: &str) {
@@ -346,7 +346,7 @@ impl Scenario {
     pub fn call(&mut self, id: &str, request: Request) -> Call {
         let call = self.next_call;
         self.next_call += 1;
-        let workflow = WorkflowKey::new(NAMESPACE, id);
+        let workflow = WorkflowKey::new(&NAMESPACE.into(), id);
         let request = self.prepare((workflow, request).into());
         self.input(Input::request(call, request));
         call

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everlog_proto::api::workflowservice::v1::UpdateTaskQueueConfigRequest;
 use everlog_state::base::codec::Proto;
-use everlog_types::id::NodeId;
+use everlog_types::id::{NamespaceId, NodeId};
 
 use super::{Expected, Typed};
 use crate::cluster::{
@@ -26,7 +26,7 @@ pub fn delete_namespace(
 }
 
 pub fn configure_task_queue(
-    namespace_id: String,
+    namespace_id: NamespaceId,
     request: Proto<UpdateTaskQueueConfigRequest>,
     weights_max: usize,
 ) -> Typed<Request, Box<TaskQueueSettings>, Reply> {

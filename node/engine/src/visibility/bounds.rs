@@ -1,10 +1,10 @@
 //! Tests that the number of rows read for a page hardly grows from thousands of runs to a million.
 
-use std::{cell::Cell, collections::BTreeMap, fmt::Write};
+use std::{cell::Cell, collections::BTreeMap, fmt::Write, sync::LazyLock};
 
 use everlog_proto::{api::common::v1::Payload, encode_ordered};
 use everlog_types::{
-    id::{BlockId, SlotId},
+    id::{BlockId, NamespaceId, SlotId},
     key::slot,
 };
 use expect_test::{Expect, expect};
@@ -12,7 +12,7 @@ use expect_test::{Expect, expect};
 use super::{row::Bytes, *};
 use crate::{derived::scenarios::replace_row, testing::MemoryTables, visibility::ValueType};
 
-const NAMESPACE: &str = "n";
+static NAMESPACE: LazyLock<NamespaceId> = LazyLock::new(|| "n".into());
 const PAGE: usize = 100;
 /// Allows some reads in every block, plus tallies and index rows in addition to the returned rows.
 const READS_MAX: u64 = 40 * 64 + 20 * PAGE as u64;
@@ -41,7 +41,7 @@ fn load(runs: u64) -> MemoryTables {
         let payload = encode_ordered(&Payload { data: keyword.into_bytes(), ..Payload::default() });
         let (is_open, start) = (number % 10 == 0, 1_000_000 * number as i64);
         let row = Row {
-            namespace_id: NAMESPACE.to_owned(),
+            namespace_id: NAMESPACE.clone(),
             workflow_id: format!("order-{number}"),
             run_id: format!("{number:036}"),
             workflow_type: if number % 100 == 7 { "Refund" } else { "Order" }.to_owned(),
@@ -54,7 +54,7 @@ fn load(runs: u64) -> MemoryTables {
             search_attributes: [("Customer".to_owned(), Bytes::from(payload))].into(),
             ..Row::default()
         };
-        replace_row(&mut tables, slot(NAMESPACE, &row.workflow_id), None, Some(&row));
+        replace_row(&mut tables, slot(&NAMESPACE, &row.workflow_id), None, Some(&row));
     }
     tables
 }
@@ -102,7 +102,7 @@ fn check(runs: u64, expected: Expect) {
 }
 
 fn search<'a>(filter: &'a Filter, blocks: &'a [BlockId]) -> Search<'a> {
-    Search { namespace_id: NAMESPACE, filter, blocks, after: &[], reads_max: usize::MAX }
+    Search { namespace_id: &NAMESPACE, filter, blocks, after: &[], reads_max: usize::MAX }
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn a_run_has_few_short_index_rows_and_is_found_by_every_keyword() {
     // No list of the first run overflows, some of the second do, and all of the third.
     for words in [10, 100, 400] {
         let row = Row {
-            namespace_id: NAMESPACE.to_owned(),
+            namespace_id: NAMESPACE.clone(),
             run_id: words.to_string(),
             search_attributes: names.iter().map(|name| (name.clone(), list(words))).collect(),
             ..Row::default()
@@ -190,7 +190,7 @@ fn a_sorted_page_reads_few_rows_or_is_rejected() {
     let mut tables = MemoryTables::default();
     for number in 0..500 {
         let row = Row {
-            namespace_id: NAMESPACE.to_owned(),
+            namespace_id: NAMESPACE.clone(),
             run_id: number.to_string(),
             workflow_type: if number % 100 == 7 { "Refund" } else { "Order" }.to_owned(),
             status: 2,

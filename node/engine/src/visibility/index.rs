@@ -23,7 +23,7 @@ use everlog_state::base::{
     json::{self, Json},
     rows::{Kind, Rows, kind_start, namespace_start, push_text, take_text},
 };
-use everlog_types::id::BlockId;
+use everlog_types::id::{BlockId, NamespaceId};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -52,7 +52,7 @@ pub(super) enum Term<'a> {
 
 impl Term<'_> {
     /// The key prefix of this term's index rows, which follow in list order.
-    pub(super) fn start(&self, block: BlockId, namespace_id: &str) -> Vec<u8> {
+    pub(super) fn start(&self, block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
         let mut key = kind_start(block, Kind::Index);
         push_text(&mut key, namespace_id);
 
@@ -92,7 +92,7 @@ fn push_id_prefix(key: &mut Vec<u8>, id: &str) {
 }
 
 /// The key prefix of the index rows of all workflow ids that may start with `prefix`.
-pub(super) fn ids_start(block: BlockId, namespace_id: &str, prefix: &str) -> Vec<u8> {
+pub(super) fn ids_start(block: BlockId, namespace_id: &NamespaceId, prefix: &str) -> Vec<u8> {
     let mut key = namespace_start(block, Kind::Index, namespace_id);
     push_id_prefix(&mut key, prefix);
     key
@@ -115,7 +115,7 @@ pub fn listed(block: BlockId, row: &Row) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// The key prefix of a namespace's visibility rows in the block of `slot`.
-pub fn listed_prefix(block: BlockId, namespace_id: &str) -> Vec<u8> {
+pub fn listed_prefix(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
     let mut key = kind_start(block, Kind::Visibility);
     push_text(&mut key, namespace_id);
     key
@@ -212,7 +212,7 @@ pub fn tally_key(block: BlockId, row: &Row) -> Vec<u8> {
 }
 
 /// The key prefix of a namespace's tallies in the block of `slot`.
-pub(super) fn tally_prefix(block: BlockId, namespace_id: &str) -> Vec<u8> {
+pub(super) fn tally_prefix(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
     let mut key = kind_start(block, Kind::Tally);
     push_text(&mut key, namespace_id);
     key

@@ -1,7 +1,7 @@
 //! Property tests: random queries against an oracle that uses neither the parser nor stored rows, and random pages
 //! against a sorted list.
 
-use std::{cell::Cell, cmp::Ordering, collections::BTreeMap};
+use std::{cell::Cell, cmp::Ordering, collections::BTreeMap, sync::LazyLock};
 
 use everlog_proto::{
     api::{
@@ -12,7 +12,7 @@ use everlog_proto::{
 };
 use everlog_state::workflow::execution::Execution;
 use everlog_types::{
-    id::{BlockId, SLOTS_PER_BLOCK, SlotId},
+    id::{BlockId, NamespaceId, SLOTS_PER_BLOCK, SlotId},
     key::WorkflowKey,
     time::Time,
 };
@@ -323,7 +323,7 @@ fn filters_agree_with_a_plain_evaluator() {
     assert!(found > all / 10 && missed > all / 10, "{found} found, {missed} missed: too much alike");
 }
 
-const NAMESPACE: &str = "n";
+static NAMESPACE: LazyLock<NamespaceId> = LazyLock::new(|| "n".into());
 
 impl Stored for MemoryTables {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
@@ -337,7 +337,7 @@ impl Stored for MemoryTables {
 }
 
 fn search<'a>(filter: &'a Filter, blocks: &'a [BlockId], after: &'a [u8], reads_max: usize) -> Search<'a> {
-    Search { namespace_id: NAMESPACE, filter, blocks, after, reads_max }
+    Search { namespace_id: &NAMESPACE, filter, blocks, after, reads_max }
 }
 
 /// Random rows in several blocks of several shards, some updated or deleted after their first write.
@@ -354,7 +354,7 @@ fn tables(dice: &Dice, shards: usize) -> (Vec<(MemoryTables, Vec<BlockId>)>, Vec
         let (tables, blocks) = &mut tables[shard];
         let slot = dice.pick(blocks).slots().nth(dice.below(usize::from(SLOTS_PER_BLOCK))).unwrap();
         let in_namespace = |mut row: Row| {
-            row.namespace_id = NAMESPACE.to_owned();
+            row.namespace_id = NAMESPACE.clone();
             row.workflow_type = (*dice.pick(&["T", "U", "V", "W", "X"])).to_owned();
             row.status = match row.close_time {
                 None => *dice.pick(&[Running, Running, Paused]),
@@ -567,7 +567,7 @@ fn runs_are_found_by_workflow_id() {
     let mut tables = MemoryTables::default();
     let mut add = |workflow_id: &str, runs: usize| {
         for run in 0..runs {
-            let key = WorkflowKey::new(NAMESPACE, workflow_id).run(&format!("{workflow_id}-{run}"));
+            let key = WorkflowKey::new(&NAMESPACE, workflow_id).run(&format!("{workflow_id}-{run}"));
             let (slot, start_time) = (key.workflow.slot(), Time(run as i64));
             let execution = Execution { key: Some(key), start_time, ..Execution::default() };
             replace_row(&mut tables, slot, None, Some(&Row::of(&execution, Version::FIRST)));
@@ -622,7 +622,7 @@ fn a_keyword_is_found_whatever_type_its_payload_claims() {
     let mut tables = MemoryTables::default();
     let claims = ["Keyword", "Text", "Datetime", "KeywordList", ""];
     for claim in claims {
-        let key = Some(WorkflowKey::new(NAMESPACE, &format!("id-{claim}")).run("run"));
+        let key = Some(WorkflowKey::new(&NAMESPACE, &format!("id-{claim}")).run("run"));
         let mut execution = Execution { key, ..Execution::default() };
         let value =
             everlog_state::base::codec::Proto(everlog_state::base::payload::attribute(claim, "\"nightly\""));
@@ -657,7 +657,7 @@ fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
     let mut tables = MemoryTables::default();
     let id = |number: i64| format!("{}-{number}", if number < 300 { "old" } else { "new" });
     for number in 0..400 {
-        let key = Some(WorkflowKey::new(NAMESPACE, &id(number)).run("run"));
+        let key = Some(WorkflowKey::new(&NAMESPACE, &id(number)).run("run"));
         let execution = Execution { key, start_time: Time(number), ..Execution::default() };
         replace_row(&mut tables, SlotId::FIRST, None, Some(&Row::of(&execution, Version::FIRST)));
     }

@@ -14,7 +14,10 @@ use everlog_state::base::{
     json::{self, Json},
     payload,
 };
-use everlog_types::time::{Time, proto_duration};
+use everlog_types::{
+    id::NamespaceId,
+    time::{Time, proto_duration},
+};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +31,7 @@ const ROW_VERSION: u8 = 1;
 /// A visibility row. Stored in format version 1, which must not change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Row {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub workflow_id: String,
     pub run_id: String,
     pub workflow_type: String,
@@ -63,7 +66,7 @@ pub struct Closed {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parent {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub workflow_id: String,
     pub run_id: String,
 }
@@ -116,7 +119,7 @@ impl Row {
             history_length: closed.history_length,
             history_size_bytes: closed.history_size_bytes,
             state_transition_count: closed.state_transition_count,
-            parent_namespace_id: self.parent.as_ref().map(|p| p.namespace_id.clone()).unwrap_or_default(),
+            parent_namespace_id: self.parent.as_ref().map(|p| p.namespace_id.to_string()).unwrap_or_default(),
             parent_execution: self.parent.as_ref().map(|p| execution(&p.workflow_id, &p.run_id)),
             root_execution: Some(execution(&self.root_workflow_id, &self.root_run_id)),
             memo: Some(Memo { fields: decode_payloads(&self.memo) }),
@@ -236,7 +239,7 @@ mod tests {
     fn stored_rows_keep_their_bytes() {
         let bytes = |text: &str| Bytes::from(text.as_bytes().to_vec());
         let row = Row {
-            namespace_id: "n".to_owned(),
+            namespace_id: "n".into(),
             workflow_id: "w".to_owned(),
             run_id: "r".to_owned(),
             workflow_type: "t".to_owned(),
@@ -249,7 +252,7 @@ mod tests {
             memo: [("m".to_owned(), bytes("7"))].into(),
             search_attributes: [("s".to_owned(), bytes("8"))].into(),
             parent: Some(Parent {
-                namespace_id: "pn".to_owned(),
+                namespace_id: "pn".into(),
                 workflow_id: "pw".to_owned(),
                 run_id: "pr".to_owned(),
             }),

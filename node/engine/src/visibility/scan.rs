@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use everlog_state::base::rows::{self, Kind};
-use everlog_types::id::BlockId;
+use everlog_types::id::{BlockId, NamespaceId};
 
 use super::{Rows, Stored};
 
@@ -27,10 +27,13 @@ pub(crate) fn namespaces(
     stored: &dyn Stored,
     block: BlockId,
     kind: Kind,
-    wanted: &BTreeSet<String>,
-) -> Vec<String> {
+    wanted: &BTreeSet<NamespaceId>,
+) -> Vec<NamespaceId> {
     match wanted.len() {
         0 | 1 => wanted.iter().cloned().collect(),
-        _ => names(stored, rows::kind_start(block, kind)).filter(|id| wanted.contains(id)).collect(),
+        _ => names(stored, rows::kind_start(block, kind))
+            .map(NamespaceId::from)
+            .filter(|id| wanted.contains(id))
+            .collect(),
     }
 }

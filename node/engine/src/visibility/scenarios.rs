@@ -340,8 +340,7 @@ fn namespace_divisions_are_hidden_unless_queried() {
 #[test]
 fn list_entries_match_temporal() {
     let mut child = closed(row("done", 18, &[]), 3_807_392, WorkflowExecutionStatus::Terminated);
-    let parent =
-        Parent { namespace_id: "n".to_owned(), workflow_id: "p".to_owned(), run_id: "pr".to_owned() };
+    let parent = Parent { namespace_id: "n".into(), workflow_id: "p".to_owned(), run_id: "pr".to_owned() };
     child.parent = Some(parent);
     expect![[r#"
         WorkflowExecutionInfo {

@@ -14,7 +14,10 @@ use std::{
 };
 
 use everlog_state::base::{codec::CodecError, rows::end_of};
-use everlog_types::{id::BlockId, key};
+use everlog_types::{
+    id::{BlockId, NamespaceId},
+    key,
+};
 
 use super::{
     attributes::QUEUED_TASK,
@@ -72,7 +75,7 @@ pub trait Stored {
     fn runs_with_queued_tasks(
         &self,
         _block: BlockId,
-        _namespace_id: &str,
+        _namespace_id: &NamespaceId,
         _names: &[String],
         _tasks_max: usize,
     ) -> Option<Vec<Vec<u8>>> {
@@ -83,7 +86,7 @@ pub trait Stored {
 /// A query on one shard.
 #[derive(Clone, Copy, Debug)]
 pub struct Search<'a> {
-    pub namespace_id: &'a str,
+    pub namespace_id: &'a NamespaceId,
     pub filter: &'a Filter,
     /// The shard's blocks of slots, each by its first slot.
     pub blocks: &'a [BlockId],

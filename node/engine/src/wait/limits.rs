@@ -10,7 +10,7 @@ use everlog_state::{
         rows::{self, List},
     },
 };
-use everlog_types::id::BlockId;
+use everlog_types::id::{BlockId, NamespaceId};
 
 use crate::visibility::{Stored, scan};
 
@@ -39,7 +39,7 @@ impl<'a> Reader<'a> {
     pub fn list(
         &mut self,
         blocks: &[BlockId],
-        namespace_ids: &BTreeSet<String>,
+        namespace_ids: &BTreeSet<NamespaceId>,
         name: &str,
     ) -> (Vec<ConcurrencyLimit>, bool) {
         let mut limits = Vec::new();

@@ -11,7 +11,10 @@ use everlog_state::base::{
     codec::Proto,
     rows::{self, Kind},
 };
-use everlog_types::{id::BlockId, time::Time};
+use everlog_types::{
+    id::{BlockId, NamespaceId},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::queued;
@@ -46,9 +49,9 @@ pub struct Found {
 
 impl Found {
     /// Reads the problems in the states of runs. The cost depends on the number of groups, not of runs.
-    pub fn in_index(stored: &dyn Stored, blocks: &[BlockId], namespace_ids: &BTreeSet<String>) -> Found {
+    pub fn in_index(stored: &dyn Stored, blocks: &[BlockId], namespace_ids: &BTreeSet<NamespaceId>) -> Found {
         let mut found = Found::default();
-        let mut counts = BTreeMap::<(String, Group), u64>::new();
+        let mut counts = BTreeMap::<(NamespaceId, Group), u64>::new();
         for &block in blocks {
             for namespace_id in scan::namespaces(stored, block, Kind::ProblemCount, namespace_ids) {
                 for GroupCount { group, runs } in found.read_counts(stored, block, &namespace_id) {
@@ -64,7 +67,12 @@ impl Found {
         found
     }
 
-    fn read_counts(&mut self, stored: &dyn Stored, block: BlockId, namespace_id: &str) -> Vec<GroupCount> {
+    fn read_counts(
+        &mut self,
+        stored: &dyn Stored,
+        block: BlockId,
+        namespace_id: &NamespaceId,
+    ) -> Vec<GroupCount> {
         let start = rows::namespace_start(block, Kind::ProblemCount, namespace_id);
         let mut counts = Vec::new();
         let mut scan = scan::with_prefix(stored, &start);
@@ -85,7 +93,7 @@ impl Found {
         let (kind, namespace_id, id) = quarantine.entity.named();
         let workflow_id = matches!(quarantine.entity, Entity::Workflow(_)).then_some(id);
         self.problems.push(Proto(Problem {
-            namespace: namespace_id.to_owned(),
+            namespace: namespace_id.to_string(),
             cause: Cause::Quarantined.into(),
             detail: kind.to_owned(),
             count: 1,
@@ -172,14 +180,14 @@ fn since(problem: &Problem) -> Time {
 
 /// Keeps the largest groups of each cause, taking them from the namespaces in turn, and sorts them. `describe` returns
 /// the cause, count and namespace of a group. Returns whether any was dropped.
-fn keep_largest<T>(groups: &mut Vec<T>, describe: impl Fn(&T) -> (i32, u64, &String)) -> bool {
+fn keep_largest<T>(groups: &mut Vec<T>, describe: impl Fn(&T) -> (i32, u64, &str)) -> bool {
     let order = |group: &T| (describe(group).0, Reverse(describe(group).1));
     let all = groups.len();
     groups.sort_by_key(order);
 
     let mut turns = BTreeMap::new();
     let with_turn =
-        |group: T| (increment(&mut turns, (describe(&group).0, describe(&group).2.clone())), group);
+        |group: T| (increment(&mut turns, (describe(&group).0, describe(&group).2.to_owned())), group);
     let mut in_turn: Vec<_> = groups.drain(..).map(with_turn).collect();
     in_turn.sort_by_key(|(turn, _)| *turn);
     groups.extend(in_turn.into_iter().map(|(_, group)| group));
@@ -197,7 +205,7 @@ fn increment<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) -> usize {
 fn with_oldest(
     stored: &dyn Stored,
     blocks: &[BlockId],
-    namespace_id: String,
+    namespace_id: NamespaceId,
     group: Group,
     count: u64,
 ) -> Problem {
@@ -220,7 +228,7 @@ fn with_oldest(
     });
 
     Problem {
-        namespace: namespace_id,
+        namespace: namespace_id.to_string(),
         filter: group.filter(),
         cause: group.cause,
         workflow_type: group.workflow_type,

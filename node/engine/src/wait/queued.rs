@@ -10,7 +10,7 @@ use everlog_state::{
     },
 };
 use everlog_types::{
-    id::{BlockId, ShardId},
+    id::{BlockId, NamespaceId, ShardId},
     key::WorkflowKey,
 };
 
@@ -93,7 +93,7 @@ impl Stored for WithQueuedTasks<'_> {
     fn runs_with_queued_tasks(
         &self,
         block: BlockId,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         names: &[String],
         tasks_max: usize,
     ) -> Option<Vec<Vec<u8>>> {

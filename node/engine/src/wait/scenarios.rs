@@ -28,7 +28,7 @@ fn causes(scenario: &mut Scenario, id: &str) -> Vec<Cause> {
 /// Each group as a line, and the number of rows read.
 fn groups(scenario: &Scenario) -> (Vec<String>, u64) {
     let namespaces: BTreeSet<_> =
-        scenario.tables.executions().iter().map(|it| it.key().workflow.namespace_id.to_string()).collect();
+        scenario.tables.executions().iter().map(|it| it.key().workflow.namespace_id.clone()).collect();
     let blocks: Vec<_> = BlockId::all().collect();
     let stored = Counted { tables: &scenario.tables, reads: Cell::new(0) };
     let found = Found::merge(blocks.chunks(16).map(|shard| Found::in_index(&stored, shard, &namespaces)));

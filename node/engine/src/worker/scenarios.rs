@@ -34,7 +34,8 @@ fn listed(nodes: &mut [&mut Workers]) -> Vec<(String, String)> {
     let (mut all, mut after) = (Vec::new(), None);
     loop {
         let selection = Selection::After(after);
-        let part = merge(nodes.iter_mut().map(|node| node.part(at(100), "space", &selection)).collect());
+        let part =
+            merge(nodes.iter_mut().map(|node| node.part(at(100), &"space".into(), &selection)).collect());
         all.extend(part.reports.iter().filter_map(super::WorkerReport::heartbeat));
         if part.is_last {
             return all.into_iter().map(|w| (w.worker_instance_key, w.sdk_version)).collect();
@@ -46,13 +47,13 @@ fn listed(nodes: &mut [&mut Workers]) -> Vec<(String, String)> {
 #[test]
 fn the_latest_heartbeat_wins_across_nodes() {
     let (mut a, mut b) = (Workers::default(), Workers::default());
-    a.record(at(1), "space", &running("moved", "old"));
-    b.record(at(2), "space", &running("moved", "new"));
-    a.record(at(1), "space", &running("left", "old"));
-    b.record(at(2), "space", &gone("left"));
-    a.record(at(3), "space", &gone("returned"));
-    b.record(at(4), "space", &running("returned", "again"));
-    a.record(at(5), "elsewhere", &running("other", "1"));
+    a.record(at(1), &"space".into(), &running("moved", "old"));
+    b.record(at(2), &"space".into(), &running("moved", "new"));
+    a.record(at(1), &"space".into(), &running("left", "old"));
+    b.record(at(2), &"space".into(), &gone("left"));
+    a.record(at(3), &"space".into(), &gone("returned"));
+    b.record(at(4), &"space".into(), &running("returned", "again"));
+    a.record(at(5), &"elsewhere".into(), &running("other", "1"));
     let expected = [("moved", "new"), ("returned", "again")].map(|(k, v)| (k.to_owned(), v.to_owned()));
     assert_eq!(listed(&mut [&mut a, &mut b]), expected);
     assert_eq!(listed(&mut [&mut b, &mut a]), expected);
@@ -61,11 +62,11 @@ fn the_latest_heartbeat_wins_across_nodes() {
 #[test]
 fn heartbeat_times_increase_even_if_the_clock_does_not() {
     let mut node = Workers::default();
-    node.record(at(5), "space", &running("a", "1"));
-    node.record(at(5), "space", &running("a", "2"));
-    let second = node.part(at(5), "space", &Selection::Only("a".to_owned()));
-    node.record(at(4), "space", &running("a", "3"));
-    let third = node.part(at(5), "space", &Selection::Only("a".to_owned()));
+    node.record(at(5), &"space".into(), &running("a", "1"));
+    node.record(at(5), &"space".into(), &running("a", "2"));
+    let second = node.part(at(5), &"space".into(), &Selection::Only("a".to_owned()));
+    node.record(at(4), &"space".into(), &running("a", "3"));
+    let third = node.part(at(5), &"space".into(), &Selection::Only("a".to_owned()));
     assert!(second.reports[0].received_at < third.reports[0].received_at);
     assert_eq!(node.len(), 1);
 }
@@ -78,7 +79,7 @@ fn a_long_list_comes_in_parts_and_none_is_lost_or_doubled() {
         let key = format!("{i:05}");
         // The first node has all of the first half and every third of the rest, the second what is left.
         let node = if i < count / 2 || i % 3 == 0 { &mut a } else { &mut b };
-        node.record(at(1), "space", &running(&key, "1"));
+        node.record(at(1), &"space".into(), &running(&key, "1"));
     }
     let keys: Vec<_> = listed(&mut [&mut a, &mut b]).into_iter().map(|(key, _)| key).collect();
     assert_eq!(keys, (0..count).map(|i| format!("{i:05}")).collect::<Vec<_>>());
@@ -87,18 +88,21 @@ fn a_long_list_comes_in_parts_and_none_is_lost_or_doubled() {
 #[test]
 fn workers_without_heartbeats_expire() {
     let mut node = Workers::default();
-    node.record(START, "space", &running("silent", "1"));
-    node.record(at(60), "space", &running("alive", "1"));
+    node.record(START, &"space".into(), &running("silent", "1"));
+    node.record(at(60), &"space".into(), &running("alive", "1"));
     let all = Selection::After(None);
     let just_before = START + WORKER_TTL - Duration::from_nanos(1);
-    assert_eq!(node.part(just_before, "space", &all).reports.len(), 2);
-    let part = node.part(START + WORKER_TTL, "space", &all);
+    assert_eq!(node.part(just_before, &"space".into(), &all).reports.len(), 2);
+    let part = node.part(START + WORKER_TTL, &"space".into(), &all);
     assert_eq!(
         part.reports.iter().map(|report| report.worker_instance_key.as_str()).collect::<Vec<_>>(),
         ["alive"]
     );
     let later = at(60) + WORKER_TTL;
-    assert!(!node.part(later, "space", &all).is_known, "the namespace is removed with its last worker");
+    assert!(
+        !node.part(later, &"space".into(), &all).is_known,
+        "the namespace is removed with its last worker"
+    );
     assert!(node.is_empty());
 }
 
@@ -106,14 +110,14 @@ fn workers_without_heartbeats_expire() {
 fn greedy_namespaces_evict_only_their_own_workers() {
     const KEY_BYTES: usize = 60_000;
     let mut node = Workers::default();
-    node.record(START, "space", &running("oldest", "1"));
-    node.record(START, "space", &running("huge", &"x".repeat(HEARTBEAT_BYTES_MAX)));
+    node.record(START, &"space".into(), &running("oldest", "1"));
+    node.record(START, &"space".into(), &running("huge", &"x".repeat(HEARTBEAT_BYTES_MAX)));
     let padding = "x".repeat(KEY_BYTES);
     for (greedy, bytes_max) in
         [("a", NAMESPACE_BYTES_MAX), ("b", WORKERS_BYTES_MAX), ("c", WORKERS_BYTES_MAX)]
     {
         for i in 0..1_000 {
-            node.record(at(1), greedy, &gone(&format!("{i}{padding}")));
+            node.record(at(1), &greedy.into(), &gone(&format!("{i}{padding}")));
         }
         assert!((bytes_max * 9 / 10..=bytes_max).contains(&(node.len() * KEY_BYTES)), "{greedy}");
     }

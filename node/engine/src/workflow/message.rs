@@ -340,7 +340,10 @@ pub fn release(execution: &Execution, initiated_event_id: i64, child: &Child) ->
 pub fn parent_of(execution: &Execution) -> Option<RunKey> {
     let start = &execution.start;
     let parent = start.parent_workflow_execution.as_ref()?;
-    Some(WorkflowKey::new(&start.parent_workflow_namespace_id, &parent.workflow_id).run(&parent.run_id))
+    Some(
+        WorkflowKey::new(&start.parent_workflow_namespace_id.as_str().into(), &parent.workflow_id)
+            .run(&parent.run_id),
+    )
 }
 
 pub fn execution_of(execution: &Execution) -> WorkflowExecution {
@@ -415,7 +418,7 @@ fn signal(execution: &Execution, id: i64) -> Option<Message> {
 
     let child_only = a.child_workflow_only;
     let since = pending.since;
-    let to = WorkflowKey::new(&a.namespace_id, &target.workflow_id);
+    let to = WorkflowKey::new(&a.namespace_id.as_str().into(), &target.workflow_id);
     let first_run_id = if child_only { target_child(execution, &to, &target.run_id) } else { None };
     let body = Body::Signal { request: Box::new(Proto(request)), child_only, first_run_id, since };
     Some(message(execution.key().clone(), MessageKey::Signal(id), to, target.run_id, body))
@@ -437,7 +440,7 @@ fn cancel(execution: &Execution, id: i64) -> Option<Message> {
 
     let child_only = a.child_workflow_only;
     let since = pending.since;
-    let to = WorkflowKey::new(&a.namespace_id, &target.workflow_id);
+    let to = WorkflowKey::new(&a.namespace_id.as_str().into(), &target.workflow_id);
     let first_run_id = if child_only { target_child(execution, &to, &target.run_id) } else { None };
     let request = Box::new(Proto(request));
     let body = Body::Cancel { request, initiated_event_id: id, child_only, first_run_id, since };

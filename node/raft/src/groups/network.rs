@@ -66,7 +66,8 @@ impl RaftNetworkFactory<C> for Network {
     async fn new_client(&mut self, target: u64, node: &Member) -> Client {
         let target = NodeId::new(target);
         if let Err(error) = self.peers.learn(target, &node.peer_address, Source::Gossip) {
-            tracing::error!(group = self.group.get(), target = target.get(), %error, "the member's address cannot be used");
+            let group = self.group.get();
+            tracing::error!(group, target = target.get(), %error, "the member's address cannot be used");
         }
 
         Client {

@@ -16,7 +16,7 @@ use everlog_raft::{
 use everlog_raft_store::{Payload, Tables};
 use everlog_state::base::reject::Reject;
 use everlog_types::{
-    id::{BlockId, NodeId, ShardId, SlotId},
+    id::{BlockId, NamespaceId, NodeId, ShardId, SlotId},
     key::RunKey,
 };
 
@@ -116,7 +116,7 @@ impl NodeContext {
     }
 
     /// Returns whether a namespace has reached the hard limit of its storage quota.
-    pub fn is_storage_full(&self, namespace_id: &str) -> bool {
+    pub fn is_storage_full(&self, namespace_id: &NamespaceId) -> bool {
         self.cluster
             .borrow()
             .namespaces

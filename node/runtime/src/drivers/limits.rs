@@ -10,7 +10,7 @@ use everlog_engine::{
     base::limits::Limits,
     cluster::{TaskQueueId, TaskQueueSettings},
 };
-use everlog_types::time::DURATION_MAX;
+use everlog_types::{id::NamespaceId, time::DURATION_MAX};
 
 use super::context::NodeContext;
 
@@ -27,7 +27,7 @@ impl NamespaceLimits {
     }
 
     /// The limits of a namespace. Retention deletes nothing while the clock is in doubt, or if time is skipped.
-    pub fn of(&self, namespace_id: &str) -> Arc<Limits> {
+    pub fn of(&self, namespace_id: &NamespaceId) -> Arc<Limits> {
         // Read first, so that the metadata below is at least as new.
         let has_caught_up = self.context.has_caught_up.load(Ordering::Acquire);
         let cluster = self.context.cluster.borrow().clone();
@@ -68,11 +68,15 @@ type QueueSettings = Arc<BTreeMap<TaskQueueId, Arc<TaskQueueSettings>>>;
 #[derive(Default)]
 struct QueueConcurrency {
     settings: QueueSettings,
-    namespaces: BTreeMap<String, Arc<BTreeMap<String, u32>>>,
+    namespaces: BTreeMap<NamespaceId, Arc<BTreeMap<String, u32>>>,
 }
 
 impl QueueConcurrency {
-    fn of(&mut self, settings: &QueueSettings, namespace_id: &str) -> Option<Arc<BTreeMap<String, u32>>> {
+    fn of(
+        &mut self,
+        settings: &QueueSettings,
+        namespace_id: &NamespaceId,
+    ) -> Option<Arc<BTreeMap<String, u32>>> {
         if !Arc::ptr_eq(&self.settings, settings) {
             *self = QueueConcurrency { settings: settings.clone(), namespaces: BTreeMap::new() };
             for (queue, limit) in settings.values().filter_map(|queue| Some((queue, queue.concurrency()?))) {

@@ -17,7 +17,7 @@ use everlog_engine::{
 use everlog_proto::api::enums::v1::EventType;
 use everlog_state::{entity::entry::Entry, workflow::record::Record};
 use everlog_types::{
-    id::ShardId,
+    id::{NamespaceId, ShardId},
     key::{WorkflowKey, slot},
 };
 use serde::{Deserialize, Serialize};
@@ -82,7 +82,7 @@ impl Amounts for Starts {
 /// The rates of one namespace, workflow type, workflow or task queue.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Row<A> {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     /// Empty for a namespace.
     pub name: String,
     /// Set only for a workflow.
@@ -159,7 +159,7 @@ struct Sketches {
 }
 
 impl Sketches {
-    fn add_to_namespace(&mut self, now: Duration, namespace_id: &Arc<str>, work: &Work) {
+    fn add_to_namespace(&mut self, now: Duration, namespace_id: &NamespaceId, work: &Work) {
         self.namespaces.add(now, namespace_id, "", work.weight() as u64).value.amounts.add(work, 1.0);
     }
 
@@ -254,7 +254,7 @@ impl Load {
     /// The first `limit` items of each kind in these namespaces. With `task_queue`, only the starts of such queues.
     pub fn busiest(
         &self,
-        namespace_ids: &BTreeSet<String>,
+        namespace_ids: &BTreeSet<NamespaceId>,
         task_queue: Option<&str>,
         limit: usize,
     ) -> Busiest {
@@ -273,17 +273,16 @@ impl Load {
     fn rows<A: Amounts>(
         &self,
         sketch: fn(&mut Sketches) -> &mut Sketch<Counted<A>>,
-        namespace_ids: &BTreeSet<String>,
+        namespace_ids: &BTreeSet<NamespaceId>,
         name: Option<&str>,
         limit: usize,
     ) -> Vec<Row<A>> {
-        let mut sums = HashMap::<(Arc<str>, Arc<str>), Counted<A>>::new();
+        let mut sums = HashMap::<(NamespaceId, Arc<str>), Counted<A>>::new();
         for shard in 0..self.shards.len() {
             let mut sketches = self.lock(shard);
             let now = self.origin.elapsed();
             for item in sketch(&mut sketches).items(now) {
-                if namespace_ids.contains(&*item.namespace_id) && name.is_none_or(|name| *name == *item.name)
-                {
+                if namespace_ids.contains(&item.namespace_id) && name.is_none_or(|name| *name == *item.name) {
                     let sum = sums.entry((item.namespace_id.clone(), item.name.clone())).or_default();
                     sum.amounts.add(&item.value.amounts, window_seconds(now).recip());
                     sum.workflow_type = item.value.workflow_type.clone().or(sum.workflow_type.take());
@@ -294,7 +293,7 @@ impl Load {
         let mut sums = Vec::from_iter(sums);
         sums.sort_unstable_by(|(_, a), (_, b)| b.amounts.weight().total_cmp(&a.amounts.weight()));
         let rows = sums.into_iter().take(limit).map(|((namespace_id, name), sum)| Row {
-            namespace_id: namespace_id.to_string(),
+            namespace_id: namespace_id.clone(),
             name: name.to_string(),
             workflow_type: sum.workflow_type.map(|it| it.to_string()),
             rates: sum.amounts,

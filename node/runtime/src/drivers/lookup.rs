@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use everlog_raft_store::Tables;
 use everlog_state::base::reject::Reject;
-use everlog_types::id::{ShardId, SlotId};
+use everlog_types::id::{NamespaceId, ShardId, SlotId};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +20,7 @@ use super::{
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadRows {
     shard: ShardId,
-    namespace_id: String,
+    namespace_id: NamespaceId,
     keys: Vec<Bytes>,
 }
 
@@ -37,7 +37,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 pub async fn on_leader<T: Send + 'static>(
     context: &NodeContext,
     shard: ShardId,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     read: impl FnOnce(&Tables) -> T + Send + 'static,
 ) -> Result<T, Reject> {
     barrier::read_index(context, shard).await?;
@@ -53,7 +53,7 @@ pub async fn on_leader<T: Send + 'static>(
 /// The values of some rows, given by slot and key, in that order. Together they must fit into a message between nodes.
 pub async fn rows(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     keys: Vec<(SlotId, Vec<u8>)>,
 ) -> Result<Vec<Option<Bytes>>, Reject> {
     let mut values = vec![None; keys.len()];
@@ -65,7 +65,7 @@ pub async fn rows(
     }
 
     let reads = by_shard.into_iter().map(|(shard, (positions, keys))| async move {
-        let request = || ReadRows { shard, namespace_id: namespace_id.to_owned(), keys: keys.clone() };
+        let request = || ReadRows { shard, namespace_id: namespace_id.clone(), keys: keys.clone() };
         let found = Retry::LEADER_CHANGE.run(|| context.rpc.call_leader(shard, request())).await?;
         Ok::<_, Reject>(positions.into_iter().zip(found))
     });

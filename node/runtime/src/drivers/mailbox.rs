@@ -221,7 +221,7 @@ mod tests {
     fn abandoned_calls_of_one_namespace_do_not_fill_the_mailbox() {
         let (shard, _inbox) = channel(ShardId::new(0));
         let is_rejected = |namespace_id: &str| {
-            let call = shard.call((WorkflowKey::new(namespace_id, "order"), Request::Wake));
+            let call = shard.call((WorkflowKey::new(&namespace_id.into(), "order"), Request::Wake));
             matches!(call.now_or_never(), Some(Err(Reject::Overloaded(_))))
         };
         assert!((0..CAPACITY).any(|_| is_rejected("greedy")));

@@ -46,7 +46,7 @@ use everlog_state::{
     task::{Notice, Offer, OfferedTask},
 };
 use everlog_types::{
-    id::ShardId,
+    id::{NamespaceId, ShardId},
     key::{RunKey, slot},
     time::Time,
 };
@@ -149,7 +149,7 @@ enum Message {
     },
     Summaries {
         /// The namespace ids, and the name of the queues if only one is wanted.
-        selection: Arc<(BTreeSet<String>, Option<String>)>,
+        selection: Arc<(BTreeSet<NamespaceId>, Option<String>)>,
         reply: oneshot::Sender<Vec<(QueueKey, Summary)>>,
     },
     Nexus {
@@ -158,7 +158,7 @@ enum Message {
     },
     /// A worker's response to a Nexus task.
     CompleteNexus {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         id: u64,
         outcome: Box<NexusTaskOutcome>,
         /// Whether the caller was still waiting.
@@ -185,7 +185,7 @@ pub struct Matching {
 }
 
 /// The partition of a task queue. A shard has adjacent slots, so the queues of any node spread over all partitions.
-fn partition_of(namespace_id: &str, name: &str) -> usize {
+fn partition_of(namespace_id: &NamespaceId, name: &str) -> usize {
     slot(namespace_id, name).index() % PARTITIONS
 }
 
@@ -324,7 +324,7 @@ impl Matching {
     /// See [`Queues::statuses`]. The messages count against the mailbox share of `namespace_id`.
     pub async fn statuses(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         is_wanted: impl Fn(&QueueKey) -> bool + Clone + Send + Sync + 'static,
     ) -> Vec<(QueueKey, Status)> {
         let mut all = Vec::new();
@@ -364,10 +364,15 @@ impl Matching {
     }
 
     /// Delivers a worker's response. Returns whether the caller was still waiting.
-    pub async fn complete_nexus(&self, namespace_id: &str, id: u64, outcome: NexusTaskOutcome) -> bool {
+    pub async fn complete_nexus(
+        &self,
+        namespace_id: &NamespaceId,
+        id: u64,
+        outcome: NexusTaskOutcome,
+    ) -> bool {
         let (reply, response) = oneshot::channel();
         let message = Message::CompleteNexus {
-            namespace_id: namespace_id.to_owned(),
+            namespace_id: namespace_id.clone(),
             id,
             outcome: Box::new(outcome),
             reply,
@@ -402,7 +407,7 @@ impl Matching {
     /// Summarizes this node's queues in some namespaces, or only those with `name`.
     pub async fn summaries(
         &self,
-        namespace_ids: BTreeSet<String>,
+        namespace_ids: BTreeSet<NamespaceId>,
         name: Option<String>,
     ) -> Vec<(QueueKey, Summary)> {
         let selection = Arc::new((namespace_ids, name));
@@ -433,7 +438,7 @@ impl Matching {
 /// Runs `reader` in a driver. Returns `None` if that has exited.
 async fn read<T: Send + 'static>(
     inbox: &Sender<Message>,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     reader: impl FnOnce(&Queues, Time) -> T + Send + Sync + 'static,
 ) -> Option<T> {
     let (reply, response) = oneshot::channel();
@@ -445,7 +450,7 @@ async fn read<T: Send + 'static>(
 
 struct CancelOnDrop {
     id: PollId,
-    namespace_id: Arc<str>,
+    namespace_id: NamespaceId,
     inbox: Sender<Message>,
     armed: bool,
 }
@@ -511,7 +516,7 @@ impl Driver {
             let latest = cluster.borrow_and_update().clone();
             if !Arc::ptr_eq(&soft_deleted, &latest.soft_deleted) {
                 soft_deleted = latest.soft_deleted.clone();
-                self.close_where(|key| soft_deleted.contains(&*key.namespace_id));
+                self.close_where(|key| soft_deleted.contains(&key.namespace_id));
             }
             if !Arc::ptr_eq(&settings, &latest.task_queues) {
                 let changed = changed_configs(&settings, &latest.task_queues, self.partition);

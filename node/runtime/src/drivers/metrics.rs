@@ -27,7 +27,7 @@ use everlog_state::{
     semaphore::{SemaphoreChange, SemaphoreRecord},
     workflow::record::{Change, Event, Record},
 };
-use everlog_types::{budget::interleave, time::Time};
+use everlog_types::{budget::interleave, id::NamespaceId, time::Time};
 use prometheus_client::metrics::{
     counter::Counter,
     family::Family,
@@ -430,12 +430,12 @@ fn waits_histogram() -> Histogram {
 }
 
 /// The `namespace` label.
-pub fn namespace_label(cluster: &Cluster, id: &str) -> (&'static str, String) {
+pub fn namespace_label(cluster: &Cluster, id: &NamespaceId) -> (&'static str, String) {
     ("namespace", sanitized(namespace_name(cluster, id)))
 }
 
 /// The name under which a namespace is counted.
-pub fn namespace_name<'a>(cluster: &'a Cluster, id: &str) -> &'a str {
+pub fn namespace_name<'a>(cluster: &'a Cluster, id: &NamespaceId) -> &'a str {
     cluster.namespaces.get(id).map_or(UNKNOWN, |namespace| &namespace.name)
 }
 

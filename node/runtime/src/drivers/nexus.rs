@@ -12,6 +12,7 @@ use everlog_api::backend::NexusTaskOutcome;
 use everlog_engine::queue::{QueueKey, QueueKind};
 use everlog_proto::api::nexus::v1::Request;
 use everlog_state::base::{codec::Proto, reject::Reject};
+use everlog_types::id::NamespaceId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -23,7 +24,7 @@ const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A request to the workers of a queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NexusDispatch {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub queue: String,
     pub request: Proto<Request>,
     /// Timeout of the request.
@@ -57,7 +58,7 @@ pub async fn dispatch(context: &NodeContext, dispatch: NexusDispatch) -> NexusTa
 impl NexusDispatch {
     pub fn key(&self) -> QueueKey {
         QueueKey {
-            namespace_id: self.namespace_id.as_str().into(),
+            namespace_id: self.namespace_id.clone(),
             name: self.queue.as_str().into(),
             kind: QueueKind::Nexus,
             version: None,

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use everlog_types::id::NamespaceId;
 use tokio::time::Instant;
 
 const INTERVAL_MAX: Duration = Duration::from_hours(24);
@@ -16,11 +17,11 @@ const RECHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// The time of each namespace's last turn, behind a fair lock.
 #[derive(Default)]
-pub struct Pacer(Mutex<HashMap<String, Arc<tokio::sync::Mutex<Option<Instant>>>>>);
+pub struct Pacer(Mutex<HashMap<NamespaceId, Arc<tokio::sync::Mutex<Option<Instant>>>>>);
 
 impl Pacer {
     /// Waits until a namespace has its next turn. The rate may change meanwhile; zero is unlimited.
-    pub async fn wait(&self, namespace_id: &str, per_second: impl Fn() -> f64) {
+    pub async fn wait(&self, namespace_id: &NamespaceId, per_second: impl Fn() -> f64) {
         let interval = || {
             let rate = Some(per_second()).filter(|rate| *rate > 0.0)?;
             Some(Duration::from_secs_f64(rate.recip().min(INTERVAL_MAX.as_secs_f64())))
@@ -31,7 +32,7 @@ impl Pacer {
 
         let queue = {
             let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            queues.entry(namespace_id.to_owned()).or_default().clone()
+            queues.entry(namespace_id.clone()).or_default().clone()
         };
         let mut last = queue.lock().await;
         while let Some(interval) = interval() {
@@ -53,8 +54,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_namespace_has_its_own_rate() {
         let (pacer, began) = (&Pacer::default(), Instant::now());
-        let second_of = |(namespace, rate)| async move {
-            pacer.wait(namespace, || rate).await;
+        let second_of = |(namespace, rate): (&'static str, f64)| async move {
+            pacer.wait(&namespace.into(), || rate).await;
             began.elapsed().as_secs()
         };
         let turns = [("a", 0.5), ("a", 0.5), ("a", 0.5), ("b", 1.0), ("c", 0.0), ("c", 0.0)].map(second_of);
@@ -65,8 +66,8 @@ mod tests {
     async fn a_raised_rate_reaches_a_waiting_caller() {
         let (pacer, began) = (Pacer::default(), Instant::now());
         let rate = || if began.elapsed().as_secs() < 3 { 1e-9 } else { 1.0 };
-        pacer.wait("a", rate).await;
-        pacer.wait("a", rate).await;
+        pacer.wait(&"a".into(), rate).await;
+        pacer.wait(&"a".into(), rate).await;
         assert_eq!(began.elapsed().as_secs(), 3);
     }
 }

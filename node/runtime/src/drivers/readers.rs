@@ -7,6 +7,7 @@ use std::sync::{Arc, Weak};
 
 use everlog_raft_store::{Tables, threads::spawn_blocking};
 use everlog_state::base::reject::Reject;
+use everlog_types::id::NamespaceId;
 
 use super::permits::PermitPool;
 
@@ -52,7 +53,7 @@ impl Readers {
     pub async fn run<T: Send + 'static>(
         &self,
         class: Class,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         read: impl FnOnce(&Tables, &Caller) -> T + Send + 'static,
     ) -> Result<T, Reject> {
         let permit = self.permits[class as usize].acquire(namespace_id).await;
@@ -88,7 +89,7 @@ mod tests {
         let mut reads = Vec::new();
         for _ in 0..50 {
             let ended = ended.clone();
-            let mut read = Box::pin(readers.run(Class::Bulk, "", move |_, caller| {
+            let mut read = Box::pin(readers.run(Class::Bulk, NamespaceId::none(), move |_, caller| {
                 while !caller.has_gone() {
                     std::thread::sleep(Duration::from_millis(1));
                 }
@@ -97,7 +98,7 @@ mod tests {
             assert!(read.as_mut().now_or_never().is_none());
             reads.push(read);
         }
-        assert_eq!(readers.run(Class::Urgent, "", |_, _| 7).await, Ok(7));
+        assert_eq!(readers.run(Class::Urgent, NamespaceId::none(), |_, _| 7).await, Ok(7));
 
         drop((reads, ended));
         assert!((1..=BULK_READS_MAX).contains(&ends.iter().count()));

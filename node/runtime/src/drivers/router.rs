@@ -5,7 +5,7 @@
 use everlog_engine::queue::QueueKey;
 use everlog_raft::groups::Groups;
 use everlog_types::{
-    id::{NodeId, ShardId, SlotId},
+    id::{NamespaceId, NodeId, ShardId, SlotId},
     key::slot,
 };
 
@@ -33,7 +33,7 @@ impl Router {
         ShardId::all(self.groups.iter().count() as u64)
     }
 
-    pub fn shard_of(&self, namespace_id: &str, key: &str) -> ShardId {
+    pub fn shard_of(&self, namespace_id: &NamespaceId, key: &str) -> ShardId {
         self.shard_of_slot(slot(namespace_id, key))
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everlog_common::tenant::{Permit, SharedBudget, Tenant};
+use everlog_types::id::NamespaceId;
 use tokio::sync::mpsc::{self, error::TrySendError};
 
 /// Messages are charged only while a channel holds more than its capacity divided by this. So a receiver that keeps up
@@ -39,7 +40,7 @@ impl<M> Clone for Sender<M> {
 }
 
 impl<M> Sender<M> {
-    pub(super) fn try_send(&self, namespace_id: &str, message: M) -> Result<(), SendError> {
+    pub(super) fn try_send(&self, namespace_id: &NamespaceId, message: M) -> Result<(), SendError> {
         self.push((message, self.charge(namespace_id)?))
     }
 
@@ -48,7 +49,7 @@ impl<M> Sender<M> {
     }
 
     /// Waits until the namespace's share allows the message. Drops it if the receiver is gone.
-    pub(super) async fn send(&self, namespace_id: &str, message: M) {
+    pub(super) async fn send(&self, namespace_id: &NamespaceId, message: M) {
         let permit = loop {
             match self.charge(namespace_id) {
                 Ok(permit) => break permit,
@@ -66,7 +67,7 @@ impl<M> Sender<M> {
         self.channel.closed().await;
     }
 
-    fn charge(&self, namespace_id: &str) -> Result<Option<Box<Permit>>, SendError> {
+    fn charge(&self, namespace_id: &NamespaceId) -> Result<Option<Box<Permit>>, SendError> {
         let capacity = self.channel.max_capacity();
         if capacity - self.channel.capacity() < capacity / UNCHARGED_DIVISOR {
             return Ok(None);
@@ -88,7 +89,7 @@ mod tests {
 
     use super::*;
 
-    fn fill(sender: &Sender<()>, namespace_id: &str) -> usize {
+    fn fill(sender: &Sender<()>, namespace_id: &NamespaceId) -> usize {
         std::iter::from_fn(|| sender.try_send(namespace_id, ()).ok()).count()
     }
 
@@ -96,7 +97,10 @@ mod tests {
     fn namespaces_fill_only_their_shares_and_never_the_reserve() {
         let (sender, mut receiver) = channel(1_024);
         for _ in 0..2 {
-            assert_eq!(["a", "b", "c", "d", "e", "f"].map(|id| fill(&sender, id)), [784, 144, 28, 6, 1, 0]);
+            assert_eq!(
+                ["a", "b", "c", "d", "e", "f"].map(|id| fill(&sender, &id.into())),
+                [784, 144, 28, 6, 1, 0]
+            );
             assert_eq!(sender.try_send_reserved(()), Ok(()));
             while receiver.try_recv().is_ok() {}
         }
@@ -105,10 +109,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_sender_that_waits_for_its_share_blocks_no_other() {
         let (sender, mut receiver) = channel(1_024);
-        fill(&sender, "greedy");
-        let mut waiting = sender.send("greedy", ()).boxed();
+        let greedy = NamespaceId::from("greedy");
+        fill(&sender, &greedy);
+        let mut waiting = sender.send(&greedy, ()).boxed();
         assert!((&mut waiting).now_or_never().is_none());
-        assert!(sender.send("modest", ()).now_or_never().is_some());
+        assert!(sender.send(&"modest".into(), ()).now_or_never().is_some());
         while receiver.try_recv().is_ok() {}
         waiting.await;
         assert_eq!(receiver.len(), 1);

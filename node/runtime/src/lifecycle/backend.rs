@@ -43,7 +43,7 @@ use everlog_state::{
     deployment::state::PolledQueue,
 };
 use everlog_types::{
-    id::{NodeId, ShardId, SlotId},
+    id::{NamespaceId, NodeId, ShardId, SlotId},
     key::RunKey,
     time::Time,
 };
@@ -144,7 +144,7 @@ impl NodeBackend {
     }
 }
 
-fn queue_key(namespace_id: &str, name: &str, kind: QueueKind) -> QueueKey {
+fn queue_key(namespace_id: &NamespaceId, name: &str, kind: QueueKind) -> QueueKey {
     QueueKey::unversioned(namespace_id, name, kind)
 }
 
@@ -330,18 +330,23 @@ impl Matching for NodeBackend {
         }
     }
 
-    async fn respond_nexus_task(&self, namespace_id: &str, id: u64, outcome: NexusTaskOutcome) -> bool {
+    async fn respond_nexus_task(
+        &self,
+        namespace_id: &NamespaceId,
+        id: u64,
+        outcome: NexusTaskOutcome,
+    ) -> bool {
         self.queues.complete_nexus(namespace_id, id, outcome).await
     }
 
     async fn dispatch_nexus_task(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         queue: &str,
         request: NexusRequest,
         within: Duration,
     ) -> NexusTaskOutcome {
-        let namespace_id = namespace_id.to_owned();
+        let namespace_id = namespace_id.clone();
         let queue = queue.to_owned();
         let request = Proto(request);
         nexus::dispatch(&self.context, NexusDispatch { namespace_id, queue, request, within }).await
@@ -353,7 +358,7 @@ impl Matching for NodeBackend {
 
     async fn describe_task_queue(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         request: DescribeTaskQueueRequest,
     ) -> Result<DescribeTaskQueueResponse, CallError> {
         let kind = QueueKind::from(request.task_queue_type());
@@ -421,11 +426,14 @@ impl Versioning for NodeBackend {
         self.context.machine.deployments().read().get(key).cloned()
     }
 
-    fn count_deployments(&self, namespace_id: &str) -> usize {
+    fn count_deployments(&self, namespace_id: &NamespaceId) -> usize {
         self.context.machine.deployments().read().count(namespace_id)
     }
 
-    async fn list_deployments(&self, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError> {
+    async fn list_deployments(
+        &self,
+        namespace_id: &NamespaceId,
+    ) -> Result<Vec<Arc<DeploymentState>>, CallError> {
         Ok(deployments::list(&self.context, namespace_id).await?)
     }
 
@@ -435,7 +443,7 @@ impl Versioning for NodeBackend {
 
     async fn queue_stats(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         version: &WorkerVersion,
         queue: &PolledQueue,
     ) -> Result<VersionedQueueStats, CallError> {
@@ -486,13 +494,13 @@ impl Waits for NodeBackend {
 
 #[tonic::async_trait]
 impl Workers for NodeBackend {
-    fn record_heartbeats(&self, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
+    fn record_heartbeats(&self, namespace_id: &NamespaceId, heartbeats: &[WorkerHeartbeat]) {
         self.workers.record(self.context.clock.time(), namespace_id, heartbeats);
     }
 
     async fn list_workers(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         filter: &WorkerFilter,
         after: Option<String>,
         page_size: usize,
@@ -500,11 +508,15 @@ impl Workers for NodeBackend {
         workers::list(&self.context, namespace_id, filter, after, page_size).await
     }
 
-    async fn count_workers(&self, namespace_id: &str, filter: &WorkerFilter) -> i64 {
+    async fn count_workers(&self, namespace_id: &NamespaceId, filter: &WorkerFilter) -> i64 {
         workers::count(&self.context, namespace_id, filter).await
     }
 
-    async fn describe_worker(&self, namespace_id: &str, key: &str) -> Result<WorkerHeartbeat, CallError> {
+    async fn describe_worker(
+        &self,
+        namespace_id: &NamespaceId,
+        key: &str,
+    ) -> Result<WorkerHeartbeat, CallError> {
         Ok(workers::describe(&self.context, namespace_id, key).await?)
     }
 
@@ -515,7 +527,7 @@ impl Workers for NodeBackend {
 
 #[tonic::async_trait]
 impl EventLog for NodeBackend {
-    async fn set_retention(&self, namespace_id: &str, retention: Duration) -> Result<(), CallError> {
+    async fn set_retention(&self, namespace_id: &NamespaceId, retention: Duration) -> Result<(), CallError> {
         Ok(crate::services::event_log::retain(&self.context, namespace_id, retention).await?)
     }
 
@@ -529,7 +541,7 @@ impl Visibility for NodeBackend {
     async fn list(
         &self,
         kind: ListKind,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         query: &str,
         page_size: usize,
         token: &[u8],
@@ -538,12 +550,17 @@ impl Visibility for NodeBackend {
             .await?)
     }
 
-    async fn count(&self, kind: ListKind, namespace_id: &str, query: &str) -> Result<Counts, CallError> {
+    async fn count(
+        &self,
+        kind: ListKind,
+        namespace_id: &NamespaceId,
+        query: &str,
+    ) -> Result<Counts, CallError> {
         let query = ListQuery::new(kind, namespace_id, query).with(Purpose::Count, self.context.clock.time());
         Ok(visibility::count(&self.context, &query).await?)
     }
 
-    async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError> {
+    async fn stored_bytes(&self, namespace_id: &NamespaceId) -> Result<u64, CallError> {
         Ok(usage::stored_bytes(&self.context, namespace_id).await?)
     }
 }

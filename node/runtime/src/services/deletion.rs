@@ -15,7 +15,10 @@ use everlog_engine::{
     visibility::{ALL_DIVISIONS, Part, Row},
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::{id::ShardId, key::WorkflowKey};
+use everlog_types::{
+    id::{NamespaceId, ShardId},
+    key::WorkflowKey,
+};
 use futures::{StreamExt as _, stream};
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
@@ -49,7 +52,7 @@ enum DeleteEntity {
 rpcs! { DeleteEntity => (); }
 
 impl DeleteEntity {
-    fn of_row(list: ListKind, namespace_id: &str, row: &Row) -> Option<DeleteEntity> {
+    fn of_row(list: ListKind, namespace_id: &NamespaceId, row: &Row) -> Option<DeleteEntity> {
         let standalone = |kind, id: &str, run_id| {
             Some(DeleteEntity::Standalone { key: StandaloneKey::new(kind, namespace_id, id), run_id })
         };
@@ -98,7 +101,7 @@ pub async fn purge_namespaces(context: NodeContext, metrics: Metrics) {
         Gauge::default(),
     );
 
-    let mut purges = BTreeMap::<String, Purge>::new();
+    let mut purges = BTreeMap::<NamespaceId, Purge>::new();
     loop {
         let is_leader = leadership.borrow_and_update().is_me;
         let now = context.clock.time();
@@ -144,7 +147,7 @@ struct Purge {
 
 impl Purge {
     /// Deletes one page, or the namespace itself after an empty pass. Returns whether to continue at once.
-    async fn step(&mut self, context: &NodeContext, namespace_id: &str) -> Result<bool, Reject> {
+    async fn step(&mut self, context: &NodeContext, namespace_id: &NamespaceId) -> Result<bool, Reject> {
         if self.paused_until.is_some_and(|until| Instant::now() < until) {
             return Ok(false);
         }
@@ -155,7 +158,11 @@ impl Purge {
                 visibility::count(context, &ListQuery::new(ListKind::Workflows, namespace_id, "")).await?;
             self.runs_left = runs.total;
             self.reported_at = Some(Instant::now());
-            tracing::info!(namespace_id, runs_left = self.runs_left, "emptying a deleted namespace");
+            tracing::info!(
+                namespace_id = namespace_id.as_str(),
+                runs_left = self.runs_left,
+                "emptying a deleted namespace"
+            );
         }
 
         // By default a list omits the workflows that have a namespace division.
@@ -179,7 +186,7 @@ impl Purge {
         };
         if let Err(reject) = deleted {
             tracing::warn!(
-                namespace_id,
+                namespace_id = namespace_id.as_str(),
                 ?reject,
                 "cannot delete an entity of a deleted namespace; will retry"
             );
@@ -187,13 +194,12 @@ impl Purge {
         Ok(true)
     }
 
-    async fn end_pass(&mut self, context: &NodeContext, namespace_id: &str) -> Result<bool, Reject> {
+    async fn end_pass(&mut self, context: &NodeContext, namespace_id: &NamespaceId) -> Result<bool, Reject> {
         let found = std::mem::take(&mut self.found);
         self.list = 0;
         if found == 0 {
-            cluster::decide_as_leader(context, Request::PurgeNamespace { id: namespace_id.to_owned() })
-                .await?;
-            tracing::info!(namespace_id, "purged a deleted namespace");
+            cluster::decide_as_leader(context, Request::PurgeNamespace { id: namespace_id.clone() }).await?;
+            tracing::info!(namespace_id = namespace_id.as_str(), "purged a deleted namespace");
             return Ok(false);
         }
 
@@ -205,7 +211,11 @@ impl Purge {
 }
 
 /// Deletes the workflow runs of a page.
-pub async fn delete_runs(context: &NodeContext, namespace_id: &str, page: &Part) -> Result<(), Reject> {
+pub async fn delete_runs(
+    context: &NodeContext,
+    namespace_id: &NamespaceId,
+    page: &Part,
+) -> Result<(), Reject> {
     let executions = rows(page).into_iter().filter_map(|row| row.info().execution);
     let deletions: Vec<Work> = executions
         .map(|it| Work::deletion(WorkflowKey::new(namespace_id, &it.workflow_id).run(&it.run_id)))

@@ -16,7 +16,10 @@ use everlog_state::{
     base::{audit::AuditedCall, codec::Proto, reject::Reject},
     deployment::{name::dotted_or_unversioned, state::PolledQueue},
 };
-use everlog_types::{id::ShardId, time::Time};
+use everlog_types::{
+    id::{NamespaceId, ShardId},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::drainage;
@@ -77,7 +80,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Match
 /// Registers a polling worker's version and task queue with its deployment. Sends nothing if they are known.
 pub async fn register_poller(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     version: &WorkerVersion,
     queue: PolledQueue,
 ) -> Result<(), Reject> {
@@ -118,7 +121,7 @@ pub async fn await_propagation(context: &NodeContext, key: &DeploymentKey) {
 /// Describes one version of a task queue, from the queue's owner.
 pub async fn describe_queue(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     version: &WorkerVersion,
     queue: &PolledQueue,
 ) -> Result<VersionedQueueStats, Reject> {
@@ -147,7 +150,7 @@ async fn describe_local(matching: &Matching, key: QueueKey) -> VersionedQueueSta
 #[allow(deprecated, reason = "older clients read the version strings")]
 pub fn versioning_info(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     name: &str,
     kind: QueueKind,
 ) -> TaskQueueVersioningInfo {
@@ -180,7 +183,10 @@ pub fn versioning_info(
 }
 
 /// Lists the deployments of a namespace, most recently changed first. Linearizable.
-pub async fn list(context: &NodeContext, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, Reject> {
+pub async fn list(
+    context: &NodeContext,
+    namespace_id: &NamespaceId,
+) -> Result<Vec<Arc<DeploymentState>>, Reject> {
     cluster::refresh(context).await?;
     let directory = context.machine.deployments().read();
     let mut states: Vec<_> =

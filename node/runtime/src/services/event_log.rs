@@ -14,7 +14,7 @@ use everlog_engine::{
 };
 use everlog_raft_store::Tables;
 use everlog_state::base::reject::Reject;
-use everlog_types::id::{BlockId, ShardId};
+use everlog_types::id::{BlockId, NamespaceId, ShardId};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +40,7 @@ struct ReadEventLog {
 #[derive(Debug, Serialize, Deserialize)]
 struct SetEventRetention {
     shard: ShardId,
-    namespace_id: String,
+    namespace_id: NamespaceId,
     retention: Duration,
 }
 
@@ -57,9 +57,13 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 }
 
 /// Sets the retention in all shards; zero disables the log. Not atomic: after an error, some shards may have it.
-pub async fn retain(context: &NodeContext, namespace_id: &str, retention: Duration) -> Result<(), Reject> {
+pub async fn retain(
+    context: &NodeContext,
+    namespace_id: &NamespaceId,
+    retention: Duration,
+) -> Result<(), Reject> {
     audit::record(context, "UpdateEventLog", format!("retention {retention:?}")).await;
-    let request = |shard| SetEventRetention { shard, namespace_id: namespace_id.to_owned(), retention };
+    let request = |shard| SetEventRetention { shard, namespace_id: namespace_id.clone(), retention };
     broadcast(context, request).await.map(drop)
 }
 
@@ -100,7 +104,10 @@ async fn in_tables<T: Send + 'static>(
     context: &NodeContext,
     read: impl FnOnce(&CountingReader<'_>) -> T + Send + 'static,
 ) -> Result<T, Reject> {
-    context.readers.run(Class::Scan, "", |tables, _| read(&CountingReader::new(tables))).await
+    context
+        .readers
+        .run(Class::Scan, NamespaceId::none(), |tables, _| read(&CountingReader::new(tables)))
+        .await
 }
 
 /// Periodically deletes expired events from the shards led by this node.
@@ -143,7 +150,7 @@ async fn expire_in(context: &NodeContext, shard: ShardId, block: BlockId) -> Res
     Ok(())
 }
 
-async fn is_deleted(context: &NodeContext, namespace_id: &str) -> Result<bool, Reject> {
+async fn is_deleted(context: &NodeContext, namespace_id: &NamespaceId) -> Result<bool, Reject> {
     let exists = || context.cluster.borrow().namespace_by_id(namespace_id).is_ok_and(|it| !it.is_deleted());
     if !exists() {
         // It may have just been created.

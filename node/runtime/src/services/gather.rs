@@ -8,7 +8,7 @@ use std::{
 
 use everlog_engine::{cluster::Namespace, visibility::Stored};
 use everlog_state::base::reject::Reject;
-use everlog_types::id::{BlockId, ShardId};
+use everlog_types::id::{BlockId, NamespaceId, ShardId};
 use futures::future::join_all;
 use tokio::time::timeout;
 
@@ -43,7 +43,7 @@ pub(super) async fn from_all<R: Rpc>(
 pub(super) async fn read_shard<T: Send + 'static>(
     context: &NodeContext,
     shard: ShardId,
-    charged: &str,
+    charged: &NamespaceId,
     read: impl FnOnce(&dyn Stored, &[BlockId]) -> T + Send + 'static,
 ) -> Result<T, Reject> {
     let blocks: Vec<BlockId> = context.slots().blocks(shard).collect();
@@ -52,13 +52,13 @@ pub(super) async fn read_shard<T: Send + 'static>(
 }
 
 /// The namespace whose scan permits a read of these takes. Reads of several namespaces have a share of their own.
-pub(super) fn charged(namespace_ids: &BTreeSet<String>) -> String {
+pub(super) fn charged(namespace_ids: &BTreeSet<NamespaceId>) -> NamespaceId {
     match namespace_ids.first() {
         Some(only) if namespace_ids.len() == 1 => only.clone(),
-        _ => String::new(),
+        _ => NamespaceId::default(),
     }
 }
 
-pub(super) fn names_by_id(namespaces: &[Arc<Namespace>]) -> BTreeMap<String, String> {
+pub(super) fn names_by_id(namespaces: &[Arc<Namespace>]) -> BTreeMap<NamespaceId, String> {
     namespaces.iter().map(|it| (it.id.clone(), it.name.clone())).collect()
 }

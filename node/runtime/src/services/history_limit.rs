@@ -12,7 +12,10 @@ use everlog_engine::{
     workflow::request::Request,
 };
 use everlog_state::{base::reject::Reject, workflow::execution::Pause};
-use everlog_types::{id::ShardId, key::WorkflowKey};
+use everlog_types::{
+    id::{NamespaceId, ShardId},
+    key::WorkflowKey,
+};
 use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
@@ -60,7 +63,7 @@ struct Sweeps {
 
 /// Runs forever, on every node.
 pub async fn wake_paused(context: NodeContext) {
-    let mut all = BTreeMap::<String, Sweeps>::new();
+    let mut all = BTreeMap::<NamespaceId, Sweeps>::new();
     loop {
         sleep(CHECK_EVERY).await;
         let mut known = std::mem::take(&mut all);
@@ -94,7 +97,7 @@ pub async fn wake_paused(context: NodeContext) {
 }
 
 /// Wakes all such workflows of a namespace, even if one fails, as a quarantined one does.
-async fn sweep(context: &NodeContext, namespace_id: &str) -> Result<(), Reject> {
+async fn sweep(context: &NodeContext, namespace_id: &NamespaceId) -> Result<(), Reject> {
     let text = format!(
         "TemporalPauseInfo = '{}' AND ExecutionStatus = 'Paused' AND ({ALL_DIVISIONS})",
         Pause::HISTORY_LIMIT

@@ -65,6 +65,6 @@ fn count(context: &NodeContext, holders: &LimitedFamily<Gauge>, waiters: &Limite
             List::Holding => holders,
             List::Waiting => waiters,
         };
-        gauges.with(namespace_name(&cluster, namespace_id), &labels, Gauge::inc);
+        gauges.with(namespace_name(&cluster, &namespace_id.into()), &labels, Gauge::inc);
     }
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use everlog_engine::derived::{Version, rebuild::RebuildStep};
 use everlog_state::base::reject::Reject;
-use everlog_types::id::{BlockId, ShardId};
+use everlog_types::id::{BlockId, NamespaceId, ShardId};
 use tokio::time::{Instant, sleep};
 
 use crate::drivers::{context::NodeContext, readers::Class, scan::CountingReader};
@@ -54,7 +54,7 @@ async fn next_step(
     block: BlockId,
     wanted: Version,
 ) -> Result<Option<RebuildStep>, Reject> {
-    let planned = context.readers.run(Class::Scan, "", move |tables, _| {
+    let planned = context.readers.run(Class::Scan, NamespaceId::none(), move |tables, _| {
         RebuildStep::next(&CountingReader::new(tables), block, wanted)
     });
     planned.await?.map_err(|error| Reject::Internal(error.to_string()))

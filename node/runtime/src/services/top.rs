@@ -15,7 +15,10 @@ use everlog_proto::{
     inspect::v1::{GetTopResponse, LoadRates, NamespaceLoad, TaskQueueLoad, WorkflowLoad, WorkflowTypeLoad},
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::{id::NodeId, time::proto_duration};
+use everlog_types::{
+    id::{NamespaceId, NodeId},
+    time::proto_duration,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::drivers::{
@@ -30,13 +33,13 @@ const NODE_ROWS_MAX: usize = 200;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct GetBusiest {
-    namespace_ids: BTreeSet<String>,
+    namespace_ids: BTreeSet<NamespaceId>,
     task_queue: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct QueueRow {
-    namespace_id: String,
+    namespace_id: NamespaceId,
     name: String,
     /// The API's `TaskQueueType`.
     task_type: i32,
@@ -57,7 +60,7 @@ async fn of_node(
     let queues = matching.summaries(namespace_ids, task_queue).await;
     let queues = slowest_and_busiest(queues, NODE_ROWS_MAX, |(_, summary)| rank(summary, 0.0));
     let queues = queues.into_iter().map(|(key, summary)| QueueRow {
-        namespace_id: key.namespace_id.to_string(),
+        namespace_id: key.namespace_id.clone(),
         name: key.name.to_string(),
         task_type: match key.kind {
             QueueKind::Workflow | QueueKind::Sticky => TaskQueueType::Workflow.into(),
@@ -77,7 +80,7 @@ pub async fn get(
     limit: usize,
 ) -> GetTopResponse {
     let names: BTreeMap<_, _> = namespaces.iter().map(|it| (it.id.clone(), it.name.clone())).collect();
-    let name_of = |id: &str| names.get(id).cloned().unwrap_or_default();
+    let name_of = |id: &NamespaceId| names.get(id).cloned().unwrap_or_default();
     let includes_idle = task_queue.is_some();
     let request = GetBusiest { namespace_ids: names.keys().cloned().collect(), task_queue };
     let (replies, unreachable_nodes) = context.call_members(request).await;
@@ -130,7 +133,7 @@ pub async fn get(
 }
 
 /// Adds up the rows that have the same namespace and name.
-fn merged<A: Amounts>(rows: Vec<Row<A>>) -> BTreeMap<(String, String), Row<A>> {
+fn merged<A: Amounts>(rows: Vec<Row<A>>) -> BTreeMap<(NamespaceId, String), Row<A>> {
     let mut sums = BTreeMap::<_, Row<A>>::new();
     for mut row in rows {
         let key = (row.namespace_id.clone(), row.name.clone());
@@ -172,7 +175,7 @@ fn slowest_and_busiest<T>(mut queues: Vec<T>, limit: usize, rank: impl Fn(&T) ->
 }
 
 /// The shard of a workflow id or a task queue, and its leader or zero.
-fn locate(context: &NodeContext, namespace_id: &str, name: &str) -> (u32, u64) {
+fn locate(context: &NodeContext, namespace_id: &NamespaceId, name: &str) -> (u32, u64) {
     let shard = context.router.shard_of(namespace_id, name);
     (shard.into(), context.router.leader(shard).unwrap_or_default().get())
 }

@@ -21,7 +21,10 @@ use everlog_proto::inspect::v1::{GetUsageResponse, NamespaceUsage, NodeUsage, Wo
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{Store, threads::spawn_blocking};
 use everlog_state::base::{reject::Reject, usage::Account};
-use everlog_types::{id::ShardId, time::proto_duration};
+use everlog_types::{
+    id::{NamespaceId, ShardId},
+    time::proto_duration,
+};
 use futures::future::join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
@@ -83,7 +86,8 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, storage: Storage
     quota::register(handlers, context);
     histories::register(handlers, context);
     handlers.add(context, async |context, ReadUsage { shard, owners }| {
-        let charged = owners.iter().flatten().next().cloned().unwrap_or_default();
+        let charged =
+            owners.iter().flatten().next().map(|id| NamespaceId::from(id.as_str())).unwrap_or_default();
         gather::read_shard(&context, shard, &charged, move |stored, blocks| {
             Usage::read(stored, blocks, owners.as_deref())
         })
@@ -101,7 +105,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, storage: Storage
 impl UsageMeter {
     pub async fn usage(&self, namespaces: &[Arc<Namespace>], with_cluster: bool) -> GetUsageResponse {
         let owners = (!with_cluster)
-            .then(|| namespaces.iter().flat_map(|it| [it.id.clone(), it.name.clone()]).collect());
+            .then(|| namespaces.iter().flat_map(|it| [it.id.to_string(), it.name.clone()]).collect());
         let (usage, unavailable_shards) = self.read(owners).await;
         let cluster = self.context.cluster.borrow().clone();
 
@@ -175,7 +179,7 @@ impl UsageMeter {
         let [workflows, event_log, audit, other] = accounts.map(|(_, amount)| amount);
         let other_bytes = other.bytes + cluster.namespace_bytes(id) as u64;
 
-        let owned = usage.0.get(id).cloned().unwrap_or_default();
+        let owned = usage.0.get(id.as_str()).cloned().unwrap_or_default();
         let types = owned.types.into_iter().map(|(workflow_type, amount)| WorkflowTypeUsage {
             growth_bytes_per_day: growth.map(|it| it.per_day(Series::Type(id, &workflow_type), amount.bytes)),
             workflow_type,

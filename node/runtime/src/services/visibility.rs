@@ -33,7 +33,7 @@ use everlog_engine::{
 use everlog_raft_store::threads::spawn_blocking;
 use everlog_state::{base::reject::Reject, task::Offer};
 use everlog_types::{
-    id::{BlockId, NodeId, ShardId},
+    id::{BlockId, NamespaceId, NodeId, ShardId},
     time::Time,
 };
 use futures::future::try_join_all;
@@ -65,7 +65,7 @@ const OPEN_WORKFLOWS_EVERY: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListQuery {
     kind: ListKind,
-    namespace_id: String,
+    namespace_id: NamespaceId,
     text: String,
     purpose: Purpose,
     /// The origin of relative times, the same on every shard and page. Without it they are rejected.
@@ -76,8 +76,8 @@ pub struct ListQuery {
 
 impl ListQuery {
     /// A query for acting on all matches: `ORDER BY`, `LIMIT`, `GROUP BY` and relative times are rejected.
-    pub fn new(kind: ListKind, namespace_id: &str, text: &str) -> ListQuery {
-        let namespace_id = namespace_id.to_owned();
+    pub fn new(kind: ListKind, namespace_id: &NamespaceId, text: &str) -> ListQuery {
+        let namespace_id = namespace_id.clone();
         let text = text.to_owned();
         ListQuery { kind, namespace_id, text, purpose: Purpose::Match, now: None, filter: Arc::default() }
     }
@@ -362,7 +362,7 @@ pub async fn report_open_workflows(context: NodeContext, metrics: Metrics) {
         let context = context.clone();
         let counts = spawn_blocking(move || {
             let blocks = context.led_blocks();
-            let open = |id: &String| {
+            let open = |id: &NamespaceId| {
                 let query = ListQuery::new(ListKind::Workflows, id, "ExecutionStatus = 'Running'");
                 let counted =
                     search(&context, &query, &blocks, &[]).ok()?.count(&CountingReader::new(&context.tables));

@@ -12,7 +12,10 @@ use everlog_api::backend::{WorkerFilter, WorkerPage, WorkerShutdown};
 use everlog_engine::worker::{self, Part, Selection, Workers};
 use everlog_proto::api::worker::v1::WorkerHeartbeat;
 use everlog_state::base::reject::Reject;
-use everlog_types::{id::NodeId, time::Time};
+use everlog_types::{
+    id::{NamespaceId, NodeId},
+    time::Time,
+};
 use futures::future::join_all;
 use prost::Message;
 use serde::{Deserialize, Serialize};
@@ -38,7 +41,7 @@ impl WorkerRegistry {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn record(&self, now: Time, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
+    pub fn record(&self, now: Time, namespace_id: &NamespaceId, heartbeats: &[WorkerHeartbeat]) {
         for heartbeat in heartbeats {
             self.lock().record(now, namespace_id, heartbeat);
         }
@@ -47,7 +50,7 @@ impl WorkerRegistry {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ListWorkers {
-    namespace_id: String,
+    namespace_id: NamespaceId,
     wanted: Selection,
 }
 
@@ -75,7 +78,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Match
 /// Lists a page of workers from all nodes. A `size` of 0 means the maximum.
 pub async fn list(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     filter: &WorkerFilter,
     after: Option<String>,
     size: usize,
@@ -106,7 +109,7 @@ pub async fn list(
     }
 }
 
-pub async fn count(context: &NodeContext, namespace_id: &str, filter: &WorkerFilter) -> i64 {
+pub async fn count(context: &NodeContext, namespace_id: &NamespaceId, filter: &WorkerFilter) -> i64 {
     let mut count = 0;
     let mut after = None;
     loop {
@@ -122,13 +125,13 @@ pub async fn count(context: &NodeContext, namespace_id: &str, filter: &WorkerFil
 
 pub async fn describe(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     key: &str,
 ) -> Result<WorkerHeartbeat, Reject> {
     let part = gather(context, namespace_id, Selection::Only(key.to_owned())).await;
     if !part.is_known {
         // Temporal's error for a namespace in which no worker has ever sent a heartbeat.
-        return Err(Reject::NamespaceNotFound { namespace: namespace_id.to_owned() });
+        return Err(Reject::NamespaceNotFound { namespace: namespace_id.to_string() });
     }
     let found = part.reports.first().and_then(worker::WorkerReport::heartbeat);
     found.ok_or_else(|| Reject::NotFound(format!("Worker {key} not found")))
@@ -141,8 +144,8 @@ pub async fn shut_down(context: &NodeContext, worker: WorkerShutdown) {
     join_all(all_nodes(context).map(notify)).await;
 }
 
-async fn gather(context: &NodeContext, namespace_id: &str, wanted: Selection) -> Part {
-    let request = ListWorkers { namespace_id: namespace_id.to_owned(), wanted };
+async fn gather(context: &NodeContext, namespace_id: &NamespaceId, wanted: Selection) -> Part {
+    let request = ListWorkers { namespace_id: namespace_id.clone(), wanted };
     let list = |node| context.rpc.call_within(node, request.clone(), NODE_TIMEOUT);
     worker::merge(join_all(all_nodes(context).map(list)).await.into_iter().flatten().collect())
 }

@@ -135,7 +135,8 @@ fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Re
             if *name == run.source_namespace {
                 name.clone_from(&own.name);
             }
-            id.clone_from(if name.is_empty() { &own.id } else { &cluster.namespace(name)?.id });
+            let named = if name.is_empty() { &own.id } else { &cluster.namespace(name)?.id };
+            *id = named.to_string();
         }
         Ok(Event::new(event))
     };

@@ -149,7 +149,11 @@ async fn find(context: &NodeContext, name: &EntityName) -> Result<Vec<Entity>, R
 fn name_of(context: &NodeContext, entity: &Entity) -> EntityName {
     let (kind, namespace_id, id) = entity.named();
     let namespace = context.cluster.borrow().namespace_by_id(namespace_id).map(|found| found.name.clone());
-    EntityName { kind: kind.to_owned(), namespace: namespace.unwrap_or_else(|_| namespace_id.to_owned()), id }
+    EntityName {
+        kind: kind.to_owned(),
+        namespace: namespace.unwrap_or_else(|_| namespace_id.to_string()),
+        id,
+    }
 }
 
 async fn retry<T, F: Future<Output = Result<T, Reject>>>(attempt: impl FnMut() -> F) -> Result<T, Reject> {

@@ -39,7 +39,7 @@ use everlog_proto::{
     prost::Message as _,
 };
 use everlog_state::base::{audit::AuditedCall, codec::Proto};
-use everlog_types::{access::Role, time::Time};
+use everlog_types::{access::Role, id::NamespaceId, time::Time};
 use http::{HeaderMap, Method, Request, Response, StatusCode, request::Parts};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -196,7 +196,7 @@ impl NexusCall<'_> {
     }
 
     /// Like `admit`, by namespace id. `missing` is returned only to callers who may learn that it does not exist.
-    async fn admit_by_id(&self, id: &str, missing: Rejection) -> Admitted {
+    async fn admit_by_id(&self, id: &NamespaceId, missing: Rejection) -> Admitted {
         match self.shared.namespace_by_id(id).await {
             Ok(namespace) => self.admit(&namespace.name).await,
             Err(status) if status.code() == Code::NotFound => Err(self.unless_forbidden(missing)),
@@ -342,7 +342,7 @@ impl NexusCall<'_> {
             (None, Some(it)) => (self.admit_by_id(&it.run.workflow.namespace_id, invalid()).await?, Some(it)),
         };
         let operation =
-            operation.filter(|it| *it.run.workflow.namespace_id == *namespace.id).ok_or_else(invalid)?;
+            operation.filter(|it| it.run.workflow.namespace_id == namespace.id).ok_or_else(invalid)?;
 
         let tenant = self.tenant(&namespace)?;
         let mut permit = self.shared.admission.in_flight.begin(tenant.clone());

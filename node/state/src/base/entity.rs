@@ -6,7 +6,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use everlog_types::id::SlotId;
+use everlog_types::id::{NamespaceId, SlotId};
 
 use super::rows::Rows;
 
@@ -17,7 +17,7 @@ pub trait EntityKey: Clone + Ord + fmt::Debug {
 
     fn of_change(change: &Self::Change) -> Self;
     /// The kind's name, the namespace id and the entity's id.
-    fn named(&self) -> (&'static str, &str, &str);
+    fn named(&self) -> (&'static str, &NamespaceId, &str);
     /// Deletes the primary rows of the entity, even if its state is unreadable.
     fn remove(&self, rows: &mut impl Rows);
 
@@ -27,7 +27,7 @@ pub trait EntityKey: Clone + Ord + fmt::Debug {
     }
 
     /// The entities with this id that an operator may quarantine.
-    fn with_id(_namespace_id: &str, _id: &str) -> Vec<Self> {
+    fn with_id(_namespace_id: &NamespaceId, _id: &str) -> Vec<Self> {
         Vec::new()
     }
 

@@ -1,13 +1,13 @@
 //! The key layout of the state tables, and the interface through which applying an entry writes to them.
 //!
 //! Every key starts with its slot, so slots can move to another shard without rewriting. Visibility and task rows use
-//! the block of the slot instead (`key::block`). All rows of a change are written atomically, so indexes, wake-ups and
-//! history are always consistent. Strings in keys are length-prefixed, so no id is a prefix of another.
+//! the block of the slot instead (`SlotId::block`). All rows of a change are written atomically, so indexes, wake-ups
+//! and history are always consistent. Strings in keys are length-prefixed, so no id is a prefix of another.
 
 use std::{fmt::Debug, sync::Arc};
 
 use everlog_types::{
-    id::SlotId,
+    id::{NamespaceId, SlotId},
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -305,11 +305,16 @@ pub fn executions_start(workflow: &WorkflowKey) -> Vec<u8> {
 }
 
 /// The key prefix of a namespace's rows of one kind in a slot.
-pub fn namespace_start(slot: impl Into<SlotId>, kind: Kind, namespace_id: &str) -> Vec<u8> {
+pub fn namespace_start(slot: impl Into<SlotId>, kind: Kind, namespace_id: &NamespaceId) -> Vec<u8> {
+    owner_start(slot, kind, namespace_id)
+}
+
+/// Like [`namespace_start`], for usage counters, whose owner is the id or the name of a namespace.
+pub fn owner_start(slot: impl Into<SlotId>, kind: Kind, owner: &str) -> Vec<u8> {
     // Most callers append to it.
     const TYPICAL_REST_BYTES: usize = 32;
-    let mut key = key_with_capacity(slot.into(), kind, size_of::<u16>() + namespace_id.len() + TYPICAL_REST_BYTES);
-    push_text(&mut key, namespace_id);
+    let mut key = key_with_capacity(slot.into(), kind, size_of::<u16>() + owner.len() + TYPICAL_REST_BYTES);
+    push_text(&mut key, owner);
     key
 }
 
@@ -371,7 +376,7 @@ pub fn push_text(key: &mut Vec<u8>, text: &str) {
 }
 
 /// The run at the end of an index key: eight bytes by which it is ordered, its workflow id and its run id.
-pub fn parse_ranked_run(namespace_id: &str, rest: &[u8]) -> Option<RunKey> {
+pub fn parse_ranked_run(namespace_id: &NamespaceId, rest: &[u8]) -> Option<RunKey> {
     let (workflow_id, rest) = take_text(rest.get(size_of::<u64>()..)?)?;
     Some(WorkflowKey::new(namespace_id, workflow_id).run(take_text(rest)?.0))
 }
@@ -380,7 +385,7 @@ fn parse_run(bytes: &[u8]) -> Option<RunKey> {
     let (namespace_id, rest) = take_text(bytes)?;
     let (workflow_id, rest) = take_text(rest)?;
     let (run_id, _) = take_text(rest)?;
-    Some(WorkflowKey::new(namespace_id, workflow_id).run(run_id))
+    Some(WorkflowKey::new(&namespace_id.into(), workflow_id).run(run_id))
 }
 
 /// Splits a string written by [`push_text`] off the front of `bytes`.
@@ -401,7 +406,7 @@ mod tests {
     #[test]
     fn ids_of_any_length_round_trip_through_a_key() {
         for length in [0, 1_000, 65_534, 65_535, 65_536, 66_536] {
-            let run = WorkflowKey::new("namespace", &"w".repeat(length)).run("run");
+            let run = WorkflowKey::new(&"namespace".into(), &"w".repeat(length)).run("run");
             assert!(parse_run_row(&execution_key(&run)) == Some(run), "{length} bytes");
         }
     }

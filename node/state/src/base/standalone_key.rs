@@ -3,7 +3,7 @@
 use std::fmt;
 
 use everlog_types::{
-    id::SlotId,
+    id::{NamespaceId, SlotId},
     key::{RunKey, StandaloneKind, WorkflowKey},
 };
 use serde::{Deserialize, Serialize};
@@ -23,11 +23,11 @@ pub struct StandaloneRun {
 }
 
 impl StandaloneKey {
-    pub fn new(kind: StandaloneKind, namespace_id: &str, id: &str) -> StandaloneKey {
+    pub fn new(kind: StandaloneKind, namespace_id: &NamespaceId, id: &str) -> StandaloneKey {
         StandaloneKey { kind, named: WorkflowKey::new(namespace_id, id) }
     }
 
-    pub fn namespace_id(&self) -> &str {
+    pub fn namespace_id(&self) -> &NamespaceId {
         &self.named.namespace_id
     }
 

@@ -76,7 +76,7 @@ impl<'a> Charge<'a> {
     }
 
     pub fn key(&self) -> Vec<u8> {
-        let mut key = rows::namespace_start(self.slot.block(), Kind::Usage, self.owner);
+        let mut key = rows::owner_start(self.slot.block(), Kind::Usage, self.owner);
         key.push(self.account as u8);
         key.extend(self.workflow_type.as_bytes());
         key

@@ -10,7 +10,7 @@ use everlog_proto::api::{
         DescribeBatchOperationResponse, StartBatchOperationRequest, start_batch_operation_request::Operation,
     },
 };
-use everlog_types::time::Time;
+use everlog_types::{id::NamespaceId, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -23,12 +23,12 @@ use crate::base::{
 };
 
 /// By namespace id and job id.
-pub type Batches = BTreeMap<(String, String), Arc<Batch>>;
+pub type Batches = BTreeMap<(NamespaceId, String), Arc<Batch>>;
 
 /// A batch operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Batch {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub job_id: String,
     /// Distinguishes this batch from earlier ones with the same job id.
     pub run_id: String,
@@ -68,7 +68,7 @@ pub struct Page {
 /// The mutable fields of a batch. Applying this record overwrites them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BatchUpdate {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub job_id: String,
     pub cursor: Vec<u8>,
     pub page: Option<Page>,
@@ -121,24 +121,31 @@ pub fn apply_update(cluster: &mut Cluster, update: &BatchUpdate) {
     }
 }
 
-pub fn delete(cluster: &mut Cluster, namespace_id: &str, job_id: &str) {
+pub fn delete(cluster: &mut Cluster, namespace_id: &NamespaceId, job_id: &str) {
     cluster.usage.remove(cluster.batches.remove(&key(namespace_id, job_id)).as_deref());
 }
 
-pub fn key(namespace_id: &str, job_id: &str) -> (String, String) {
-    (namespace_id.to_owned(), job_id.to_owned())
+pub fn key(namespace_id: &NamespaceId, job_id: &str) -> (NamespaceId, String) {
+    (namespace_id.clone(), job_id.to_owned())
 }
 
 /// A batch by its job id.
-pub fn find<'a>(cluster: &'a Cluster, namespace_id: &str, job_id: &str) -> Result<&'a Arc<Batch>, Reject> {
+pub fn find<'a>(
+    cluster: &'a Cluster,
+    namespace_id: &NamespaceId,
+    job_id: &str,
+) -> Result<&'a Arc<Batch>, Reject> {
     let found = cluster.batches.get(&key(namespace_id, job_id));
     found.ok_or_else(|| Reject::workflow_not_found(job_id))
 }
 
 /// All batches of a namespace, by job id.
-pub fn of_namespace<'a>(cluster: &'a Cluster, namespace_id: &str) -> impl Iterator<Item = &'a Arc<Batch>> {
+pub fn of_namespace<'a>(
+    cluster: &'a Cluster,
+    namespace_id: &NamespaceId,
+) -> impl Iterator<Item = &'a Arc<Batch>> {
     let from = key(namespace_id, "");
-    let namespace_id = namespace_id.to_owned();
+    let namespace_id = namespace_id.clone();
     cluster
         .batches
         .range(from..)
@@ -147,7 +154,7 @@ pub fn of_namespace<'a>(cluster: &'a Cluster, namespace_id: &str) -> impl Iterat
 }
 
 /// The batches of a namespace in list order: running ones first, then the most recently closed.
-pub fn listed(cluster: &Cluster, namespace_id: &str) -> Vec<Arc<Batch>> {
+pub fn listed(cluster: &Cluster, namespace_id: &NamespaceId) -> Vec<Arc<Batch>> {
     let mut batches: Vec<Arc<Batch>> = of_namespace(cluster, namespace_id).cloned().collect();
     batches.sort_by_cached_key(|batch| std::cmp::Reverse(list_key(batch)));
     batches

@@ -6,7 +6,7 @@ use everlog_proto::api::{
     common::v1::Payload,
     nexus::v1::{self as nexus, endpoint_target::Variant},
 };
-use everlog_types::time::Time;
+use everlog_types::{id::NamespaceId, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
@@ -33,7 +33,7 @@ pub struct EndpointSpec {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum EndpointTarget {
     /// Workers that poll this queue for Nexus tasks.
-    Worker { namespace_id: String, queue: String },
+    Worker { namespace_id: NamespaceId, queue: String },
     /// An external server, called over HTTP.
     External { url: String },
 }
@@ -68,7 +68,9 @@ impl Cluster {
             EndpointTarget::Worker { namespace_id, queue } => {
                 let namespace = self.namespaces.get(namespace_id);
                 Variant::Worker(nexus::endpoint_target::Worker {
-                    namespace: namespace.map_or(namespace_id, |namespace| &namespace.name).clone(),
+                    namespace: namespace
+                        .map_or(namespace_id.as_str(), |namespace| &namespace.name)
+                        .to_owned(),
                     task_queue: queue.clone(),
                 })
             }

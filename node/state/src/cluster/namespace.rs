@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_proto::api::enums::v1::NamespaceState;
-use everlog_types::time::Time;
+use everlog_types::{id::NamespaceId, time::Time};
 use serde::{Deserialize, Serialize};
 
 /// The namespace of Temporal's system workflows. Clients expect it to exist.
@@ -15,7 +15,7 @@ const SYSTEM_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// A namespace.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Namespace {
-    pub id: String,
+    pub id: NamespaceId,
     pub name: String,
     /// The API's `NamespaceState`.
     pub state: i32,
@@ -57,7 +57,7 @@ pub struct SearchAttribute {
 impl Namespace {
     pub fn system(created: Time) -> Namespace {
         Namespace {
-            id: SYSTEM_NAMESPACE_ID.to_owned(),
+            id: SYSTEM_NAMESPACE_ID.into(),
             name: SYSTEM_NAMESPACE.to_owned(),
             state: NamespaceState::Registered as i32,
             description: "Temporal internal system namespace".to_owned(),

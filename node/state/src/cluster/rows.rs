@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, ops::Range};
 
-use everlog_types::{id::NodeId, time::Time};
+use everlog_types::{
+    id::{NamespaceId, NodeId},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -28,11 +31,11 @@ pub type Written = (Vec<u8>, Option<Vec<u8>>);
 enum Name {
     Head,
     Member(NodeId),
-    Namespace(String),
-    Purge(String),
+    Namespace(NamespaceId),
+    Purge(NamespaceId),
     Placement,
     TaskQueue(TaskQueueId),
-    Batch(String, String),
+    Batch(NamespaceId, String),
     Endpoint(String),
     ApiKey(String),
     SigningKey,
@@ -45,7 +48,7 @@ enum Object<'a> {
     Head { id: Cow<'a, str>, version: u64, feature_level: u32, slots: Cow<'a, SlotMap> },
     Member(Cow<'a, Member>),
     Namespace(Cow<'a, Namespace>),
-    Purge(Cow<'a, str>, Time),
+    Purge(NamespaceId, Time),
     Placement(Cow<'a, ShardPlacement>),
     TaskQueue(Cow<'a, TaskQueueSettings>),
     Batch(Cow<'a, Batch>),
@@ -143,7 +146,9 @@ impl Cluster {
             },
             Name::Member(id) => Object::Member(Cow::Borrowed(self.members.get(id)?)),
             Name::Namespace(id) => Object::Namespace(Cow::Borrowed(self.namespaces.get(id)?)),
-            Name::Purge(id) => self.purges.get_key_value(id).map(|(id, at)| Object::Purge(id.into(), *at))?,
+            Name::Purge(id) => {
+                self.purges.get_key_value(id).map(|(id, at)| Object::Purge(id.clone(), *at))?
+            }
             Name::Placement => Object::Placement(Cow::Borrowed(&self.placement)),
             Name::TaskQueue(id) => Object::TaskQueue(Cow::Borrowed(self.task_queues.get(id)?)),
             Name::Batch(namespace_id, job_id) => {
@@ -176,7 +181,7 @@ impl Cluster {
                 }
                 Object::Namespace(namespace) => cluster.put_namespace(namespace.into_owned()),
                 Object::Purge(id, at) => {
-                    cluster.purges.insert(id.into_owned(), at);
+                    cluster.purges.insert(id, at);
                 }
                 Object::Placement(placement) => cluster.placement = placement.into_owned(),
                 Object::TaskQueue(settings) => cluster.put_task_queue(settings.into_owned()),

@@ -8,19 +8,19 @@ use everlog_proto::api::{
         ConcurrencyLimit, ConcurrencyLimitConfig, ConfigMetadata, RateLimit, RateLimitConfig, TaskQueueConfig,
     },
 };
-use everlog_types::time::Time;
+use everlog_types::{id::NamespaceId, time::Time};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use crate::{base::codec::Proto, semaphore::QUEUE_LIMIT_KEY};
 
 /// Namespace id, name and the API's `TaskQueueType`.
-pub type TaskQueueId = (String, String, i32);
+pub type TaskQueueId = (NamespaceId, String, i32);
 
 /// The settings of a task queue.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskQueueSettings {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub name: String,
     /// The API's `TaskQueueType`.
     pub kind: i32,
@@ -83,19 +83,19 @@ impl RateSetting {
 
 impl Cluster {
     /// The task queues of a namespace that have custom settings.
-    pub fn task_queues_of(&self, namespace_id: &str) -> impl Iterator<Item = &TaskQueueSettings> {
-        let rest = self.task_queues.range((namespace_id.to_owned(), String::new(), i32::MIN)..);
+    pub fn task_queues_of(&self, namespace_id: &NamespaceId) -> impl Iterator<Item = &TaskQueueSettings> {
+        let rest = self.task_queues.range((namespace_id.clone(), String::new(), i32::MIN)..);
         rest.map(|(_, settings)| &**settings)
-            .take_while(move |settings| settings.namespace_id == namespace_id)
+            .take_while(move |settings| settings.namespace_id == *namespace_id)
     }
 
     /// The custom settings of a task queue, if any.
     pub fn task_queue(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         name: &str,
         kind: TaskQueueType,
     ) -> Option<&Arc<TaskQueueSettings>> {
-        self.task_queues.get(&(namespace_id.to_owned(), name.to_owned(), kind as i32))
+        self.task_queues.get(&(namespace_id.clone(), name.to_owned(), kind as i32))
     }
 }

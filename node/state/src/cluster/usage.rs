@@ -1,5 +1,7 @@
 //! The memory that the cluster metadata takes, by namespace. It is not stored, so the estimates may change.
 
+use everlog_types::id::NamespaceId;
+
 use super::{Cluster, Endpoint, Namespace, SYSTEM_NAMESPACE_ID, TaskQueueSettings};
 use crate::base::{codec, trie::Trie};
 
@@ -83,7 +85,7 @@ impl Usage {
 
 impl Cluster {
     /// The bytes of metadata for which a namespace is charged.
-    pub fn namespace_bytes(&self, namespace_id: &str) -> usize {
+    pub fn namespace_bytes(&self, namespace_id: &NamespaceId) -> usize {
         self.usage.held(namespace_id)
     }
 }

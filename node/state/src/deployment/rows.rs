@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use everlog_types::id::SlotId;
+use everlog_types::id::{NamespaceId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -125,11 +125,11 @@ impl EntityKey for DeploymentKey {
         change.key.clone()
     }
 
-    fn named(&self) -> (&'static str, &str, &str) {
+    fn named(&self) -> (&'static str, &NamespaceId, &str) {
         ("deployment", self.namespace_id(), self.name())
     }
 
-    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+    fn with_id(namespace_id: &NamespaceId, id: &str) -> Vec<Self> {
         vec![Self::new(namespace_id, id)]
     }
 
@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn keys_match_the_golden_file() {
-        let key = DeploymentKey::new("namespace", "shop");
+        let key = DeploymentKey::new(&"namespace".into(), "shop");
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/deployment-keys-1.bin");
         crate::testing::check_golden_keys(path, [state_key(&key), version_key(&key, "build")]);
     }

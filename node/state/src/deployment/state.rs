@@ -6,7 +6,11 @@ use std::{
 };
 
 use everlog_proto::api::enums::v1::{VersionDrainageStatus, WorkerDeploymentVersionStatus as Status};
-use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
+use everlog_types::{
+    id::{NamespaceId, SlotId},
+    key::WorkflowKey,
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::name::WorkerVersion;
@@ -20,11 +24,11 @@ impl DeploymentKey {
     /// Every node needs all deployments, so they are stored in shard 0, which every node replicates.
     pub const SLOT: SlotId = SlotId::FIRST;
 
-    pub fn new(namespace_id: &str, name: &str) -> DeploymentKey {
+    pub fn new(namespace_id: &NamespaceId, name: &str) -> DeploymentKey {
         DeploymentKey(WorkflowKey::new(namespace_id, name))
     }
 
-    pub fn namespace_id(&self) -> &str {
+    pub fn namespace_id(&self) -> &NamespaceId {
         &self.0.namespace_id
     }
 

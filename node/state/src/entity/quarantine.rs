@@ -20,7 +20,7 @@ use crate::{
 pub fn row_key(entity: &Entity) -> Vec<u8> {
     let (kind, namespace_id, id) = entity.named();
     let mut key = rows::kind_start(entity.slot(), Kind::Quarantine);
-    for text in [kind, namespace_id, &id] {
+    for text in [kind, namespace_id.as_str(), &id] {
         rows::push_text(&mut key, text);
     }
     key

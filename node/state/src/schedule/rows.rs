@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use everlog_types::time::Time;
+use everlog_types::{id::NamespaceId, time::Time};
 
 use super::{
     record::{ScheduleChange, apply_change},
@@ -59,7 +59,7 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, ScheduleKey)> {
     let (time, rest) = rows::split_time(key)?;
     let (namespace_id, rest) = rows::take_text(rest)?;
     let (schedule_id, _) = rows::take_text(rest)?;
-    Some((time, ScheduleKey::new(namespace_id, schedule_id)))
+    Some((time, ScheduleKey::new(&namespace_id.into(), schedule_id)))
 }
 
 fn push(bytes: &mut Vec<u8>, key: &ScheduleKey) {
@@ -74,11 +74,11 @@ impl EntityKey for ScheduleKey {
         change.key.clone()
     }
 
-    fn named(&self) -> (&'static str, &str, &str) {
+    fn named(&self) -> (&'static str, &NamespaceId, &str) {
         ("schedule", self.namespace_id(), self.schedule_id())
     }
 
-    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+    fn with_id(namespace_id: &NamespaceId, id: &str) -> Vec<Self> {
         vec![Self::new(namespace_id, id)]
     }
 

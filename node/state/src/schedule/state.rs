@@ -11,7 +11,7 @@ use std::{
 
 use everlog_proto::api::schedule::v1::Schedule;
 use everlog_types::{
-    id::SlotId,
+    id::{NamespaceId, SlotId},
     key::WorkflowKey,
     mutant::{self, Mutant},
     time::Time,
@@ -42,7 +42,7 @@ pub type Encoded = serde_bytes::ByteBuf;
 pub struct ScheduleKey(WorkflowKey);
 
 impl ScheduleKey {
-    pub fn new(namespace_id: &str, schedule_id: &str) -> ScheduleKey {
+    pub fn new(namespace_id: &NamespaceId, schedule_id: &str) -> ScheduleKey {
         ScheduleKey(WorkflowKey::new(namespace_id, schedule_id))
     }
 
@@ -51,7 +51,7 @@ impl ScheduleKey {
         &self.0
     }
 
-    pub fn namespace_id(&self) -> &str {
+    pub fn namespace_id(&self) -> &NamespaceId {
         &self.0.namespace_id
     }
 

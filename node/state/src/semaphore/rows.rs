@@ -1,6 +1,6 @@
 //! Storage layout of a semaphore: one row per ticket, in waiting order.
 
-use everlog_types::time::Time;
+use everlog_types::{id::NamespaceId, time::Time};
 
 use super::{Holder, SemaphoreChange, SemaphoreKey, SemaphoreRecord, SemaphoreSlot, Ticket};
 use crate::base::{
@@ -78,7 +78,7 @@ pub fn wake_key(key: &SemaphoreKey) -> Vec<u8> {
 
 pub fn parse_wake(row: &[u8]) -> Option<SemaphoreKey> {
     let (namespace_id, rest) = rows::take_text(rows::split_time(row)?.1)?;
-    Some(SemaphoreKey::new(namespace_id, rows::take_text(rest)?.0))
+    Some(SemaphoreKey::new(&namespace_id.into(), rows::take_text(rest)?.0))
 }
 
 /// Applies one committed change.
@@ -106,7 +106,7 @@ impl EntityKey for SemaphoreKey {
         change.key.clone()
     }
 
-    fn named(&self) -> (&'static str, &str, &str) {
+    fn named(&self) -> (&'static str, &NamespaceId, &str) {
         ("limit", &self.0.namespace_id, self.name())
     }
 

@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
+use everlog_types::{
+    id::{NamespaceId, SlotId},
+    key::WorkflowKey,
+    time::Time,
+};
 
 use super::{
     Kind as StandaloneKind, StandaloneKey, StandaloneRun,
@@ -90,11 +94,11 @@ pub fn parse_wake(key: &[u8]) -> Option<(Time, StandaloneRun)> {
     let (namespace_id, rest) = rows::take_text(rest)?;
     let (id, rest) = rows::take_text(rest)?;
     let (run_id, _) = rows::take_text(rest)?;
-    Some((time, StandaloneKey::new(kind, namespace_id, id).run(run_id)))
+    Some((time, StandaloneKey::new(kind, &namespace_id.into(), id).run(run_id)))
 }
 
 /// The key prefixes of a namespace's rows of one kind in a slot.
-pub fn namespace_starts(slot: SlotId, row: Kind, namespace_id: &str) -> [Vec<u8>; 2] {
+pub fn namespace_starts(slot: SlotId, row: Kind, namespace_id: &NamespaceId) -> [Vec<u8>; 2] {
     [StandaloneKind::Activity, StandaloneKind::Operation].map(|kind| {
         let mut bytes = kind_start(slot, row, kind);
         rows::push_text(&mut bytes, namespace_id);
@@ -125,11 +129,11 @@ impl EntityKey for StandaloneKey {
         changes[0].run.key()
     }
 
-    fn named(&self) -> (&'static str, &str, &str) {
+    fn named(&self) -> (&'static str, &NamespaceId, &str) {
         (self.kind.noun(), self.namespace_id(), self.id())
     }
 
-    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+    fn with_id(namespace_id: &NamespaceId, id: &str) -> Vec<Self> {
         [StandaloneKind::Activity, StandaloneKind::Operation]
             .map(|kind| Self::new(kind, namespace_id, id))
             .into()

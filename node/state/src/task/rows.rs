@@ -10,7 +10,7 @@
 //! the states, and written with them.
 
 use everlog_types::{
-    id::BlockId,
+    id::{BlockId, NamespaceId},
     key::WorkflowKey,
     mutant::{self, Mutant},
 };
@@ -54,16 +54,16 @@ pub struct Position {
 }
 
 /// The key prefix of a namespace's tasks in a block.
-pub fn namespace_start(block: BlockId, namespace_id: &str) -> Vec<u8> {
+pub fn namespace_start(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
     [rows::kind_start(block, Kind::Task), namespace_hash(namespace_id).to_be_bytes().to_vec()].concat()
 }
 
 /// The key prefix of the counts of a namespace's backlogs in a block.
-pub fn counts_start(block: BlockId, namespace_id: &str) -> Vec<u8> {
+pub fn counts_start(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
     [rows::kind_start(block, Kind::TaskCount), namespace_hash(namespace_id).to_be_bytes().to_vec()].concat()
 }
 
-fn namespace_hash(namespace_id: &str) -> u64 {
+fn namespace_hash(namespace_id: &NamespaceId) -> u64 {
     xxh3_64(namespace_id.as_bytes())
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use everlog_types::{
+    id::NamespaceId,
     key::WorkflowKey,
     mutant::{self, Mutant},
 };
@@ -140,11 +141,11 @@ impl EntityKey for WorkflowKey {
         changes[0].run.workflow.clone()
     }
 
-    fn named(&self) -> (&'static str, &str, &str) {
+    fn named(&self) -> (&'static str, &NamespaceId, &str) {
         ("workflow", &self.namespace_id, &self.workflow_id)
     }
 
-    fn with_id(namespace_id: &str, id: &str) -> Vec<Self> {
+    fn with_id(namespace_id: &NamespaceId, id: &str) -> Vec<Self> {
         vec![Self::new(namespace_id, id)]
     }
 

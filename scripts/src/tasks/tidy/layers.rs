@@ -43,7 +43,10 @@ const EDGES: &[(&str, &[&str])] = &[
             "everlog-types",
         ],
     ),
-    ("everlog-embedded", &["everlog-client", "everlog-common", "everlog-raft", "everlog-runtime"]),
+    (
+        "everlog-embedded",
+        &["everlog-client", "everlog-common", "everlog-raft", "everlog-runtime", "everlog-types"],
+    ),
     ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-embedded"]),
     // It runs nodes as processes, and links none of their code.
     ("everlog-demo", &["everlog-client", "everlog-launcher", "everlog-proto"]),

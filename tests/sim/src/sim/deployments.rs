@@ -31,7 +31,7 @@ pub struct Changes {
 
 impl Changes {
     pub fn draw(random: &mut Random) -> Changes {
-        let key = DeploymentKey::new(NAMESPACE, "deployment");
+        let key = DeploymentKey::new(&NAMESPACE.into(), "deployment");
         Changes { key, wanted: random.below(8), made: 0, token: None }
     }
 

@@ -22,7 +22,7 @@ impl Sim {
             log.leader == Some(node) && self.nodes[node].drivers[shard].leader_term == Some(log.term);
         let is_new = *started == Some(self.nodes[node].clock(self.now).proto());
         let Some(of) = of.as_ref().filter(|_| is_leader && is_new) else { return };
-        let run = WorkflowKey::new(NAMESPACE, &of.workflow_id).run(&of.run_id);
+        let run = WorkflowKey::new(&NAMESPACE.into(), &of.workflow_id).run(&of.run_id);
         if StateReader::execution(&log.reference, &run).is_some_and(|execution| execution.is_paused()) {
             self.fail(INVARIANT, Some(&of.workflow_id), format!("{of:?} is paused"));
         }

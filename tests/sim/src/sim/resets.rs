@@ -18,7 +18,7 @@ const BY_TYPE_ONE_IN: usize = 3;
 impl Sim {
     /// Draws a reset request. `None` if the current run has completed no workflow task.
     pub fn reset_request(&mut self, workflow: &str, request_id: &str) -> Option<Request> {
-        let key = WorkflowKey::new(NAMESPACE, workflow);
+        let key = WorkflowKey::new(&NAMESPACE.into(), workflow);
         let reference = &self.logs[self.shard_of(&key)].reference;
         let run_id = StateReader::current(reference, &key)?;
         let events = reference.history(&key.run(&run_id));

@@ -88,7 +88,13 @@ impl SimSchedule {
             request_id: format!("create-{id}"),
             ..CreateScheduleRequest::default()
         };
-        SimSchedule { key: ScheduleKey::new(NAMESPACE, &id), interval, actions, create, created: false }
+        SimSchedule {
+            key: ScheduleKey::new(&NAMESPACE.into(), &id),
+            interval,
+            actions,
+            create,
+            created: false,
+        }
     }
 }
 

@@ -222,7 +222,7 @@ impl Sim {
     pub fn session_acts(&mut self, session: usize) {
         let Some(planned) = self.sessions[session].plan.pop_front() else { return };
         let op = self.records.ops.len();
-        let key = WorkflowKey::new(NAMESPACE, &planned.workflow);
+        let key = WorkflowKey::new(&NAMESPACE.into(), &planned.workflow);
         let reference = &self.logs[self.shard_of(&key)].reference;
         let floor = StateReader::current(reference, &key).and_then(|run_id| {
             let execution = StateReader::execution(reference, &key.run(&run_id))?;

@@ -102,7 +102,7 @@ impl SimActivity {
             ..StartActivityExecutionRequest::default()
         };
         SimActivity {
-            key: StandaloneKey::new(Kind::Activity, NAMESPACE, &id),
+            key: StandaloneKey::new(Kind::Activity, &NAMESPACE.into(), &id),
             attempts_max,
             failures: random.below(3),
             start_to_close,

@@ -69,7 +69,7 @@ impl SimOperation {
         let id = format!("operation-{number}");
         let operation = if random.gen_bool(0.5) { AT_ONCE } else { LATER };
         SimOperation {
-            key: StandaloneKey::new(Kind::Operation, NAMESPACE, &id),
+            key: StandaloneKey::new(Kind::Operation, &NAMESPACE.into(), &id),
             start: StartNexusOperationExecutionRequest {
                 namespace: NAMESPACE.into(),
                 request_id: format!("start-{id}"),

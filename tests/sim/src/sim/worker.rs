@@ -201,7 +201,7 @@ impl Sim {
         process.polls[slot] = Some(poll);
         let kind = SLOTS[slot];
         let name = if kind == QueueKind::Sticky { process.sticky_queue() } else { QUEUE.to_owned() };
-        let key = QueueKey::unversioned(NAMESPACE, &name, kind);
+        let key = QueueKey::unversioned(&NAMESPACE.into(), &name, kind);
         let by = PollBy { worker, incarnation, slot, poll };
         let poller = Box::new(Poller {
             identity: process.identity(),

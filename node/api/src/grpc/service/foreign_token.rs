@@ -28,7 +28,7 @@ pub(super) async fn rejection(shared: &Shared, bytes: &[u8]) -> Status {
         return Status::invalid_argument("Namespace not set on request.");
     }
 
-    if let Err(error) = shared.namespace_by_id(&namespace_id).await {
+    if let Err(error) = shared.namespace_by_id(&namespace_id.into()).await {
         return error;
     }
     status::not_found(format!(

@@ -143,7 +143,7 @@ fn run_unscoped(
     handler: Box<dyn Handler<Call>>,
 ) -> BoxFuture<'static, CallResult> {
     Box::pin(async move {
-        let audited = authorize_in(&call, &name, &id).await?;
+        let audited = authorize_in(&call, &name, &id.as_str().into()).await?;
         if !call.forwarded {
             call.client.check()?;
             ids::check(call.path, &call.message, call.shared.dynamic.settings(&name).limits.id_bytes_max)?;

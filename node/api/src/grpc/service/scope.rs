@@ -13,7 +13,7 @@ use everlog_proto::{
     prost::Message,
 };
 use everlog_state::base::{audit::AuditedCall, token::TaskToken};
-use everlog_types::access::Role;
+use everlog_types::{access::Role, id::NamespaceId};
 use tonic::Status;
 
 use crate::{
@@ -77,7 +77,7 @@ pub(super) async fn authorize(
         (Caller::Checked { .. }, Some(bytes)) => call.shared.signer().task_token(bytes),
         _ => None,
     };
-    let namespace_id = token.as_ref().map_or("", |token| &token.workflow().namespace_id);
+    let namespace_id = token.as_ref().map_or(NamespaceId::none(), |token| &token.workflow().namespace_id);
     authorize_in(call, request.namespace(), namespace_id).await
 }
 
@@ -85,7 +85,7 @@ pub(super) async fn authorize(
 pub(super) async fn authorize_in(
     call: &Call,
     name: &str,
-    id: &str,
+    id: &NamespaceId,
 ) -> Result<Option<Box<AuditedCall>>, Status> {
     let check = |name: &str| {
         let namespace = if name.is_empty() { None } else { Some(name) };

@@ -21,7 +21,7 @@ fn start(job_id: &str, targets: usize) -> Request {
         ..Default::default()
     };
     Request::StartBatch {
-        namespace_id: "ns".to_owned(),
+        namespace_id: "ns".into(),
         request: Proto(request),
         request_bytes: 100,
         running_max: 1,
@@ -30,7 +30,7 @@ fn start(job_id: &str, targets: usize) -> Request {
 
 fn step(run_id: &str, from: u8, what: Progress) -> Request {
     Request::StepBatch(Step {
-        namespace_id: "ns".to_owned(),
+        namespace_id: "ns".into(),
         job_id: "one".to_owned(),
         run_id: run_id.to_owned(),
         from: if from == 0 { Vec::new() } else { vec![from] },
@@ -50,7 +50,7 @@ fn done(completed: i64) -> Progress {
 #[test]
 fn one_batch_runs_at_a_time_and_resumes_at_its_cursor() {
     let run_id = &DecisionContext::new(Time(0), 0, &Limits::default()).uuid();
-    let stop = |job_id: &str| Request::StopBatch { namespace_id: "ns".to_owned(), job_id: job_id.to_owned() };
+    let stop = |job_id: &str| Request::StopBatch { namespace_id: "ns".into(), job_id: job_id.to_owned() };
     check(
         Cluster::initial(1),
         vec![
@@ -121,6 +121,6 @@ fn closed_batches_are_evicted() {
             records.iter().for_each(|record| apply(&mut cluster, record));
         }
     }
-    let left = batches::listed(&cluster, "ns");
+    let left = batches::listed(&cluster, &"ns".into());
     assert_eq!(left.len(), 1, "without retention, each start evicts the previous batch");
 }

@@ -171,13 +171,13 @@ fn a_deleted_namespace_frees_its_name() {
             delete("nope", ""),
             delete("", "nope"),
             delete(SYSTEM_NAMESPACE, ""),
-            Request::PurgeNamespace { id: id.to_owned() },
+            Request::PurgeNamespace { id: id.into() },
             registration(register("orders-deleted-11111")),
             delete("orders", ""),
             delete("", id),
             registration(register("orders")),
-            Request::PurgeNamespace { id: id.to_owned() },
-            Request::PurgeNamespace { id: id.to_owned() },
+            Request::PurgeNamespace { id: id.into() },
+            Request::PurgeNamespace { id: id.into() },
         ],
         expect![[r#"
             DeprecateNamespace { name: "orders" }
@@ -209,7 +209,7 @@ fn a_deleted_namespace_frees_its_name() {
         "#]],
     );
     assert!(cluster.namespace("orders").is_ok());
-    assert!(cluster.namespace_by_id(id).is_err());
+    assert!(cluster.namespace_by_id(&id.into()).is_err());
 }
 
 #[test]

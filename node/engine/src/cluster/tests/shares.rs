@@ -1,5 +1,7 @@
 //! Tests of each namespace's share of the cluster metadata.
 
+use everlog_types::id::NamespaceId;
+
 use super::*;
 
 fn commit(cluster: &mut Cluster, request: &Request) -> Result<(), Reject> {
@@ -9,23 +11,23 @@ fn commit(cluster: &mut Cluster, request: &Request) -> Result<(), Reject> {
     Ok(())
 }
 
-fn add_namespace(cluster: &mut Cluster, name: &str) -> String {
+fn add_namespace(cluster: &mut Cluster, name: &str) -> NamespaceId {
     commit(cluster, &registration(register(name))).unwrap();
     cluster.namespace(name).unwrap().id.clone()
 }
 
-fn settings(namespace_id: &str, task_queue: String) -> Request {
+fn settings(namespace_id: &NamespaceId, task_queue: String) -> Request {
     let request = Proto(UpdateTaskQueueConfigRequest { task_queue, ..Default::default() });
-    Request::ConfigureTaskQueue { namespace_id: namespace_id.to_owned(), request, weights_max: 0 }
+    Request::ConfigureTaskQueue { namespace_id: namespace_id.clone(), request, weights_max: 0 }
 }
 
-fn batch(namespace_id: &str, job_id: &str, request_bytes: u32) -> Request {
+fn batch(namespace_id: &NamespaceId, job_id: &str, request_bytes: u32) -> Request {
     let request = Proto(StartBatchOperationRequest { job_id: job_id.to_owned(), ..Default::default() });
-    Request::StartBatch { namespace_id: namespace_id.to_owned(), request, request_bytes, running_max: 100 }
+    Request::StartBatch { namespace_id: namespace_id.clone(), request, request_bytes, running_max: 100 }
 }
 
 /// Adds ever smaller settings until none is accepted.
-fn exhaust(cluster: &mut Cluster, namespace_id: &str) {
+fn exhaust(cluster: &mut Cluster, namespace_id: &NamespaceId) {
     for bytes in [1 << 20, 1 << 16, 1 << 12, 0] {
         let name = |cluster: &Cluster| format!("{}{}", cluster.version, "q".repeat(bytes));
         while commit(cluster, &settings(namespace_id, name(cluster))).is_ok() {}

@@ -66,11 +66,11 @@ fn settings_persist_until_they_are_unset() {
         identity: "me".into(),
         at: Time(1_000_000_000 * second),
     };
-    let settings = cluster.task_queue("n", "q", TaskQueueType::Activity).unwrap();
+    let settings = cluster.task_queue(&"n".into(), "q", TaskQueueType::Activity).unwrap();
     assert_eq!(settings.queue_rate, Some(set(None, 3)));
     assert_eq!(settings.key_rate, Some(set(Some(2.0), 1)));
     assert_eq!(settings.weights, BTreeMap::from([("b".to_owned(), 4.0)]));
-    assert!(cluster.task_queue("n", "q", TaskQueueType::Workflow).is_none(), "each type has its own");
+    assert!(cluster.task_queue(&"n".into(), "q", TaskQueueType::Workflow).is_none(), "each type has its own");
     apply(&mut cluster, &Record::NamespacePurged { id: "n".into() });
     assert!(cluster.task_queues.is_empty(), "they go with their namespace");
 }
@@ -109,7 +109,7 @@ fn a_concurrency_limit_is_set_shown_and_removed() {
     for tasks in [Some(7), None] {
         let (records, _) = decide(&cluster, &request(tasks), &ctx).unwrap();
         records.iter().for_each(|record| apply(&mut cluster, record));
-        let settings = cluster.task_queue("n", "q", TaskQueueType::Activity).unwrap();
+        let settings = cluster.task_queue(&"n".into(), "q", TaskQueueType::Activity).unwrap();
         assert_eq!(settings.concurrency(), tasks.map(|tasks| tasks as u32));
         let shown = settings.config().queue_concurrency_limit.unwrap();
         assert_eq!(shown.concurrency_limit.map(|limit| limit.concurrent_tasks), tasks);

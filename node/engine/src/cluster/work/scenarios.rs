@@ -52,7 +52,7 @@ fn started() -> Scenario {
 
 /// The work for the current run. A query yields run ids, like a request that names them.
 fn work(scenario: &Scenario, operation: &Operation, names_run: bool) -> Work {
-    let workflow = WorkflowKey::new("ns", "order");
+    let workflow = WorkflowKey::new(&"ns".into(), "order");
     let current = scenario.tables.current(&workflow).unwrap();
     let request = StartBatchOperationRequest { operation: Some(operation.clone()), ..Default::default() };
     Work {

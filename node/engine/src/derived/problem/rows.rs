@@ -9,7 +9,11 @@ use everlog_state::base::{
     codec::{self, CodecError},
     rows::{self, Kind, Rows},
 };
-use everlog_types::{id::BlockId, key::RunKey, time::Time};
+use everlog_types::{
+    id::{BlockId, NamespaceId},
+    key::RunKey,
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Group;
@@ -35,7 +39,7 @@ impl GroupCount {
 }
 
 /// The key of a group's count, or the key prefix of its runs.
-pub fn group_key(kind: Kind, block: BlockId, namespace_id: &str, group: &Group) -> Vec<u8> {
+pub fn group_key(kind: Kind, block: BlockId, namespace_id: &NamespaceId, group: &Group) -> Vec<u8> {
     let mut key = rows::namespace_start(block, kind, namespace_id);
     key.push(group.cause as u8);
     key.extend(group.hash().to_be_bytes());

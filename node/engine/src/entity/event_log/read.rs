@@ -8,7 +8,10 @@ use everlog_state::base::{
     reject::Reject,
     rows::{self, Kind},
 };
-use everlog_types::{id::BlockId, time::Time};
+use everlog_types::{
+    id::{BlockId, NamespaceId},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -62,7 +65,7 @@ pub enum Start {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Query {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     pub start: Start,
     pub filter: String,
     /// Empty: all events.
@@ -317,7 +320,7 @@ impl EventLogCommand {
 fn records<'a, S: Stored>(
     tables: &'a S,
     block: BlockId,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     numbers: std::ops::Range<u64>,
 ) -> impl Iterator<Item = Result<(u64, Record), CodecError>> + use<'a, S> {
     let key = |number| record_key(block, namespace_id, number);

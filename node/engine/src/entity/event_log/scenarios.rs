@@ -199,7 +199,7 @@ fn large_events_and_runs_with_a_division_are_read_too() {
     let search_attributes = [("TemporalNamespaceDivision".to_owned(), division.into())].into_iter().collect();
     let run = Row { search_attributes, ..Row::default() };
     let events = vec![Logged::History { event_type: 1, bytes: vec![7; 100_000].into() }; 2];
-    let mut head = Head::load(&replica.tables, BlockId::FIRST, "ns").unwrap();
+    let mut head = Head::load(&replica.tables, BlockId::FIRST, &"ns".into()).unwrap();
     head.append(&mut replica.tables, BlockId::FIRST, Time(1), run, events.clone());
     let found = replica.page(Start::Earliest, "", 100).unwrap().events;
     assert_eq!(found.into_iter().map(|found| found.event).collect::<Vec<_>>(), events);

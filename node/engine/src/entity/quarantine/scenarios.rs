@@ -18,7 +18,7 @@ const NAMESPACE: &str = "ns";
 const POSITION: LogPosition = LogPosition { slot: SlotId::FIRST, index: 7, term: 3, has_event_log: false };
 
 fn workflow(id: &str) -> Entity {
-    Entity::Workflow(WorkflowKey::new(NAMESPACE, id))
+    Entity::Workflow(WorkflowKey::new(&NAMESPACE.into(), id))
 }
 
 /// The starts of two workflows in one entry.
@@ -56,7 +56,7 @@ fn apply_broken(entry: &Entry, bytes: &[u8], reason: &str) {
     assert!(quarantine.reason.contains(reason), "{}", quarantine.reason);
     assert!(StateReader::execution(&replica, &run_of(entry, "intact")).is_some(), "the other one lives");
     assert!(
-        StateReader::current(&replica, &WorkflowKey::new(NAMESPACE, "broken")).is_none(),
+        StateReader::current(&replica, &WorkflowKey::new(&NAMESPACE.into(), "broken")).is_none(),
         "nothing of it is written"
     );
     assert_eq!(replica.rows()[&row_key(&quarantine.entity)], quarantine.encode());
@@ -172,10 +172,10 @@ fn removal_deletes_all_rows() {
 #[test]
 fn an_entity_is_found_by_kind_and_id() {
     for kind in ["workflow", "schedule", "deployment", "activity", "operation"] {
-        let entity = Entity::of_name(kind, NAMESPACE, "id").expect("a kind");
-        assert_eq!(entity.named(), (kind, NAMESPACE, "id".to_owned()));
+        let entity = Entity::of_name(kind, &NAMESPACE.into(), "id").expect("a kind");
+        assert_eq!(entity.named(), (kind, &NAMESPACE.into(), "id".to_owned()));
     }
-    assert_eq!(["limit", "entry"].map(|kind| Entity::of_name(kind, NAMESPACE, "id")), [None, None]);
+    assert_eq!(["limit", "entry"].map(|kind| Entity::of_name(kind, &NAMESPACE.into(), "id")), [None, None]);
 }
 
 #[test]

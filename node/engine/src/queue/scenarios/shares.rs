@@ -5,7 +5,7 @@ use super::*;
 const BYTES_MAX: usize = 512 << 10;
 
 fn queue(namespace_id: &str, name: &str) -> QueueKey {
-    QueueKey::unversioned(namespace_id, name, QueueKind::Workflow)
+    QueueKey::unversioned(&namespace_id.into(), name, QueueKind::Workflow)
 }
 
 fn poller(name: &str) -> Poller {
@@ -45,14 +45,14 @@ fn the_shutdowns_of_one_namespace_do_not_displace_those_of_another() {
     let mut queues = Queues::new();
     let knows =
         |queues: &Queues, id: &str, worker: &str| queues.has_shut_down(&queue(id, "q"), &poller(worker));
-    queues.shut_down_worker(Time(0), "modest", "early", "");
+    queues.shut_down_worker(Time(0), &"modest".into(), "early", "");
     for number in 0..SHUTDOWNS_REMEMBERED_MAX {
-        queues.shut_down_worker(Time(0), "greedy", &number.to_string(), "");
+        queues.shut_down_worker(Time(0), &"greedy".into(), &number.to_string(), "");
     }
-    queues.shut_down_worker(Time(0), "modest", "late", "");
+    queues.shut_down_worker(Time(0), &"modest".into(), "late", "");
     assert!(knows(&queues, "modest", "early") && knows(&queues, "modest", "late"));
     for (now, is_known) in [(Time(0), false), (Time(0) + SHUTDOWN_REMEMBERED, true)] {
-        queues.shut_down_worker(now, "greedy", "last", "");
+        queues.shut_down_worker(now, &"greedy".into(), "last", "");
         assert_eq!(knows(&queues, "greedy", "last"), is_known);
     }
 }

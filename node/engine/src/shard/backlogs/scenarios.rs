@@ -24,7 +24,7 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::{
-    id::{BlockId, SLOTS, SLOTS_PER_BLOCK, ShardId, SlotId},
+    id::{BlockId, NamespaceId, SLOTS, SLOTS_PER_BLOCK, ShardId, SlotId},
     key::{RunKey, WorkflowKey},
     time::{Time, proto_duration},
 };
@@ -57,7 +57,7 @@ struct Counted {
 }
 
 impl StateReader for Counted {
-    fn limits(&self, namespace_id: &str) -> Arc<Limits> {
+    fn limits(&self, namespace_id: &NamespaceId) -> Arc<Limits> {
         self.tables.limits(namespace_id)
     }
 
@@ -110,11 +110,11 @@ struct Node {
 }
 
 fn workflows(queue: &str) -> QueueKey {
-    QueueKey::unversioned(NAMESPACE, queue, QueueKind::Workflow)
+    QueueKey::unversioned(&NAMESPACE.into(), queue, QueueKind::Workflow)
 }
 
 fn activities() -> QueueKey {
-    QueueKey::unversioned(NAMESPACE, "q", QueueKind::Activity)
+    QueueKey::unversioned(&NAMESPACE.into(), "q", QueueKind::Activity)
 }
 
 fn tenant(key: &str, fairness_weight: f32) -> Priority {
@@ -175,7 +175,7 @@ impl Node {
     fn new_id(&mut self) -> WorkflowKey {
         loop {
             self.next_id += 1;
-            let key = WorkflowKey::new(self.namespace_id, &self.next_id.to_string());
+            let key = WorkflowKey::new(&self.namespace_id.into(), &self.next_id.to_string());
             if key.slot().block() == BlockId::FIRST {
                 return key;
             }

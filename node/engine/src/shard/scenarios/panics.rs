@@ -10,7 +10,7 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::{
-    id::SlotId,
+    id::{NamespaceId, SlotId},
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -29,7 +29,7 @@ const BROKEN_RUN: &str = "00000000-0000-4000-8000-000000000001";
 struct Panicking;
 
 impl StateReader for Panicking {
-    fn limits(&self, _: &str) -> Arc<Limits> {
+    fn limits(&self, _: &NamespaceId) -> Arc<Limits> {
         Arc::default()
     }
 
@@ -56,7 +56,7 @@ impl StateReader for Panicking {
 }
 
 fn key(id: &str) -> WorkflowKey {
-    WorkflowKey::new("n", id)
+    WorkflowKey::new(&"n".into(), id)
 }
 
 fn start(call: u64, id: &str) -> Input {

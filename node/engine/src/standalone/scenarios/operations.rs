@@ -27,7 +27,7 @@ use crate::{
 };
 
 fn key() -> StandaloneKey {
-    StandaloneKey::new(Kind::Operation, NAMESPACE, "operation")
+    StandaloneKey::new(Kind::Operation, &NAMESPACE.into(), "operation")
 }
 
 fn seconds(seconds: u64) -> Duration {

@@ -100,7 +100,7 @@ impl Scenario {
 
     fn request_schedule(&mut self, id: &str, request: ScheduleRequest) -> Result<Reply, Reject> {
         let call = self.next_call();
-        let key = ScheduleKey::new(NAMESPACE, id);
+        let key = ScheduleKey::new(&NAMESPACE.into(), id);
         self.input(Input::request(call, (key, request)));
         self.replies.remove(&call).unwrap_or(Ok(Reply::Done))
     }

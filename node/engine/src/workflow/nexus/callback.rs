@@ -273,7 +273,7 @@ mod tests {
     #[test]
     fn damaged_token_is_rejected() {
         let operation = OperationRef {
-            run: WorkflowKey::new("n", "w").run("r"),
+            run: WorkflowKey::new(&"n".into(), "w").run("r"),
             scheduled_event_id: 5,
             request_id: "id".into(),
         };

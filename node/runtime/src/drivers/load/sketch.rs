@@ -11,7 +11,7 @@ use std::{
 };
 
 use everlog_common::random;
-use everlog_types::budget::interleave;
+use everlog_types::{budget::interleave, id::NamespaceId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Maximum items of one period.
@@ -29,7 +29,7 @@ pub(super) struct Sketch<V> {
 }
 
 pub(super) struct Item<V> {
-    pub(super) namespace_id: Arc<str>,
+    pub(super) namespace_id: NamespaceId,
     pub(super) name: Arc<str>,
     pub(super) value: V,
     weight: u64,
@@ -52,7 +52,7 @@ impl<V: Default> Sketch<V> {
     pub(super) fn add(
         &mut self,
         now: Duration,
-        namespace_id: &Arc<str>,
+        namespace_id: &NamespaceId,
         name: impl AsRef<str> + Into<Arc<str>>,
         weight: u64,
     ) -> &mut Item<V> {

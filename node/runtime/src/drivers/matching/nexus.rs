@@ -17,7 +17,11 @@ use everlog_state::base::{
     fairness::Fairness,
     token::{TaskToken, TokenTask},
 };
-use everlog_types::{id::ShardId, key::WorkflowKey, time::Time};
+use everlog_types::{
+    id::{NamespaceId, ShardId},
+    key::WorkflowKey,
+    time::Time,
+};
 use prost::Message as _;
 use tokio::sync::oneshot;
 
@@ -116,9 +120,9 @@ impl NexusRequests {
         })
     }
 
-    pub(super) fn is_for(&self, namespace_id: &str, id: u64) -> bool {
+    pub(super) fn is_for(&self, namespace_id: &NamespaceId, id: u64) -> bool {
         let dispatch = self.waiting.get(&id).and_then(|waiting| waiting.dispatch.upgrade());
-        dispatch.is_some_and(|dispatch| dispatch.namespace_id == namespace_id)
+        dispatch.is_some_and(|dispatch| dispatch.namespace_id == *namespace_id)
     }
 
     /// Completes a request. Returns whether its caller was still waiting.

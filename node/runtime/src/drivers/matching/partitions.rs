@@ -2,6 +2,8 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use everlog_types::id::NamespaceId;
+
 use super::WorkerShutdown;
 
 #[derive(Default)]
@@ -19,9 +21,9 @@ impl Partitions {
     }
 
     /// Whether another partition may already have ended the polls of a worker.
-    pub(super) fn is_shutting_down(&self, namespace_id: &str, worker_instance_key: &str) -> bool {
+    pub(super) fn is_shutting_down(&self, namespace_id: &NamespaceId, worker_instance_key: &str) -> bool {
         let is_it = |it: Arc<WorkerShutdown>| {
-            *it.namespace_id == *namespace_id && it.worker_instance_key == worker_instance_key
+            it.namespace_id == *namespace_id && it.worker_instance_key == worker_instance_key
         };
         !worker_instance_key.is_empty() && self.shutdowns().iter().filter_map(Weak::upgrade).any(is_it)
     }
@@ -46,9 +48,9 @@ mod tests {
             worker_instance_key,
             sticky_queue: "".into(),
         });
-        assert!(partitions.is_shutting_down("namespace", "worker"));
-        assert!(!partitions.is_shutting_down("other", "worker"));
+        assert!(partitions.is_shutting_down(&"namespace".into(), "worker"));
+        assert!(!partitions.is_shutting_down(&"other".into(), "worker"));
         drop(shutdown);
-        assert!(!partitions.is_shutting_down("namespace", "worker"));
+        assert!(!partitions.is_shutting_down(&"namespace".into(), "worker"));
     }
 }

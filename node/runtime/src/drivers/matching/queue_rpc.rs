@@ -5,7 +5,7 @@ use everlog_state::{
     base::reject::Reject,
     task::{Notice, Offer},
 };
-use everlog_types::id::ShardId;
+use everlog_types::id::{NamespaceId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::Matching;
@@ -14,7 +14,7 @@ use crate::drivers::rpc::{Handlers, rpcs};
 /// The wire form of an unversioned [`QueueKey`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct QueueName {
-    namespace_id: String,
+    namespace_id: NamespaceId,
     name: String,
     kind: u8,
 }
@@ -47,7 +47,7 @@ impl QueueName {
             QueueKind::Activity => 2,
             QueueKind::Nexus => 3,
         };
-        QueueName { namespace_id: key.namespace_id.to_string(), name: key.name.to_string(), kind }
+        QueueName { namespace_id: key.namespace_id.clone(), name: key.name.to_string(), kind }
     }
 
     pub fn key(&self) -> QueueKey {

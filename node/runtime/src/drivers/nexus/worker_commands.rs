@@ -9,6 +9,7 @@ use everlog_proto::api::{
     worker::v1::{CancelActivityCommand, WorkerCommand, worker_command::Type},
 };
 use everlog_state::{base::codec::Proto, workflow::worker_command::CancelCommands};
+use everlog_types::id::NamespaceId;
 
 use super::{NexusDispatch, dispatch};
 use crate::drivers::{context::NodeContext, permits::PermitPool};
@@ -33,14 +34,19 @@ impl Default for WorkerCommands {
 
 impl WorkerCommands {
     /// Returns whether the commands were dispatched. Whatever the worker does with them, they are then not repeated.
-    pub async fn send(&self, context: &NodeContext, namespace_id: &str, commands: &CancelCommands) -> bool {
+    pub async fn send(
+        &self,
+        context: &NodeContext,
+        namespace_id: &NamespaceId,
+        commands: &CancelCommands,
+    ) -> bool {
         let Ok(_permit) = tokio::time::timeout(TIMEOUT, self.0.acquire(namespace_id)).await else {
             return false;
         };
 
         let signer = Signer::of(&context.cluster.borrow());
         let request = Proto(request(commands, &signer));
-        let namespace_id = namespace_id.to_owned();
+        let namespace_id = namespace_id.clone();
         let queue = commands.control_queue.clone();
         dispatch(context, NexusDispatch { namespace_id, queue, request, within: TIMEOUT }).await;
         true

@@ -20,7 +20,11 @@ use everlog_state::{
     },
     workflow::draft::DraftCommand,
 };
-use everlog_types::{access::Principal, id::ShardId, key::RunKey};
+use everlog_types::{
+    access::Principal,
+    id::{NamespaceId, ShardId},
+    key::RunKey,
+};
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit, oneshot};
 
 use super::world::NodeWorld;
@@ -184,7 +188,7 @@ impl Prefetcher {
         loop {
             tokio::time::sleep(SWEEP_EVERY).await;
             let blocks = self.context.led_blocks();
-            let drafts = self.context.readers.run(Class::Scan, "", |tables, _| {
+            let drafts = self.context.readers.run(Class::Scan, NamespaceId::none(), |tables, _| {
                 let keys = |block| {
                     tables
                         .scan(rows::kind_start(block, Kind::Draft), rows::kind_end(block, Kind::Draft))

@@ -20,7 +20,7 @@ use everlog_state::{
     task::Offer,
     workflow::execution::Execution,
 };
-use everlog_types::key::RunKey;
+use everlog_types::{id::NamespaceId, key::RunKey};
 
 use crate::drivers::{
     decoded::{read_state, state_row},
@@ -40,7 +40,7 @@ pub struct NodeWorld {
 }
 
 impl StateReader for NodeWorld {
-    fn limits(&self, namespace_id: &str) -> Arc<Limits> {
+    fn limits(&self, namespace_id: &NamespaceId) -> Arc<Limits> {
         self.limits.of(namespace_id)
     }
 
@@ -82,7 +82,7 @@ impl StateReader for NodeWorld {
         self.machine.deployments().read().allows(state)
     }
 
-    fn has_queue(&self, namespace_id: &str, version: &WorkerVersion, queue: &PolledQueue) -> bool {
+    fn has_queue(&self, namespace_id: &NamespaceId, version: &WorkerVersion, queue: &PolledQueue) -> bool {
         self.machine.deployments().read().has_queue(namespace_id, version, queue)
     }
 

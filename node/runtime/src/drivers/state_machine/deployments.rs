@@ -98,14 +98,14 @@ mod tests {
     fn routed(version: u64, revision: i64) -> Arc<DeploymentState> {
         let mut head = Head::default();
         head.routing.revision = revision;
-        let key = DeploymentKey::new("namespace", "payments");
+        let key = DeploymentKey::new(&"namespace".into(), "payments");
         Arc::new(DeploymentState { key, version, head, versions: Default::default(), deleted: false })
     }
 
     #[test]
     fn waits_for_the_requested_revision() {
         let deployments = Deployments::default();
-        let key = DeploymentKey::new("namespace", "payments");
+        let key = DeploymentKey::new(&"namespace".into(), "payments");
         deployments.put(&routed(1, 1));
         assert_eq!(deployments.wait_for(&key, 1).now_or_never(), Some(()));
         let mut waiting = Box::pin(deployments.wait_for(&key, 3));

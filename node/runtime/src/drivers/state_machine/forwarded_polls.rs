@@ -126,7 +126,8 @@ mod tests {
     use super::*;
 
     fn task(request_id: &str) -> Vec<TaskToken> {
-        let run = RunKey { workflow: WorkflowKey::new("namespace", "activity"), run_id: "run".into() };
+        let run =
+            RunKey { workflow: WorkflowKey::new(&"namespace".into(), "activity"), run_id: "run".into() };
         let request_id = request_id.to_owned();
         let task = TokenTask::StandaloneActivity { attempt: 1, started: Time(1), request_id, generation: 0 };
         vec![TaskToken { run, task }]

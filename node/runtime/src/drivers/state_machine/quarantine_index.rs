@@ -87,7 +87,7 @@ impl QuarantineIndex {
                 index,
                 term,
                 kind,
-                namespace_id,
+                namespace_id = namespace_id.as_str(),
                 id,
                 reason,
                 "entity quarantined"

@@ -21,7 +21,7 @@ use everlog_engine::{
 };
 use everlog_proto::api::enums::v1::ExecutionType;
 use everlog_state::base::reject::Reject;
-use everlog_types::id::SlotId;
+use everlog_types::id::{NamespaceId, SlotId};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::services::visibility::ListQuery;
@@ -40,7 +40,7 @@ const SEEN_MAX: usize = 1 << 20;
 /// Identifies one execution of a batch. A job id can be reused after its batch has been evicted.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct JobId {
-    namespace_id: String,
+    namespace_id: NamespaceId,
     job_id: String,
     run_id: String,
 }
@@ -81,7 +81,7 @@ pub(super) enum Action {
     },
     /// Read these rows, given by slot and key.
     Read {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         rows: Vec<(SlotId, Vec<u8>)>,
     },
     Operate {
@@ -311,7 +311,7 @@ mod tests {
     }
 
     fn outcome(cluster: &Cluster) -> (State, i64, i64) {
-        let batch = batches::find(cluster, "namespace", "job").unwrap();
+        let batch = batches::find(cluster, &"namespace".into(), "job").unwrap();
         (State::try_from(batch.state).unwrap(), batch.completed, batch.failed)
     }
 

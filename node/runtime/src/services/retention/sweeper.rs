@@ -18,7 +18,7 @@ use everlog_engine::{
     visibility::{ALL_DIVISIONS, Part},
 };
 use everlog_state::base::reject::Reject;
-use everlog_types::time::Time;
+use everlog_types::{id::NamespaceId, time::Time};
 
 use crate::services::visibility::ListQuery;
 
@@ -67,7 +67,7 @@ pub(super) enum Action {
         limit: usize,
     },
     Delete {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         page: Part,
     },
 }
@@ -75,11 +75,11 @@ pub(super) enum Action {
 #[derive(Default)]
 pub(super) struct Sweeper {
     /// The retention periods at the last check, by namespace id.
-    periods: BTreeMap<String, Duration>,
+    periods: BTreeMap<NamespaceId, Duration>,
     last_full_sweep: Duration,
     is_full_sweep: bool,
     /// Namespaces that need a sweep. A round tries each of them once, in order.
-    pending: BTreeSet<String>,
+    pending: BTreeSet<NamespaceId>,
     state: State,
 }
 
@@ -88,15 +88,15 @@ enum State {
     #[default]
     Sleeping,
     Refreshing {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         after: Vec<u8>,
     },
     Listing {
-        namespace_id: String,
+        namespace_id: NamespaceId,
     },
     /// `next` is `None` on the last page.
     Deleting {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         next: Option<Vec<u8>>,
     },
 }
@@ -132,7 +132,11 @@ impl Sweeper {
                 if self.is_full_sweep
                     && let Input::Failed(reject) = failure
                 {
-                    tracing::warn!(namespace_id, ?reject, "cannot delete expired runs; will retry");
+                    tracing::warn!(
+                        namespace_id = namespace_id.as_str(),
+                        ?reject,
+                        "cannot delete expired runs; will retry"
+                    );
                 }
                 self.begin(observed, self.after(&namespace_id), Vec::new())
             }
@@ -163,7 +167,12 @@ impl Sweeper {
     }
 
     /// Begins a page, or ends the round if there is no namespace left or this node may not delete.
-    fn begin(&mut self, observed: &Observed<'_>, namespace_id: Option<String>, after: Vec<u8>) -> Action {
+    fn begin(
+        &mut self,
+        observed: &Observed<'_>,
+        namespace_id: Option<NamespaceId>,
+        after: Vec<u8>,
+    ) -> Action {
         match namespace_id {
             Some(namespace_id) if observed.may_delete => {
                 self.state = State::Refreshing { namespace_id, after };
@@ -173,7 +182,7 @@ impl Sweeper {
         }
     }
 
-    fn list(&mut self, observed: &Observed<'_>, namespace_id: String, after: Vec<u8>) -> Action {
+    fn list(&mut self, observed: &Observed<'_>, namespace_id: NamespaceId, after: Vec<u8>) -> Action {
         let namespace =
             observed.cluster.namespace_by_id(&namespace_id).ok().filter(|it| !it.is_soft_deleted());
         let Some(cutoff) =
@@ -188,13 +197,13 @@ impl Sweeper {
         Action::List { query, after, limit: PAGE_RUNS }
     }
 
-    fn finish(&mut self, observed: &Observed<'_>, namespace_id: &str) -> Action {
+    fn finish(&mut self, observed: &Observed<'_>, namespace_id: &NamespaceId) -> Action {
         self.pending.remove(namespace_id);
         self.begin(observed, self.after(namespace_id), Vec::new())
     }
 
-    fn after(&self, namespace_id: &str) -> Option<String> {
-        self.pending.iter().find(|id| id.as_str() > namespace_id).cloned()
+    fn after(&self, namespace_id: &NamespaceId) -> Option<NamespaceId> {
+        self.pending.iter().find(|id| *id > namespace_id).cloned()
     }
 }
 

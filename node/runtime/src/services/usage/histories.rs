@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 use everlog_engine::{cluster::Namespace, derived::size::Measure, usage};
 use everlog_proto::inspect::v1::{HistorySize, ListLargestHistoriesResponse};
 use everlog_state::base::codec::Proto;
-use everlog_types::id::ShardId;
+use everlog_types::id::{NamespaceId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Debug, Serialize, Deserialize)]
 struct FindLargestHistories {
     shard: ShardId,
-    namespace_ids: BTreeSet<String>,
+    namespace_ids: BTreeSet<NamespaceId>,
     limit: usize,
 }
 
@@ -53,7 +53,7 @@ pub async fn largest_histories(
     let (parts, unavailable_shards) = gather::from_all(context, request).await;
 
     let with_limits = |Proto(run): Proto<HistorySize>| {
-        let namespace = names.get(&run.namespace)?.clone();
+        let namespace = names.get(&NamespaceId::from(run.namespace.as_str()))?.clone();
         let limits = &context.dynamic.settings(&namespace).limits;
         let events_limit = limits.history_events_max as u64;
         let bytes_limit = limits.history_bytes_max as u64;

@@ -12,7 +12,7 @@ use everlog_state::{
     standalone, task,
     workflow::execution::Execution,
 };
-use everlog_types::id::{BlockId, ShardId, SlotId};
+use everlog_types::id::{BlockId, NamespaceId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use crate::drivers::{
@@ -35,7 +35,7 @@ const LISTED: [(Kind, &[Kind]); 3] = [
 #[derive(Debug, Serialize, Deserialize)]
 struct MeasureUsage {
     shard: ShardId,
-    namespace_id: String,
+    namespace_id: NamespaceId,
 }
 
 rpcs! { MeasureUsage => u64; }
@@ -45,10 +45,10 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
 }
 
 /// The size of a namespace's rows and cluster metadata, for one replica and before compression.
-pub async fn stored_bytes(context: &NodeContext, namespace_id: &str) -> Result<u64, Reject> {
+pub async fn stored_bytes(context: &NodeContext, namespace_id: &NamespaceId) -> Result<u64, Reject> {
     let mut total = context.cluster.borrow().namespace_bytes(namespace_id) as u64;
     for shard in context.router.shards() {
-        let request = MeasureUsage { shard, namespace_id: namespace_id.to_owned() };
+        let request = MeasureUsage { shard, namespace_id: namespace_id.clone() };
         total += context.rpc.call_leader_within(shard, request, SHARD_TIMEOUT).await?;
     }
     Ok(total)
@@ -69,7 +69,7 @@ async fn measure(
 /// Sums the sizes of a namespace's rows.
 struct Scanner<'a> {
     tables: &'a Tables,
-    namespace_id: &'a str,
+    namespace_id: &'a NamespaceId,
 }
 
 impl Scanner<'_> {

@@ -18,7 +18,7 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::{
-    id::SlotId,
+    id::{NamespaceId, SlotId},
     key::{RunKey, WorkflowKey},
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -64,10 +64,10 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
 
 impl ReadMemo {
     /// The slot and the namespace id.
-    fn location(&self) -> (SlotId, String) {
+    fn location(&self) -> (SlotId, NamespaceId) {
         match self {
-            ReadMemo::Run(run) => (run.workflow.slot(), run.workflow.namespace_id.to_string()),
-            ReadMemo::Schedule(key) => (key.slot(), key.namespace_id().to_owned()),
+            ReadMemo::Run(run) => (run.workflow.slot(), run.workflow.namespace_id.clone()),
+            ReadMemo::Schedule(key) => (key.slot(), key.namespace_id().clone()),
         }
     }
 }

@@ -14,7 +14,7 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     semaphore::{Ticket, limit_of_queue, queue_of_limit},
 };
-use everlog_types::id::ShardId;
+use everlog_types::id::{NamespaceId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::gather;
@@ -27,7 +27,7 @@ use crate::drivers::{
 #[derive(Debug, Serialize, Deserialize)]
 struct ListSemaphores {
     shard: ShardId,
-    namespace_ids: BTreeSet<String>,
+    namespace_ids: BTreeSet<NamespaceId>,
     name: String,
 }
 
@@ -80,7 +80,7 @@ pub async fn concurrency_limits(
             .task_queues
             .values()
             .filter(|it| namespace_ids.contains(&it.namespace_id) && it.concurrency().is_some());
-        let idle = queues.map(|it| (it.namespace_id.clone(), limit_of_queue(&it.name)));
+        let idle = queues.map(|it| (it.namespace_id.to_string(), limit_of_queue(&it.name)));
         let idle = idle.filter(|it| !in_use.contains(it) && (name.is_empty() || it.1 == name));
         limits.extend(idle.map(|(namespace, name)| ConcurrencyLimit {
             namespace,
@@ -107,9 +107,10 @@ pub(super) async fn look_up(context: &NodeContext, ticket: &Ticket, wait: &mut W
 
 /// Replaces the namespace's id with its name, and the slots of a queue's tickets with its current limit.
 fn with_metadata(cluster: &Cluster, limit: ConcurrencyLimit) -> ConcurrencyLimit {
+    let namespace_id = NamespaceId::from(limit.namespace.as_str());
     let queue = queue_of_limit(&limit.name)
-        .and_then(|it| cluster.task_queue(&limit.namespace, it, TaskQueueType::Activity));
+        .and_then(|it| cluster.task_queue(&namespace_id, it, TaskQueueType::Activity));
     let slots = queue.and_then(|it| it.concurrency()).unwrap_or(limit.slots);
-    let namespace = cluster.namespace_by_id(&limit.namespace).map(|it| it.name.clone()).unwrap_or_default();
+    let namespace = cluster.namespace_by_id(&namespace_id).map(|it| it.name.clone()).unwrap_or_default();
     ConcurrencyLimit { namespace, slots, ..limit }
 }

@@ -9,7 +9,7 @@ use everlog_engine::{
 };
 use everlog_proto::inspect::v1::ListProblemsResponse;
 use everlog_state::base::{codec::Proto, reject::Reject};
-use everlog_types::id::ShardId;
+use everlog_types::id::{NamespaceId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::gather;
@@ -23,7 +23,7 @@ use crate::drivers::{
 #[derive(Debug, Serialize, Deserialize)]
 struct FindProblems {
     shard: ShardId,
-    namespace_ids: BTreeSet<String>,
+    namespace_ids: BTreeSet<NamespaceId>,
     min_age: Duration,
 }
 
@@ -46,7 +46,7 @@ pub async fn problems(
     found.drop_recent(now, min_age);
 
     let problems = found.problems.into_iter().filter_map(|Proto(mut problem)| {
-        problem.namespace = names.get(&problem.namespace)?.clone();
+        problem.namespace = names.get(&NamespaceId::from(problem.namespace.as_str()))?.clone();
         let narrator = Narrator {
             namespace: &problem.namespace,
             workflow_id: &problem.workflow_id,
@@ -82,7 +82,7 @@ async fn find(
     let mut queues = Found::default();
     let now = context.clock.time();
     let is_wanted = move |key: &QueueKey| {
-        namespace_ids.contains(&*key.namespace_id)
+        namespace_ids.contains(&key.namespace_id)
             && context.router.shard_of(&key.namespace_id, &key.name) == shard
     };
     for (key, status) in matching.statuses(&charged, is_wanted).await {

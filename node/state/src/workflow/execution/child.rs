@@ -41,7 +41,7 @@ impl Child {
     pub(crate) const AWAITS_CLOSED_PARENT: u8 = 2;
 
     pub fn workflow(&self) -> WorkflowKey {
-        WorkflowKey::new(&self.initiated.namespace_id, &self.initiated.workflow_id)
+        WorkflowKey::new(&self.initiated.namespace_id.as_str().into(), &self.initiated.workflow_id)
     }
 
     pub fn policy(&self) -> ParentClosePolicy {

@@ -224,7 +224,7 @@ mod tests {
     use everlog_types::key::WorkflowKey;
 
     fn execution() -> Execution {
-        Execution::fresh(WorkflowKey::new("namespace", "workflow").run("run"))
+        Execution::fresh(WorkflowKey::new(&"namespace".into(), "workflow").run("run"))
     }
 
     #[test]

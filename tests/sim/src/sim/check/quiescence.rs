@@ -35,12 +35,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             }
         }
         // On other nodes a late offer may remain until its lease expires.
-        let slot = everlog_types::key::slot(NAMESPACE, QUEUE);
+        let slot = everlog_types::key::slot(&NAMESPACE.into(), QUEUE);
         if node.drivers[sim.shard_of_slot(slot)].known_leader != Some(node.id) {
             continue;
         }
         for kind in [QueueKind::Workflow, QueueKind::Activity] {
-            let key = QueueKey::unversioned(NAMESPACE, QUEUE, kind);
+            let key = QueueKey::unversioned(&NAMESPACE.into(), QUEUE, kind);
             let waiting =
                 node.queues.describe(sim.now, &key, true).map_or(0, |d| d.stats.approximate_backlog_count);
             if waiting > 0 {

@@ -12,7 +12,7 @@ use everlog_state::{
     workflow::{execution::Execution, record::Event},
 };
 use everlog_types::{
-    id::SlotId,
+    id::{NamespaceId, SlotId},
     key::{RunKey, WorkflowKey},
     time::Time,
 };
@@ -40,7 +40,7 @@ impl Counting<'_> {
 }
 
 impl StateReader for Counting<'_> {
-    fn limits(&self, namespace_id: &str) -> Arc<Limits> {
+    fn limits(&self, namespace_id: &NamespaceId) -> Arc<Limits> {
         self.0.limits(namespace_id)
     }
 
@@ -72,7 +72,7 @@ fn scenario(lines: &str) -> Scenario {
 }
 
 fn to_order(request: Request) -> EntityRequest {
-    (WorkflowKey::new("ns", "order"), request).into()
+    (WorkflowKey::new(&"ns".into(), "order"), request).into()
 }
 
 /// Decides a request on a new leader. Returns its entries and replies as text, and the number of history rows read.

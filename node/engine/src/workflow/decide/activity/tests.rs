@@ -88,7 +88,7 @@ impl Scenario {
         };
         let limits = Limits::default();
         let ctx = DecisionContext::new(BEGIN, 1, &limits);
-        let run = WorkflowKey::new("namespace-1", "order-1").run("run-1");
+        let run = WorkflowKey::new(&"namespace-1".into(), "order-1").run("run-1");
         let mut tx = Transaction::new(&ctx, Execution::fresh(run), LeaderState::default());
         tx.event(Attributes::WorkflowExecutionStartedEventAttributes(attributes));
         decide::workflow_task::schedule_even_backing_off(&mut tx);

@@ -120,7 +120,7 @@ fn drafted(to: ResetTo) -> (Scenario, Request) {
     scenario.draft_step_bytes = 30_000;
     let request =
         Box::new(ResetWorkflowExecutionRequest { request_id: "reset".into(), ..Default::default() });
-    let reset = (WorkflowKey::new("ns", "order"), Request::Reset { request, to: Some(to) });
+    let reset = (WorkflowKey::new(&"ns".into(), "order"), Request::Reset { request, to: Some(to) });
     let EntityRequest::Workflow(_, prepared) = scenario.prepare(reset.into()) else { unreachable!() };
     assert_eq!((keys(&scenario, Kind::Draft).len(), scenario.tables.executions().len()), (1, 1));
     (scenario, prepared)
