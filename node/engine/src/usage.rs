@@ -10,6 +10,7 @@ use everlog_state::base::{
     rows::{self, Kind},
     usage::{self, Account, Amount},
 };
+use everlog_types::id::{BlockId, NamespaceId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -36,12 +37,12 @@ pub struct Owned {
 
 impl Usage {
     /// Sums the counters of some blocks, for some `owners` or for all.
-    pub fn read(stored: &dyn Stored, blocks: &[u16], owners: Option<&[String]>) -> Usage {
+    pub fn read(stored: &dyn Stored, blocks: &[BlockId], owners: Option<&[String]>) -> Usage {
         let mut all = Usage::default();
         for &block in blocks {
             let present = || scan::names(stored, rows::kind_start(block, Kind::Usage)).collect();
             for owner in owners.map_or_else(present, <[String]>::to_vec) {
-                let start = rows::namespace_start(block, Kind::Usage, &owner);
+                let start = rows::owner_start(block, Kind::Usage, &owner);
                 let owned = all.0.entry(owner).or_default();
                 for (key, row) in scan::with_prefix(stored, &start).take(BLOCK_COUNTERS_MAX) {
                     let Some((account, workflow_type)) = usage::parse(&key[start.len()..]) else { continue };
@@ -90,8 +91,8 @@ impl Usage {
 /// The `limit` open runs of some blocks with the largest rounded histories. Their `namespace` is still its id.
 pub fn largest_histories(
     stored: &dyn Stored,
-    blocks: &[u16],
-    namespace_ids: &BTreeSet<String>,
+    blocks: &[BlockId],
+    namespace_ids: &BTreeSet<NamespaceId>,
     measure: Measure,
     limit: usize,
 ) -> Vec<HistorySize> {
@@ -105,11 +106,11 @@ pub fn largest_histories(
     }
     found.sort();
 
-    let read = |(rest, namespace, workflow_type): (Vec<u8>, String, Vec<u8>)| {
+    let read = |(rest, namespace, workflow_type): (Vec<u8>, NamespaceId, Vec<u8>)| {
         let run = rows::parse_ranked_run(&namespace, &rest)?;
         let state = read::execution_core(stored, &run)?;
         Some(HistorySize {
-            namespace,
+            namespace: namespace.to_string(),
             workflow_id: run.workflow.workflow_id.to_string(),
             run_id: run.run_id.to_string(),
             workflow_type: String::from_utf8(workflow_type).ok()?,
@@ -130,12 +131,12 @@ mod tests {
     };
     use everlog_state::base::audit::{AuditEvent, Envelope};
     use everlog_types::{
-        key::{SLOTS, SLOTS_PER_BLOCK},
+        id::{ShardId, SlotId},
         time::Time,
     };
 
-    fn blocks() -> Vec<u16> {
-        (0..SLOTS).step_by(SLOTS_PER_BLOCK.into()).collect()
+    fn blocks() -> Vec<BlockId> {
+        BlockId::all().collect()
     }
 
     #[test]
@@ -151,7 +152,7 @@ mod tests {
             .for_each(|line| scenario.step(line));
 
         let usage = Usage::read(&scenario.tables, &blocks(), None);
-        let namespaces: BTreeSet<_> = usage.0.keys().cloned().collect();
+        let namespaces: BTreeSet<NamespaceId> = usage.0.keys().map(|id| id.as_str().into()).collect();
         let Amount { bytes, open, closed } = usage.amount(namespaces.first().unwrap(), Account::Workflows);
         let stored = scenario.tables.rows().values().map(Vec::len).sum::<usize>() as u64;
         assert!(
@@ -178,10 +179,15 @@ mod tests {
             ..Default::default()
         };
         let events = vec![event("shop", "done"), event("invented", "denied: no such role")];
-        Envelope { at: Time(1), events, expired: Vec::new() }.apply(&mut tables, 0, 0, 1);
-        assert!(Usage::read(&tables, &[0], None).0.keys().eq(["", "shop"]));
-        let expired = vec![(0, Time(1)), (0, Time(2)), (0, Time(2))];
-        Envelope { expired, ..Envelope::default() }.apply(&mut tables, 0, 0, 2);
-        assert!(Usage::read(&tables, &[0], None).0.is_empty());
+        Envelope { at: Time(1), events, expired: Vec::new() }.apply(
+            &mut tables,
+            SlotId::FIRST,
+            ShardId::new(0),
+            1,
+        );
+        assert!(Usage::read(&tables, &[BlockId::FIRST], None).0.keys().eq(["", "shop"]));
+        let expired = vec![(SlotId::FIRST, Time(1)), (SlotId::FIRST, Time(2)), (SlotId::FIRST, Time(2))];
+        Envelope { expired, ..Envelope::default() }.apply(&mut tables, SlotId::FIRST, ShardId::new(0), 2);
+        assert!(Usage::read(&tables, &[BlockId::FIRST], None).0.is_empty());
     }
 }

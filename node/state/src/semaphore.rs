@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payload;
 use everlog_types::{
-    key::{RunKey, WorkflowKey, block},
+    id::{BlockId, NamespaceId},
+    key::{RunKey, WorkflowKey},
     time::Time,
 };
 use serde::{Deserialize, Serialize};
@@ -136,13 +137,13 @@ pub fn queue_of_limit(name: &str) -> Option<&str> {
 }
 
 impl SemaphoreKey {
-    pub fn new(namespace_id: &str, name: &str) -> SemaphoreKey {
+    pub fn new(namespace_id: &NamespaceId, name: &str) -> SemaphoreKey {
         SemaphoreKey(WorkflowKey::new(namespace_id, name))
     }
 
     /// The block under which its tickets are stored, so that a list of all semaphores need not scan each slot.
-    pub fn block(&self) -> u16 {
-        block(self.0.slot())
+    pub fn block(&self) -> BlockId {
+        self.0.slot().block()
     }
 
     pub fn name(&self) -> &str {

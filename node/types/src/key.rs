@@ -8,29 +8,19 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-/// Number of hash slots. It can never change, because the slot is part of every storage key.
-pub const SLOTS: u16 = 4096;
-/// Size of a block: consecutive slots that always belong to the same shard, and so the smallest possible shard.
-/// Visibility rows are keyed by block, so that a list or count need not scan every slot.
-pub const SLOTS_PER_BLOCK: u16 = 64;
-
-/// The block of a slot, identified by its first slot.
-pub fn block(slot: u16) -> u16 {
-    slot / SLOTS_PER_BLOCK * SLOTS_PER_BLOCK
-}
+use crate::id::{NamespaceId, SLOTS, SlotId};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WorkflowKey {
-    #[serde(with = "arc_str")]
-    pub namespace_id: Arc<str>,
-    #[serde(with = "arc_str")]
+    pub namespace_id: NamespaceId,
+    #[serde(with = "crate::arc_str")]
     pub workflow_id: Arc<str>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RunKey {
     pub workflow: WorkflowKey,
-    #[serde(with = "arc_str")]
+    #[serde(with = "crate::arc_str")]
     pub run_id: Arc<str>,
 }
 
@@ -65,26 +55,26 @@ impl StandaloneKind {
 }
 
 impl WorkflowKey {
-    pub fn new(namespace_id: &str, workflow_id: &str) -> WorkflowKey {
-        WorkflowKey { namespace_id: namespace_id.into(), workflow_id: workflow_id.into() }
+    pub fn new(namespace_id: &NamespaceId, workflow_id: &str) -> WorkflowKey {
+        WorkflowKey { namespace_id: namespace_id.clone(), workflow_id: workflow_id.into() }
     }
 
     pub fn run(&self, run_id: &str) -> RunKey {
         RunKey { workflow: self.clone(), run_id: run_id.into() }
     }
 
-    pub fn slot(&self) -> u16 {
+    pub fn slot(&self) -> SlotId {
         slot(&self.namespace_id, &self.workflow_id)
     }
 }
 
 /// The slot of a workflow id or of a task-queue name.
-pub fn slot(namespace_id: &str, key: &str) -> u16 {
+pub fn slot(namespace_id: &NamespaceId, key: &str) -> SlotId {
     let mut hasher = xxhash_rust::xxh3::Xxh3Default::new();
     hasher.update(namespace_id.as_bytes());
     hasher.update(&[0]);
     hasher.update(key.as_bytes());
-    (hasher.digest() % u64::from(SLOTS)) as u16
+    SlotId::new((hasher.digest() % u64::from(SLOTS)) as u16)
 }
 
 impl fmt::Debug for WorkflowKey {
@@ -96,34 +86,5 @@ impl fmt::Debug for WorkflowKey {
 impl fmt::Debug for RunKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}/{}", self.workflow, self.run_id)
-    }
-}
-
-mod arc_str {
-    use std::{fmt, sync::Arc};
-
-    use serde::{Deserializer, Serializer, de};
-
-    pub(super) fn serialize<S: Serializer>(value: &Arc<str>, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(value)
-    }
-
-    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<str>, D::Error> {
-        deserializer.deserialize_str(Visitor)
-    }
-
-    /// Copies the text once, instead of through a `String`.
-    struct Visitor;
-
-    impl de::Visitor<'_> for Visitor {
-        type Value = Arc<str>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("a string")
-        }
-
-        fn visit_str<E: de::Error>(self, text: &str) -> Result<Arc<str>, E> {
-            Ok(text.into())
-        }
     }
 }

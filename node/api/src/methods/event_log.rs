@@ -18,7 +18,7 @@ use everlog_proto::{
     },
 };
 use everlog_types::{
-    key::{SLOTS, SLOTS_PER_BLOCK},
+    id::{BlockId, NamespaceId},
     time::{duration, fault},
 };
 use prost::{
@@ -72,7 +72,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
 
     let events_max = usize::try_from(request.page_size).ok().filter(|size| *size > 0);
     let mut query = Query {
-        namespace_id: scope.namespace_id().to_owned(),
+        namespace_id: scope.namespace_id().clone(),
         start: log.start(&request.cursor)?,
         filter: request.filter,
         event_types,
@@ -99,7 +99,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
 struct LogId(u64);
 
 impl LogId {
-    fn new(cluster_id: &str, namespace_id: &str) -> LogId {
+    fn new(cluster_id: &str, namespace_id: &NamespaceId) -> LogId {
         LogId(xxhash_rust::xxh3::xxh3_64(format!("{cluster_id}\0{namespace_id}").as_bytes()))
     }
 
@@ -133,7 +133,7 @@ impl LogId {
             positions.insert(found.block, found.after());
             let Found { block, number, epoch, at, run, event, .. } = found;
             let mut shown = Event {
-                id: format!("{:016x}-{}-{number}-{epoch:016x}", self.0, block / SLOTS_PER_BLOCK),
+                id: format!("{:016x}-{}-{number}-{epoch:016x}", self.0, block.index()),
                 time: Some(at.proto()),
                 namespace: namespace.to_owned(),
                 execution: Some(run.info()),
@@ -173,7 +173,7 @@ fn parse(cursor: &str) -> Option<(u64, Cursor)> {
     let (log, rest) = bytes.strip_prefix(&CURSOR_PREFIX)?.split_first_chunk()?;
     let (epochs, mut rest) = rest.split_first_chunk()?;
 
-    let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
+    let blocks = BlockId::all();
     let numbers = blocks.map(|block| Some((block, decode_varint(&mut rest).ok()?))).collect::<Option<_>>()?;
     Some((u64::from_be_bytes(*log), Cursor { numbers, epochs: u64::from_be_bytes(*epochs) }))
 }
@@ -191,25 +191,27 @@ mod tests {
     use super::*;
 
     fn sample() -> Cursor {
-        let blocks = (0..SLOTS).step_by(SLOTS_PER_BLOCK.into());
+        let blocks = BlockId::all();
         Cursor::of(
-            &blocks.map(|block| (block, Position { next: u64::from(block).pow(3), epoch: 7 })).collect(),
+            &blocks
+                .map(|block| (block, Position { next: u64::from(block.first_slot().get()).pow(3), epoch: 7 }))
+                .collect(),
         )
     }
 
     #[test]
     fn the_cursor_encoding_is_stable() {
-        let cursor = LogId::new("cluster", "ns").cursor(&sample()).into_bytes();
+        let cursor = LogId::new("cluster", &"ns".into()).cursor(&sample()).into_bytes();
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/event-cursor-1.bin");
         assert_eq!(everlog_state::testing::golden_file(path, || cursor.clone()), cursor);
     }
 
     #[test]
     fn a_modified_or_foreign_cursor_is_rejected() {
-        let log = LogId::new("cluster", "ns");
+        let log = LogId::new("cluster", &"ns".into());
         let cursor = log.cursor(&sample());
         assert_eq!(log.start(&cursor).unwrap(), Start::At(sample()));
-        for other in [LogId::new("restored", "ns"), LogId::new("cluster", "other")] {
+        for other in [LogId::new("restored", &"ns".into()), LogId::new("cluster", &"other".into())] {
             assert_eq!(other.start(&cursor).unwrap_err().code(), Code::FailedPrecondition);
         }
         for at in 1..cursor.len() {

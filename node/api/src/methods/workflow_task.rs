@@ -24,7 +24,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::base::token::{TaskToken, TokenTask};
-use everlog_types::access::Role;
+use everlog_types::{access::Role, id::ShardId};
 use tonic::Status;
 
 use crate::{
@@ -104,7 +104,7 @@ fn prepare_commands(
 /// Completes a task in a shard that this node leads.
 async fn complete(
     scope: &Scope,
-    shard: u64,
+    shard: ShardId,
     token: &TaskToken,
     request: Box<RespondWorkflowTaskCompletedRequest>,
     namespaces: Namespaces,
@@ -164,7 +164,7 @@ fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> R
             continue;
         }
         scope.call.caller.check(&scope.call.shared.backend, Requirement::Role(Role::Write), Some(name))?;
-        let id = scope.call.shared.cluster().namespace(name).map_err(status::of_reject)?.id.clone();
+        let id = scope.call.shared.cluster().namespace(name).map_err(status::of_reject)?.id.to_string();
         ids.insert(name.clone(), id);
     }
 

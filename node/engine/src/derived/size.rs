@@ -16,7 +16,7 @@ use everlog_state::{
     },
     workflow::execution::Execution,
 };
-use everlog_types::key::block;
+use everlog_types::id::{BlockId, NamespaceId};
 use prost::Message;
 
 use crate::visibility::index;
@@ -46,8 +46,8 @@ impl Measure {
     }
 
     /// The key prefix of a namespace's runs in the block of `slot`.
-    pub(crate) fn start(self, slot: u16, namespace_id: &str) -> Vec<u8> {
-        let mut key = rows::namespace_start(block(slot), Kind::LargeHistory, namespace_id);
+    pub(crate) fn start(self, block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
+        let mut key = rows::namespace_start(block, Kind::LargeHistory, namespace_id);
         key.push(self as u8);
         key
     }
@@ -56,7 +56,7 @@ impl Measure {
         let class = self.class(run)?;
         let workflow = &run.key().workflow;
 
-        let mut key = self.start(workflow.slot(), &workflow.namespace_id);
+        let mut key = self.start(workflow.slot().block(), &workflow.namespace_id);
         key.extend((!class).to_be_bytes());
         rows::push_text(&mut key, run.workflow_id());
         rows::push_text(&mut key, run.run_id());

@@ -16,7 +16,6 @@ mod window;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, VecDeque},
-    sync::Arc,
     time::Duration,
 };
 
@@ -29,7 +28,8 @@ use everlog_state::{
 };
 use everlog_types::{
     budget::interleave,
-    key::{RunKey, block},
+    id::{BlockId, NamespaceId, SlotId},
+    key::RunKey,
     time::Time,
 };
 
@@ -78,7 +78,7 @@ pub(super) struct Source<'a> {
 
 #[derive(Debug)]
 pub(super) struct Backlogs {
-    blocks: Vec<u16>,
+    blocks: Vec<BlockId>,
     loaded: BTreeMap<BacklogId, Backlog>,
     /// The search for backlogs that are not loaded, and the time of its next page.
     rotation: Rotation<BacklogId>,
@@ -129,7 +129,7 @@ impl Totals {
 #[derive(Debug, Default)]
 struct Backlog {
     /// Set by its first change. Its id is only a hash.
-    namespace_id: Option<Arc<str>>,
+    namespace_id: Option<NamespaceId>,
     /// The percentage of workflows that a ramp routes to another version.
     ramp: f32,
     /// The tasks outside and inside the ramp, so that a version without workers does not block the other one.
@@ -155,7 +155,7 @@ impl Backlog {
     }
 
     /// `None` if it was just loaded, and no task has been read yet.
-    fn namespace_id(&mut self) -> Option<Arc<str>> {
+    fn namespace_id(&mut self) -> Option<NamespaceId> {
         let first = self.windows.iter_mut().flat_map(Window::offered).next();
         self.namespace_id.as_ref().or(first.map(|it| &it.offer.run.workflow.namespace_id)).cloned()
     }
@@ -168,7 +168,7 @@ impl Backlog {
 
     /// Sends the number of unoffered tasks of a window to the queue of `sample`.
     fn send_count(&mut self, id: BacklogId, side: usize, sample: Option<(Offer, u64)>, cx: &mut Context<'_>) {
-        let window = id.hash as u64 ^ u64::from(id.block) ^ side as u64;
+        let window = id.hash as u64 ^ u64::from(id.block.first_slot().get()) ^ side as u64;
         let counted = sample.as_ref().map(|(offer, _)| Box::new(offer.clone()));
         let before = std::mem::replace(&mut self.counted[side], counted);
 
@@ -207,9 +207,9 @@ impl Backlog {
 }
 
 impl Backlogs {
-    pub(super) fn new(slots: &[u16], bytes_max: usize) -> Backlogs {
+    pub(super) fn new(slots: &[SlotId], bytes_max: usize) -> Backlogs {
         Backlogs {
-            blocks: Vec::from_iter(slots.iter().map(|slot| block(*slot)).collect::<BTreeSet<_>>()),
+            blocks: Vec::from_iter(slots.iter().map(|slot| slot.block()).collect::<BTreeSet<_>>()),
             loaded: BTreeMap::new(),
             rotation: Rotation::over_all(),
             page_at: Time(0),
@@ -224,7 +224,8 @@ impl Backlogs {
 
     /// Drops all state, for the next term.
     pub(super) fn clear(&mut self) {
-        *self = Backlogs::new(&self.blocks, self.bytes_max);
+        let slots = Vec::from_iter(self.blocks.iter().flat_map(|block| block.slots()));
+        *self = Backlogs::new(&slots, self.bytes_max);
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -249,7 +250,7 @@ impl Backlogs {
     }
 
     /// Repeats the offers to the queues in `slots`, which may have moved.
-    pub(super) fn queues_moved(&mut self, now: Time, slots: &BTreeSet<u16>) {
+    pub(super) fn queues_moved(&mut self, now: Time, slots: &BTreeSet<SlotId>) {
         for backlog in self.loaded.values_mut() {
             for window in &mut backlog.windows {
                 if window.offered().next().is_some_and(|first| first.is_in(slots)) {
@@ -401,7 +402,9 @@ impl Backlogs {
             let from = next.max(BacklogId { block, hash: 0 }).count_key();
             let page = reader.first_rows(from, rows::kind_end(block, Kind::TaskCount), left + 1);
             let page: Vec<_> = page.iter().filter_map(|(key, _)| Some(BacklogId::parse(key)?.0)).collect();
-            self.rotation.advance(page.get(left).copied().or(Some(BacklogId { block: block + 1, hash: 0 })));
+            let next_block =
+                self.blocks.iter().find(|it| **it > block).map(|&block| BacklogId { block, hash: 0 });
+            self.rotation.advance(page.get(left).copied().or(next_block));
 
             for id in page.into_iter().take(left) {
                 self.loaded

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use everlog_state::base::rows::{self, Kind};
+use everlog_types::id::{BlockId, NamespaceId};
 
 use super::{Rows, Stored};
 
@@ -24,12 +25,15 @@ pub(crate) fn names(stored: &dyn Stored, prefix: Vec<u8>) -> impl Iterator<Item 
 /// Those of the `wanted` namespaces that may have rows of a kind in a block.
 pub(crate) fn namespaces(
     stored: &dyn Stored,
-    block: u16,
+    block: BlockId,
     kind: Kind,
-    wanted: &BTreeSet<String>,
-) -> Vec<String> {
+    wanted: &BTreeSet<NamespaceId>,
+) -> Vec<NamespaceId> {
     match wanted.len() {
         0 | 1 => wanted.iter().cloned().collect(),
-        _ => names(stored, rows::kind_start(block, kind)).filter(|id| wanted.contains(id)).collect(),
+        _ => names(stored, rows::kind_start(block, kind))
+            .map(NamespaceId::from)
+            .filter(|id| wanted.contains(id))
+            .collect(),
     }
 }

@@ -10,6 +10,7 @@ use everlog_state::{
         rows::{self, List},
     },
 };
+use everlog_types::id::{BlockId, NamespaceId};
 
 use crate::visibility::{Stored, scan};
 
@@ -37,8 +38,8 @@ impl<'a> Reader<'a> {
     /// The limits of some blocks that are in use, or only those called `name`. Also returns whether there are more.
     pub fn list(
         &mut self,
-        blocks: &[u16],
-        namespace_ids: &BTreeSet<String>,
+        blocks: &[BlockId],
+        namespace_ids: &BTreeSet<NamespaceId>,
         name: &str,
     ) -> (Vec<ConcurrencyLimit>, bool) {
         let mut limits = Vec::new();

@@ -16,7 +16,10 @@ use everlog_engine::{
 };
 use everlog_proto::api::enums::v1::EventType;
 use everlog_state::{entity::entry::Entry, workflow::record::Record};
-use everlog_types::key::{WorkflowKey, slot};
+use everlog_types::{
+    id::{NamespaceId, ShardId},
+    key::{WorkflowKey, slot},
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -79,7 +82,7 @@ impl Amounts for Starts {
 /// The rates of one namespace, workflow type, workflow or task queue.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Row<A> {
-    pub namespace_id: String,
+    pub namespace_id: NamespaceId,
     /// Empty for a namespace.
     pub name: String,
     /// Set only for a workflow.
@@ -156,7 +159,7 @@ struct Sketches {
 }
 
 impl Sketches {
-    fn add_to_namespace(&mut self, now: Duration, namespace_id: &Arc<str>, work: &Work) {
+    fn add_to_namespace(&mut self, now: Duration, namespace_id: &NamespaceId, work: &Work) {
         self.namespaces.add(now, namespace_id, "", work.weight() as u64).value.amounts.add(work, 1.0);
     }
 
@@ -191,14 +194,14 @@ impl Load {
     }
 
     /// Counts the requests of a tick that began `at`.
-    pub fn requested(&self, at: Instant, id: u16, shard: &Shard, requests: &[Requested]) {
+    pub fn requested(&self, at: Instant, id: ShardId, shard: &Shard, requests: &[Requested]) {
         // A follower rejects requests, and their senders repeat them at the leader.
         if requests.is_empty() || !shard.is_leader() {
             return;
         }
 
         let now = at - self.origin;
-        let mut sketches = self.lock(id.into());
+        let mut sketches = self.lock(id.index());
         for Requested { key, is_workflow, is_read } in requests {
             let work = Work { reads: f64::from(*is_read), writes: f64::from(!*is_read), ..Work::default() };
             if *is_workflow {
@@ -210,9 +213,9 @@ impl Load {
     }
 
     /// Counts the events of an entry that was committed `at`.
-    pub fn committed(&self, at: Instant, shard: u16, entry: &Entry) {
+    pub fn committed(&self, at: Instant, shard: ShardId, entry: &Entry) {
         let now = at - self.origin;
-        let mut sketches = self.lock(shard.into());
+        let mut sketches = self.lock(shard.index());
         for change in entry.of_runs() {
             let mut work = Work::default();
             for event in change.records.iter().flat_map(Record::counted_events) {
@@ -241,7 +244,7 @@ impl Load {
     pub fn task_started(&self, matched: &Match, waited: Duration) {
         let namespace_id = &matched.queue.namespace_id;
         let name = matched.task_queue();
-        let mut sketches = self.lock(slot(namespace_id, name).into());
+        let mut sketches = self.lock(slot(namespace_id, name).index());
         let starts = &mut sketches.starts.add(self.origin.elapsed(), namespace_id, name, 1).value.amounts;
         let kind = matched.queue.kind;
         starts.tasks[kind as usize] += 1.0;
@@ -251,7 +254,7 @@ impl Load {
     /// The first `limit` items of each kind in these namespaces. With `task_queue`, only the starts of such queues.
     pub fn busiest(
         &self,
-        namespace_ids: &BTreeSet<String>,
+        namespace_ids: &BTreeSet<NamespaceId>,
         task_queue: Option<&str>,
         limit: usize,
     ) -> Busiest {
@@ -270,17 +273,16 @@ impl Load {
     fn rows<A: Amounts>(
         &self,
         sketch: fn(&mut Sketches) -> &mut Sketch<Counted<A>>,
-        namespace_ids: &BTreeSet<String>,
+        namespace_ids: &BTreeSet<NamespaceId>,
         name: Option<&str>,
         limit: usize,
     ) -> Vec<Row<A>> {
-        let mut sums = HashMap::<(Arc<str>, Arc<str>), Counted<A>>::new();
+        let mut sums = HashMap::<(NamespaceId, Arc<str>), Counted<A>>::new();
         for shard in 0..self.shards.len() {
             let mut sketches = self.lock(shard);
             let now = self.origin.elapsed();
             for item in sketch(&mut sketches).items(now) {
-                if namespace_ids.contains(&*item.namespace_id) && name.is_none_or(|name| *name == *item.name)
-                {
+                if namespace_ids.contains(&item.namespace_id) && name.is_none_or(|name| *name == *item.name) {
                     let sum = sums.entry((item.namespace_id.clone(), item.name.clone())).or_default();
                     sum.amounts.add(&item.value.amounts, window_seconds(now).recip());
                     sum.workflow_type = item.value.workflow_type.clone().or(sum.workflow_type.take());
@@ -291,7 +293,7 @@ impl Load {
         let mut sums = Vec::from_iter(sums);
         sums.sort_unstable_by(|(_, a), (_, b)| b.amounts.weight().total_cmp(&a.amounts.weight()));
         let rows = sums.into_iter().take(limit).map(|((namespace_id, name), sum)| Row {
-            namespace_id: namespace_id.to_string(),
+            namespace_id: namespace_id.clone(),
             name: name.to_string(),
             workflow_type: sum.workflow_type.map(|it| it.to_string()),
             rates: sum.amounts,

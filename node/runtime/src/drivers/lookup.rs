@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use everlog_raft_store::Tables;
 use everlog_state::base::reject::Reject;
+use everlog_types::id::{NamespaceId, ShardId, SlotId};
 use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +19,8 @@ use super::{
 
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadRows {
-    shard: u16,
-    namespace_id: String,
+    shard: ShardId,
+    namespace_id: NamespaceId,
     keys: Vec<Bytes>,
 }
 
@@ -35,8 +36,8 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 /// Runs a linearizable read of a shard's rows in the pool of readers. Fails unless this node is the leader.
 pub async fn on_leader<T: Send + 'static>(
     context: &NodeContext,
-    shard: u16,
-    namespace_id: &str,
+    shard: ShardId,
+    namespace_id: &NamespaceId,
     read: impl FnOnce(&Tables) -> T + Send + 'static,
 ) -> Result<T, Reject> {
     barrier::read_index(context, shard).await?;
@@ -52,11 +53,11 @@ pub async fn on_leader<T: Send + 'static>(
 /// The values of some rows, given by slot and key, in that order. Together they must fit into a message between nodes.
 pub async fn rows(
     context: &NodeContext,
-    namespace_id: &str,
-    keys: Vec<(u16, Vec<u8>)>,
+    namespace_id: &NamespaceId,
+    keys: Vec<(SlotId, Vec<u8>)>,
 ) -> Result<Vec<Option<Bytes>>, Reject> {
     let mut values = vec![None; keys.len()];
-    let mut by_shard = BTreeMap::<u16, (Vec<usize>, Vec<Bytes>)>::new();
+    let mut by_shard = BTreeMap::<ShardId, (Vec<usize>, Vec<Bytes>)>::new();
     for (position, (slot, key)) in keys.into_iter().enumerate() {
         let (positions, keys) = by_shard.entry(context.router.shard_of_slot(slot)).or_default();
         positions.push(position);
@@ -64,7 +65,7 @@ pub async fn rows(
     }
 
     let reads = by_shard.into_iter().map(|(shard, (positions, keys))| async move {
-        let request = || ReadRows { shard, namespace_id: namespace_id.to_owned(), keys: keys.clone() };
+        let request = || ReadRows { shard, namespace_id: namespace_id.clone(), keys: keys.clone() };
         let found = Retry::LEADER_CHANGE.run(|| context.rpc.call_leader(shard, request())).await?;
         Ok::<_, Reject>(positions.into_iter().zip(found))
     });

@@ -46,6 +46,7 @@ use everlog_state::{
     task::{Notice, Offer, OfferedTask},
 };
 use everlog_types::{
+    id::{NamespaceId, ShardId},
     key::{RunKey, slot},
     time::Time,
 };
@@ -148,7 +149,7 @@ enum Message {
     },
     Summaries {
         /// The namespace ids, and the name of the queues if only one is wanted.
-        selection: Arc<(BTreeSet<String>, Option<String>)>,
+        selection: Arc<(BTreeSet<NamespaceId>, Option<String>)>,
         reply: oneshot::Sender<Vec<(QueueKey, Summary)>>,
     },
     Nexus {
@@ -157,7 +158,7 @@ enum Message {
     },
     /// A worker's response to a Nexus task.
     CompleteNexus {
-        namespace_id: String,
+        namespace_id: NamespaceId,
         id: u64,
         outcome: Box<NexusTaskOutcome>,
         /// Whether the caller was still waiting.
@@ -184,8 +185,8 @@ pub struct Matching {
 }
 
 /// The partition of a task queue. A shard has adjacent slots, so the queues of any node spread over all partitions.
-fn partition_of(namespace_id: &str, name: &str) -> usize {
-    usize::from(slot(namespace_id, name)) % PARTITIONS
+fn partition_of(namespace_id: &NamespaceId, name: &str) -> usize {
+    slot(namespace_id, name).index() % PARTITIONS
 }
 
 /// Spawns the drivers, and registers the RPCs between queues and shards.
@@ -248,7 +249,7 @@ impl Matching {
     }
 
     /// Sends a pending task of a local shard, or a notice about it, to the owner of its queue.
-    pub fn offer(&self, shard: u16, offer: Offer, notice: Option<Notice>) {
+    pub fn offer(&self, shard: ShardId, offer: Offer, notice: Option<Notice>) {
         let owning_shard = self.context.router.shard_of(&offer.run.workflow.namespace_id, &offer.queue);
         // The effect of a lost notice ends with a lease.
         let run = notice.is_none().then(|| offer.run.clone());
@@ -323,7 +324,7 @@ impl Matching {
     /// See [`Queues::statuses`]. The messages count against the mailbox share of `namespace_id`.
     pub async fn statuses(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         is_wanted: impl Fn(&QueueKey) -> bool + Clone + Send + Sync + 'static,
     ) -> Vec<(QueueKey, Status)> {
         let mut all = Vec::new();
@@ -363,10 +364,15 @@ impl Matching {
     }
 
     /// Delivers a worker's response. Returns whether the caller was still waiting.
-    pub async fn complete_nexus(&self, namespace_id: &str, id: u64, outcome: NexusTaskOutcome) -> bool {
+    pub async fn complete_nexus(
+        &self,
+        namespace_id: &NamespaceId,
+        id: u64,
+        outcome: NexusTaskOutcome,
+    ) -> bool {
         let (reply, response) = oneshot::channel();
         let message = Message::CompleteNexus {
-            namespace_id: namespace_id.to_owned(),
+            namespace_id: namespace_id.clone(),
             id,
             outcome: Box::new(outcome),
             reply,
@@ -401,7 +407,7 @@ impl Matching {
     /// Summarizes this node's queues in some namespaces, or only those with `name`.
     pub async fn summaries(
         &self,
-        namespace_ids: BTreeSet<String>,
+        namespace_ids: BTreeSet<NamespaceId>,
         name: Option<String>,
     ) -> Vec<(QueueKey, Summary)> {
         let selection = Arc::new((namespace_ids, name));
@@ -432,7 +438,7 @@ impl Matching {
 /// Runs `reader` in a driver. Returns `None` if that has exited.
 async fn read<T: Send + 'static>(
     inbox: &Sender<Message>,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     reader: impl FnOnce(&Queues, Time) -> T + Send + Sync + 'static,
 ) -> Option<T> {
     let (reply, response) = oneshot::channel();
@@ -444,7 +450,7 @@ async fn read<T: Send + 'static>(
 
 struct CancelOnDrop {
     id: PollId,
-    namespace_id: Arc<str>,
+    namespace_id: NamespaceId,
     inbox: Sender<Message>,
     armed: bool,
 }
@@ -510,7 +516,7 @@ impl Driver {
             let latest = cluster.borrow_and_update().clone();
             if !Arc::ptr_eq(&soft_deleted, &latest.soft_deleted) {
                 soft_deleted = latest.soft_deleted.clone();
-                self.close_where(|key| soft_deleted.contains(&*key.namespace_id));
+                self.close_where(|key| soft_deleted.contains(&key.namespace_id));
             }
             if !Arc::ptr_eq(&settings, &latest.task_queues) {
                 let changed = changed_configs(&settings, &latest.task_queues, self.partition);

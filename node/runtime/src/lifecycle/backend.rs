@@ -42,7 +42,11 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     deployment::state::PolledQueue,
 };
-use everlog_types::{key::RunKey, time::Time};
+use everlog_types::{
+    id::{NamespaceId, NodeId, ShardId, SlotId},
+    key::RunKey,
+    time::Time,
+};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
@@ -140,7 +144,7 @@ impl NodeBackend {
     }
 }
 
-fn queue_key(namespace_id: &str, name: &str, kind: QueueKind) -> QueueKey {
+fn queue_key(namespace_id: &NamespaceId, name: &str, kind: QueueKind) -> QueueKey {
     QueueKey::unversioned(namespace_id, name, kind)
 }
 
@@ -185,10 +189,10 @@ impl LocalNode for NodeBackend {
 
 #[tonic::async_trait]
 impl Shards for NodeBackend {
-    fn locate(&self, slot: u16) -> Place {
+    fn locate(&self, slot: SlotId) -> Place {
         let shard = self.context.router.shard_of_slot(slot);
         match self.context.router.leader(shard) {
-            Some(node) if node == self.context.me() => Place::Here(u64::from(shard)),
+            Some(node) if node == self.context.me() => Place::Here(shard),
             Some(node) => Place::There(node),
             None => Place::Unknown,
         }
@@ -196,7 +200,7 @@ impl Shards for NodeBackend {
 
     async fn forward(
         &self,
-        node: u64,
+        node: NodeId,
         path: &'static str,
         request: Bytes,
         mut metadata: MetadataMap,
@@ -221,14 +225,19 @@ impl Shards for NodeBackend {
         Ok(response.into_inner())
     }
 
-    async fn call(&self, shard: u64, request: EntityRequest, deadline: Instant) -> Result<Reply, CallError> {
+    async fn call(
+        &self,
+        shard: ShardId,
+        request: EntityRequest,
+        deadline: Instant,
+    ) -> Result<Reply, CallError> {
         // A workflow task completion may start activities eagerly, which needs the queues' concurrency limits.
         if matches!(request, EntityRequest::Workflow(_, RunRequest::CompleteWorkflowTask { .. })) {
             cluster::ensure_caught_up(&self.context).await.map_err(|_| CallError::NotHere)?;
         }
 
         // A leader that is stepping down, or not ready yet, applies nothing, so any call is safe to retry.
-        let serves = self.context.router.is_leader(shard as u16)
+        let serves = self.context.router.is_leader(shard)
             && self.node.groups.get(shard).is_ok_and(|group| !group.is_closed());
         if !serves {
             return Err(CallError::NotHere);
@@ -321,18 +330,23 @@ impl Matching for NodeBackend {
         }
     }
 
-    async fn respond_nexus_task(&self, namespace_id: &str, id: u64, outcome: NexusTaskOutcome) -> bool {
+    async fn respond_nexus_task(
+        &self,
+        namespace_id: &NamespaceId,
+        id: u64,
+        outcome: NexusTaskOutcome,
+    ) -> bool {
         self.queues.complete_nexus(namespace_id, id, outcome).await
     }
 
     async fn dispatch_nexus_task(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         queue: &str,
         request: NexusRequest,
         within: Duration,
     ) -> NexusTaskOutcome {
-        let namespace_id = namespace_id.to_owned();
+        let namespace_id = namespace_id.clone();
         let queue = queue.to_owned();
         let request = Proto(request);
         nexus::dispatch(&self.context, NexusDispatch { namespace_id, queue, request, within }).await
@@ -344,7 +358,7 @@ impl Matching for NodeBackend {
 
     async fn describe_task_queue(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         request: DescribeTaskQueueRequest,
     ) -> Result<DescribeTaskQueueResponse, CallError> {
         let kind = QueueKind::from(request.task_queue_type());
@@ -412,11 +426,14 @@ impl Versioning for NodeBackend {
         self.context.machine.deployments().read().get(key).cloned()
     }
 
-    fn count_deployments(&self, namespace_id: &str) -> usize {
+    fn count_deployments(&self, namespace_id: &NamespaceId) -> usize {
         self.context.machine.deployments().read().count(namespace_id)
     }
 
-    async fn list_deployments(&self, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, CallError> {
+    async fn list_deployments(
+        &self,
+        namespace_id: &NamespaceId,
+    ) -> Result<Vec<Arc<DeploymentState>>, CallError> {
         Ok(deployments::list(&self.context, namespace_id).await?)
     }
 
@@ -426,7 +443,7 @@ impl Versioning for NodeBackend {
 
     async fn queue_stats(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         version: &WorkerVersion,
         queue: &PolledQueue,
     ) -> Result<VersionedQueueStats, CallError> {
@@ -477,13 +494,13 @@ impl Waits for NodeBackend {
 
 #[tonic::async_trait]
 impl Workers for NodeBackend {
-    fn record_heartbeats(&self, namespace_id: &str, heartbeats: &[WorkerHeartbeat]) {
+    fn record_heartbeats(&self, namespace_id: &NamespaceId, heartbeats: &[WorkerHeartbeat]) {
         self.workers.record(self.context.clock.time(), namespace_id, heartbeats);
     }
 
     async fn list_workers(
         &self,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         filter: &WorkerFilter,
         after: Option<String>,
         page_size: usize,
@@ -491,11 +508,15 @@ impl Workers for NodeBackend {
         workers::list(&self.context, namespace_id, filter, after, page_size).await
     }
 
-    async fn count_workers(&self, namespace_id: &str, filter: &WorkerFilter) -> i64 {
+    async fn count_workers(&self, namespace_id: &NamespaceId, filter: &WorkerFilter) -> i64 {
         workers::count(&self.context, namespace_id, filter).await
     }
 
-    async fn describe_worker(&self, namespace_id: &str, key: &str) -> Result<WorkerHeartbeat, CallError> {
+    async fn describe_worker(
+        &self,
+        namespace_id: &NamespaceId,
+        key: &str,
+    ) -> Result<WorkerHeartbeat, CallError> {
         Ok(workers::describe(&self.context, namespace_id, key).await?)
     }
 
@@ -506,7 +527,7 @@ impl Workers for NodeBackend {
 
 #[tonic::async_trait]
 impl EventLog for NodeBackend {
-    async fn set_retention(&self, namespace_id: &str, retention: Duration) -> Result<(), CallError> {
+    async fn set_retention(&self, namespace_id: &NamespaceId, retention: Duration) -> Result<(), CallError> {
         Ok(crate::services::event_log::retain(&self.context, namespace_id, retention).await?)
     }
 
@@ -520,7 +541,7 @@ impl Visibility for NodeBackend {
     async fn list(
         &self,
         kind: ListKind,
-        namespace_id: &str,
+        namespace_id: &NamespaceId,
         query: &str,
         page_size: usize,
         token: &[u8],
@@ -529,12 +550,17 @@ impl Visibility for NodeBackend {
             .await?)
     }
 
-    async fn count(&self, kind: ListKind, namespace_id: &str, query: &str) -> Result<Counts, CallError> {
+    async fn count(
+        &self,
+        kind: ListKind,
+        namespace_id: &NamespaceId,
+        query: &str,
+    ) -> Result<Counts, CallError> {
         let query = ListQuery::new(kind, namespace_id, query).with(Purpose::Count, self.context.clock.time());
         Ok(visibility::count(&self.context, &query).await?)
     }
 
-    async fn stored_bytes(&self, namespace_id: &str) -> Result<u64, CallError> {
+    async fn stored_bytes(&self, namespace_id: &NamespaceId) -> Result<u64, CallError> {
         Ok(usage::stored_bytes(&self.context, namespace_id).await?)
     }
 }

@@ -16,12 +16,15 @@ use everlog_state::{
     base::{audit::AuditedCall, codec::Proto, reject::Reject},
     deployment::{name::dotted_or_unversioned, state::PolledQueue},
 };
-use everlog_types::time::Time;
+use everlog_types::{
+    id::{NamespaceId, ShardId},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::drainage;
 use crate::drivers::{
-    cluster::{self, CLUSTER_SHARD},
+    cluster::{self},
     context::NodeContext,
     matching::{Matching, QueueName},
     rpc::{Handlers, rpcs},
@@ -77,7 +80,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Match
 /// Registers a polling worker's version and task queue with its deployment. Sends nothing if they are known.
 pub async fn register_poller(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     version: &WorkerVersion,
     queue: PolledQueue,
 ) -> Result<(), Reject> {
@@ -93,7 +96,7 @@ pub async fn register_poller(
     let request = DeploymentRequest::Polled { build_id: version.build_id.clone(), queue, others };
     context
         .rpc
-        .call_leader(CLUSTER_SHARD, ChangeDeployment { key, request, audited: audit::current_call() })
+        .call_leader(ShardId::METADATA, ChangeDeployment { key, request, audited: audit::current_call() })
         .await
 }
 
@@ -105,7 +108,7 @@ pub async fn await_propagation(context: &NodeContext, key: &DeploymentKey) {
         let request = AwaitRouting { key: key.clone(), revision };
         if let Err(reject) = context.rpc.call_within(node, request, PROPAGATION_TIMEOUT).await {
             tracing::warn!(
-                node,
+                node = node.get(),
                 deployment = key.name(),
                 ?reject,
                 "a node may still route by the old configuration"
@@ -118,7 +121,7 @@ pub async fn await_propagation(context: &NodeContext, key: &DeploymentKey) {
 /// Describes one version of a task queue, from the queue's owner.
 pub async fn describe_queue(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     version: &WorkerVersion,
     queue: &PolledQueue,
 ) -> Result<VersionedQueueStats, Reject> {
@@ -147,7 +150,7 @@ async fn describe_local(matching: &Matching, key: QueueKey) -> VersionedQueueSta
 #[allow(deprecated, reason = "older clients read the version strings")]
 pub fn versioning_info(
     context: &NodeContext,
-    namespace_id: &str,
+    namespace_id: &NamespaceId,
     name: &str,
     kind: QueueKind,
 ) -> TaskQueueVersioningInfo {
@@ -180,7 +183,10 @@ pub fn versioning_info(
 }
 
 /// Lists the deployments of a namespace, most recently changed first. Linearizable.
-pub async fn list(context: &NodeContext, namespace_id: &str) -> Result<Vec<Arc<DeploymentState>>, Reject> {
+pub async fn list(
+    context: &NodeContext,
+    namespace_id: &NamespaceId,
+) -> Result<Vec<Arc<DeploymentState>>, Reject> {
     cluster::refresh(context).await?;
     let directory = context.machine.deployments().read();
     let mut states: Vec<_> =

@@ -6,6 +6,8 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
+use everlog_types::id::{NamespaceId, SlotId};
+
 use super::rows::Rows;
 
 /// The key of an entity. Each kind implements this in its `rows` module.
@@ -15,7 +17,7 @@ pub trait EntityKey: Clone + Ord + fmt::Debug {
 
     fn of_change(change: &Self::Change) -> Self;
     /// The kind's name, the namespace id and the entity's id.
-    fn named(&self) -> (&'static str, &str, &str);
+    fn named(&self) -> (&'static str, &NamespaceId, &str);
     /// Deletes the primary rows of the entity, even if its state is unreadable.
     fn remove(&self, rows: &mut impl Rows);
 
@@ -25,11 +27,11 @@ pub trait EntityKey: Clone + Ord + fmt::Debug {
     }
 
     /// The entities with this id that an operator may quarantine.
-    fn with_id(_namespace_id: &str, _id: &str) -> Vec<Self> {
+    fn with_id(_namespace_id: &NamespaceId, _id: &str) -> Vec<Self> {
         Vec::new()
     }
 
-    fn slot(&self) -> u16 {
+    fn slot(&self) -> SlotId {
         let (_, namespace_id, id) = self.named();
         everlog_types::key::slot(namespace_id, id)
     }

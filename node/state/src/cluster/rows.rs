@@ -2,7 +2,10 @@
 
 use std::{borrow::Cow, ops::Range};
 
-use everlog_types::time::Time;
+use everlog_types::{
+    id::{NamespaceId, NodeId},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -27,12 +30,12 @@ pub type Written = (Vec<u8>, Option<Vec<u8>>);
 /// Identifies an object that has its own row.
 enum Name {
     Head,
-    Member(u64),
-    Namespace(String),
-    Purge(String),
+    Member(NodeId),
+    Namespace(NamespaceId),
+    Purge(NamespaceId),
     Placement,
     TaskQueue(TaskQueueId),
-    Batch(String, String),
+    Batch(NamespaceId, String),
     Endpoint(String),
     ApiKey(String),
     SigningKey,
@@ -45,7 +48,7 @@ enum Object<'a> {
     Head { id: Cow<'a, str>, version: u64, feature_level: u32, slots: Cow<'a, SlotMap> },
     Member(Cow<'a, Member>),
     Namespace(Cow<'a, Namespace>),
-    Purge(Cow<'a, str>, Time),
+    Purge(NamespaceId, Time),
     Placement(Cow<'a, ShardPlacement>),
     TaskQueue(Cow<'a, TaskQueueSettings>),
     Batch(Cow<'a, Batch>),
@@ -101,7 +104,7 @@ impl Name {
     fn key(&self) -> Vec<u8> {
         let (letter, texts): (u8, &[&str]) = match self {
             Name::Head => (b'h', &[]),
-            Name::Member(id) => return [START, b"m", &id.to_be_bytes()].concat(),
+            Name::Member(id) => return [START, b"m", &id.get().to_be_bytes()].concat(),
             Name::Namespace(id) => (b'n', &[id]),
             Name::Purge(id) => (b'p', &[id]),
             Name::Placement => (b's', &[]),
@@ -143,7 +146,9 @@ impl Cluster {
             },
             Name::Member(id) => Object::Member(Cow::Borrowed(self.members.get(id)?)),
             Name::Namespace(id) => Object::Namespace(Cow::Borrowed(self.namespaces.get(id)?)),
-            Name::Purge(id) => self.purges.get_key_value(id).map(|(id, at)| Object::Purge(id.into(), *at))?,
+            Name::Purge(id) => {
+                self.purges.get_key_value(id).map(|(id, at)| Object::Purge(id.clone(), *at))?
+            }
             Name::Placement => Object::Placement(Cow::Borrowed(&self.placement)),
             Name::TaskQueue(id) => Object::TaskQueue(Cow::Borrowed(self.task_queues.get(id)?)),
             Name::Batch(namespace_id, job_id) => {
@@ -176,7 +181,7 @@ impl Cluster {
                 }
                 Object::Namespace(namespace) => cluster.put_namespace(namespace.into_owned()),
                 Object::Purge(id, at) => {
-                    cluster.purges.insert(id.into_owned(), at);
+                    cluster.purges.insert(id, at);
                 }
                 Object::Placement(placement) => cluster.placement = placement.into_owned(),
                 Object::TaskQueue(settings) => cluster.put_task_queue(settings.into_owned()),
@@ -222,7 +227,7 @@ mod tests {
     fn keys_match_the_golden_file() {
         let names = [
             Name::Head,
-            Name::Member(7),
+            Name::Member(NodeId::new(7)),
             Name::Namespace("namespace".into()),
             Name::Purge("namespace".into()),
             Name::Placement,

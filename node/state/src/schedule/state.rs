@@ -11,6 +11,7 @@ use std::{
 
 use everlog_proto::api::schedule::v1::Schedule;
 use everlog_types::{
+    id::{NamespaceId, SlotId},
     key::WorkflowKey,
     mutant::{self, Mutant},
     time::Time,
@@ -41,7 +42,7 @@ pub type Encoded = serde_bytes::ByteBuf;
 pub struct ScheduleKey(WorkflowKey);
 
 impl ScheduleKey {
-    pub fn new(namespace_id: &str, schedule_id: &str) -> ScheduleKey {
+    pub fn new(namespace_id: &NamespaceId, schedule_id: &str) -> ScheduleKey {
         ScheduleKey(WorkflowKey::new(namespace_id, schedule_id))
     }
 
@@ -50,7 +51,7 @@ impl ScheduleKey {
         &self.0
     }
 
-    pub fn namespace_id(&self) -> &str {
+    pub fn namespace_id(&self) -> &NamespaceId {
         &self.0.namespace_id
     }
 
@@ -58,7 +59,7 @@ impl ScheduleKey {
         &self.0.workflow_id
     }
 
-    pub fn slot(&self) -> u16 {
+    pub fn slot(&self) -> SlotId {
         self.0.slot()
     }
 }

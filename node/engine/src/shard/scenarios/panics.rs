@@ -10,7 +10,8 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::{
-    key::{RunKey, SLOTS, WorkflowKey},
+    id::{NamespaceId, SlotId},
+    key::{RunKey, WorkflowKey},
     time::Time,
 };
 
@@ -28,7 +29,7 @@ const BROKEN_RUN: &str = "00000000-0000-4000-8000-000000000001";
 struct Panicking;
 
 impl StateReader for Panicking {
-    fn limits(&self, _: &str) -> Arc<Limits> {
+    fn limits(&self, _: &NamespaceId) -> Arc<Limits> {
         Arc::default()
     }
 
@@ -55,7 +56,7 @@ impl StateReader for Panicking {
 }
 
 fn key(id: &str) -> WorkflowKey {
-    WorkflowKey::new("n", id)
+    WorkflowKey::new(&"n".into(), id)
 }
 
 fn start(call: u64, id: &str) -> Input {
@@ -71,7 +72,7 @@ fn start(call: u64, id: &str) -> Input {
 #[test]
 fn a_decision_that_panics_is_abandoned_and_other_entities_continue() {
     let now = Time(1);
-    let mut shard = Shard::new((0..SLOTS).collect());
+    let mut shard = Shard::new(SlotId::all().collect());
     let read = Input::request(3, (key("broken"), Request::Read { run_id: BROKEN_RUN.into() }));
     for input in [Input::BecomeLeader { term: 1, seed: 7 }, start(1, "another"), start(2, "broken"), read] {
         shard.handle(now, input, &Panicking);

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 use everlog_engine::{cluster::Namespace, derived::size::Measure, usage};
 use everlog_proto::inspect::v1::{HistorySize, ListLargestHistoriesResponse};
 use everlog_state::base::codec::Proto;
+use everlog_types::id::{NamespaceId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -18,8 +19,8 @@ use crate::{
 /// Requests a shard's first runs by each measure.
 #[derive(Debug, Serialize, Deserialize)]
 struct FindLargestHistories {
-    shard: u16,
-    namespace_ids: BTreeSet<String>,
+    shard: ShardId,
+    namespace_ids: BTreeSet<NamespaceId>,
     limit: usize,
 }
 
@@ -31,7 +32,9 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
         gather::read_shard(&context, shard, &gather::charged(&namespace_ids), move |stored, blocks| {
             let by = |measure| {
                 let runs = usage::largest_histories(stored, blocks, &namespace_ids, measure, limit);
-                runs.into_iter().map(|run| Proto(HistorySize { shard: shard.into(), node, ..run })).collect()
+                runs.into_iter()
+                    .map(|run| Proto(HistorySize { shard: shard.into(), node: node.get(), ..run }))
+                    .collect()
             };
             (by(Measure::Events), by(Measure::Bytes))
         })
@@ -50,7 +53,7 @@ pub async fn largest_histories(
     let (parts, unavailable_shards) = gather::from_all(context, request).await;
 
     let with_limits = |Proto(run): Proto<HistorySize>| {
-        let namespace = names.get(&run.namespace)?.clone();
+        let namespace = names.get(&NamespaceId::from(run.namespace.as_str()))?.clone();
         let limits = &context.dynamic.settings(&namespace).limits;
         let events_limit = limits.history_events_max as u64;
         let bytes_limit = limits.history_bytes_max as u64;

@@ -14,6 +14,7 @@ use everlog_state::{
     base::{codec::Proto, reject::Reject},
     semaphore::{Ticket, limit_of_queue, queue_of_limit},
 };
+use everlog_types::id::{NamespaceId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use super::gather;
@@ -25,15 +26,15 @@ use crate::drivers::{
 /// Requests a shard's limits, and whether it has more.
 #[derive(Debug, Serialize, Deserialize)]
 struct ListSemaphores {
-    shard: u16,
-    namespace_ids: BTreeSet<String>,
+    shard: ShardId,
+    namespace_ids: BTreeSet<NamespaceId>,
     name: String,
 }
 
 /// Requests the limit of a ticket, the number of waiters before it, and whether that is a lower bound.
 #[derive(Debug, Serialize, Deserialize)]
 struct LocateTicket {
-    shard: u16,
+    shard: ShardId,
     ticket: Ticket,
 }
 
@@ -79,7 +80,7 @@ pub async fn concurrency_limits(
             .task_queues
             .values()
             .filter(|it| namespace_ids.contains(&it.namespace_id) && it.concurrency().is_some());
-        let idle = queues.map(|it| (it.namespace_id.clone(), limit_of_queue(&it.name)));
+        let idle = queues.map(|it| (it.namespace_id.to_string(), limit_of_queue(&it.name)));
         let idle = idle.filter(|it| !in_use.contains(it) && (name.is_empty() || it.1 == name));
         limits.extend(idle.map(|(namespace, name)| ConcurrencyLimit {
             namespace,
@@ -95,7 +96,7 @@ pub async fn concurrency_limits(
 
 /// Adds the holders and the ticket's position to a wait.
 pub(super) async fn look_up(context: &NodeContext, ticket: &Ticket, wait: &mut Wait) -> Result<(), Reject> {
-    let shard = context.router.shard_of_slot(ticket.semaphore.block());
+    let shard = context.router.shard_of_slot(ticket.semaphore.block().first_slot());
     let (Proto(limit), (ahead, is_partial)) =
         gather::from_shard(context, shard, |shard| LocateTicket { shard, ticket: ticket.clone() }).await?;
     wait.position = ahead + 1;
@@ -106,9 +107,10 @@ pub(super) async fn look_up(context: &NodeContext, ticket: &Ticket, wait: &mut W
 
 /// Replaces the namespace's id with its name, and the slots of a queue's tickets with its current limit.
 fn with_metadata(cluster: &Cluster, limit: ConcurrencyLimit) -> ConcurrencyLimit {
+    let namespace_id = NamespaceId::from(limit.namespace.as_str());
     let queue = queue_of_limit(&limit.name)
-        .and_then(|it| cluster.task_queue(&limit.namespace, it, TaskQueueType::Activity));
+        .and_then(|it| cluster.task_queue(&namespace_id, it, TaskQueueType::Activity));
     let slots = queue.and_then(|it| it.concurrency()).unwrap_or(limit.slots);
-    let namespace = cluster.namespace_by_id(&limit.namespace).map(|it| it.name.clone()).unwrap_or_default();
+    let namespace = cluster.namespace_by_id(&namespace_id).map(|it| it.name.clone()).unwrap_or_default();
     ConcurrencyLimit { namespace, slots, ..limit }
 }
