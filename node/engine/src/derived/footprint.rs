@@ -49,18 +49,22 @@ pub(super) struct Section {
 pub struct Derived {
     pub(super) rows: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(super) counts: Vec<(ByteBuf, Count)>,
+    pub(super) groups: Groups,
 }
+
+/// Groups of problems by the key of their count. They may be large, so a footprint has only that key.
+pub(super) type Groups = BTreeMap<Vec<u8>, Group>;
 
 /// A contribution to a counter.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Count {
     Usage(Amount),
     Tally((bool, i32)),
-    Problem(Group),
+    Problem,
 }
 
 /// The key of a state's footprint, or the prefix of those of all states with a prefix.
-pub(super) fn key(state_key: &[u8]) -> Vec<u8> {
+pub fn key(state_key: &[u8]) -> Vec<u8> {
     let (slot, rest) = state_key.split_at(SLOT_BYTES);
     [slot, &[Kind::Footprint as u8], rest].concat()
 }
@@ -75,8 +79,17 @@ pub(crate) fn remove_all(rows: &mut impl Rows, state_prefix: &[u8]) {
     let from = key(state_prefix);
     let to = rows::end_of(&from);
     for (key, row) in rows.scan(from, to) {
-        // This is the operator's last resort, so a damaged footprint stops neither it nor the removal of the others.
-        let _ = rows.attempt(|rows| catch_panic(|| Footprint::decode(&row)?.remove(rows, key)));
+        // This is the operator's last resort, so one unreadable row must not keep the others.
+        rows.delete(key);
+        let Ok(Footprint { listing, usage, .. }) = Footprint::decode(&row) else { continue };
+        for section in [listing, usage] {
+            for key in section.keys().unwrap_or_default() {
+                rows.delete(key);
+            }
+            for (key, count) in section.counts {
+                let _ = rows.attempt(|rows| catch_panic(|| count.subtract(rows, key.into_vec())));
+            }
+        }
     }
 }
 
@@ -134,7 +147,7 @@ impl Section {
             }
         }
 
-        replace_counts(rows, &self.counts, &new.counts)?;
+        replace_counts(rows, &self.counts, &new.counts, &new.groups)?;
         self.counts = new.counts;
         Ok(())
     }
@@ -196,6 +209,7 @@ fn replace_counts(
     rows: &mut impl Rows,
     old: &[(ByteBuf, Count)],
     new: &[(ByteBuf, Count)],
+    groups: &Groups,
 ) -> Result<(), CodecError> {
     // A state that grows is the frequent case, and needs only one write.
     if let ([(old_key, Count::Usage(removed))], [(key, Count::Usage(added))]) = (old, new)
@@ -209,17 +223,17 @@ fn replace_counts(
         count.subtract(rows, key.to_vec())?;
     }
     for (key, count) in new.iter().filter(|count| !old.contains(count)) {
-        count.add(rows, key.to_vec())?;
+        count.add(rows, key.to_vec(), groups)?;
     }
     Ok(())
 }
 
 impl Count {
-    pub(super) fn add(&self, rows: &mut impl Rows, key: Vec<u8>) -> Result<(), CodecError> {
+    pub(super) fn add(&self, rows: &mut impl Rows, key: Vec<u8>, groups: &Groups) -> Result<(), CodecError> {
         match self {
             Count::Usage(amount) => usage::update(rows, key, Amount::default(), *amount),
             Count::Tally(class) => index::add_to_tally(rows, key, *class, 1)?,
-            Count::Problem(group) => problem::rows::add_to_count(rows, key, group, 1)?,
+            Count::Problem => problem::rows::add_run(rows, key.clone(), &groups[&key])?,
         }
         Ok(())
     }
@@ -228,7 +242,7 @@ impl Count {
         match self {
             Count::Usage(amount) => usage::update(rows, key, *amount, Amount::default()),
             Count::Tally(class) => index::add_to_tally(rows, key, *class, -1)?,
-            Count::Problem(group) => problem::rows::add_to_count(rows, key, group, -1)?,
+            Count::Problem => problem::rows::remove_run(rows, key)?,
         }
         Ok(())
     }

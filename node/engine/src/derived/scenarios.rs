@@ -118,4 +118,9 @@ fn the_check_finds_orphans_missing_rows_and_wrong_counters() {
         all.retain(|key, _| key[rows::slot_start(SlotId::FIRST).len()] != kind as u8);
         assert!(verify(&all).unwrap_err().contains(problem), "{kind:?}");
     }
+
+    let mut all = scenario.tables.rows().clone();
+    let (_, counter) = all.iter_mut().find(|(key, _)| key[2] == Kind::Usage as u8).unwrap();
+    counter[0] ^= 1;
+    assert!(verify(&all).unwrap_err().ends_with("is wrong"));
 }

@@ -22,7 +22,7 @@ use prost::Message;
 use crate::visibility::index;
 
 /// The typical size of a run's state, visibility row and index rows, and the number of its id's copies in them.
-const RUN_BYTES: usize = 1_800;
+const RUN_BYTES: usize = 2_200;
 const ID_COPIES: usize = 8;
 const OPEN_RUN_UNIT_BYTES: u64 = 2 << 10;
 

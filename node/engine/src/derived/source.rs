@@ -75,7 +75,7 @@ pub fn update<S: Source>(rows: &mut impl Rows, before: Option<&S>, after: &S) ->
 
 fn derived(rows: impl IntoIterator<Item = rows::Row>, charge: Option<Charge<'_>>) -> Derived {
     let count = charge.map(|charge| (charge.key().into(), Count::Usage(charge.amount)));
-    Derived { rows: rows.into_iter().collect(), counts: count.into_iter().collect() }
+    Derived { rows: rows.into_iter().collect(), counts: count.into_iter().collect(), ..Derived::default() }
 }
 
 /// A run's visibility row, its index rows and its tally.
@@ -107,7 +107,8 @@ impl Source for Execution {
         for (group, oldest) in problem::of(self, version) {
             let count_key = problem::rows::group_key(Kind::ProblemCount, block, &row.namespace_id, &group);
             listing.rows.insert(problem::rows::run_key(self.key(), &group, oldest.since), Vec::new());
-            listing.counts.push((count_key.into(), Count::Problem(group)));
+            listing.counts.push((count_key.clone().into(), Count::Problem));
+            listing.groups.insert(count_key, group);
         }
         listing
     }

@@ -9,7 +9,8 @@ use everlog_state::base::{
 use everlog_types::id::SlotId;
 
 use super::{
-    footprint::{self, Footprint},
+    footprint::{self, Footprint, Groups},
+    problem::rows::GroupCount,
     version::Version,
 };
 use crate::testing::MemoryTables;
@@ -36,6 +37,11 @@ pub fn verify(all: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<BTreeSet<Version>, Str
     let mut sums = MemoryTables::default();
     let mut versions = BTreeSet::new();
 
+    let mut groups = Groups::new();
+    for (key, row) in of_kinds(&[Kind::ProblemCount]) {
+        groups.insert(key.clone(), GroupCount::decode(row).map_err(|error| error.to_string())?.group);
+    }
+
     for (key, row) in of_kinds(&[Kind::Footprint]) {
         let Footprint { version, listing, usage } =
             Footprint::decode(row).map_err(|error| error.to_string())?;
@@ -45,7 +51,10 @@ pub fn verify(all: &BTreeMap<Vec<u8>, Vec<u8>>) -> Result<BTreeSet<Version>, Str
         for section in [listing, usage] {
             claimed.extend(section.keys().map_err(|error| error.to_string())?);
             for (key, count) in section.counts {
-                count.add(&mut sums, key.into_vec()).map_err(|error| error.to_string())?;
+                if !all.contains_key(&*key) {
+                    return Err(format!("the counter {} is wrong: it has no row", key.escape_ascii()));
+                }
+                count.add(&mut sums, key.into_vec(), &groups).map_err(|error| error.to_string())?;
             }
         }
         if let Some(missing) = claimed.iter().find(|key| !unclaimed.remove(*key)) {

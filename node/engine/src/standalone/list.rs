@@ -136,7 +136,7 @@ pub fn operation_entry(row: &Row) -> NexusOperationExecutionListInfo {
 
 /// A run's charge to the usage counters: its payloads, and an estimate of the rest.
 pub fn charge(state: &Standalone) -> Option<Charge<'_>> {
-    const RUN_BYTES: usize = 1_200;
+    const RUN_BYTES: usize = 1_500;
     if state.deleted {
         return None;
     }

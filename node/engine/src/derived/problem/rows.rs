@@ -54,20 +54,28 @@ pub fn run_key(run: &RunKey, group: &Group, since: Time) -> Vec<u8> {
     key
 }
 
-/// Adds a run to the count under `key`, or removes one.
-pub(in crate::derived) fn add_to_count(
+/// Adds a run to the count under `key`.
+pub(in crate::derived) fn add_run(
     rows: &mut impl Rows,
     key: Vec<u8>,
     group: &Group,
-    by: i64,
 ) -> Result<(), CodecError> {
     let before = rows.get(&key).map(|row| GroupCount::decode(&row)).transpose()?;
-    let runs = before.map_or(0, |count| count.runs).checked_add_signed(by);
-    debug_assert!(runs.is_some(), "a run leaves only a group that counts it");
+    let runs = before.map_or(0, |count| count.runs) + 1;
+    rows.upsert(key, GroupCount { group: group.clone(), runs }.encode());
+    Ok(())
+}
 
-    match runs {
-        None | Some(0) => rows.delete(key),
-        Some(runs) => rows.upsert(key, GroupCount { group: group.clone(), runs }.encode()),
+/// Removes a run from the count under `key`.
+pub(in crate::derived) fn remove_run(rows: &mut impl Rows, key: Vec<u8>) -> Result<(), CodecError> {
+    let before = rows.get(&key).map(|row| GroupCount::decode(&row)).transpose()?;
+    debug_assert!(before.is_some(), "a run leaves only a group that counts it");
+
+    match before {
+        Some(GroupCount { group, runs }) if runs > 1 => {
+            rows.put(key, GroupCount { group, runs: runs - 1 }.encode())
+        }
+        _ => rows.delete(key),
     }
     Ok(())
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everlog_engine::derived::footprint;
 use everlog_raft_store::{Tables, threads::spawn_blocking};
 use everlog_state::{
     base::{
@@ -102,7 +103,9 @@ impl Scanner<'_> {
             Kind::Task => vec![task::rows::namespace_start(slot.block(), self.namespace_id)],
             _ => vec![rows::namespace_start(slot, kind, self.namespace_id)],
         };
-        let scans = prefixes.into_iter().map(|it: Vec<u8>| self.tables.scan(it.clone(), rows::end_of(&it)));
+        let footprints = prefixes.iter().map(|prefix| footprint::key(prefix));
+        let scans =
+            prefixes.iter().cloned().map(|it: Vec<u8>| self.tables.scan(it.clone(), rows::end_of(&it)));
         if kind == Kind::History {
             // The state of a run has the size of the values.
             return scans.flat_map(|scan| scan.keys()).map(|key| key.len() as u64).sum();
@@ -116,6 +119,11 @@ impl Scanner<'_> {
             (keys * key.len() + value.len() + overflow) as u64
                 + run.map_or(0, |run| run.history_bytes.unsigned_abs())
         };
-        scans.flatten().map(|(key, value)| size(&key, &value.to_bytes())).sum()
+        let mut bytes = scans.flatten().map(|(key, value)| size(&key, &value.to_bytes())).sum();
+        if is_state {
+            let footprints = footprints.flat_map(|from| self.tables.scan(from.clone(), rows::end_of(&from)));
+            bytes += footprints.map(|(key, value)| (key.len() + value.to_bytes().len()) as u64).sum::<u64>();
+        }
+        bytes
     }
 }
