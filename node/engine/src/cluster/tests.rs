@@ -273,46 +273,46 @@ fn nodes_come_and_go_and_their_ids_are_never_used_again() {
               node 2 at Voter
               node 3 at Voter
               3 replicas on [{1, 2, 3}, {1, 2, 3}]
-            Drain { node: NodeId::new(1), live: [1, 2] }
+            Drain { node: 1, live: [1, 2] }
               FailedPrecondition("without node 1, 1 of 3 voters would be in service, which is not a quorum")
-            Drain { node: NodeId::new(1), live: [1, 2, 3] }
+            Drain { node: 1, live: [1, 2, 3] }
               node 1 at Draining
-            Drain { node: NodeId::new(1), live: [2, 3] }
-            Drain { node: NodeId::new(2), live: [1, 2, 3] }
+            Drain { node: 1, live: [2, 3] }
+            Drain { node: 2, live: [1, 2, 3] }
               FailedPrecondition("node 1 is already drained; drain one node at a time")
-            Remove { node: NodeId::new(3), live: [1, 2, 3], allow_fewer_replicas: true }
+            Remove { node: 3, live: [1, 2, 3], allow_fewer_replicas: true }
               FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is not a quorum")
-            Resume { node: NodeId::new(1) }
+            Resume { node: 1 }
               node 1 at Voter
             SetReplicas { replicas: 1 }
               InvalidArgument("the replication factor must be 3 or 5, or 1 on a single node")
-            Remove { node: NodeId::new(3), live: [1, 2], allow_fewer_replicas: false }
+            Remove { node: 3, live: [1, 2], allow_fewer_replicas: false }
               FailedPrecondition("cannot remove node 3: each shard would have 2 of 3 replicas. Add a node first, or accept that with --allow-fewer-replicas")
-            Remove { node: NodeId::new(3), live: [1, 3], allow_fewer_replicas: true }
+            Remove { node: 3, live: [1, 3], allow_fewer_replicas: true }
               FailedPrecondition("without node 3, 1 of 2 voters would be in service, which is not a quorum")
-            Remove { node: NodeId::new(3), live: [1, 2], allow_fewer_replicas: true }
+            Remove { node: 3, live: [1, 2], allow_fewer_replicas: true }
               node 3 at Leaving
               3 replicas on [{1, 2}, {1, 2}]
-            Remove { node: NodeId::new(3), live: [], allow_fewer_replicas: true }
-            Left { node: NodeId::new(3) }
+            Remove { node: 3, live: [], allow_fewer_replicas: true }
+            Left { node: 3 }
               node 3 at Removed
-            Resume { node: NodeId::new(3) }
+            Resume { node: 3 }
               FailedPrecondition("node 3 was removed from the cluster")
             "n3" joins at 10.0.0.3:7234, alive are [1, 2]
               node 4 at Learner
               3 replicas on [{1, 2, 4}, {1, 2, 4}]
-            Drain { node: NodeId::new(4), live: [1, 2, 4] }
+            Drain { node: 4, live: [1, 2, 4] }
               FailedPrecondition("node 4 is joining or leaving, and cannot be drained")
-            Remove { node: NodeId::new(2), live: [1, 2, 4], allow_fewer_replicas: true }
+            Remove { node: 2, live: [1, 2, 4], allow_fewer_replicas: true }
               node 2 at Leaving
               3 replicas on [{1, 4}, {1, 4}]
-            Remove { node: NodeId::new(1), live: [1, 2, 4], allow_fewer_replicas: true }
+            Remove { node: 1, live: [1, 2, 4], allow_fewer_replicas: true }
               FailedPrecondition("node 1 is the last voter")
-            Promote { node: NodeId::new(4) }
+            Promote { node: 4 }
               node 4 at Voter
-            Promote { node: NodeId::new(5) }
+            Promote { node: 5 }
               NotFound("node 5 is not a member of the cluster")
-            Remove { node: NodeId::new(1), live: [1, 2, 4], allow_fewer_replicas: true }
+            Remove { node: 1, live: [1, 2, 4], allow_fewer_replicas: true }
               node 1 at Leaving
               3 replicas on [{4}, {4}]
             RaiseFeatureLevel { level: 1 }
