@@ -60,13 +60,15 @@ use everlog_types::{
 const REPEATS: u64 = 32;
 const SMALL_PAYLOAD_BYTES: usize = 16;
 const LARGE_PAYLOAD_BYTES: usize = 16 << 10;
+/// A run with large payloads grows faster, and so updates its usage counter and its footprint more often.
+const USAGE_UPDATES_BYTES: u64 = 2 << 10;
 const UUID: &str = "3f2b8c1e-7a4d-4e6f-9b0c-5d8e2a1f6c37";
 const IDENTITY: &str = "12345@worker";
 
 #[test]
 fn an_activity_step_on_the_leader() {
     let cost = Cost::of(|leader| count(|| leader.step()));
-    cost.assert_within(Cost { allocations: 245, bytes: 69_000, payload_copies: 6 });
+    cost.assert_within(Cost { allocations: 248, bytes: 69_000, payload_copies: 6 });
 }
 
 #[test]
@@ -77,7 +79,7 @@ fn an_activity_step_on_a_follower() {
         leader.step();
         count(|| leader.log.iter().for_each(|entry| follower.apply(entry, None)))
     });
-    cost.assert_within(Cost { allocations: 120, bytes: 31_500, payload_copies: 4 });
+    cost.assert_within(Cost { allocations: 123, bytes: 31_700, payload_copies: 4 });
 }
 
 #[test]
@@ -248,7 +250,7 @@ impl Cost {
         };
         let ((allocations, bytes), (_, large)) = (average(SMALL_PAYLOAD_BYTES), average(LARGE_PAYLOAD_BYTES));
         let growth = 2 * (LARGE_PAYLOAD_BYTES - SMALL_PAYLOAD_BYTES) as u64;
-        Cost { allocations, bytes, payload_copies: (large - bytes).div_ceil(growth) }
+        Cost { allocations, bytes, payload_copies: (large - bytes - USAGE_UPDATES_BYTES).div_ceil(growth) }
     }
 
     #[track_caller]

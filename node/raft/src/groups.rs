@@ -135,7 +135,7 @@ impl Groups {
 
         let mut groups = Vec::new();
         for (group, started) in ShardId::all(config.shards).zip(starting) {
-            let failed = |source| Error::Start { group: group, source };
+            let failed = |source| Error::Start { group, source };
             let raft = started.await.map_err(|died| failed(died.into()))?.map_err(failed)?;
             groups.push(Group::new(group, me, raft, store.tables(), machine.clone(), metrics));
         }

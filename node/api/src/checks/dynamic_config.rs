@@ -58,8 +58,7 @@ impl DynamicConfig {
     ) -> Result<(DynamicConfig, Vec<String>), Error> {
         let document = Document::read(pairs)?;
         let config = DynamicConfig::default();
-        let mut stored = StoredSettings::default();
-        stored.of_file = document.values;
+        let stored = StoredSettings { of_file: document.values, ..StoredSettings::default() };
         config.install(&Arc::new(stored));
         Ok((config, document.warnings))
     }

@@ -164,7 +164,7 @@ impl proto::admin_server::Admin for Admin {
                 let to = NodeId::new(to);
                 group.check_transfer(to).map_err(status)?;
                 if to != self.me.id && !groups::accepts_leadership(&self.peers, to).await {
-                    return Err(status(TransferError::Unwilling { to: to }));
+                    return Err(status(TransferError::Unwilling { to }));
                 }
                 to
             }

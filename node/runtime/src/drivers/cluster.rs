@@ -217,7 +217,7 @@ impl Bootstrap {
             let Ok(namespace) = cluster.namespace(name) else {
                 return Some(Request::RegisterNamespace(Proto(namespace_request(name))));
             };
-            let known = custom_attributes(&namespace);
+            let known = custom_attributes(namespace);
             let is_complete = self.search_attributes.keys().all(|name| known.contains_key(name));
             if is_complete {
                 return None;

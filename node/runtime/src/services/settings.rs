@@ -109,7 +109,7 @@ pub async fn load(context: NodeContext, values: SettingValues, shards_served: im
 /// Whether the node has metadata from before its start, and reaches the leader of some shard but not of shard 0.
 fn lacks_only_metadata(context: &NodeContext, served: &[ShardId]) -> bool {
     let has_metadata = context.cluster.borrow().signing_key.is_set();
-    has_metadata && !served.is_empty() && !served.contains(&ShardId::METADATA.into())
+    has_metadata && !served.is_empty() && !served.contains(&ShardId::METADATA)
 }
 
 async fn announce(context: &NodeContext, request: &Request) -> Result<(), Reject> {

@@ -127,7 +127,7 @@ fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Re
     };
 
     let predefined = predefined_attributes().iter().map(|(name, kind)| ((*name).to_owned(), *kind));
-    let types: BTreeMap<String, ValueType> = custom_attributes(&own).into_iter().chain(predefined).collect();
+    let types: BTreeMap<String, ValueType> = custom_attributes(own).into_iter().chain(predefined).collect();
     let event = |(at, bytes): (usize, &Bytes)| {
         let mut event = read_event(bytes, &run.source_namespace, &types)
             .map_err(|why| invalid(format!("event {}: {why}", at + 1)))?;

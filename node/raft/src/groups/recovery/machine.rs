@@ -232,7 +232,7 @@ impl Decision {
                     .views(group)
                     .filter(|(node, _)| voters.contains(&node.get()) || *node == survey.me());
                 let floor = counted.filter_map(|(_, view)| view.last_log_id).map(wire::parse_log_id).max();
-                Promise { group: group, vote, floor }
+                Promise { group, vote, floor }
             });
         self.actions.push(Action::Promise(promises.collect()));
         Ok(())

@@ -104,8 +104,7 @@ impl Scanner<'_> {
             _ => vec![rows::namespace_start(slot, kind, self.namespace_id)],
         };
         let footprints = prefixes.iter().map(|prefix| footprint::key(prefix));
-        let scans =
-            prefixes.iter().cloned().map(|it: Vec<u8>| self.tables.scan(it.clone(), rows::end_of(&it)));
+        let scans = prefixes.iter().map(|it| self.tables.scan(it.clone(), rows::end_of(it)));
         if kind == Kind::History {
             // The state of a run has the size of the values.
             return scans.flat_map(|scan| scan.keys()).map(|key| key.len() as u64).sum();
