@@ -61,7 +61,7 @@ const REPEATS: u64 = 32;
 const SMALL_PAYLOAD_BYTES: usize = 16;
 const LARGE_PAYLOAD_BYTES: usize = 16 << 10;
 /// A run with large payloads grows faster, and so updates its usage counter and its footprint more often.
-const USAGE_UPDATES_BYTES: u64 = 2 << 10;
+const USAGE_UPDATES_BYTES: u64 = 3 << 10;
 const UUID: &str = "3f2b8c1e-7a4d-4e6f-9b0c-5d8e2a1f6c37";
 const IDENTITY: &str = "12345@worker";
 
