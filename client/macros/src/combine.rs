@@ -1,7 +1,7 @@
 //! `select!` and `join!`.
 
-use proc_macro2::TokenStream;
-use quote::{format_ident, quote};
+use proc_macro2::{Span, TokenStream};
+use quote::{format_ident, quote, quote_spanned};
 use syn::parse::{Parse, ParseStream};
 use syn::punctuated::Punctuated;
 use syn::{Expr, Ident, Pat, Token};
@@ -61,6 +61,20 @@ impl Parse for Branch {
     }
 }
 
+impl Branch {
+    /// The arm of the `match` on the winner.
+    fn arm(&self, variant: &Ident) -> TokenStream {
+        let Branch { pattern, body, .. } = self;
+        let Pat::Wild(wildcard) = pattern else { return quote!(__Winner::#variant(#pattern) => #body,) };
+
+        // A cancellation ends every wait with an error, which `_` would take for the awaited event. As a statement at
+        // the place of the `_`, an unused `Result` gets the compiler's warning.
+        let output = Ident::new("__output", Span::call_site());
+        let unused = quote_spanned!(wildcard.underscore_token.span=> ::core::convert::identity(#output););
+        quote!(__Winner::#variant(#output) => { #unused #body })
+    }
+}
+
 pub(crate) fn select(input: TokenStream) -> syn::Result<TokenStream> {
     let Select { branches } = syn::parse2(input)?;
     let count = branches.len();
@@ -68,8 +82,7 @@ pub(crate) fn select(input: TokenStream) -> syn::Result<TokenStream> {
     let futures: Vec<_> = (0..count).map(|n| format_ident!("__future{n}")).collect();
     let sources = branches.iter().map(|branch| &branch.future);
     let in_drop_order = futures.iter().rev();
-    let patterns = branches.iter().map(|branch| &branch.pattern);
-    let bodies = branches.iter().map(|branch| &branch.body);
+    let arms = branches.iter().zip(&variants).map(|(branch, variant)| branch.arm(variant));
 
     Ok(quote! {{
         enum __Winner<#(#variants),*> { #(#variants(#variants)),* }
@@ -95,7 +108,7 @@ pub(crate) fn select(input: TokenStream) -> syn::Result<TokenStream> {
             __first
         };
         match __winner {
-            #(__Winner::#variants(#patterns) => #bodies,)*
+            #(#arms)*
         }
     }})
 }

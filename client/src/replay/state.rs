@@ -77,6 +77,8 @@ struct Inner {
     /// Set while the workflow's future is being dropped, so that its inner futures produce no cancel commands.
     closing: bool,
     history_length: i64,
+    /// The length of the history when the workflow function last started again within this run.
+    restarted_at: i64,
     history_size_bytes: i64,
     suggest_continue_as_new: bool,
     has_new_version: bool,
@@ -339,6 +341,7 @@ impl RunState {
             cancelled: false,
             closing: false,
             history_length: 0,
+            restarted_at: 0,
             history_size_bytes: 0,
             suggest_continue_as_new: false,
             has_new_version: false,

@@ -26,10 +26,10 @@ use crate::time::to_wire;
 /// The action applied to a child workflow when its parent closes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ParentClosePolicy {
-    /// Terminate the child.
-    #[default]
+    /// Terminate the child. It gets no chance to clean up or to compensate. This is the default of the official SDKs.
     Terminate,
     /// Request cancellation of the child.
+    #[default]
     Cancel,
     /// Let the child keep running.
     Abandon,
@@ -77,7 +77,7 @@ impl<Out, E> Child<Out, E> {
                 task_queue: Some(to_queue(state.info.task_queue.clone())),
                 input: Some(input),
                 header: state.header_to_wire(),
-                parent_close_policy: WirePolicy::Terminate as i32,
+                parent_close_policy: WirePolicy::RequestCancel as i32,
                 ..Default::default()
             };
             state.begin(Series::Other, format!("child({name})"), at, |seq| {
@@ -99,8 +99,8 @@ impl<Out, E> Child<Out, E> {
         self.with(|child| child.task_queue = Some(to_queue(queue.into())))
     }
 
-    /// Sets the parent close policy. Defaults to [`ParentClosePolicy::Terminate`].
-    #[doc = example!("cx.child(order, 500).on_close(ParentClosePolicy::Cancel).await?;")]
+    /// Sets the parent close policy. Defaults to [`ParentClosePolicy::Cancel`].
+    #[doc = example!("cx.child(order, 500).on_close(ParentClosePolicy::Terminate).await?;")]
     pub fn on_close(self, policy: ParentClosePolicy) -> Self {
         let policy = match policy {
             ParentClosePolicy::Terminate => WirePolicy::Terminate,

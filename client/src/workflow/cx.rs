@@ -364,10 +364,11 @@ impl Cx {
             && !self.state.has_saga()
     }
 
-    /// The length of the history, in events.
+    /// The length of the history, in events. It counts from 0 again after [`Cx::continue_as_new`], also if that starts
+    /// the workflow function again within the current run.
     #[doc = example!("cx.publish(&cx.history_length());")]
     pub fn history_length(&self) -> u64 {
-        self.state.history().0.unsigned_abs()
+        self.state.events_since_start()
     }
 
     /// Runs `work` in a scope that workflow cancellation does not affect, for cleanup. It covers every future that is

@@ -469,6 +469,12 @@ impl RunState {
         (inner.history_length, inner.history_size_bytes, inner.suggest_continue_as_new)
     }
 
+    /// The number of events since the workflow function started.
+    pub(crate) fn events_since_start(&self) -> u64 {
+        let inner = self.inner.borrow();
+        (inner.history_length - inner.restarted_at).unsigned_abs()
+    }
+
     pub(crate) fn with_random<T>(&self, draw: impl FnOnce(&mut Random) -> T) -> T {
         draw(&mut self.inner.borrow_mut().random)
     }

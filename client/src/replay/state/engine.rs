@@ -334,7 +334,10 @@ impl RunState {
     pub(in crate::replay) fn restart(&self, next: ContinueAsNew) {
         self.remove_validators();
         self.drain_until_closed();
-        self.inner.borrow_mut().inherited = next;
+
+        let mut inner = self.inner.borrow_mut();
+        inner.inherited = next;
+        inner.restarted_at = inner.history_length;
     }
 
     pub(in crate::replay) fn take_next_run(&self) -> Option<ContinueAsNew> {

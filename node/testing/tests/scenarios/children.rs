@@ -51,35 +51,49 @@ async fn waits(cx: &Cx) -> Result<String> {
 }
 
 #[workflow]
-async fn gives_up(cx: &Cx) -> Result<bool> {
-    let child = cx.child(waits, ()).id("slow");
+async fn gives_up(cx: &Cx, terminates: bool) -> Result<bool> {
+    let mut child = cx.child(waits, ()).id("slow");
+    if terminates {
+        child = child.on_close(ParentClosePolicy::Terminate);
+    }
     Ok(cx.timeout(days(3), child).await.is_err())
 }
 
 #[everlog_testing::test]
-async fn a_child_that_is_dropped_is_cancelled(env: &Env) -> Result<()> {
+async fn a_child_that_is_dropped_cleans_up_although_its_parent_has_closed(env: &Env) -> Result<()> {
     env.workflow(waits);
-    // A second timer keeps the parent open, so that its close policy does not terminate the child.
-    assert!(env.start(gives_up_and_waits, ()).await?.result().await?);
+    assert!(env.start(gives_up, false).await?.result().await?);
     let ended = env.client().handle::<waits>("slow").result().await;
     assert!(matches!(ended, Err(ResultError::Cancelled)), "{ended:?}");
     Ok(())
 }
 
+#[everlog_testing::test]
+async fn a_child_is_terminated_with_its_parent_on_request(env: &Env) -> Result<()> {
+    env.workflow(waits);
+    assert!(env.start(gives_up, true).await?.result().await?);
+    let ended = env.client().handle::<waits>("slow").result().await;
+    assert!(matches!(ended, Err(ResultError::Terminated(_))), "{ended:?}");
+    Ok(())
+}
+
 #[workflow]
 async fn gives_up_and_waits(cx: &Cx) -> Result<bool> {
-    let child = cx.child(waits, ()).id("slow");
-    let gave_up = cx.timeout(days(3), child).await.is_err();
+    let gave_up = cx.timeout(days(3), cx.child(waits, ()).id("slow")).await.is_err();
     cx.sleep(days(3)).await?;
     Ok(gave_up)
 }
 
 #[everlog_testing::test]
-async fn a_child_is_terminated_when_its_parent_closes(env: &Env) -> Result<()> {
+async fn a_child_that_is_dropped_is_cancelled_while_its_parent_runs(env: &Env) -> Result<()> {
     env.workflow(waits);
-    assert!(env.start(gives_up, ()).await?.result().await?);
+    let begun = env.now();
+    let parent = env.start(gives_up_and_waits, ()).await?;
+    env.skip(days(5)).await;
     let ended = env.client().handle::<waits>("slow").result().await;
-    assert!(matches!(ended, Err(ResultError::Terminated(_))), "{ended:?}");
+    assert!(matches!(ended, Err(ResultError::Cancelled)), "{ended:?}");
+    assert!(env.now().duration_since(begun)? < days(7), "the parent's close policy would end it only then");
+    assert!(parent.result().await?);
     Ok(())
 }
 

@@ -124,3 +124,29 @@ fn a_call_that_is_never_awaited_fails_the_test() {
     let error = mistake(async |env| Ok::<_, Error>(env.start(forgets, Some(1)).await?.result().await?));
     assert!(error.contains("never awaited"), "{error}");
 }
+
+/// Has a threshold of its own, and checks it before it receives.
+#[workflow]
+async fn counter(cx: &Cx, mut sum: u64, add: Updates<u64, u64>) -> Result<()> {
+    loop {
+        if cx.history_length() > 30 {
+            match cx.continue_as_new(counter, sum).await {}
+        }
+
+        let (amount, reply) = add.recv().await?;
+        cx.sleep(hours(1)).await?;
+        sum += amount;
+        reply.send(sum);
+    }
+}
+
+#[everlog_testing::test]
+async fn a_threshold_of_the_history_works_while_updates_are_queued(env: &Env) -> Result<()> {
+    let handle = env.start(counter, 0_u64).await?;
+    for round in 1..=3 {
+        let updates = (0..10).map(|_| handle.update(counter::add, 1_u64).into_future());
+        let sums = futures_util::future::try_join_all(updates).await?;
+        assert_eq!(sums.into_iter().max(), Some(10 * round));
+    }
+    Ok(())
+}
