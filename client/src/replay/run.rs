@@ -2,6 +2,7 @@
 
 mod carry_over;
 mod rewind;
+mod updates;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
@@ -71,7 +72,7 @@ type Start = dyn Fn(Rc<RunState>, Option<&Payloads>) -> Result<WorkflowFuture, C
 pub(crate) struct Run {
     state: Rc<RunState>,
     definition: Arc<Definition>,
-    /// `None` before the first event and after the last.
+    /// `None` before the first event, and once the workflow function has ended.
     future: Option<WorkflowFuture>,
     wakes: Arc<WakeTracker>,
     waker: Waker,
@@ -398,7 +399,7 @@ impl Run {
         let begun = check(&produced, closing, &self.strictness, &self.state.last_call())
             .map_err(TaskError::Divergence)?;
 
-        self.state.record_event_ids(begun);
+        self.state.record_events(begun, &closing.commands);
         self.timers.track(&closing.commands);
         self.last_event_id = closing.last_event_id();
         self.note_sdk(closing);
@@ -514,70 +515,6 @@ impl Run {
         })))
     }
 
-    /// Delivers the updates of the live task.
-    fn deliver_updates(&mut self, opening: &Opening) -> Result<(), TaskError> {
-        // A reset reapplies updates as admitted events, with or without a protocol message.
-        let sent = std::mem::take(&mut self.updates);
-        let mut reapplied: Vec<_> = opening.events.iter().filter_map(Update::from_admission).collect();
-        reapplied.retain(|update| sent.iter().all(|other| other.id != update.id));
-
-        for update in reapplied.into_iter().chain(sent) {
-            self.update(update)?;
-        }
-        Ok(())
-    }
-
-    /// Validates an update, then accepts or rejects it.
-    fn update(&mut self, mut update: Update) -> Result<(), TaskError> {
-        debug_assert!(
-            !self.state.is_replaying(),
-            "a replay takes the acceptance of an update from the history"
-        );
-        if self.closed {
-            return Ok(());
-        }
-
-        let reapplied = self.admitted.remove(&update.id);
-        let has_sender = reapplied.is_none();
-        update.request = update.request.or(reapplied);
-
-        let (name, input) = update.input();
-        if !has_sender {
-            // An earlier run has accepted it.
-            self.state.check_accepted_update(update.event_id, &name, &input)?;
-        }
-
-        let failure = if has_sender && self.state.defers_update(&name) {
-            failure::deferred()
-        } else if let Err(reason) = self.state.validate_update(&name, &input) {
-            failure::rejected(reason)
-        } else {
-            return self.accept(update);
-        };
-        self.rejections.push(update.rejected(failure));
-        Ok(())
-    }
-
-    /// Replays an update that the history records as accepted.
-    fn replay_update(&mut self, event: &HistoryEvent) -> Result<(), TaskError> {
-        let Some(Attributes::WorkflowExecutionUpdateAcceptedEventAttributes(accepted)) = &event.attributes
-        else {
-            return Ok(());
-        };
-
-        let mut update = Update::from_history(accepted);
-        update.request = update.request.or_else(|| self.admitted.remove(&update.id));
-        let (name, input) = update.input();
-        self.state.check_accepted_update(event.event_id, &name, &input)?;
-
-        if self.closed { Ok(()) } else { self.accept(update) }
-    }
-
-    fn accept(&mut self, update: Update) -> Result<(), TaskError> {
-        self.state.accept_update(update);
-        self.poll()
-    }
-
     /// Applies the outcome of a local activity from its marker. Within a step, these come after all
     /// events, as they did when the step was live.
     fn apply_local_marker(&mut self, event: &HistoryEvent) -> Result<(), TaskError> {
@@ -623,10 +560,16 @@ impl Run {
         self.state.invalidate_conditions();
         for _ in 0..SELF_WAKES_MAX {
             if self.outcome.is_some() || self.state.has_next_run() {
-                let must_stay_open = self.state.has_detached() || (self.reapplying && self.outcome.is_none());
-                if must_stay_open {
+                // Dropping the future may begin compensations, so that comes before the decision to close.
+                if !self.must_stay_open() {
+                    Rc::clone(&self.state).closing(|| self.drop_future());
+                }
+                if self.must_stay_open() {
                     self.state.emit_cancels();
-                    self.state.fail_orphaned_updates();
+                    // Without a future there are no receivers, but a restart would create them again.
+                    if self.future.is_some() || self.outcome.is_some() {
+                        self.state.fail_orphaned_updates();
+                    }
                     return Ok(());
                 }
                 self.finish()?;
@@ -648,6 +591,7 @@ impl Run {
             if let Poll::Ready(result) = polled {
                 self.outcome = Some(Outcome::Returned(result));
                 self.state.take_next_run();
+                self.drop_future();
                 continue;
             }
             if self.state.has_next_run() {
@@ -670,6 +614,11 @@ impl Run {
             }
         }
         Err(TaskError::Spinning(SELF_WAKES_MAX))
+    }
+
+    /// Whether a workflow that has returned, or has asked to continue as new, has to wait before it closes.
+    fn must_stay_open(&self) -> bool {
+        self.state.has_detached() || (self.reapplying && self.outcome.is_none())
     }
 
     /// Fails if no event can resume the idle workflow.
@@ -695,7 +644,7 @@ impl Run {
             let has_updates = self.state.has_queued_updates() && !self.state.is_cancelled();
             if next.workflow == self.definition.name && (has_updates || !can_carry) {
                 let input = std::mem::take(&mut next.input);
-                self.drop_future();
+                self.state.closing(|| self.destroy(self.state.take_queries()));
                 self.state.restart(next);
                 return self.begin(Some(&input));
             }
@@ -765,10 +714,16 @@ impl Run {
         self.drop_future();
     }
 
+    /// Drops the workflow's future, and the validators, which may share a `State` with it.
     fn drop_future(&mut self) {
         let future = self.future.take();
-        // A panic in a destructor must not affect the other workflows on this thread.
-        if catch_unwind(AssertUnwindSafe(|| drop(future))).is_err() {
+        self.destroy(future);
+        self.destroy(self.state.take_validators());
+    }
+
+    /// Drops values of workflow code. A panic in a destructor must not affect the other workflows on this thread.
+    fn destroy<T>(&self, values: T) {
+        if catch_unwind(AssertUnwindSafe(|| drop(values))).is_err() {
             tracing::error!(workflow = self.definition.name, "a destructor of a workflow panicked");
         }
     }
@@ -777,6 +732,8 @@ impl Run {
 impl Drop for Run {
     fn drop(&mut self) {
         self.shut_down();
+        // A future in the `State` of a query refers to the run's state, and would keep it allocated.
+        self.destroy(self.state.take_queries());
     }
 }
 

@@ -10,12 +10,14 @@ mod code;
 mod decode;
 mod dropped;
 mod engine;
+mod repeats;
 mod sagas;
 mod updates;
 
 pub(crate) use branches::{BranchId, BranchOptions};
 pub(crate) use decode::FIRST_EVENT_ID;
 pub(crate) use dropped::DropReason;
+pub(super) use updates::Origin;
 pub(crate) use updates::Validator;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -30,6 +32,7 @@ use prost::Message as _;
 
 use self::branches::{Branches, Handled};
 use self::dropped::Dropped;
+use self::repeats::Repeats;
 use self::sagas::Saga;
 use self::updates::Updates;
 use super::TaskError;
@@ -74,8 +77,11 @@ struct Inner {
     now: SystemTime,
     replaying: bool,
     cancelled: bool,
-    /// Set while the workflow's future is being dropped, so that its inner futures produce no cancel commands.
+    /// Set while the workflow's future is being dropped, so that its inner futures produce no cancel commands, and
+    /// once the run has closed.
     closing: bool,
+    /// The futures that continue-as-new has dropped. They end with the run, unless its function restarts.
+    orphans: Vec<Seq>,
     history_length: i64,
     history_size_bytes: i64,
     suggest_continue_as_new: bool,
@@ -118,7 +124,10 @@ struct Inner {
     suspects: BTreeMap<String, i64>,
     branches: Branches,
     dropped: Dropped,
+    repeats: Repeats,
     sagas: BTreeMap<u64, Saga>,
+    /// The innermost saga whose steps are being polled.
+    current_saga: Option<u64>,
     next_run: Option<ContinueAsNew>,
     /// The attributes that the next run inherits by default.
     inherited: ContinueAsNew,
@@ -162,12 +171,32 @@ struct FutureSlot {
     stopping: bool,
     /// It was last awaited in a shielded scope.
     is_shielded: bool,
+    /// It was being awaited when it was resolved.
+    had_waiter: bool,
     waker: Option<Waker>,
+    /// The branches that wait for its end after it was abandoned, by the id of their wait.
+    stop_waits: BTreeMap<u64, (BranchId, Waker)>,
+}
+
+impl FutureSlot {
+    fn has_waiter(&self) -> bool {
+        self.waker.is_some() || !self.stop_waits.is_empty()
+    }
+
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+        for (_, waker) in std::mem::take(&mut self.stop_waits).into_values() {
+            waker.wake();
+        }
+    }
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Created after the workflow was cancelled. It starts only if it is awaited in a shielded scope, or detached.
+    /// Created after the workflow was cancelled: it starts only if it is awaited in a shielded scope, or detached.
+    /// Or created after continue-as-new: it starts only if it is detached.
     Withheld(Box<Command>),
     LocalWithheld(Box<LocalTask>),
     /// The command is buffered in the current step and can still be withdrawn.
@@ -338,6 +367,7 @@ impl RunState {
             replaying: false,
             cancelled: false,
             closing: false,
+            orphans: Vec::new(),
             history_length: 0,
             history_size_bytes: 0,
             suggest_continue_as_new: false,
@@ -367,7 +397,9 @@ impl RunState {
             suspects: BTreeMap::new(),
             branches: Branches::default(),
             dropped: Dropped::default(),
+            repeats: Repeats::default(),
             sagas: BTreeMap::new(),
+            current_saga: None,
             next_run: None,
             inherited: ContinueAsNew { queue: info.task_queue.clone(), ..inherited },
             queries: BTreeMap::new(),
@@ -436,10 +468,22 @@ impl Inner {
             abandoned: false,
             stopping: false,
             is_shielded: false,
+            had_waiter: false,
             waker: None,
+            stop_waits: BTreeMap::new(),
         };
         let earlier = self.slots.insert(seq, slot);
         debug_assert!(earlier.is_none(), "a sequence number is used once");
+    }
+
+    /// Whether the code has asked to continue as new, and must start nothing more. After a cancellation, its other
+    /// branches may still begin their cleanup.
+    fn is_continuing(&self) -> bool {
+        self.next_run.is_some() && !self.cancelled
+    }
+
+    fn withholds(&self, ticket: Ticket) -> bool {
+        (self.cancelled && !ticket.shielded) || self.is_continuing()
     }
 
     /// Starts a future if it is withheld.
@@ -449,6 +493,29 @@ impl Inner {
             Phase::Withheld(command) => self.push(*command),
             Phase::LocalWithheld(task) => slot.phase = Phase::LocalWaiting(task),
             other => slot.phase = other,
+        }
+    }
+
+    /// Abandons a future that continue-as-new drops, without cancelling its command.
+    fn orphan(&mut self, seq: Seq) {
+        match self.slots.get_mut(&seq) {
+            Some(slot @ FutureSlot { phase: Phase::Queued | Phase::Issued { .. }, .. }) => {
+                slot.abandoned = true;
+                slot.waker = None;
+                self.orphans.push(seq);
+            }
+            _ => self.abandon(seq),
+        }
+    }
+
+    /// Whether a future is a child that keeps running after its parent closes.
+    fn outlives_parent(&self, seq: Seq) -> bool {
+        match self.slots.get(&seq).map(|slot| &slot.phase) {
+            Some(Phase::Issued { kind: Kind::Child { outlives_parent, .. }, .. }) => *outlives_parent,
+            Some(Phase::Queued) => self.commands.iter().any(|command| {
+                matches!(command, Command::StartChild(start) if start.seq == seq && start.outlives_parent())
+            }),
+            _ => false,
         }
     }
 

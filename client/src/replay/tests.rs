@@ -8,6 +8,8 @@ mod changes;
 mod cleanup;
 mod divergence;
 mod guards;
+mod next_run;
+mod repeats;
 mod sagas;
 mod scenarios;
 mod sim;

@@ -5,6 +5,7 @@
 //! thread is abandoned; a new thread takes over the job queue.
 
 use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,7 @@ use super::Registry;
 use super::cache::{Cache, Capacity, Entry, Handler};
 use super::problems::Problems;
 use crate::Severity;
+use crate::failure;
 use crate::random::Random;
 use crate::replay::TaskError;
 use crate::replay::check::Strictness;
@@ -370,14 +372,14 @@ impl Thread {
             let run_id = job.run_id().to_owned();
             self.work.begin(run_id.clone());
 
-            // The requester may have gone away, so send errors are ignored.
             match job {
-                Job::Advance(job, reply) => drop(reply.send(self.advance(job))),
+                Job::Advance(job, reply) => respond(reply, || self.advance(job)),
                 Job::Local(run_id, handler, done, reply) => {
-                    drop(reply.send(self.local_done(run_id, handler, done)))
+                    respond(reply, || self.local_done(run_id, handler, done))
                 }
-                Job::Flush(run_id, handler, reply) => drop(reply.send(self.flush(run_id, handler))),
+                Job::Flush(run_id, handler, reply) => respond(reply, || self.flush(run_id, handler)),
                 Job::Evict(run_id, handler) if self.is_held_by_other(&run_id, handler) => {}
+                // A run catches the panics of its destructors.
                 Job::Evict(run_id, _) => drop(self.cache.take(&run_id)),
                 Job::Barrier(barrier) => drop(barrier),
             }
@@ -536,6 +538,15 @@ impl Thread {
     }
 }
 
+/// Runs a job and sends its reply. A panic fails only this task: a job takes its run out of the cache, so the
+/// unwinding drops that run and no other.
+fn respond(sender: oneshot::Sender<Reply>, job: impl FnOnce() -> Reply) {
+    let reply = catch_unwind(AssertUnwindSafe(job))
+        .unwrap_or_else(|panic| Reply::Failed(TaskError::Panicked(failure::panic_message(&*panic))));
+    // The requester may have gone away.
+    let _ = sender.send(reply);
+}
+
 /// Applies the events of a task. Returns false if the replay exceeded the task timeout; the run then stops just before
 /// the live step.
 fn apply_task(mut run: Run, events: Vec<HistoryEvent>, job: &WorkflowJob) -> Result<(Run, bool), TaskError> {
@@ -557,4 +568,70 @@ fn apply_task(mut run: Run, events: Vec<HistoryEvent>, job: &WorkflowJob) -> Res
         return Err(HistoryError::Unreadable(message).into());
     }
     Ok((run, true))
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_proto::api::common::v1::WorkflowType;
+    use everlog_proto::api::history::v1::WorkflowExecutionStartedEventAttributes;
+    use everlog_proto::api::history::v1::history_event::Attributes;
+
+    use super::{
+        Arc, Capacity, Handler, HistoryEvent, Identity, Instant, Problems, Registry, Reply, TaskError,
+        ThreadPool, WorkflowJob,
+    };
+    use crate::prelude::*;
+
+    #[workflow]
+    async fn returns(_cx: &Cx) -> Result<()> {
+        Ok(())
+    }
+
+    /// The first task of a run, after these events.
+    fn first_task(events: Vec<Attributes>) -> Box<WorkflowJob> {
+        let started = WorkflowExecutionStartedEventAttributes {
+            workflow_type: Some(WorkflowType { name: "returns".into() }),
+            ..Default::default()
+        };
+        let mut all = vec![Attributes::WorkflowExecutionStartedEventAttributes(started)];
+        all.extend(events);
+        all.push(Attributes::WorkflowTaskStartedEventAttributes(Default::default()));
+
+        let event = |(event_id, attributes)| HistoryEvent {
+            event_id,
+            attributes: Some(attributes),
+            ..Default::default()
+        };
+        Box::new(WorkflowJob {
+            handler: Handler::new(),
+            identity: Identity { namespace: "test".into(), workflow_id: "w".into(), run_id: "run".into() },
+            received: Instant::now(),
+            started_id: all.len() as i64,
+            events: (1..).zip(all).map(event).collect(),
+            previous_started_id: 0,
+            queries: Vec::new(),
+            updates: Vec::new(),
+            only_query: None,
+        })
+    }
+
+    #[tokio::test]
+    async fn a_panic_outside_of_workflow_code_fails_only_its_task() {
+        let registry = Registry::new();
+        registry.workflow(returns);
+        let mut problems = Problems::default();
+        problems.on_error = Some(Arc::new(|_| panic!("a broken callback")));
+        let capacity = Capacity { runs: 1, bytes: 1 };
+        let pool = ThreadPool::start(registry, problems, false, false, 1, capacity).unwrap();
+
+        let unread = Attributes::WorkflowExecutionSignaledEventAttributes(Default::default());
+        let reply = pool.advance(first_task(vec![unread])).await;
+        assert!(
+            matches!(&reply, Reply::Failed(TaskError::Panicked(text)) if text.contains("broken")),
+            "{reply:?}"
+        );
+
+        let reply = pool.advance(first_task(Vec::new())).await;
+        assert!(matches!(reply, Reply::Done(_)), "{reply:?}");
+    }
 }

@@ -22,6 +22,8 @@ pub struct Branch<F> {
     precedes_cancellation: bool,
     /// Its dropped calls that have yet to end.
     stopping: Vec<Seq>,
+    /// Identifies the wait for them.
+    wait: Option<u64>,
 }
 
 impl<F: Future> Branch<F> {
@@ -40,6 +42,7 @@ impl<F: Future> Branch<F> {
             options: BranchOptions::default(),
             precedes_cancellation: false,
             stopping: Vec::new(),
+            wait: None,
         }
     }
 
@@ -64,7 +67,8 @@ impl<F: Future> Branch<F> {
         }
 
         self.drop_future(&state, DropReason::LostRace);
-        state.poll_stopped(&mut self.stopping, context.waker())
+        let wait = *self.wait.get_or_insert_with(|| state.tick());
+        state.poll_stopped(wait, &mut self.stopping, context.waker())
     }
 }
 
@@ -100,6 +104,10 @@ impl<F: Future> Future for Branch<F> {
         let this = self.get_mut();
         let future = this.future.as_mut().expect("a future is not polled after it has finished").as_mut();
         let Some(state) = RunState::current() else { return future.poll(context) };
+        // Another branch has computed the input of the next run, which would miss whatever this one did now.
+        if state.is_continuing() {
+            return Poll::Pending;
+        }
 
         let id = *this.id.get_or_insert_with(|| state.new_branch());
         this.precedes_cancellation |= !state.is_cancelled();

@@ -283,7 +283,8 @@ impl Cx {
     /// wait for the next run. If accepted updates are still queued, or more than 2 MiB of signals are unread, the
     /// workflow function starts again with the new input within the current run, and can receive them. That is
     /// impossible for a different workflow type: its queued updates fail with the kind `Rejected`. As the run id does
-    /// not always change, make ids unique with [`Cx::uuid`] instead.
+    /// not always change, make ids unique with [`Cx::uuid`] instead. Such a restart cancels the children that a close
+    /// would terminate.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -388,7 +389,8 @@ impl Cx {
     /// Runs steps that take effect together or not at all; see [`Saga::step`].
     ///
     /// If `steps` returns an error, or this future is dropped, the steps in flight are cancelled. Once they have ended,
-    /// all compensations run, one at a time and in reverse order. A cancellation does not stop them.
+    /// all compensations run, one at a time and in reverse order. A cancellation does not stop them. A saga that
+    /// succeeds within the `steps` of another becomes a part of it, and is undone if that one fails.
     ///
     /// ```
     /// # use everlog_client::prelude::*;
@@ -483,7 +485,7 @@ impl Cx {
     /// A deterministic random UUID, the same in every replay.
     #[doc = example!(r#"let invoice = format!("invoice-{}", cx.uuid());"#)]
     pub fn uuid(&self) -> uuid::Uuid {
-        self.state.with_random(|random| random.uuid())
+        self.state.new_uuid()
     }
 
     /// Whether this run takes the new branch of the code change `id` (patching). False only when replaying a run that

@@ -1,6 +1,7 @@
 //! Sagas: steps that are all undone if one fails.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::rc::Rc;
 use std::task::Poll;
 
@@ -38,7 +39,10 @@ impl Saga {
     ) -> Result<T> {
         let saga = Saga { state: Rc::clone(state), id: state.begin_saga() };
 
-        let mut result = steps(&saga).await;
+        let mut result = {
+            let mut steps = pin!(steps(&saga));
+            poll_fn(|context| state.in_saga(saga.id, || steps.as_mut().poll(context))).await
+        };
         // The last step may have outlasted a cancellation, on which other branches have already acted.
         if result.is_ok() && state.is_interrupted() {
             result = Err(Cancelled.into());
@@ -47,7 +51,7 @@ impl Saga {
         if result.is_err() {
             let mut unfinished = state.compensate(saga.id);
             poll_fn(|context| {
-                let is_undone = state.poll_stopped(&mut unfinished, context.waker());
+                let is_undone = state.poll_stopped(saga.id, &mut unfinished, context.waker());
                 if is_undone { Poll::Ready(()) } else { Poll::Pending }
             })
             .await;

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 use std::rc::Rc;
 
+use super::dropped::DropReason;
+use super::repeats::Attempt;
 use super::{FutureSlot, Inner, RunState};
 use crate::error::Severity;
 use crate::replay::command::CallSite;
@@ -48,6 +50,10 @@ struct Node {
     options: BranchOptions,
     /// It has awaited something while it handled a signal.
     has_slow_handler: bool,
+    /// The calls that it would repeat if it started over: the first that has completed at each call site.
+    completed: Vec<Attempt>,
+    /// It has received a message, or seen a condition hold. Its later calls depend on that, and are no repetitions.
+    has_input: bool,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -85,8 +91,13 @@ impl Branches {
     }
 
     fn awaits(&self, branch: BranchId, slot: &FutureSlot) -> bool {
-        let is_awaited = !slot.abandoned || slot.waker.is_some();
-        is_awaited && slot.awaited_by.is_some_and(|waiter| self.depends_on(branch, waiter))
+        let is_awaited =
+            !slot.abandoned && slot.awaited_by.is_some_and(|waiter| self.depends_on(branch, waiter));
+        is_awaited || self.awaits_stop(branch, slot)
+    }
+
+    fn awaits_stop(&self, branch: BranchId, slot: &FutureSlot) -> bool {
+        slot.stop_waits.values().any(|(waiter, _)| self.depends_on(branch, *waiter))
     }
 
     /// Whether a branch can proceed while the current one waits, and must not be interrupted.
@@ -122,6 +133,26 @@ impl Branches {
         }
     }
 
+    pub(super) fn note_completed(&mut self, call: Attempt) {
+        if let Some(node) = self.nodes.get_mut(&self.current)
+            && !node.options.is_cancellable
+            && !node.has_input
+            && node.completed.iter().all(|earlier| earlier.at != call.at)
+        {
+            node.completed.push(call);
+        }
+    }
+
+    pub(super) fn note_input(&mut self) {
+        if let Some(node) = self.nodes.get_mut(&self.current) {
+            node.has_input = true;
+        }
+    }
+
+    pub(super) fn completed_calls(&mut self) -> impl Iterator<Item = &mut Vec<Attempt>> {
+        self.nodes.values_mut().map(|node| &mut node.completed)
+    }
+
     /// Counts an await that a cancellation interrupts. Returns whether it must stay pending instead.
     pub(super) fn ignores_cancellation(&mut self) -> bool {
         let Some(count) = &mut self.interruptions else { return false };
@@ -148,10 +179,17 @@ impl RunState {
     }
 
     pub(in crate::replay) fn enter<T>(self: Rc<Self>, poll: impl FnOnce() -> T) -> T {
-        let outer = CURRENT.replace(Some(self));
-        let polled = poll();
-        CURRENT.set(outer);
-        polled
+        /// Restores the outer run also after a panic, which the thread survives.
+        struct Outer(Option<Rc<RunState>>);
+
+        impl Drop for Outer {
+            fn drop(&mut self) {
+                CURRENT.set(self.0.take());
+            }
+        }
+
+        let _outer = Outer(CURRENT.replace(Some(self)));
+        poll()
     }
 
     pub(crate) fn new_branch(&self) -> BranchId {
@@ -186,7 +224,14 @@ impl RunState {
     /// Removes a branch that has finished. Its output may be a signal, so its parent takes over the handling.
     pub(crate) fn finish_branch(&self, branch: BranchId) {
         let branches = &mut self.inner.borrow_mut().branches;
-        branches.nodes.remove(&branch);
+        let node = branches.nodes.remove(&branch).expect("a branch finishes in a poll");
+        for call in node.completed {
+            branches.note_completed(call);
+        }
+        if node.has_input {
+            branches.note_input();
+        }
+
         for signal in branches.handling.remove(&branch).unwrap_or_default() {
             branches.begin_handling(signal);
         }
@@ -205,7 +250,12 @@ impl RunState {
             }
         }
 
-        inner.branches.nodes.remove(&branch);
+        if let Some(node) = inner.branches.nodes.remove(&branch)
+            && inner.dropped.reason == DropReason::LostRace
+            && !inner.cancelled
+        {
+            inner.repeats.add_completed(node.completed);
+        }
         interrupted
     }
 
@@ -234,7 +284,7 @@ impl RunState {
         }
 
         let mut sagas = inner.sagas.values().filter_map(|saga| saga.branch);
-        inner.slots.values().any(|slot| slot.waker.is_some() && inner.branches.awaits(branch, slot))
+        inner.slots.values().any(|slot| slot.has_waiter() && inner.branches.awaits(branch, slot))
             || sagas.any(|waiter| inner.branches.depends_on(branch, waiter))
             || inner.awaits_signal(branch)
     }
@@ -249,10 +299,7 @@ impl RunState {
     /// Whether a branch waits until the loser of a race has stopped, or a saga is undone.
     pub(crate) fn is_stopping(&self, branch: BranchId) -> bool {
         let inner = self.inner.borrow();
-        inner
-            .slots
-            .values()
-            .any(|slot| slot.abandoned && slot.waker.is_some() && inner.branches.awaits(branch, slot))
+        inner.slots.values().any(|slot| inner.branches.awaits_stop(branch, slot))
     }
 
     /// Declares that the running code has handled its signals. Otherwise two branches could wait for each other.

@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime};
 use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 
 use super::branches::Handled;
-use super::dropped::{Received, hash_input};
+use super::dropped::Received;
+use super::repeats::Attempt;
 use super::{
     CARRIED_BYTES_MAX, FutureSlot, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded,
     Resolution, Resolved, RunState, Signal, Ticket, Until, carried_size,
@@ -43,12 +44,12 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         inner.last_call = LastCall::new(format!("local({})", call.name), Some(call.at));
         let what = format!("local activity {}", call.name);
-        let input_hash = hash_input(&what, &call.input.payloads);
+        let input_hash = inner.repeats.hash_input(&what, &call.input.payloads);
         self.check_repeated_call(inner, &what, call.at, input_hash);
 
         let at = call.at;
         let task = Box::new(LocalTask { seq: ticket.seq, call, options });
-        let is_withheld = inner.cancelled && !ticket.shielded;
+        let is_withheld = inner.withholds(ticket);
         let phase = if is_withheld { Phase::LocalWithheld(task) } else { Phase::LocalWaiting(task) };
         inner.add_slot(ticket.seq, what, at, input_hash, phase);
         ticket
@@ -76,6 +77,9 @@ impl RunState {
     pub(crate) fn poll_slot(&self, ticket: Ticket, waker: &Waker) -> Poll<Result<Resolved, Cancelled>> {
         let is_interrupted = self.is_interrupted() && !ticket.shielded;
         let inner = &mut *self.inner.borrow_mut();
+        if inner.is_continuing() {
+            return Poll::Pending;
+        }
         if !is_interrupted {
             inner.release(ticket.seq);
         } else if inner.branches.ignores_cancellation() {
@@ -94,15 +98,20 @@ impl RunState {
         }
 
         if matches!(slot.phase, Phase::Done(_)) {
-            let Some(FutureSlot { phase: Phase::Done(resolution), resolved_by, what, at, .. }) =
-                inner.slots.remove(&ticket.seq)
+            let Some(FutureSlot {
+                phase: Phase::Done(resolution), resolved_by, what, at, input_hash, ..
+            }) = inner.slots.remove(&ticket.seq)
             else {
                 unreachable!("the slot was just found resolved");
             };
             inner.dropped.last_received = match resolution {
-                Resolution::Fired | Resolution::Completed(_) => Received::Success,
+                Resolution::Fired => Received::Timer,
+                Resolution::Completed(_) => Received::Success,
                 _ => Received::Failure,
             };
+            if matches!(resolution, Resolution::Completed(_)) {
+                inner.branches.note_completed(Attempt { seq: ticket.seq, at, input_hash });
+            }
             return Poll::Ready(Ok(Resolved { resolution, event_id: resolved_by, what, at }));
         }
 
@@ -169,6 +178,7 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         self.check_dropped_call(inner, ticket.seq);
         if inner.closing {
+            inner.orphan(ticket.seq);
             return;
         }
 
@@ -211,6 +221,7 @@ impl RunState {
         inner.unread_bytes -= carried_size(&signal.input);
         inner.last_call = LastCall::new(format!("signal {:?} received", wanted.name), None);
         inner.dropped.last_received = Received::Message;
+        inner.branches.note_input();
         // The handler of an update ends with its reply.
         if !self.in_handler.get() {
             inner.branches.begin_handling(wanted);
@@ -282,6 +293,7 @@ impl RunState {
         inner.conditions.remove(&wait);
         inner.handler_conditions.remove(&wait);
         inner.conditions_stale = true;
+        inner.branches.note_input();
         Poll::Ready(if is_interrupted { Err(Cancelled) } else { Ok(()) })
     }
 
@@ -439,13 +451,20 @@ impl RunState {
         inner.next_run = Some(next);
     }
 
+    /// See [`Inner::is_continuing`].
+    pub(crate) fn is_continuing(&self) -> bool {
+        self.inner.borrow().is_continuing()
+    }
+
     /// Whether all unread signals can be carried over continue-as-new.
     pub(crate) fn can_carry_unread(&self) -> bool {
         self.inner.borrow().unread_bytes <= CARRIED_BYTES_MAX
     }
 
     pub(crate) fn add_query(&self, name: String, handler: QueryHandler) {
-        self.inner.borrow_mut().queries.insert(name, handler);
+        let replaced = self.inner.borrow_mut().queries.insert(name, handler);
+        // It may own futures, whose destructors borrow the state.
+        drop(replaced);
     }
 
     pub(crate) fn now(&self) -> SystemTime {
@@ -493,10 +512,10 @@ impl RunState {
         let command = make(ticket.seq);
 
         debug_assert_eq!(command.begins(), Some(ticket.seq), "a command has the number of its future");
-        let input_hash = hash_input(&what, command.input().map_or(&[], |(input, _)| input));
+        let input_hash = inner.repeats.hash_input(&what, command.input().map_or(&[], |(input, _)| input));
         self.check_repeated_call(inner, &what, at, input_hash);
 
-        if inner.cancelled && !ticket.shielded {
+        if inner.withholds(ticket) {
             inner.add_slot(ticket.seq, what, at, input_hash, Phase::Withheld(Box::new(command)));
         } else {
             inner.push(command);

@@ -2,12 +2,9 @@
 //!
 //! A report changes no command, so these rules can change under running workflows.
 
-use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::task::Waker;
 
-use everlog_proto::api::common::v1::Payload;
-
+use super::repeats::Attempt;
 use super::{Inner, Kind, Phase, Resolution, RunState};
 use crate::error::Severity;
 use crate::replay::command::CallSite;
@@ -29,19 +26,17 @@ pub(crate) enum DropReason {
 pub(super) enum Received {
     #[default]
     Message,
-    /// A result, or a timer that has fired.
+    Timer,
     Success,
     Failure,
 }
 
 #[derive(Default)]
 pub(super) struct Dropped {
-    reason: DropReason,
+    pub(super) reason: DropReason,
     /// The futures for whose end the code that drops them has to wait. `None` where it cannot wait.
     stopping: Option<Vec<Seq>>,
     pub(super) last_received: Received,
-    /// The calls that were dropped while they ran: the hash of the input, and what had interrupted them.
-    interrupted: BTreeMap<CallSite, Vec<(u64, Received)>>,
 }
 
 impl Dropped {
@@ -50,15 +45,6 @@ impl Dropped {
             stopping.extend(seqs);
         }
     }
-}
-
-pub(super) fn hash_input(what: &str, input: &[Payload]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    what.hash(&mut hasher);
-    for payload in input {
-        payload.data.hash(&mut hasher);
-    }
-    hasher.finish()
 }
 
 impl RunState {
@@ -78,13 +64,12 @@ impl RunState {
         stopping
     }
 
-    /// Whether all these abandoned calls have ended.
-    pub(crate) fn poll_stopped(&self, stopping: &mut Vec<Seq>, waker: &Waker) -> bool {
+    /// Whether all these abandoned calls have ended. `wait` identifies the waiter, as a call may have several.
+    pub(crate) fn poll_stopped(&self, wait: u64, stopping: &mut Vec<Seq>, waker: &Waker) -> bool {
         let inner = &mut *self.inner.borrow_mut();
         while let Some(seq) = stopping.last() {
             if let Some(slot) = inner.slots.get_mut(seq) {
-                slot.waker = Some(waker.clone());
-                slot.awaited_by = Some(inner.branches.current);
+                slot.stop_waits.insert(wait, (inner.branches.current, waker.clone()));
                 return false;
             }
             stopping.pop();
@@ -107,13 +92,15 @@ impl RunState {
         let what = &slot.what;
         let at = slot.at;
 
-        // An error that is passed on drops the calls that had started before it.
+        // An error that is passed on drops the calls that had started before it. One that wins a race may instead
+        // lead to the next turn of a loop.
         let is_new = matches!(slot.phase, Phase::Queued | Phase::LocalWaiting(_));
-        if last_received == Received::Failure && !is_new {
+        let follows_error = last_received == Received::Failure && !is_new;
+        if follows_error && reason != DropReason::LostRace {
             return;
         }
 
-        if let Some(signal) = &slot.handles {
+        if !follows_error && let Some(signal) = &slot.handles {
             let problem = format!("dropped {what} at {at} while it handled a signal {:?}", signal.name);
             return self.report_drop(inner, Severity::Error, &problem);
         }
@@ -122,7 +109,8 @@ impl RunState {
         }
 
         let is_running = match &slot.phase {
-            Phase::Done(Resolution::Completed(_)) => return,
+            // Continue-as-new may have kept a branch from acting on the result.
+            Phase::Done(Resolution::Completed(_)) if !(inner.closing && slot.had_waiter) => return,
             Phase::Issued { kind: Kind::Child { outlives_parent: true, .. }, .. } if inner.closing => return,
             phase => matches!(phase, Phase::Issued { .. } | Phase::LocalRunning(_)),
         };
@@ -135,26 +123,8 @@ impl RunState {
             let problem = format!("continued as new before {what} at {at} had finished");
             self.report_drop(inner, Severity::Error, &problem);
         } else if is_running {
-            inner.dropped.interrupted.entry(at).or_default().push((slot.input_hash, last_received));
+            inner.repeats.add_running(Attempt { seq, at, input_hash: slot.input_hash }, last_received);
         }
-    }
-
-    /// Reports a new call that repeats a dropped one.
-    pub(super) fn check_repeated_call(&self, inner: &mut Inner, what: &str, at: CallSite, input_hash: u64) {
-        let Some(earlier) = inner.dropped.interrupted.remove(&at) else { return };
-        let severity = if earlier.iter().any(|(hash, _)| *hash == input_hash) {
-            Severity::Error
-        } else if earlier.iter().any(|(_, cause)| *cause == Received::Message) {
-            Severity::Warning
-        } else {
-            return;
-        };
-
-        let problem = format!(
-            "dropped {what} at {at} while it ran, and started it again, so both may take effect. Create the call \
-             before the loop, and select on `&mut call`"
-        );
-        self.report_drop(inner, severity, &problem);
     }
 
     pub(crate) fn report_dropped_handler(&self, signal: &str, at: CallSite) {
@@ -178,7 +148,7 @@ impl RunState {
         }
     }
 
-    fn report_drop(&self, inner: &Inner, severity: Severity, problem: &str) {
+    pub(super) fn report_drop(&self, inner: &Inner, severity: Severity, problem: &str) {
         if !inner.replaying && inner.task_error.is_none() && inner.dropped.reason != DropReason::Intended {
             self.report(severity, &format!("{problem}. {IF_INTENDED}"));
         }

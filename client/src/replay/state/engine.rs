@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use everlog_proto::api::common::v1::Payloads;
+use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::{
@@ -17,6 +18,7 @@ use crate::replay::TaskError;
 use crate::replay::command::{Command, ContinueAsNew, LocalCall};
 use crate::replay::history::Opening;
 use crate::replay::seq::Seq;
+use crate::time::from_wire;
 
 impl RunState {
     pub(in crate::replay) fn open(&self, opening: &Opening, replaying: bool, ahead: LookAhead) {
@@ -50,9 +52,8 @@ impl RunState {
 
         // A resolved future must not be cancelled; the server would reject the command.
         inner.commands.retain(|command| command.cancels() != Some(seq));
-        if let Some(waker) = slot.waker.take() {
-            waker.wake();
-        }
+        slot.had_waiter = slot.has_waiter();
+        slot.wake();
 
         if !slot.abandoned {
             slot.phase = Phase::Done(resolution);
@@ -102,9 +103,7 @@ impl RunState {
         if slot.stopping {
             inner.pending_cancels.insert(seq);
         }
-        if let Some(waker) = slot.waker.take() {
-            waker.wake();
-        }
+        slot.wake();
         true
     }
 
@@ -171,9 +170,7 @@ impl RunState {
             updates.channel.wake_all();
         }
         for slot in inner.slots.values_mut() {
-            if let Some(waker) = slot.waker.take() {
-                waker.wake();
-            }
+            slot.wake();
         }
     }
 
@@ -208,7 +205,7 @@ impl RunState {
         !inner.cancel_waits.is_empty()
             || inner.channels.values().any(|channel| !channel.waits.is_empty())
             || inner.updates.values().any(|updates| !updates.channel.waits.is_empty())
-            || inner.slots.values().any(|slot| slot.waker.is_some())
+            || inner.slots.values().any(FutureSlot::has_waiter)
     }
 
     /// Emits the cancel commands of futures dropped during a poll, in sequence order.
@@ -244,7 +241,8 @@ impl RunState {
         for command in &commands {
             let kind = match command {
                 Command::ScheduleActivity(activity) => Kind::Activity {
-                    is_awaited: activity.options.heartbeat.is_some() || activity.options.wait_cancelled,
+                    // `record_events` adds the effect of a heartbeat timeout.
+                    is_awaited: activity.options.wait_cancelled,
                     is_awaited_on_drop: activity.options.wait_cancelled,
                 },
                 Command::StartChild(start) => Kind::Child {
@@ -271,8 +269,8 @@ impl RunState {
         commands
     }
 
-    /// Records the ids of the events that commands produced.
-    pub(in crate::replay) fn record_event_ids(&self, initiated: Vec<(Seq, i64)>) {
+    /// Records the events that commands produced. `initiated` has the id of the event that starts each future.
+    pub(in crate::replay) fn record_events(&self, initiated: Vec<(Seq, i64)>, events: &[HistoryEvent]) {
         let inner = &mut *self.inner.borrow_mut();
         for (seq, id) in initiated {
             if let Some(FutureSlot { phase: Phase::Issued { event_id, kind }, .. }) =
@@ -280,6 +278,13 @@ impl RunState {
             {
                 debug_assert!(event_id.is_none(), "a future is started by one event");
                 *event_id = Some(id);
+
+                // The activity runs with the recorded timeout, and today's code may have another.
+                if let Kind::Activity { is_awaited, .. } = kind {
+                    let at = events.partition_point(|event| event.event_id < id);
+                    *is_awaited |= has_heartbeat_timeout(&events[at]);
+                }
+
                 // The event that fires a timer has the timer's own id.
                 if !matches!(kind, Kind::Timer) {
                     inner.initiated.insert(id, seq);
@@ -332,9 +337,17 @@ impl RunState {
 
     /// Prepares to call the workflow function again in this run. The options of `next` apply to the next real run.
     pub(in crate::replay) fn restart(&self, next: ContinueAsNew) {
-        self.remove_validators();
         self.drain_until_closed();
-        self.inner.borrow_mut().inherited = next;
+        let inner = &mut *self.inner.borrow_mut();
+        inner.inherited = next;
+        inner.repeats.forget_dropped();
+
+        // The server ends these only when a run closes.
+        for seq in std::mem::take(&mut inner.orphans) {
+            if !inner.outlives_parent(seq) {
+                inner.abandon(seq);
+            }
+        }
     }
 
     pub(in crate::replay) fn take_next_run(&self) -> Option<ContinueAsNew> {
@@ -362,6 +375,18 @@ impl RunState {
         self.inner.borrow_mut().closing = true;
     }
 
+    /// Runs destructors by the rules for the end of a run, although the run may stay open.
+    pub(in crate::replay) fn closing(&self, destroy: impl FnOnce()) {
+        self.set_closing();
+        destroy();
+        self.inner.borrow_mut().closing = false;
+    }
+
+    /// Removes the query handlers. The caller drops them, because their destructors may use the state.
+    pub(in crate::replay) fn take_queries(&self) -> BTreeMap<String, QueryHandler> {
+        std::mem::take(&mut self.inner.borrow_mut().queries)
+    }
+
     pub(in crate::replay) fn last_call(&self) -> String {
         self.inner.borrow().last_call.to_string()
     }
@@ -384,10 +409,10 @@ impl RunState {
     pub(in crate::replay) fn waits(&self) -> Vec<String> {
         let inner = self.inner.borrow();
         let mut lines = Vec::new();
-        for (seq, FutureSlot { what, at, waker, .. }) in &inner.slots {
+        for (seq, slot @ FutureSlot { what, at, .. }) in &inner.slots {
             if inner.detached.contains_key(seq) {
                 lines.push(format!("detached {what} at {at}"));
-            } else if waker.is_some() || inner.is_compensation_waiting_for(*seq) {
+            } else if slot.has_waiter() || inner.is_compensation_waiting_for(*seq) {
                 lines.push(format!("{what} (id {seq}) at {at}"));
             }
         }
@@ -445,4 +470,12 @@ impl Inner {
             }
         }
     }
+}
+
+/// Whether the event schedules an activity with a heartbeat timeout. Servers record zero for none.
+fn has_heartbeat_timeout(event: &HistoryEvent) -> bool {
+    let Some(Attributes::ActivityTaskScheduledEventAttributes(scheduled)) = &event.attributes else {
+        return false;
+    };
+    from_wire(scheduled.heartbeat_timeout.as_ref()).is_some_and(|timeout| !timeout.is_zero())
 }

@@ -3,6 +3,8 @@
 //! A compensation is a withheld call. Once a saga has failed, its steps and compensations are abandoned, and so each
 //! has a slot exactly until it has ended.
 
+use std::collections::BTreeMap;
+
 use super::branches::BranchId;
 use super::{Inner, Phase, RunState, Ticket};
 use crate::error::Severity;
@@ -12,10 +14,12 @@ use crate::replay::seq::Seq;
 pub(super) struct Saga {
     /// The branch that runs it. `None` once its future is dropped.
     pub(super) branch: Option<BranchId>,
+    /// The saga among whose steps it runs.
+    parent: Option<u64>,
     /// The calls that must end before the next compensation starts.
     running: Vec<Seq>,
-    /// In the order of their registration.
-    compensations: Vec<Seq>,
+    /// By the logical time of their registration.
+    compensations: BTreeMap<u64, Seq>,
     has_failed: bool,
     /// The compensation that was started last.
     compensating: Option<Seq>,
@@ -25,7 +29,7 @@ pub(super) struct Saga {
 
 impl Saga {
     fn unfinished(&self) -> Vec<Seq> {
-        [&self.compensations[..], &self.running].concat()
+        self.compensations.values().chain(&self.running).copied().collect()
     }
 }
 
@@ -35,6 +39,16 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         inner.sagas.insert(id, Saga { branch: Some(inner.branches.current), ..Saga::default() });
         id
+    }
+
+    /// Polls the steps of a saga. A future may be moved, so its parent can change.
+    pub(crate) fn in_saga<T>(&self, id: u64, poll: impl FnOnce() -> T) -> T {
+        let parent = self.inner.borrow_mut().current_saga.replace(id);
+        self.inner.borrow_mut().saga(id).parent = parent;
+
+        let polled = poll();
+        self.inner.borrow_mut().current_saga = parent;
+        polled
     }
 
     /// Registers a step, and withholds its compensation. Panics if that has been sent to the server.
@@ -55,15 +69,32 @@ impl RunState {
 
         let saga = inner.saga(id);
         saga.running.push(step.seq);
-        saga.compensations.push(compensation.seq);
+        saga.compensations.insert(self.tick(), compensation.seq);
     }
 
-    /// Ends a saga without its remaining compensations. Returns the failures of those that have run.
+    /// Ends a saga that has succeeded or is undone. Returns the failures of the compensations that have run.
     pub(crate) fn end_saga(&self, id: u64) -> Vec<String> {
         let inner = &mut *self.inner.borrow_mut();
         let saga = inner.sagas.remove(&id).expect("a saga ends once");
-        for seq in saga.compensations {
-            inner.slots.remove(&seq);
+        debug_assert!(
+            !saga.has_failed || saga.compensations.is_empty(),
+            "a failed saga ends once it is undone"
+        );
+
+        for child in inner.sagas.values_mut().filter(|child| child.parent == Some(id)) {
+            child.parent = saga.parent;
+        }
+
+        // The parent may still fail, and then undoes these steps too.
+        if let Some(parent) = saga.parent.and_then(|parent| inner.sagas.get_mut(&parent))
+            && !saga.has_failed
+        {
+            parent.running.extend(saga.running);
+            parent.compensations.extend(saga.compensations);
+        } else {
+            for seq in saga.compensations.values() {
+                inner.slots.remove(seq);
+            }
         }
         saga.failures
     }
@@ -73,13 +104,15 @@ impl RunState {
         let inner = &mut *self.inner.borrow_mut();
         if !inner.saga(id).has_failed {
             inner.saga(id).has_failed = true;
-            for step in inner.saga(id).running.clone() {
+            let steps = inner.saga(id).running.clone();
+            inner.forget_completed(&steps);
+            for step in steps {
                 inner.abandon(step);
             }
 
-            // A later saga that was dropped may be nested in this one, and is undone first.
-            let nested = inner.sagas.range(id + 1..).filter(|(_, later)| later.branch.is_none());
-            let nested: Vec<Seq> = nested.flat_map(|(_, later)| later.unfinished()).collect();
+            // Nested sagas are undone first.
+            let nested = inner.sagas.values().filter(|child| child.parent == Some(id) && child.has_failed);
+            let nested: Vec<Seq> = nested.flat_map(Saga::unfinished).collect();
             inner.saga(id).running.extend(nested);
         }
 
@@ -146,7 +179,7 @@ impl Inner {
             return;
         }
 
-        saga.compensating = saga.compensations.pop();
+        saga.compensating = saga.compensations.pop_last().map(|(_, seq)| seq);
         if let Some(next) = saga.compensating {
             saga.running.push(next);
             self.release(next);

@@ -16,6 +16,7 @@ use everlog_proto::api::failure::v1::Failure;
 use super::dropped::Received;
 use super::{Channel, Inner, LastCall, RunState};
 use crate::codec::CodecError;
+use crate::error::Severity;
 use crate::failure;
 use crate::replay::TaskError;
 use crate::replay::command::{CallSite, Command};
@@ -55,6 +56,14 @@ pub(super) struct Accepted {
     input: Payloads,
     /// The logical time of its acceptance.
     at: u64,
+    origin: Origin,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::replay) enum Origin {
+    Sender,
+    /// A reset reapplies it. No sender would learn of its rejection.
+    Reset,
 }
 
 /// Drains the run until it is dropped.
@@ -104,15 +113,19 @@ impl RunState {
 
     /// Adds a validator. It replaces one from the same line of code, so that a loop does not accumulate them.
     pub(crate) fn add_validator(&self, name: &str, validator: Validator) {
+        let mut replaced = None;
         self.with_updates(name, |updates| {
-            updates.validators.retain(|other| other.at != validator.at);
+            let position = updates.validators.iter().position(|other| other.at == validator.at);
+            replaced = position.map(|position| updates.validators.remove(position));
             updates.validators.push(validator);
         });
+        // It may own futures, whose destructors borrow the state.
+        drop(replaced);
     }
 
     /// Takes the id of the next queued update, and its input if it still passes the validators.
     pub(crate) fn take_update(&self, name: &str) -> Option<(String, Result<Payloads, String>)> {
-        let (Accepted { id, input, at }, mut validators) = {
+        let (Accepted { id, input, at, origin }, mut validators) = {
             let inner = &mut *self.inner.borrow_mut();
             if inner.next_run.is_some() {
                 return None;
@@ -122,13 +135,22 @@ impl RunState {
             let accepted = updates.channel.queue.pop_front()?;
             updates.in_progress += 1;
             inner.dropped.last_received = Received::Message;
+            inner.branches.note_input();
             inner.last_call = LastCall::new(format!("update {name:?} received"), None);
             (accepted, updates.validators.clone())
         };
 
-        // The others have passed this input, and their state has not changed since.
-        validators.retain(|validator| validator.added.max(validator.state_changed.get()) > at);
+        if origin == Origin::Sender {
+            // The others have passed this input, and their state has not changed since.
+            validators.retain(|validator| validator.added.max(validator.state_changed.get()) > at);
+        }
         let verdict = validators.iter().try_for_each(|validator| run_check(&*validator.check, &input));
+
+        if origin == Origin::Reset
+            && let Err(reason) = &verdict
+        {
+            self.report_lost_update(name, &id, reason);
+        }
         Some((id, verdict.map(|()| input)))
     }
 
@@ -210,7 +232,7 @@ impl RunState {
             }
             // The answer to another kind of update may depend on it, as on the release of a lock.
             let may_unblock = self.update_in_progress().is_some() || self.has_queued_updates();
-            let is_idle = || inner.slots.values().all(|slot| slot.waker.is_none());
+            let is_idle = || inner.slots.values().all(|slot| !slot.has_waiter());
             is_awaited && updates.in_progress == 0 && (may_unblock || is_idle())
         };
 
@@ -226,17 +248,21 @@ impl RunState {
         defers
     }
 
+    /// Rejects a name for which the code has never had a receiver.
+    pub(in crate::replay) fn check_update_name(&self, name: &str) -> Verdict {
+        let inner = self.inner.borrow();
+        if inner.updates.contains_key(name) {
+            return Ok(());
+        }
+        let known: Vec<_> = inner.updates.keys().map(String::as_str).collect();
+        Err(format!("unknown update {name:?}; known updates: {}", known.join(", ")))
+    }
+
     pub(in crate::replay) fn validate_update(&self, name: &str, input: &Payloads) -> Verdict {
-        let (check_type, validators) = {
-            let inner = self.inner.borrow();
-            match inner.updates.get(name) {
-                Some(Updates { receivers: 0, .. }) => return Err(closed(name)),
-                Some(updates) => (updates.check_type, updates.validators.clone()),
-                None => {
-                    let known: Vec<_> = inner.updates.keys().map(String::as_str).collect();
-                    return Err(format!("unknown update {name:?}; known updates: {}", known.join(", ")));
-                }
-            }
+        self.check_update_name(name)?;
+        let (check_type, validators) = match &self.inner.borrow().updates[name] {
+            Updates { receivers: 0, .. } => return Err(closed(name)),
+            updates => (updates.check_type, updates.validators.clone()),
         };
 
         run_check(&|input| check_type(input).map_err(|error| error.to_string()), input)?;
@@ -261,32 +287,60 @@ impl RunState {
     }
 
     /// Accepts an update and queues it for workflow code, if its name is known.
-    pub(in crate::replay) fn accept_update(&self, update: Update) {
+    pub(in crate::replay) fn accept_update(&self, update: Update, origin: Origin) {
         let at = self.tick();
         let inner = &mut *self.inner.borrow_mut();
         let (name, input) = update.input();
         if let Some(updates) = inner.updates.get_mut(&name) {
             updates.expected = false;
-            updates.channel.push(Accepted { id: update.id.clone(), input, at });
+            updates.channel.push(Accepted { id: update.id.clone(), input, at, origin });
             inner.commands.push(Command::AcceptUpdate(Box::new(update)));
         }
     }
 
     /// Fails the queued updates that nothing can receive any more.
     pub(in crate::replay) fn fail_orphaned_updates(&self) {
-        let Inner { updates, commands, closing, .. } = &mut *self.inner.borrow_mut();
-        for (name, updates) in updates.iter_mut().filter(|(_, updates)| *closing || updates.receivers == 0) {
-            for Accepted { id, .. } in updates.channel.queue.drain(..) {
-                let failure = Box::new(failure::rejected(closed(name)));
-                commands.push(Command::AnswerUpdate { id, outcome: Err(failure) });
+        let mut lost = Vec::new();
+        {
+            let Inner { updates, commands, closing, .. } = &mut *self.inner.borrow_mut();
+            for (name, updates) in
+                updates.iter_mut().filter(|(_, updates)| *closing || updates.receivers == 0)
+            {
+                for Accepted { id, origin, .. } in updates.channel.queue.drain(..) {
+                    if origin == Origin::Reset {
+                        lost.push((name.clone(), id.clone()));
+                    }
+                    let failure = Box::new(failure::rejected(closed(name)));
+                    commands.push(Command::AnswerUpdate { id, outcome: Err(failure) });
+                }
             }
+        }
+
+        for (name, id) in lost {
+            self.report_closed_to(&name, &id);
         }
     }
 
-    pub(super) fn remove_validators(&self) {
-        for updates in self.inner.borrow_mut().updates.values_mut() {
-            updates.validators.clear();
+    /// Reports a reapplied update that nothing can receive any more.
+    pub(in crate::replay) fn report_closed_to(&self, name: &str, id: &str) {
+        self.report_lost_update(name, id, &closed(name));
+    }
+
+    /// Reports a reapplied update that has no effect.
+    pub(in crate::replay) fn report_lost_update(&self, name: &str, id: &str, reason: &str) {
+        if !self.is_replaying() {
+            let problem = format!(
+                "lost the update {name:?} (id {id}) in a reset: {reason}. Its sender may have seen it succeed; \
+                 send it again with a new id, or reset to a later event"
+            );
+            self.report(Severity::Error, &problem);
         }
+    }
+
+    /// Removes the validators. The caller drops them, because their destructors may use the state.
+    pub(in crate::replay) fn take_validators(&self) -> Vec<Validator> {
+        let inner = &mut *self.inner.borrow_mut();
+        inner.updates.values_mut().flat_map(|updates| std::mem::take(&mut updates.validators)).collect()
     }
 }
 

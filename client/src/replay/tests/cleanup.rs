@@ -134,3 +134,37 @@ fn a_cancelled_fold_lets_its_items_clean_up() {
     }
     assert_eq!(sim.task(), "CancelWorkflow");
 }
+
+async fn pay_and_refund(cx: &Cx, payment: crate::workflow::Call<u64>) -> Result<u64> {
+    let paid = payment.await;
+    cx.shielded(cx.call(pay, 2)).await?;
+    Ok(paid?)
+}
+
+#[workflow(name = "job")]
+async fn without_heartbeat(cx: &Cx) -> Result<u64> {
+    pay_and_refund(cx, cx.call(pay, 1)).await
+}
+
+#[workflow(name = "job")]
+async fn with_heartbeat(cx: &Cx) -> Result<u64> {
+    pay_and_refund(cx, cx.call(pay, 1).heartbeat(DAY)).await
+}
+
+#[test]
+fn the_recorded_heartbeat_timeout_decides_whether_a_cancellation_waits() {
+    let mut added = Sim::new(without_heartbeat, ());
+    added.task();
+    added.cancel();
+    assert_eq!(added.task(), "RequestCancelActivity(id 1), ScheduleActivity(pay, id 2)");
+    added.change_code(with_heartbeat);
+    added.replay().unwrap();
+
+    let mut removed = Sim::new(with_heartbeat, ());
+    removed.task();
+    removed.cancel();
+    assert_eq!(removed.task(), "RequestCancelActivity(id 1)");
+    removed.change_code(without_heartbeat);
+    removed.stopped(1);
+    assert_eq!(removed.task(), "ScheduleActivity(pay, id 2)");
+}

@@ -159,3 +159,91 @@ fn a_detached_step_that_never_started_does_not_keep_the_run_open() {
     sim.done(2, ());
     assert_eq!(sim.task(), "FailWorkflow(no)");
 }
+
+#[workflow]
+async fn siblings(cx: &Cx) -> Result<()> {
+    let attempt = || {
+        let saga = cx.saga(async |saga| Ok(saga.step(cx.call(book, ()), cx.call(undo, ())).await?));
+        cx.timeout(Duration::from_secs(9), saga)
+    };
+    cx.join_all([attempt(), attempt()]).await;
+    Ok(())
+}
+
+#[test]
+fn sibling_sagas_are_undone_independently() {
+    let mut sim = Sim::new(siblings, ());
+    sim.task();
+    sim.fire(2);
+    assert_eq!(sim.task(), "RequestCancelActivity(id 3)");
+    sim.failed(1, declined("Full", ()));
+    assert_eq!(sim.task(), "ScheduleActivity(undo, id 2)");
+    sim.done(3, ());
+    assert_eq!(sim.task(), "ScheduleActivity(undo, id 4)");
+    sim.done(2, ());
+    sim.done(4, ());
+    assert!(sim.task().ends_with("CompleteWorkflow"));
+}
+
+/// A saga hands its step to a sibling, which gives up on it. Then both wait for its end.
+#[workflow]
+async fn shares_a_step(cx: &Cx) -> Result<()> {
+    let shared = cx.state(None::<crate::workflow::Call<()>>);
+    let branch = async |is_saga: bool| {
+        if !is_saga {
+            let step = shared.modify(Option::take).expect("the saga is polled first");
+            return drop(cx.timeout(Duration::from_secs(1), step).await);
+        }
+        let saga = cx.saga::<()>(async |saga| {
+            shared.set(Some(saga.step(cx.call(book, ()).wait_cancelled(), cx.call(undo, ()))));
+            cx.sleep(Duration::from_secs(2)).await?;
+            Err(Error::permanent("no"))
+        });
+        drop(saga.await);
+    };
+    cx.join_all([branch(true), branch(false)]).await;
+    Ok(())
+}
+
+#[test]
+fn several_branches_can_wait_for_the_end_of_one_call() {
+    let mut sim = Sim::new(shares_a_step, ());
+    sim.task();
+    sim.fire(2);
+    sim.fire(1);
+    assert_eq!(sim.task(), "RequestCancelActivity(id 1)");
+    sim.stopped(1);
+    assert_eq!(sim.task(), "ScheduleActivity(undo, id 2)");
+    sim.done(2, ());
+    assert_eq!(sim.task(), "CompleteWorkflow");
+}
+
+#[workflow]
+async fn sells_out(cx: &Cx) -> Result<()> {
+    let step =
+        async |saga: &crate::workflow::Saga| Ok(saga.step(cx.call(book, ()), cx.call(undo, ())).await?);
+    cx.saga(async |outer| {
+        step(outer).await?;
+        cx.saga(async |inner| {
+            step(inner).await?;
+            step(outer).await
+        })
+        .await?;
+        Err(Error::permanent("sold out"))
+    })
+    .await
+}
+
+#[test]
+fn an_inner_saga_that_has_succeeded_is_undone_with_the_outer_one() {
+    let mut sim = Sim::new(sells_out, ());
+    for id in [1, 3, 5] {
+        sim.task();
+        sim.done(id, ());
+    }
+    for id in [6, 4, 2] {
+        assert_eq!(sim.task(), format!("ScheduleActivity(undo, id {id})"));
+        sim.done(id, ());
+    }
+    assert_eq!(sim.task(), "FailWorkflow(sold out)");
+}

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_proto::api::command::v1::RecordMarkerCommandAttributes;
-use everlog_proto::api::common::v1::{ActivityType, Payload, Payloads, SearchAttributes, WorkflowType};
+use everlog_proto::api::common::v1::{
+    ActivityType, Payload, Payloads, SearchAttributes, WorkflowExecution, WorkflowType,
+};
 use everlog_proto::api::enums::v1::EventType;
 use everlog_proto::api::failure::v1::Failure;
 use everlog_proto::api::history::v1::history_event::Attributes;
@@ -208,6 +210,22 @@ impl Sim {
         );
     }
 
+    /// Starts all children that the workflow has initiated.
+    pub(super) fn start_children(&mut self) {
+        let is_child =
+            |event: &&HistoryEvent| event.event_type() == EventType::StartChildWorkflowExecutionInitiated;
+        for initiated_event_id in
+            Vec::from_iter(self.events.iter().filter(is_child).map(|event| event.event_id))
+        {
+            self.add(
+                EventType::ChildWorkflowExecutionStarted,
+                Attributes::ChildWorkflowExecutionStartedEventAttributes(
+                    ChildWorkflowExecutionStartedEventAttributes { initiated_event_id, ..Default::default() },
+                ),
+            );
+        }
+    }
+
     pub(super) fn signal(&mut self, name: &str, message: impl Serialize) {
         self.add_signal(name, codec::encode_one(&message).unwrap());
     }
@@ -236,6 +254,22 @@ impl Sim {
             id.into(),
             Some(Request { input: Some(input), ..Default::default() }),
         )));
+    }
+
+    /// Reapplies an update, as a reset does.
+    pub(super) fn reapply(&mut self, id: &str, name: &str, input: impl Serialize) {
+        let input = Input { name: name.into(), args: codec::encode_args(&input).ok(), ..Default::default() };
+        let meta = Meta { update_id: id.into(), ..Default::default() };
+        let request = Request { meta: Some(meta), input: Some(input), ..Default::default() };
+        self.add(
+            EventType::WorkflowExecutionUpdateAdmitted,
+            Attributes::WorkflowExecutionUpdateAdmittedEventAttributes(
+                WorkflowExecutionUpdateAdmittedEventAttributes {
+                    request: Some(request),
+                    ..Default::default()
+                },
+            ),
+        );
     }
 
     /// The result of an update as JSON, or its failure.
@@ -408,6 +442,9 @@ impl Sim {
                     activity_id: schedule.seq.to_string(),
                     activity_type: Some(ActivityType { name: schedule.name }),
                     input: Some(schedule.input),
+                    heartbeat_timeout: Some(crate::time::to_wire(
+                        schedule.options.heartbeat.unwrap_or_default(),
+                    )),
                     ..Default::default()
                 }),
             ),
@@ -425,9 +462,26 @@ impl Sim {
             Command::LocalResult { seq, call, attempt, result } => {
                 self.marker(marker::local(seq, call.name, call.input, attempt, result).unwrap());
             }
-            command @ (Command::StartChild(_)
-            | Command::CancelChild { .. }
-            | Command::SignalExternal(_)
+            Command::StartChild(start) => self.add(
+                EventType::StartChildWorkflowExecutionInitiated,
+                Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(
+                    StartChildWorkflowExecutionInitiatedEventAttributes {
+                        workflow_id: start.attributes.workflow_id,
+                        workflow_type: start.attributes.workflow_type,
+                        ..Default::default()
+                    },
+                ),
+            ),
+            Command::CancelChild { id, .. } => self.add(
+                EventType::RequestCancelExternalWorkflowExecutionInitiated,
+                Attributes::RequestCancelExternalWorkflowExecutionInitiatedEventAttributes(
+                    RequestCancelExternalWorkflowExecutionInitiatedEventAttributes {
+                        workflow_execution: Some(WorkflowExecution { workflow_id: id, ..Default::default() }),
+                        ..Default::default()
+                    },
+                ),
+            ),
+            command @ (Command::SignalExternal(_)
             | Command::CancelExternal { .. }
             | Command::ScheduleOperation(_)
             | Command::CancelOperation { .. }

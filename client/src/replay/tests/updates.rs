@@ -277,3 +277,46 @@ fn a_drained_run_stays_drained_until_its_next_check() {
     sim.fire(2);
     assert_eq!(sim.task(), "ContinueAsNew(checks_rarely)");
 }
+
+#[workflow]
+async fn wallet(cx: &Cx, change: Updates<i64, i64>, balance: State<i64>) -> Result<()> {
+    let change =
+        change.validate_with(&balance, |balance, by| (balance + by >= 0).then_some(()).ok_or("overdrawn"));
+    loop {
+        let (by, reply) = change.recv().await?;
+        cx.call(book, by.unsigned_abs()).await?;
+        balance.modify(|balance| *balance += by);
+        reply.send(balance.get());
+    }
+}
+
+#[test]
+fn a_reapplied_update_is_validated_after_those_before_it_have_had_their_effect() {
+    let mut sim = Sim::new(wallet, ());
+    sim.reapply("a", "change", 100);
+    sim.reapply("b", "change", -100);
+    assert_eq!(sim.task(), "AcceptUpdate(a), ScheduleActivity(book, id 1), AcceptUpdate(b)");
+    for id in 1..=2 {
+        sim.done(id, 100);
+        sim.task();
+    }
+    assert_eq!((sim.outcome("b").as_str(), sim.problems().as_str()), ("0", ""));
+}
+
+#[test]
+fn a_reapplied_update_that_has_no_effect_is_reported() {
+    let cases = [
+        (Sim::new(wallet, ()), "change", "overdrawn"),
+        (Sim::new(wallet, ()), "other", "unknown update"),
+        (Sim::new(hasty, 0), "deposit", "no longer receives"),
+    ];
+    for (mut sim, name, reason) in cases {
+        sim.task();
+        sim.signal("inbox", ());
+        sim.reapply("a", name, if name == "change" { -1 } else { 1 });
+        sim.task();
+        sim.replay().unwrap();
+        let problems = sim.problems();
+        assert!(problems.starts_with("Error: lost the update") && problems.contains(reason), "{problems}");
+    }
+}
