@@ -76,9 +76,9 @@ fn admit(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject
     }
 
     if let Err(reject) = check_receptive(tx) {
-        // A rejection would tell the sender of a retry that its update had no effect.
-        let has_outcome = tx.execution.updates.completed.get(id).is_some();
-        return if has_outcome && request.completion_callbacks.is_empty() { Ok(()) } else { Err(reject) };
+        // A rejection would tell the sender of a retry that its update has no effect.
+        let is_retry = is_known(tx, id) && !callbacks::has_new(tx, request);
+        return if is_retry { Ok(()) } else { Err(reject) };
     }
     if is_known(tx, id) && !(mutant::is(Mutant::UpdateDedupeLost) && waiting(tx, id).is_none()) {
         return callbacks::attach(tx, request);

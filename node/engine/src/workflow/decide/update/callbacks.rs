@@ -28,14 +28,11 @@ use crate::workflow::{
 
 /// Attaches the callbacks of a later request for a known update.
 pub(super) fn attach(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Result<(), Reject> {
-    let id = id_of(request);
-    if request.completion_callbacks.is_empty()
-        || tx.execution.updates.completed.contains_key(id)
-        || is_repeated(tx, id, &request.request_id)
-    {
+    if !has_new(tx, request) {
         return Ok(());
     }
 
+    let id = id_of(request);
     check_capacity(tx, &request.completion_callbacks)?;
     let options = WorkflowUpdateOptionsUpdate {
         update_id: id.to_owned(),
@@ -47,6 +44,14 @@ pub(super) fn attach(tx: &mut Transaction<'_>, request: &UpdateRequest) -> Resul
         None => write(tx, options),
     }
     Ok(())
+}
+
+/// Whether a later request for a known update has callbacks to attach.
+pub(super) fn has_new(tx: &Transaction<'_>, request: &UpdateRequest) -> bool {
+    let id = id_of(request);
+    !request.completion_callbacks.is_empty()
+        && !tx.execution.updates.completed.contains_key(id)
+        && !is_repeated(tx, id, &request.request_id)
 }
 
 fn is_repeated(tx: &Transaction<'_>, id: &str, request_id: &str) -> bool {

@@ -65,6 +65,31 @@ fn retry_of_a_completed_update_is_answered_during_a_pause() {
 }
 
 #[test]
+fn retry_of_an_accepted_update_is_answered_during_a_pause() {
+    check(
+        "
+        start  order
+        send-update order change stage=accepted
+        take   order
+        finish order accept=change
+        pause-workflow order reason=holiday
+        send-update order change stage=accepted
+        ",
+        expect![[r#"
+            order: task delivers change
+            update order change (send-update 2): Accepted
+            send-update order change: Accepted
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionUpdateAccepted change
+            6 WorkflowExecutionPaused
+        "#]],
+    );
+}
+
+#[test]
 fn rejection_leaves_no_events() {
     check(
         "
@@ -347,6 +372,7 @@ fn after_two_task_failures_an_admitted_update_is_redelivered_and_a_new_one_is_re
         take      order
         fail-task order
         send-update order other
+        send-update order change stage=any
         take      order
         finish    order
         ",
@@ -354,6 +380,7 @@ fn after_two_task_failures_an_admitted_update_is_redelivered_and_a_new_one_is_re
             order: task delivers change
             order: task delivers change
             ! WorkflowNotReady: Unable to perform workflow execution update due to Workflow Task in failed state.
+            send-update order change: Admitted
             order: task delivers change
             update order change (send-update 4): Completed failed: Workflow Update is rejected because it wasn't processed by worker. Probably, Workflow Update is not supported by the worker.
             1 WorkflowExecutionStarted
