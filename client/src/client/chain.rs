@@ -15,7 +15,7 @@ use everlog_proto::api::workflowservice::v1::{
 use tokio::sync::OnceCell;
 
 use super::Client;
-use super::execution::Description;
+use super::execution::{Description, ExecutionStatus};
 use super::pool::{Plan, rpc};
 use crate::error::ClientError;
 
@@ -101,6 +101,33 @@ impl Chain {
                 Some(next) => *self.known() = next,
                 None => return Ok(run),
             }
+        }
+    }
+
+    /// The run that has replaced `run_id` in a reset, if any.
+    pub(super) async fn run_after_reset(&self, run_id: &str) -> Result<Option<String>, ClientError> {
+        let Some(run) = self.find(run_id).await? else { return Ok(None) };
+        if let Some(info) = &run.raw.workflow_extended_info
+            && !info.reset_run_id.is_empty()
+        {
+            return Ok(Some(info.reset_run_id.clone()));
+        }
+
+        // A reset to an earlier run terminates this one, and leaves no link in it.
+        if run.execution.status != ExecutionStatus::Terminated {
+            return Ok(None);
+        }
+
+        let Some(current) = self.find("").await? else { return Ok(None) };
+        let is_successor = first_run_of(&current) == first_run_of(&run) && current.execution.run_id != run_id;
+        Ok(is_successor.then_some(current.execution.run_id))
+    }
+
+    /// Describes a run, unless it has been deleted.
+    async fn find(&self, run_id: &str) -> Result<Option<Description>, ClientError> {
+        match self.describe(run_id).await {
+            Err(ClientError::NotFound(_)) => Ok(None),
+            other => other.map(Some),
         }
     }
 

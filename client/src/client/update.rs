@@ -30,6 +30,8 @@ use crate::{failure, interceptor};
 const DEFERRAL_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of times an update is sent again because the server rejected the workflow task that carried it.
 const LOST_TASKS_MAX: u32 = 20;
+/// The server's failure type for an accepted update whose run has closed.
+const ABANDONED: &str = "AcceptedUpdateCompletedWorkflow";
 
 /// An update request; `.await` sends it and waits for its result.
 ///
@@ -106,9 +108,16 @@ impl<T> Update<T> {
     )]
     pub async fn start(self) -> Result<UpdateHandle<T>, UpdateError> {
         let chain = self.chain.clone();
-        let (UpdateRef { workflow_execution, update_id }, outcome) = self.send().await?;
+        let (UpdateRef { workflow_execution, update_id }, mut outcome) = self.send().await?;
+        let run_id = workflow_execution.unwrap_or_default().run_id;
+
+        // That failure is not final after a reset, which the handle follows.
+        if outcome.as_ref().is_some_and(is_abandoned) && chain.run_after_reset(&run_id).await?.is_some() {
+            outcome = None;
+        }
+
         let result = outcome.map(result_of).transpose()?;
-        Ok(UpdateHandle::new(chain, workflow_execution.unwrap_or_default().run_id, update_id, result))
+        Ok(UpdateHandle::new(chain, run_id, update_id, result))
     }
 
     /// Sends the update until it is accepted or rejected.
@@ -199,34 +208,65 @@ impl<T> UpdateHandle<T> {
         &self.run_id
     }
 
-    /// Waits for the result. It remains available for as long as the run is retained.
+    /// Waits for the result. It remains available for as long as the run is retained. If a reset interrupts the update
+    /// and reapplies it, this is its result in the new run.
     #[doc = example!("let total = handle.update(order::add, 250).start().await?.result().await?;")]
     pub async fn result(&self) -> Result<T, UpdateError>
     where
         T: DeserializeOwned,
     {
-        let mut result = self.result.clone();
-        let run_id = match self.run_id.as_str() {
+        let result = match &self.result {
+            Some(result) => result.clone(),
+            None => result_of(self.outcome().await?)?,
+        };
+        Ok(codec::decode_one(Some(&result)).map_err(ClientError::from)?)
+    }
+
+    /// Waits for the outcome, in the run that has accepted the update or in one to which a reset has reapplied it.
+    async fn outcome(&self) -> Result<Outcome, ClientError> {
+        let mut run_id = match self.run_id.as_str() {
             "" => self.chain.latest().await?.execution.run_id,
             known => known.to_owned(),
         };
+        let mut outcome = self.outcome_in(&run_id).await?;
 
-        while result.is_none() {
-            let request = PollWorkflowExecutionUpdateRequest {
-                namespace: self.chain.client.namespace().to_owned(),
-                update_ref: Some(UpdateRef {
-                    workflow_execution: Some(self.chain.execution(&run_id)),
-                    update_id: self.id.clone(),
-                }),
-                identity: self.chain.client.pool.identity.clone(),
-                wait_policy: wait_for(Stage::Completed),
-            };
-            let response =
-                rpc!(self.chain.client.pool, Plan::long_poll(), poll_workflow_execution_update, request)?;
-            result = response.outcome.map(result_of).transpose()?;
+        while is_abandoned(&outcome)
+            && let Some(next) = self.chain.run_after_reset(&run_id).await?
+        {
+            run_id = next;
+            match self.outcome_in(&run_id).await {
+                // The reset has excluded the update, or this run has been reset too.
+                Err(ClientError::NotFound(_)) => {}
+                other => outcome = other?,
+            }
         }
-        Ok(codec::decode_one(result.as_ref()).map_err(ClientError::from)?)
+        Ok(outcome)
     }
+
+    async fn outcome_in(&self, run_id: &str) -> Result<Outcome, ClientError> {
+        let pool = &self.chain.client.pool;
+        let request = PollWorkflowExecutionUpdateRequest {
+            namespace: self.chain.client.namespace().to_owned(),
+            update_ref: Some(UpdateRef {
+                workflow_execution: Some(self.chain.execution(run_id)),
+                update_id: self.id.clone(),
+            }),
+            identity: pool.identity.clone(),
+            wait_policy: wait_for(Stage::Completed),
+        };
+
+        loop {
+            let response = rpc!(pool, Plan::long_poll(), poll_workflow_execution_update, request.clone())?;
+            if let Some(outcome) = response.outcome {
+                return Ok(outcome);
+            }
+        }
+    }
+}
+
+/// Whether the run has closed between accepting the update and answering it.
+fn is_abandoned(outcome: &Outcome) -> bool {
+    matches!(&outcome.value, Some(outcome::Value::Failure(failure)) if failure::remote(failure).kind == ABANDONED)
 }
 
 /// Whether the server dropped the update with a workflow task, as it does when a signal arrives while a run closes.

@@ -61,6 +61,27 @@ async fn reapplied_updates_survive_continue_as_new(env: &Env) -> Result<()> {
     Ok(())
 }
 
+#[workflow]
+async fn slow_echo(cx: &Cx, echo: Updates<u32, u32>) -> Result<()> {
+    loop {
+        let (number, reply) = echo.recv().await?;
+        cx.sleep(hours(24)).await?;
+        reply.send(number);
+    }
+}
+
+#[everlog_testing::test]
+async fn the_result_of_an_update_follows_a_reset(env: &Env) -> Result<()> {
+    let handle = env.start(slow_echo, ()).id("echo").await?;
+    env.skip(hours(1)).await;
+    let accepted = handle.update(slow_echo::echo, 7).start().await?;
+
+    reset(env, "echo", 4).await?;
+    env.skip(hours(25)).await;
+    assert_eq!(accepted.result().await?, 7);
+    Ok(())
+}
+
 pub(crate) async fn reset(env: &Env, id: &str, workflow_task_finish_event_id: i64) -> Result<()> {
     let reset = ResetWorkflowExecutionRequest {
         namespace: "default".into(),
