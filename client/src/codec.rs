@@ -14,6 +14,7 @@ mod compression;
 #[cfg(feature = "encryption")]
 mod encryption;
 mod lossless;
+pub(crate) mod parameters;
 pub(crate) mod protobuf;
 pub(crate) mod renames;
 mod shape;
@@ -43,7 +44,8 @@ const BYTES: &[u8] = b"binary/plain";
 const NULL: &[u8] = b"binary/null";
 /// Metadata key that exempts a payload from codecs.
 const CLEAR: &str = "everlog-clear";
-/// Metadata key of a value whose type the compiler has checked. It names the workflow of a signal, or an error type.
+/// Metadata key of a value whose type the compiler has checked. It names the workflow of a signal, an update, or an
+/// error type.
 const CHECKED_FOR: &str = "everlog-type";
 
 /// An error converting between a value and a payload.
@@ -65,6 +67,9 @@ pub enum CodecError {
         /// The serde error message.
         reason: String,
     },
+    /// The arguments were encoded for parameters that have since moved.
+    #[error("{0}")]
+    Arguments(String),
     /// The payload has an unsupported encoding.
     #[error("cannot read a payload with the encoding {0:?}")]
     Encoding(String),
@@ -107,7 +112,8 @@ pub fn from_bytes<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, CodecE
 /// Encodes one value.
 ///
 /// # Errors
-/// Also for a value that JSON cannot preserve: `NaN`, an infinity, `Some(())` or `Some(None)`, at any depth.
+/// Also for a value that JSON cannot preserve: `NaN`, an infinity, `Some(())` or `Some(None)`, at any depth. Likewise
+/// for a value that is nested too deeply to be decoded.
 #[doc = example!(r#"assert_eq!(codec::encode(&[1, 2])?.data, b"[1,2]");"#)]
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     if let Some(bytes) = shape::bytes(value) {
@@ -117,6 +123,7 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Payload, CodecError> {
     let type_name = std::any::type_name::<T>();
     let data = serde_json::to_vec(value)
         .map_err(|error| CodecError::Encode { type_name, reason: error.to_string() })?;
+    lossless::check_depth(&data).map_err(|reason| CodecError::Encode { type_name, reason })?;
 
     // Only an object can omit a field, and a value that is lost becomes `null`.
     let mut omitted = BTreeSet::new();
@@ -158,6 +165,18 @@ pub(crate) fn encode_signal<T: Serialize>(
         input = encode_clear(&())?;
     }
     mark_checked(&mut input.payloads[0], workflow);
+    Ok(input)
+}
+
+/// Encodes the arguments of an update that the compiler has checked.
+pub(crate) fn encode_update<T: Serialize>(
+    name: &str,
+    input: impl Argument<T>,
+) -> Result<Payloads, CodecError> {
+    let mut input = input.with(encode_args)?;
+    if let Some(first) = input.payloads.first_mut() {
+        mark_checked(first, name);
+    }
     Ok(input)
 }
 

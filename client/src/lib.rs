@@ -162,7 +162,7 @@ pub mod __private {
 
     pub use inventory::submit;
 
-    pub use crate::codec::renames::expect_arguments;
+    pub use crate::codec::parameters::{check_arguments, name_arguments};
     pub use crate::error::app::registry::ErrorType;
     pub use crate::error::app::{decode_details, encode_details};
 

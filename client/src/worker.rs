@@ -350,7 +350,8 @@ impl Worker {
     }
 
     /// Fails a workflow task if a replayed call has another input than the history records, or if a field
-    /// seems to have been renamed. By default the worker logs a warning, because such changes are often safe.
+    /// seems to have been renamed or an argument removed. By default the worker logs a warning, because such changes
+    /// are often safe.
     #[doc = example!("worker.strict_inputs().run().await?;")]
     pub fn strict_inputs(mut self) -> Self {
         self.strict_inputs = true;

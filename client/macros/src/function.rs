@@ -7,12 +7,13 @@
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
+use syn::ext::IdentExt as _;
 use syn::meta::ParseNestedMeta;
 use syn::parse::Parser;
 use syn::spanned::Spanned;
-use syn::{Attribute, FnArg, ItemFn, LitFloat, LitInt, LitStr, ReturnType, Type};
+use syn::{Attribute, FnArg, ItemFn, LitFloat, LitInt, LitStr, Pat, ReturnType, Type};
 
-use crate::message::{self, Message};
+use crate::message::{self, Message, ungrouped};
 use crate::{deny, discard, duration, tail};
 
 pub(crate) fn workflow(options: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
@@ -141,6 +142,8 @@ struct Parts<'a> {
     /// The type of the context argument, if there is one.
     context: Option<&'a Type>,
     arguments: Vec<&'a Type>,
+    /// The names that the payloads of the arguments record.
+    parameters: Vec<String>,
     messages: &'a [Message],
     output: &'a Type,
 }
@@ -160,26 +163,30 @@ impl<'a> Parts<'a> {
             return Err(syn::Error::new(signature.ident.span(), message));
         };
 
-        let mut types = Vec::new();
+        let mut inputs = Vec::new();
         for (position, argument) in signature.inputs.iter().enumerate() {
             match argument {
                 _ if position > 0 && messages.iter().any(|message| message.position == Some(position)) => {}
-                FnArg::Typed(argument) => types.push(&*argument.ty),
+                FnArg::Typed(argument) => inputs.push(argument),
                 FnArg::Receiver(receiver) => {
                     return Err(syn::Error::new(receiver.span(), "the function cannot have `self`"));
                 }
             }
         }
 
-        let context = types.first().copied().filter(|first| is_reference_to(first, context_name));
-        let arguments: Vec<_> = types.into_iter().skip(usize::from(context.is_some())).collect();
+        let context =
+            inputs.first().map(|first| &*first.ty).filter(|first| is_reference_to(first, context_name));
+        let inputs = &inputs[usize::from(context.is_some())..];
+        let arguments: Vec<_> = inputs.iter().map(|input| &*input.ty).collect();
+        let parameters = inputs.iter().map(|input| recorded_name(&input.pat)).collect();
+
         for argument in &arguments {
-            if let Type::Reference(reference) = argument {
+            if let Type::Reference(reference) = ungrouped(argument) {
                 let message = "arguments are serialized, so they must be owned; only the context is borrowed";
                 return Err(syn::Error::new(reference.span(), message));
             }
         }
-        Ok(Self { function, context, arguments, messages, output })
+        Ok(Self { function, context, arguments, parameters, messages, output })
     }
 
     fn expand(
@@ -215,11 +222,13 @@ impl<'a> Parts<'a> {
             many => quote!((#(#many),*)),
         };
 
+        // Written inside `quote_spanned!`, it would get the hygiene of a type that a `macro_rules!` has passed in.
+        let payloads = format_ident!("__payloads");
+        let parameters = &self.parameters;
         let decoded = arguments.iter().enumerate().map(|(position, argument)| {
-            quote_spanned!(argument.span()=> ::everlog_client::codec::decode_at::<#argument>(__payloads, #position)?)
+            quote_spanned!(argument.span()=> ::everlog_client::codec::decode_at::<#argument>(#payloads, #position)?)
         });
-        let count = arguments.len();
-        let decoded = match count {
+        let decoded = match arguments.len() {
             0 => quote!(()),
             1 => quote!(#(#decoded)*),
             _ => quote!((#(#decoded),*)),
@@ -233,12 +242,16 @@ impl<'a> Parts<'a> {
         let inputs = &body.inputs;
         let body_name = &body.ident;
 
+        let mut inbox = None;
         let mut values: Vec<_> = self.context.map(|_| quote!(&__context)).into_iter().collect();
         values.extend(names.iter().map(ToTokens::to_token_stream));
         for Message { position, wire_name, parameter, .. } in self.messages {
             if let Some(position) = position {
                 let open = quote!(<#parameter as ::everlog_client::workflow::message::Parameter>::open);
                 values.insert(*position, quote!(#open(&__context, #wire_name)));
+            } else {
+                // Like a parameter, a declared inbox has its receiver from the start.
+                inbox = Some(quote!(let _ = __context.signals::<()>(#wire_name);));
             }
         }
         let messages = self.messages.iter().map(|message| message.expand(self.function));
@@ -271,16 +284,16 @@ impl<'a> Parts<'a> {
                 ) -> ::core::result::Result<::everlog_client::codec::Payloads, ::everlog_client::codec::CodecError>
                 {
                     let #pattern = __input;
-                    ::core::result::Result::Ok(::everlog_client::codec::Payloads {
-                        payloads: ::std::vec![#(#encoded),*],
-                        ..::core::default::Default::default()
-                    })
+                    ::core::result::Result::Ok(::everlog_client::__private::name_arguments(
+                        &[#(#parameters),*],
+                        ::std::vec![#(#encoded),*],
+                    ))
                 }
 
                 fn decode(
-                    __payloads: ::core::option::Option<&::everlog_client::codec::Payloads>,
+                    #payloads: ::core::option::Option<&::everlog_client::codec::Payloads>,
                 ) -> ::core::result::Result<Self::Input, ::everlog_client::codec::CodecError> {
-                    __payloads.inspect(|__it| ::everlog_client::__private::expect_arguments(#count, &__it.payloads));
+                    ::everlog_client::__private::check_arguments(&[#(#parameters),*], #payloads)?;
                     ::core::result::Result::Ok(#decoded)
                 }
 
@@ -292,6 +305,7 @@ impl<'a> Parts<'a> {
                     #(#rest)*
                     async fn #body_name(#inputs) -> #output #block
                     async move {
+                        #inbox
                         let #pattern = __input;
                         #body_name(#(#values),*).await
                     }
@@ -303,9 +317,15 @@ impl<'a> Parts<'a> {
     }
 }
 
+/// The name of a parameter, which stays the same when it becomes unused. Empty for a pattern.
+fn recorded_name(pattern: &Pat) -> String {
+    let Pat::Ident(binding) = pattern else { return String::new() };
+    binding.ident.unraw().to_string().trim_start_matches('_').to_owned()
+}
+
 fn is_reference_to(kind: &Type, name: &str) -> bool {
-    let Type::Reference(reference) = kind else { return false };
-    let Type::Path(path) = &*reference.elem else { return false };
+    let Type::Reference(reference) = ungrouped(kind) else { return false };
+    let Type::Path(path) = ungrouped(&reference.elem) else { return false };
     path.path.segments.last().is_some_and(|last| last.ident == name)
 }
 

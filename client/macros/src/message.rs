@@ -102,8 +102,16 @@ impl Message {
     }
 }
 
+/// A type without the invisible delimiters that `macro_rules!` puts around a `$kind:ty`.
+pub(crate) fn ungrouped(kind: &Type) -> &Type {
+    match kind {
+        Type::Group(group) => ungrouped(&group.elem),
+        other => other,
+    }
+}
+
 fn of_parameter(position: usize, argument: &mut PatType) -> syn::Result<Option<Message>> {
-    let Type::Path(path) = &*argument.ty else { return Ok(None) };
+    let Type::Path(path) = ungrouped(&argument.ty) else { return Ok(None) };
     let Some(last) =
         path.path.segments.last().filter(|last| PARAMETERS.iter().any(|name| last.ident == name))
     else {

@@ -114,7 +114,7 @@ impl<W> Handle<W> {
     /// Sends an update; `.await` waits for its result, and [`Update::start`] only for its acceptance.
     #[doc = example!("let total = handle.update(order::add, 250).await?;")]
     pub fn update<U: UpdateOf<W>>(&self, update: U, input: impl Argument<U::Input>) -> Update<U::Output> {
-        Update::new(self.chain.clone(), update.name(), input.with(codec::encode_args))
+        Update::new(self.chain.clone(), update.name(), codec::encode_update(update.name(), input))
     }
 
     /// Sends an update by its name, without checks at compile time. `()` is no argument, and a tuple is several.

@@ -219,18 +219,22 @@ impl<W> Start<W> {
         "let total = start.update_with(order::add, 250).await?;"
     )]
     pub fn update_with<U: UpdateOf<W>>(self, update: U, input: impl Argument<U::Input>) -> Update<U::Output> {
-        input.with(|input| self.update_with_named(update.name(), input))
+        self.with_update(update.name(), codec::encode_update(update.name(), input))
     }
 
     /// [`Start::update_with`] by name, without checks at compile time.
     #[doc = example!(r#"let total: u64 = client.start_named("Cart", ()).update_with_named("add", 250).await?;"#)]
     pub fn update_with_named<T>(self, name: &str, message: impl Serialize) -> Update<T> {
+        self.with_update(name, codec::encode_args(&message))
+    }
+
+    fn with_update<T>(self, name: &str, input: Result<Payloads, CodecError>) -> Update<T> {
         let start = self.with(|request| {
             if request.workflow_id_conflict_policy == WorkflowIdConflictPolicy::Unspecified as i32 {
                 request.workflow_id_conflict_policy = WorkflowIdConflictPolicy::UseExisting as i32;
             }
         });
-        Update::with_start(&start.client, start.request, name, codec::encode_args(&message))
+        Update::with_start(&start.client, start.request, name, input)
     }
 
     /// Makes the workflow back a Nexus operation, by attaching the caller's completion callback.

@@ -6,6 +6,7 @@ use serde::de::{DeserializeOwned, DeserializeSeed, Error as _, SeqAccess, Visito
 use serde::{Deserializer, Serialize};
 use serde_json::Value;
 
+use super::parameters::expect_arguments;
 use super::{CodecError, Payload, Payloads, decode_one, encode_one, renames, shape, to_json};
 
 /// A value accepted where a workflow or activity takes a `T`: a `T`, a `&T`, or a `&str` for a `String`. The same holds
@@ -81,7 +82,7 @@ pub fn decode_args<T: DeserializeOwned>(payloads: Option<&Payloads>) -> Result<T
     let list = payloads;
     let payloads = list.map_or(&[][..], |list| &list.payloads);
     if !shape::is_tuple::<T>() {
-        renames::expect_arguments(1, payloads);
+        expect_arguments(1, payloads);
         return decode_one(list);
     }
 
@@ -107,7 +108,7 @@ impl<'de> Deserializer<'de> for Tuple<'_> {
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> serde_json::Result<V::Value> {
-        renames::expect_arguments(length, self.payloads);
+        expect_arguments(length, self.payloads);
         visitor.visit_seq(Self { positions: 0..length, ..self })
     }
 

@@ -1,4 +1,5 @@
-//! Detection of the values that JSON would silently turn into `null`, and of the fields that it omits.
+//! Detection of the values that JSON would silently turn into `null` or could not decode, and of the fields that it
+//! omits.
 
 use std::any::type_name;
 use std::cell::RefCell;
@@ -7,6 +8,32 @@ use std::collections::BTreeSet;
 use serde::ser::{self, Error as _};
 use serde::{Serialize, Serializer};
 use serde_json::Error;
+
+/// Maximum nesting of arrays and objects that `serde_json` decodes. It encodes any depth.
+const LEVELS_MAX: usize = 127;
+
+/// Fails if a document is nested too deeply to be decoded.
+pub(super) fn check_depth(json: &[u8]) -> Result<(), String> {
+    let mut levels = 0_usize;
+    let mut is_in_string = false;
+
+    let mut bytes = json.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => is_in_string = !is_in_string,
+            b'\\' => _ = bytes.next(),
+            b'[' | b'{' if !is_in_string => levels += 1,
+            b']' | b'}' if !is_in_string => levels -= 1,
+            _ => {}
+        }
+        if levels > LEVELS_MAX {
+            return Err(format!(
+                "it has more than {LEVELS_MAX} levels of nesting; flatten it, or send it as a string"
+            ));
+        }
+    }
+    Ok(())
+}
 
 /// Fails, with the path of the field, if a value has a number that is not finite or a `Some` that would become `None`.
 /// Otherwise returns the names of the fields that `skip_serializing_if` omits.
@@ -132,7 +159,9 @@ compound!(SerializeStructVariant: serialize_field(&str), skip_field);
 mod tests {
     use std::collections::BTreeMap;
 
-    use crate::codec::{encode, encode_args};
+    use serde_json::{Value, json};
+
+    use crate::codec::{decode, encode, encode_args};
 
     #[test]
     fn only_a_value_that_would_change_is_rejected() {
@@ -142,5 +171,15 @@ mod tests {
         assert!(encode(&Some(())).is_err() && encode(&[Some(None::<u8>)]).is_err());
 
         encode(&(None::<f64>, (), "null", u128::MAX, Some(Ok::<(), ()>(())), Some([()]))).unwrap();
+    }
+
+    #[test]
+    fn a_value_is_encoded_only_as_deep_as_it_can_be_decoded() {
+        let deepest = (0..127).fold(json!("\\\"[{\\"), |inner, _| json!([inner]));
+        assert_eq!(decode::<Value>(&encode(&deepest).unwrap()).unwrap(), deepest);
+        encode(&vec![[0]; 200]).unwrap();
+
+        let error = encode(&json!({ "body": deepest })).unwrap_err().to_string();
+        assert!(error.contains("127 levels"), "{error}");
     }
 }

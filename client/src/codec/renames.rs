@@ -1,8 +1,9 @@
 //! Detection of renamed fields that have a default, and therefore decode without an error but lose their value.
 //!
 //! The sign is a struct that ignores one field of a payload, while it misses another that would accept the value. If
-//! another release of the same type wrote the payload, that is an error. Any other sender may just have other fields,
-//! so its payloads yield warnings. Untagged, internally tagged and flattened types hide their fields.
+//! another release of the same type or the same signature wrote the payload, that is an error. Any other sender may
+//! just have other fields, so its payloads yield warnings. Untagged, internally tagged and flattened types hide their
+//! fields.
 
 use std::any::type_name;
 use std::cell::RefCell;
@@ -13,7 +14,8 @@ use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, DeserializeSeed, EnumAccess, IntoDeserializer, VariantAccess, Visitor};
 use serde_json::{Error, Result, Value};
 
-use super::{CodecError, Payload, is_nothing, to_json};
+use super::parameters::is_argument;
+use super::{CodecError, Payload, checked_for, to_json};
 
 /// Metadata key of a JSON payload with fields: the name of the Rust type that wrote it, and those of the fields
 /// that it has omitted, separated by commas.
@@ -88,7 +90,10 @@ fn find_rename(
     is_own_type: fn(&str) -> bool,
     decodes: fn(Inspector) -> bool,
 ) -> Option<String> {
-    let is_own = |payload: &Payload| marked_names(payload).next().is_some_and(is_own_type);
+    // A typed sender has used the type of the receiver, whatever its name was then.
+    let is_typed = payloads.first().is_some_and(|first| is_argument(first) || checked_for(first).is_some());
+    let is_own =
+        |payload: &Payload| marked_names(payload).next().is_some_and(|name| is_typed || is_own_type(name));
     let is_watched = FOUND.with_borrow(Option::is_some);
     if !payloads.iter().any(|payload| is_own(payload) || is_watched && has_fields(payload)) {
         return None;
@@ -133,16 +138,6 @@ pub(crate) fn suspect(describe: impl FnOnce() -> String) {
     });
 }
 
-/// Suspects a removed argument if more than `count` were recorded.
-#[doc(hidden)]
-pub fn expect_arguments(count: usize, recorded: &[Payload]) {
-    if recorded.iter().skip(count).any(|surplus| !is_nothing(surplus)) {
-        suspect(|| {
-            format!("only {count} of its {} arguments are read. They are matched by position", recorded.len())
-        });
-    }
-}
-
 /// The state of one pass over a payload. An object is identified by its address.
 #[derive(Default)]
 struct Search {
@@ -171,6 +166,11 @@ impl<'a> Inspector<'a> {
             Some((object, old, new)) if std::ptr::eq(*object, self.value) && old == name => new,
             _ => name,
         }
+    }
+
+    /// An integer beyond 64 bits, which `Value` has rounded to a float. The search does not need its exact value.
+    fn wide_integer(self) -> Option<f64> {
+        self.value.as_f64().filter(|number| self.value.is_f64() && number.abs() >= i64::MAX as f64)
     }
 
     fn note_candidates(self, struct_name: &str, fields: &[&'static str]) {
@@ -246,8 +246,22 @@ impl<'de> Deserializer<'de> for Inspector<'de> {
         }
     }
 
+    fn deserialize_u128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.wide_integer() {
+            Some(rounded) if rounded > 0.0 => visitor.visit_u128(rounded as u128),
+            _ => self.deserialize_any(visitor),
+        }
+    }
+
+    fn deserialize_i128<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value> {
+        match self.wide_integer() {
+            Some(rounded) => visitor.visit_i128(rounded as i128),
+            None => self.deserialize_any(visitor),
+        }
+    }
+
     serde::forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit unit_struct
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf unit unit_struct
         seq tuple tuple_struct map identifier ignored_any
     }
 }
@@ -364,5 +378,20 @@ mod tests {
         assert!(
             reads!({ #[serde(skip_serializing_if = "Option::is_none")] fee: Option<u8>, new: u8 } { fee: Option<u8> })
         );
+    }
+
+    #[test]
+    fn an_integer_beyond_64_bits_hides_no_rename() {
+        #[derive(Serialize, Deserialize)]
+        struct Wide(u128, i128);
+
+        impl Default for Wide {
+            fn default() -> Self {
+                Self(u128::MAX, i128::MIN)
+            }
+        }
+
+        assert!(!reads!({ big: Wide, cents: u64 } { big: Wide, sum: Option<u64> }));
+        assert!(reads!({ big: Wide, cents: u64 } { big: Wide, note: Option<String> }));
     }
 }

@@ -76,6 +76,7 @@ pub(crate) struct Closing {
     pub(crate) completed_event_id: i64,
     pub(crate) commands: Vec<HistoryEvent>,
     pub(crate) sdk_name: String,
+    pub(crate) sdk_flags: Vec<u32>,
 }
 
 impl Closing {
@@ -129,10 +130,13 @@ pub(crate) fn steps(
             }
             Some(Attributes::WorkflowTaskCompletedEventAttributes(completed)) => {
                 steps.extend(closing.take().map(Step::Closing));
-                let sdk_name =
-                    completed.sdk_metadata.as_ref().map(|m| m.sdk_name.clone()).unwrap_or_default();
-                closing =
-                    Some(Closing { completed_event_id: event.event_id, commands: Vec::new(), sdk_name });
+                let sdk = completed.sdk_metadata.clone().unwrap_or_default();
+                closing = Some(Closing {
+                    completed_event_id: event.event_id,
+                    commands: Vec::new(),
+                    sdk_name: sdk.sdk_name,
+                    sdk_flags: sdk.lang_used_flags,
+                });
             }
             Some(Attributes::WorkflowTaskFailedEventAttributes(failed)) if !failed.new_run_id.is_empty() => {
                 reset_run_id = Some(failed.new_run_id.clone());

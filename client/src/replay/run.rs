@@ -283,6 +283,11 @@ impl Run {
         self.issued.clone()
     }
 
+    /// The flags to record with the live step.
+    pub(crate) fn sdk_flags(&self) -> Vec<u32> {
+        self.state.unknown_signal_flags()
+    }
+
     /// Resolves a local activity in the live step.
     pub(crate) fn resolve_local(
         &mut self,
@@ -294,7 +299,7 @@ impl Run {
         self.state.event_id.set(self.last_started_id);
         let result = self.apply_local(seq, attempt, result);
         self.wakes.set_inside(false);
-        result
+        result.and_then(|()| self.report_suspects())
     }
 
     /// Answers a query from the current state.
@@ -746,6 +751,7 @@ impl Run {
             // Otherwise code that ignores errors would pass the cancellation from run to run in an endless busy loop.
             Some(Outcome::NextRun(_)) if self.inherited_cancel => self.state.push(Command::CancelWorkflow),
             Some(Outcome::NextRun(mut next)) => {
+                self.state.discard_excess_signals();
                 next.header.extend(carry(self.state.take_unread()));
                 if self.state.is_cancelled() {
                     next.header.insert(CANCELLED_FIELD.to_owned(), Payload::default());
@@ -782,6 +788,8 @@ impl Drop for Run {
 
 fn look_ahead(closing: &Closing) -> LookAhead {
     let mut ahead = LookAhead { closing_event_id: closing.completed_event_id, ..LookAhead::default() };
+    ahead.sdk_flags.clone_from(&closing.sdk_flags);
+
     for event in &closing.commands {
         let Some(marker) = marker::read(event) else { continue };
         match marker {

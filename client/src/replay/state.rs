@@ -11,6 +11,7 @@ mod decode;
 mod dropped;
 mod engine;
 mod sagas;
+mod unknown;
 mod updates;
 
 pub(crate) use branches::{BranchId, BranchOptions};
@@ -137,6 +138,7 @@ pub(crate) struct LookAhead {
     /// The name, event id and value of each side effect.
     pub(crate) values: BTreeMap<Seq, (String, i64, Payload)>,
     pub(crate) skipped_signals: BTreeSet<u64>,
+    pub(crate) sdk_flags: Vec<u32>,
     /// A worker of another SDK has completed the step.
     pub(crate) is_of_other_sdk: bool,
     /// The id of the event that completes the current step, for error messages.

@@ -4,12 +4,14 @@
 //! fresh run, with different hash seeds, and requires the same commands. Every scenario therefore also tests
 //! determinism.
 
+mod arguments;
 mod changes;
 mod cleanup;
 mod divergence;
 mod guards;
 mod sagas;
 mod scenarios;
+mod senders;
 mod sim;
 mod unfinished;
 mod updates;

@@ -87,6 +87,7 @@ pub(super) struct Done {
     pub(super) may_be_discarded: bool,
     /// The history does not record this crate's SDK name yet.
     pub(super) first_of_sdk: bool,
+    pub(super) sdk_flags: Vec<u32>,
     /// See [`Workflow::PINNED`](crate::workflow::Workflow::PINNED).
     pub(super) is_pinned: Option<bool>,
 }
@@ -490,6 +491,7 @@ impl Thread {
         let is_pinned = run.is_pinned();
         let rejections = run.take_rejections();
         let first_of_sdk = !run.sdk_recorded;
+        let sdk_flags = run.sdk_flags();
 
         // If the server discards a speculative task, it reuses event ids that this run has already seen.
         let may_be_discarded = !heartbeat && run.may_be_discarded();
@@ -505,6 +507,7 @@ impl Thread {
             heartbeat,
             may_be_discarded,
             first_of_sdk,
+            sdk_flags,
             is_pinned,
         })
     }

@@ -275,10 +275,13 @@ async fn complete(
         query_results: to_results(shared, done.answers),
         namespace: shared.client.namespace().to_owned(),
         resource_id: format!("workflow:{}", execution.workflow_id),
-        sdk_metadata: done.first_of_sdk.then(|| WorkflowTaskCompletedMetadata {
-            sdk_name: SDK_NAME.into(),
-            sdk_version: SDK_VERSION.into(),
-            ..Default::default()
+        sdk_metadata: (done.first_of_sdk || !done.sdk_flags.is_empty()).then(|| {
+            WorkflowTaskCompletedMetadata {
+                sdk_name: SDK_NAME.into(),
+                sdk_version: SDK_VERSION.into(),
+                lang_used_flags: done.sdk_flags,
+                ..Default::default()
+            }
         }),
         capabilities: Some(Capabilities {
             discard_speculative_workflow_task_with_events: done.may_be_discarded,

@@ -9,8 +9,8 @@ use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 use super::branches::Handled;
 use super::dropped::{Received, hash_input};
 use super::{
-    CARRIED_BYTES_MAX, FutureSlot, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded,
-    Resolution, Resolved, RunState, Signal, Ticket, Until, carried_size,
+    FutureSlot, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded, Resolution, Resolved,
+    RunState, Signal, Ticket, Until, carried_size,
 };
 use crate::activity::ActivityOptions;
 use crate::codec;
@@ -437,11 +437,6 @@ impl RunState {
 
         inner.last_call = LastCall::new("continue_as_new", None);
         inner.next_run = Some(next);
-    }
-
-    /// Whether all unread signals can be carried over continue-as-new.
-    pub(crate) fn can_carry_unread(&self) -> bool {
-        self.inner.borrow().unread_bytes <= CARRIED_BYTES_MAX
     }
 
     pub(crate) fn add_query(&self, name: String, handler: QueryHandler) {

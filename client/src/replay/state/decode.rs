@@ -1,7 +1,7 @@
 //! The decoding of recorded data. Data that was used once and no longer decodes fails the workflow task.
 //!
 //! Only a malformed signal is skipped. A marker records that, so that every later release skips the same signals, and
-//! no others.
+//! no others. The exception is one that had no receiver then; see [`super::unknown`].
 
 use serde::de::DeserializeOwned;
 
@@ -23,8 +23,7 @@ impl RunState {
         what: impl Fn() -> String,
         decode: impl FnOnce() -> Result<T, CodecError>,
     ) -> Option<T> {
-        let (decoded, renames) =
-            if self.is_replaying() { renames::watch(decode) } else { (decode(), Vec::new()) };
+        let (decoded, renames) = renames::watch(decode);
 
         match decoded {
             Ok(value) => {
@@ -57,18 +56,25 @@ impl RunState {
             return decode().ok();
         }
 
-        // If a compiler has checked the signal for this workflow, it is not malformed, but from another release.
-        if self.is_replaying() || self.is_typed(signal) {
+        // A signal that a compiler has checked or the workflow has used is not malformed, but from another release.
+        let is_first_read = !self.is_replaying() || self.was_unknown(name);
+        if self.is_typed(signal) || !is_first_read {
             return self.decode(signal.event_id, || format!("the signal {name:?}"), decode);
         }
 
-        let decoded = decode();
+        // Even with `strict_inputs` a suspicion is only a warning here, or any sender could fail the task.
+        let (decoded, renames) = renames::watch(decode);
+        let event_id = signal.event_id;
+        for rename in renames {
+            self.warn(&format!("received a signal {name:?}, although {rename} (event {event_id})"));
+        }
+
         if let Err(error) = &decoded {
-            self.report(
-                Severity::Error,
-                &format!("skipped a signal {name:?}: {error} (event {})", signal.event_id),
-            );
-            skip();
+            self.report(Severity::Error, &format!("skipped a signal {name:?}: {error} (event {event_id})"));
+            // A replayed task has no marker for it, but its flag tells each replay the same.
+            if !self.is_replaying() {
+                skip();
+            }
         }
         decoded.ok()
     }

@@ -7,8 +7,8 @@ use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::history::v1::history_event::Attributes;
 
 use super::{
-    FIRST_EVENT_ID, FutureSlot, INBOX_SIGNAL, Inner, Kind, LocalTask, LookAhead, Phase, QueryHandler,
-    Resolution, RunState, Until, Wait, carried_size, generators,
+    FIRST_EVENT_ID, FutureSlot, Inner, Kind, LocalTask, LookAhead, Phase, QueryHandler, Resolution, RunState,
+    Until, Wait, carried_size, generators,
 };
 use crate::codec;
 use crate::error::Error;
@@ -135,12 +135,6 @@ impl RunState {
             }
         }
         Ok(())
-    }
-
-    /// The names of the unread signals for which the code has never had a receiver.
-    pub(in crate::replay) fn unknown_signals(&self) -> Vec<String> {
-        let inner = self.inner.borrow();
-        inner.channels.keys().filter(|name| inner.lacks_receiver(name)).cloned().collect()
     }
 
     /// Queues a signal carried over from the previous run.
@@ -414,11 +408,6 @@ impl RunState {
 }
 
 impl Inner {
-    /// Parameters get their receivers at the start, but the inbox only when it is used.
-    fn lacks_receiver(&self, signal: &str) -> bool {
-        signal != INBOX_SIGNAL && !self.signal_names.contains(signal)
-    }
-
     pub(super) fn emit_cancels(&mut self) {
         for seq in std::mem::take(&mut self.pending_cancels) {
             // It may have been resolved since.

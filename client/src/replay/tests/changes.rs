@@ -247,6 +247,43 @@ fn a_suspected_rename_in_untyped_data_is_a_warning_and_on_request_an_error() {
     assert!(replayer.strict_inputs().check(&history).is_err());
 }
 
+/// The type of `first` under another name.
+#[derive(Serialize, Deserialize)]
+enum Payment {
+    Cash { cents: u64, till: u8 },
+}
+
+#[workflow(name = "account")]
+async fn takes_a_payment(cx: &Cx, _kind: Kind, _is_first: bool, _input: Option<Payment>) -> Result<()> {
+    Ok(())
+}
+
+#[test]
+fn a_field_that_is_renamed_with_its_type_is_found_on_the_first_read() {
+    let payment = || Payment::Cash { cents: 100, till: 1 };
+    let reader = Account::<renamed_with_default::Code>::default;
+
+    let mut input = Sim::new(takes_a_payment, (Kind::Input, false, Some(payment())));
+    input.change_code(reader);
+
+    let mut signal = Sim::new(reader, (Kind::Signal, false, None));
+    signal.typed_signal("deposit", payment());
+
+    let mut result = Sim::new(reader, (Kind::Result, false, None));
+    result.task();
+    result.done(1, payment());
+
+    // Only a result may be from untyped code, so only there it depends on `strict_inputs`.
+    for (mut sim, is_certain) in [(input, true), (signal, true), (result, false)] {
+        let error = sim.try_task().unwrap_err();
+        assert!(error.to_string().contains("`cents` is ignored"), "{error}");
+        assert_eq!(matches!(error, TaskError::Undecodable { .. }), is_certain, "{error}");
+    }
+
+    let update = codec::encode_update::<Payment>("deposit", payment()).unwrap();
+    assert!(codec::decode_args::<renamed_with_default::Deposit>(Some(&update)).is_err());
+}
+
 #[test]
 fn a_malformed_signal_stays_skipped_for_a_release_that_could_read_it() {
     let mut sim = Sim::new(Account::<first::Code>::default, (Kind::Signal, false, None));
@@ -309,6 +346,28 @@ fn a_signal_that_has_lost_its_parameter_is_reported() {
     sim.task();
     sim.change_code(denies);
     assert!(sim.replay().unwrap_err().to_string().contains("#[name = \"_note\"]"));
+}
+
+#[workflow(name = "w")]
+async fn opens_its_inbox_late(cx: &Cx) -> Result<u64> {
+    cx.sleep(Duration::from_secs(1)).await?;
+    Ok(cx.inbox::<u64>().recv().await?)
+}
+
+#[workflow(name = "w")]
+async fn names_its_signal(cx: &Cx, deposit: Signals<u64>) -> Result<u64> {
+    cx.sleep(Duration::from_secs(1)).await?;
+    Ok(deposit.recv().await?)
+}
+
+#[test]
+fn a_signal_that_has_lost_its_inbox_is_reported() {
+    let mut sim = Sim::new(opens_its_inbox_late, ());
+    sim.typed_signal("inbox", 100);
+    sim.task();
+
+    sim.change_code(names_its_signal);
+    assert!(sim.replay().unwrap_err().to_string().contains("#[name = \"inbox\"]"));
 }
 
 #[workflow(name = "w")]

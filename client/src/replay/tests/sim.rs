@@ -12,6 +12,7 @@ use everlog_proto::api::enums::v1::EventType;
 use everlog_proto::api::failure::v1::Failure;
 use everlog_proto::api::history::v1::history_event::Attributes;
 use everlog_proto::api::history::v1::*;
+use everlog_proto::api::sdk::v1::WorkflowTaskCompletedMetadata;
 use everlog_proto::api::update::v1::{Input, Meta, Outcome, Rejection, Request, outcome};
 use prost::Message as _;
 use prost_types::Timestamp;
@@ -341,10 +342,12 @@ impl Sim {
 
     fn complete(&mut self, commands: Vec<Command>) -> String {
         let started_event_id = self.last_id();
+        let lang_used_flags = self.run.as_ref().map(Run::sdk_flags).unwrap_or_default();
         self.add(
             EventType::WorkflowTaskCompleted,
             Attributes::WorkflowTaskCompletedEventAttributes(WorkflowTaskCompletedEventAttributes {
                 started_event_id,
+                sdk_metadata: Some(WorkflowTaskCompletedMetadata { lang_used_flags, ..Default::default() }),
                 ..Default::default()
             }),
         );
