@@ -4,6 +4,7 @@
 //! fresh run, with different hash seeds, and requires the same commands. Every scenario therefore also tests
 //! determinism.
 
+mod arguments;
 mod changes;
 mod cleanup;
 mod divergence;
@@ -12,6 +13,7 @@ mod next_run;
 mod repeats;
 mod sagas;
 mod scenarios;
+mod senders;
 mod sim;
 mod unfinished;
 mod updates;

@@ -10,8 +10,8 @@ use super::branches::Handled;
 use super::dropped::Received;
 use super::repeats::Attempt;
 use super::{
-    CARRIED_BYTES_MAX, FutureSlot, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded,
-    Resolution, Resolved, RunState, Signal, Ticket, Until, carried_size,
+    FutureSlot, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded, Resolution, Resolved,
+    RunState, Signal, Ticket, Until, carried_size,
 };
 use crate::activity::ActivityOptions;
 use crate::codec;
@@ -454,11 +454,6 @@ impl RunState {
     /// See [`Inner::is_continuing`].
     pub(crate) fn is_continuing(&self) -> bool {
         self.inner.borrow().is_continuing()
-    }
-
-    /// Whether all unread signals can be carried over continue-as-new.
-    pub(crate) fn can_carry_unread(&self) -> bool {
-        self.inner.borrow().unread_bytes <= CARRIED_BYTES_MAX
     }
 
     pub(crate) fn add_query(&self, name: String, handler: QueryHandler) {

@@ -25,7 +25,7 @@ async fn refunds(cx: &Cx, form: u8) -> Result<()> {
             cx.shielded(async { created_outside.await.map(drop) }).await?;
         }
         5 => refund().detach(),
-        6 => select! { _ = cx.shielded(refund()) => {}, _ = cx.sleep(DAY) => {} },
+        6 => select! { _done = cx.shielded(refund()) => {}, _done = cx.sleep(DAY) => {} },
         7 => drop(cx.timeout(DAY, cx.shielded(refund())).await),
         8 => drop(cx.shielded(cx.local(pay, 1)).await),
         _ => drop(refund().await),

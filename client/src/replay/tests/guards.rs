@@ -38,7 +38,7 @@ async fn races_a_channel(cx: &Cx) -> Result<()> {
     let (sender, receiver) = oneshot::channel::<()>();
     *SENDER.lock().unwrap() = Some(sender);
     select! { cx;
-        _ = receiver => {}
+        _done = receiver => {}
         slept = cx.sleep(SECOND) => slept?,
     }
     Ok(())

@@ -19,33 +19,33 @@ async fn loops(cx: &Cx, form: String, note: Signals<()>, order: Signals<()>) -> 
     for turn in ["first", "second"] {
         let key = format!("order {}", cx.uuid());
         match form.as_str() {
-            "failure" => select! { _ = call("") => {}, _ = cx.call(charge, "probe") => {} },
-            "mirrors" => select! { _ = call(turn) => {}, _ = cx.call(charge, turn) => {} },
-            "uuid" => select! { _ = call(&key) => {}, _ = cx.sleep(DAY) => {} },
-            "counter" => select! { _ = call(turn) => {}, _ = cx.sleep(DAY) => {} },
+            "failure" => select! { _done = call("") => {}, _done = cx.call(charge, "probe") => {} },
+            "mirrors" => select! { _done = call(turn) => {}, _done = cx.call(charge, turn) => {} },
+            "uuid" => select! { _done = call(&key) => {}, _done = cx.sleep(DAY) => {} },
+            "counter" => select! { _done = call(turn) => {}, _done = cx.sleep(DAY) => {} },
             "timeout" => drop(cx.timeout(DAY, call(&key)).await),
-            "completed" => select! { _ = slow(&key) => {}, _ = note.recv() => {} },
+            "completed" => select! { _done = slow(&key) => {}, _done = note.recv() => {} },
             "nested" => {
                 let work = async { (cx.timeout(DAY, call("")).await, cx.sleep(DAY).await) };
-                select! { _ = work => {}, _ = note.recv() => {} }
+                select! { _done = work => {}, _done = note.recv() => {} }
             }
-            "other input" => select! { _ = slow(turn) => {}, _ = note.recv() => {} },
-            "cancellable" => select! { _ = cx.cancellable(slow("")) => {}, _ = note.recv() => {} },
-            "borrowed" => select! { _ = &mut kept => {}, _ = note.recv() => {} },
+            "other input" => select! { _done = slow(turn) => {}, _done = note.recv() => {} },
+            "cancellable" => select! { _done = cx.cancellable(slow("")) => {}, _done = note.recv() => {} },
+            "borrowed" => select! { _done = &mut kept => {}, _done = note.recv() => {} },
             "handler" => {
                 let serve = async {
                     while order.recv().await.is_ok() {
                         let _ = call("").await;
                     }
                 };
-                select! { () = serve => {}, _ = note.recv() => {} }
+                select! { () = serve => {}, _done = note.recv() => {} }
             }
             _ => {
                 let saga = cx.saga(async |saga| {
                     saga.step(call(""), cx.call(charge, "undo")).await?;
                     Ok(cx.sleep(DAY).await?)
                 });
-                select! { _ = saga => {}, _ = note.recv() => {} }
+                select! { _done = saga => {}, _done = note.recv() => {} }
             }
         }
     }

@@ -100,15 +100,17 @@ async fn drops(cx: &Cx, form: String, note: Signals<()>) -> Result<()> {
             "unawaited" => drop(Some(1).map(|cents| cx.call(pay, cents))),
             "unawaited local" => drop(cx.local(pay, 1)),
             "unawaited join" => drop(cx.join_all([call()])),
-            "again" => select! { _ = call() => {}, _ = note.recv() => {} },
-            "again with a timeout" => select! { _ = cx.timeout(DAY, call()) => {}, _ = note.recv() => {} },
-            "shielded" => select! { _ = cx.shielded(call()) => {}, _ = note.recv() => break },
+            "again" => select! { _done = call() => {}, _done = note.recv() => {} },
+            "again with a timeout" => {
+                select! { _done = cx.timeout(DAY, call()) => {}, _done = note.recv() => {} }
+            }
+            "shielded" => select! { _done = cx.shielded(call()) => {}, _done = note.recv() => break },
             "continues" => {
                 let next = async { (note.recv().await, cx.continue_as_new(drops, &form).await).0 };
-                select! { _ = call() => {}, _ = next => {} }
+                select! { _done = call() => {}, _done = next => {} }
             }
-            "race" => select! { _ = call() => {}, _ = note.recv() => break },
-            "cancellable" => select! { _ = cx.cancellable(call()) => {}, _ = note.recv() => {} },
+            "race" => select! { _done = call() => {}, _done = note.recv() => break },
+            "cancellable" => select! { _done = cx.cancellable(call()) => {}, _done = note.recv() => {} },
             "background" => drop((cx.cancellable(call()), note.recv().await)),
             _ => drop(cx.timeout(DAY, call()).await),
         }
@@ -155,7 +157,7 @@ fn only_an_accidental_drop_is_an_error() {
 async fn refunds_late(cx: &Cx, selects: bool) -> Result<()> {
     let charge = cx.call(pay, 1).wait_cancelled();
     if selects {
-        select! { _ = charge => {}, _ = cx.sleep(DAY) => {} }
+        select! { _done = charge => {}, _done = cx.sleep(DAY) => {} }
     } else {
         let _ = cx.timeout(DAY, charge).await;
     }
