@@ -200,7 +200,13 @@ pub(crate) async fn idle(operator: &Operator) -> Result<()> {
         [state.disk.bytes_written(), world.network.bytes_sent(machine.index), snapshots]
     };
     let totals = || Vec::from_iter(world.machines.iter().map(|machine| count(machine)));
-    let limits = [IDLE_WRITTEN_BYTES_MAX, IDLE_SENT_BYTES_MAX * (world.deployed().count() as u64 - 1), 0];
+
+    // The nodes take turns to erase, each time replacing their log. If they do so every few seconds, one always writes.
+    let erase_period = Duration::from_secs(world.plan.config.store.erase_seconds);
+    let keeps_erasing = erase_period < IDLE_WINDOW * IDLE_WINDOWS_MAX as u32;
+    let written_bytes_max = if keeps_erasing { u64::MAX } else { IDLE_WRITTEN_BYTES_MAX };
+    let limits = [written_bytes_max, IDLE_SENT_BYTES_MAX * (world.deployed().count() as u64 - 1), 0];
+
     let mut most = [0; 3];
     for _ in 0..IDLE_WINDOWS_MAX {
         let before = totals();
