@@ -47,6 +47,8 @@ const CLEAR: &str = "everlog-clear";
 /// Metadata key of a value whose type the compiler has checked. It names the workflow of a signal, an update, or an
 /// error type.
 const CHECKED_FOR: &str = "everlog-type";
+/// Metadata key of an argument: the name of the parameter for which it was encoded.
+const PARAMETER: &str = "everlog-parameter";
 
 /// An error converting between a value and a payload.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -203,6 +205,11 @@ pub(crate) fn mark_checked(payload: &mut Payload, name: &str) {
 
 pub(crate) fn checked_for(payload: &Payload) -> Option<&[u8]> {
     payload.metadata.get(CHECKED_FOR).map(Vec::as_slice)
+}
+
+/// Whether the compiler has checked the payload against a parameter.
+fn is_argument(payload: &Payload) -> bool {
+    payload.metadata.contains_key(PARAMETER)
 }
 
 /// Appends a `null` with the mark [`LEFT_OPEN`] to heartbeat details.

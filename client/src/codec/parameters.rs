@@ -3,10 +3,7 @@
 //! Arguments are matched by position, as in all SDKs. `#[workflow]` and `#[activity]` record each parameter's name
 //! in the metadata of its payload, which other SDKs ignore. A parameter that is a pattern has an empty name.
 
-use super::{CodecError, Payload, Payloads, is_nothing, renames};
-
-/// Metadata key of an argument: the name of the parameter for which it was encoded.
-const PARAMETER: &str = "everlog-parameter";
+use super::{CodecError, PARAMETER, Payload, Payloads, is_nothing, renames};
 
 /// Makes an argument list that records the names of its parameters.
 #[doc(hidden)]
@@ -51,11 +48,6 @@ pub(super) fn expect_arguments(count: usize, recorded: &[Payload]) {
             format!("only {count} of its {} arguments are read. They are matched by position", recorded.len())
         });
     }
-}
-
-/// Whether the compiler has checked the payload against a parameter.
-pub(super) fn is_argument(payload: &Payload) -> bool {
-    payload.metadata.contains_key(PARAMETER)
 }
 
 fn name_of(payload: &Payload) -> Option<&str> {

@@ -14,8 +14,7 @@ use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, DeserializeSeed, EnumAccess, IntoDeserializer, VariantAccess, Visitor};
 use serde_json::{Error, Result, Value};
 
-use super::parameters::is_argument;
-use super::{CodecError, Payload, checked_for, to_json};
+use super::{CodecError, Payload, checked_for, is_argument, to_json};
 
 /// Metadata key of a JSON payload with fields: the name of the Rust type that wrote it, and those of the fields
 /// that it has omitted, separated by commas.

@@ -7,8 +7,7 @@ use std::time::{Duration, SystemTime};
 use everlog_proto::api::common::v1::{Header, Payload, Payloads};
 
 use super::branches::Handled;
-use super::dropped::Received;
-use super::repeats::Attempt;
+use super::repeats::{Attempt, Received};
 use super::{
     FutureSlot, Inner, Kind, LastCall, LocalTask, Phase, QueryHandler, Recorded, Resolution, Resolved,
     RunState, Signal, Ticket, Until, carried_size,

@@ -4,7 +4,7 @@
 
 use std::task::Waker;
 
-use super::repeats::Attempt;
+use super::repeats::{Attempt, Received};
 use super::{Inner, Kind, Phase, Resolution, RunState};
 use crate::error::Severity;
 use crate::replay::command::CallSite;
@@ -19,16 +19,6 @@ pub(crate) enum DropReason {
     OutOfScope,
     LostRace,
     Intended,
-}
-
-/// The kind of the last thing that workflow code has received.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Received {
-    #[default]
-    Message,
-    Timer,
-    Success,
-    Failure,
 }
 
 #[derive(Default)]

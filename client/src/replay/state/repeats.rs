@@ -9,11 +9,20 @@ use everlog_proto::api::common::v1::Payload;
 use uuid::Uuid;
 use uuid::fmt::Hyphenated;
 
-use super::dropped::Received;
 use super::{Inner, RunState};
 use crate::error::Severity;
 use crate::replay::command::CallSite;
 use crate::replay::seq::Seq;
+
+/// The kind of the last thing that workflow code has received.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Received {
+    #[default]
+    Message,
+    Timer,
+    Success,
+    Failure,
+}
 
 /// A call that has had its effect, or may still have it.
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use std::time::Duration;
 use everlog_proto::api::common::v1::Payloads;
 use everlog_proto::api::failure::v1::Failure;
 
-use super::dropped::Received;
+use super::repeats::Received;
 use super::{Channel, Inner, LastCall, RunState};
 use crate::codec::CodecError;
 use crate::error::Severity;
