@@ -53,8 +53,10 @@ pub struct Load {
 
 impl Load {
     pub fn start(api: Api) -> Self {
-        let recorder = Recorder::new();
-        let prefix = format!("{}-", unique("load"));
+        Self::resume(api, Recorder::new(), format!("{}-", unique("load")))
+    }
+
+    fn resume(api: Api, recorder: Recorder, prefix: String) -> Self {
         Self {
             workers: Workers::start(&api, &recorder, POLLERS, SEED),
             clients: Clients::start(&api, &recorder, &prefix, CLIENTS, CLIENT_PAUSE, SEED),
@@ -91,6 +93,15 @@ impl Load {
             .map(|it| it.answered - it.invoked)
             .max();
         format!("the slowest write took {:.2} s", slowest.unwrap_or_default().as_secs_f64())
+    }
+
+    /// Compares the replicas while clients and workers are stopped, since under load they are never at the same index.
+    /// Workflows stay open meanwhile.
+    pub async fn compare_replicas(self, cluster: &Cluster) -> Result<Self> {
+        self.clients.stop().await;
+        self.workers.kill().await;
+        admin::compare_replicas(cluster).await?;
+        Ok(Self::resume(self.api, self.recorder, self.prefix))
     }
 
     /// Stops the clients, waits until every workflow has closed, and runs the checker. The cluster must be healthy.

@@ -50,7 +50,7 @@ async fn a_new_field_and_new_groups_survive_a_rollback_and_leave_no_orphans() ->
     let new = PathBuf::from(std::env::var_os("EVERLOG_NEXT_BIN").context("run `cargo x upgrade`")?);
     let old = binary()?;
     let mut cluster = Cluster::start_with(&[&format!("raft.shards={SHARDS}")]).await?;
-    let load = Load::start(cluster.api()?);
+    let mut load = Load::start(cluster.api()?);
 
     // Until the level is raised, both builds write the same rows, as leaders and as followers.
     let mut each = 0;
@@ -60,7 +60,7 @@ async fn a_new_field_and_new_groups_survive_a_rollback_and_leave_no_orphans() ->
             cluster.wait_balanced().await?;
             each += RUNS;
             add_problems(&cluster, &[each, each]).await?;
-            admin::compare_replicas(&cluster).await?;
+            load = load.compare_replicas(&cluster).await?;
         }
     }
 
