@@ -120,7 +120,8 @@ async fn started_updates_and_a_watch_survive_continue_as_new_and_leader_changes(
     let first = handle.update(office::visit, ()).start().await?;
     let second = handle.update(office::visit, ()).start().await?;
     env.skip(days(1) + days(1) / 2).await;
-    assert_eq!((first.result().await?, served.next().await?), (1, Some(1)));
+    // The watch comes first, because the clock may skip ahead during the wait for a result.
+    assert_eq!((served.next().await?, first.result().await?), (Some(1), 1));
     let second = handle.clone().run(second.run_id()).update_handle(office::visit, second.id());
     assert_eq!(tokio::try_join!(handle.update(office::visit, ()).into_future(), second.result())?, (3, 2));
     handle.result().await?;
