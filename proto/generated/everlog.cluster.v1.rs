@@ -191,6 +191,9 @@ pub struct SnapshotOffer {
     /// The sender cannot send now, and only requests the receiver's position.
     #[prost(bool, tag = "3")]
     pub is_probe: bool,
+    /// It is to replace the damaged rows of a member that is caught up.
+    #[prost(bool, tag = "4")]
+    pub is_refill: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotHeader {
@@ -330,9 +333,9 @@ pub struct StatusReply {
     /// Known damage to the node's store; empty if there is none.
     #[prost(string, tag = "33")]
     pub damage: ::prost::alloc::string::String,
-    /// The token of this node's current incarnation.
-    #[prost(string, tag = "34")]
-    pub incarnation: ::prost::alloc::string::String,
+    /// If an operator has vouched for the node's copied directory: the first term of the timeline that this began.
+    #[prost(uint64, optional, tag = "34")]
+    pub vouched_copy: ::core::option::Option<u64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Problem {
@@ -383,6 +386,13 @@ pub struct GroupStatus {
     /// The sets of voters that each need a quorum: two during a joint consensus.
     #[prost(message, repeated, tag = "23")]
     pub configurations: ::prost::alloc::vec::Vec<Configuration>,
+    /// The last applied entry, and the last entry of each earlier epoch of terms.
+    #[prost(message, optional, tag = "24")]
+    pub applied: ::core::option::Option<LogId>,
+    #[prost(message, repeated, tag = "25")]
+    pub forks: ::prost::alloc::vec::Vec<LogId>,
+    #[prost(enumeration = "RowCondition", tag = "26")]
+    pub rows: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Configuration {
@@ -449,23 +459,17 @@ pub mod loss {
     }
 }
 /// The history of a cluster since it last resumed from data that may lack acknowledged writes.
-#[derive(Clone, PartialEq, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Timeline {
     /// Its first term; 0 for the original timeline.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// The incarnation tokens and loss ids of its initial members.
+    /// The ids of the losses of its initial members.
     #[prost(string, repeated, tag = "2")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// It began because all directories were copies.
     #[prost(bool, tag = "3")]
     pub of_copies: bool,
-    /// The first term of the timeline before it.
-    #[prost(uint64, tag = "4")]
-    pub parent: u64,
-    /// By group: the last entry that any of its members had when it began.
-    #[prost(message, repeated, tag = "5")]
-    pub base: ::prost::alloc::vec::Vec<LogId>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MemberStatus {
@@ -1132,6 +1136,38 @@ pub struct BackupStatusReply {
     /// The error of the last attempt, if it failed.
     #[prost(string, optional, tag = "4")]
     pub error: ::core::option::Option<::prost::alloc::string::String>,
+}
+/// The condition of a replica's rows. Later values are worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RowCondition {
+    Intact = 0,
+    /// A block is bad. The replica can serve until it needs that block, and cannot send a snapshot.
+    Damaged = 1,
+    /// The replica votes and accepts entries, but applies and serves nothing until it is refilled.
+    Suspended = 2,
+}
+impl RowCondition {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Intact => "ROW_CONDITION_INTACT",
+            Self::Damaged => "ROW_CONDITION_DAMAGED",
+            Self::Suspended => "ROW_CONDITION_SUSPENDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROW_CONDITION_INTACT" => Some(Self::Intact),
+            "ROW_CONDITION_DAMAGED" => Some(Self::Damaged),
+            "ROW_CONDITION_SUSPENDED" => Some(Self::Suspended),
+            _ => None,
+        }
+    }
 }
 /// Generated client implementations.
 pub mod peer_client {

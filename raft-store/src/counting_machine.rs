@@ -37,6 +37,12 @@ pub fn applied_entries(store: &Store, group: u64) -> u64 {
     number(store.tables().get(&key(group, b"count")))
 }
 
+/// The [partition](crate::Options::partition) of a key: all keys of its group.
+pub fn partition(of: &[u8]) -> KeyRange {
+    let group = u64::from_be_bytes(*of.first_chunk().expect("a key begins with its group"));
+    KeyRange { from: key(group, b""), to: key(group + 1, b"") }
+}
+
 pub fn payload(text: &str) -> Payload {
     Payload::new(Bytes::from(text.to_owned()))
 }

@@ -11,7 +11,7 @@ use std::{
 
 use futures::stream;
 use openraft::{
-    EntryPayload, Membership, RaftLogReader,
+    EntryPayload, Membership,
     impls::leader_id_adv::LeaderId,
     storage::{RaftLogStorage as _, RaftStateMachine},
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
@@ -41,12 +41,7 @@ impl StateMachine {
 
     /// Applies the rest of the log, committed or not: any entry of it may have been acknowledged.
     pub async fn apply_log(&mut self) -> io::Result<()> {
-        let Some(last) = self.log.extent().1 else { return Ok(()) };
-        for index in self.watermark.index().map_or(0, |applied| applied + 1)..=last {
-            let entries = self.log.try_get_log_entries(index..=index).await?;
-            self.apply(stream::iter(entries.into_iter().map(|entry| Ok((entry, None))))).await?;
-        }
-        Ok(())
+        self.replay(self.log.last()).await
     }
 
     /// Applies an optional last payload and makes this node the only voter. Call [`apply_log`](Self::apply_log) first.

@@ -125,6 +125,12 @@ impl LogStore {
         self.lock().last
     }
 
+    /// The id of the entry at an index, unless it is purged or cannot be read.
+    pub fn log_id(&self, index: u64) -> Option<LogIdOf<Types>> {
+        let (first, locations, cached) = self.lock().entries.get(index, index + 1);
+        self.read(first, &locations).ok()?.into_iter().chain(cached).next().map(|entry| entry.log_id)
+    }
+
     /// The oldest segment that holds an entry of this group, and the total size of its entries in bytes.
     pub(crate) fn live(&self) -> (Option<u64>, u64) {
         let log = self.lock();

@@ -26,6 +26,7 @@ mod damage;
 pub mod disk;
 mod force_new_cluster;
 mod group;
+mod lineage;
 mod lsm;
 mod machine;
 pub mod metadata;
@@ -49,9 +50,14 @@ use std::sync::Arc;
 use rustix::io::Errno;
 
 pub use cipher::Key;
+pub use damage::Place;
 pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
-pub use lsm::{Batch, Deferred, KeyRange, Scan, Tables, Traffic, Value, View, checkpoint::CheckpointOptions};
+pub use lineage::Lineage;
+pub use lsm::{
+    Batch, Deferred, KeyRange, Pointer, Repair, Repairs, Scan, Tables, Traffic, Value, View,
+    checkpoint::CheckpointOptions,
+};
 pub use machine::Machine;
 pub use restore::Restore;
 pub use running_hash::{RunningHash, SpanHash};
@@ -84,9 +90,15 @@ pub enum Error {
     /// A record of a group cannot be decoded by this release.
     #[error("the log of group {group} holds {what}")]
     Damaged { group: u64, what: String },
-    /// An SSTable or a generation of the value log is unreadable.
+    /// An SSTable is unreadable.
     #[error("the tables are damaged: {0}")]
     Tables(String),
+    /// A separated value is unreadable until its [`Repair`].
+    #[error("stored history is damaged: {0}")]
+    Unreadable(String),
+    /// A separated value is unreadable, and a [`Repair`] has found no copy of it.
+    #[error("stored history is lost: {0}")]
+    Lost(String),
     /// The tables are readable, but their rows differ from those that were written.
     #[error("the tables differ from what was written: {0}")]
     RowsLost(String),
@@ -112,7 +124,7 @@ impl Error {
 
     /// Whether stored data is lost or corrupt, so that the data directory cannot be trusted.
     pub fn is_damage(&self) -> bool {
-        use Error::{Corrupt, Damaged, DamagedEnd, Missing, Recorded, RowsLost, Tables};
+        use Error::{Corrupt, Damaged, DamagedEnd, Lost, Missing, Recorded, RowsLost, Tables, Unreadable};
         matches!(
             self,
             Corrupt { .. }
@@ -120,6 +132,8 @@ impl Error {
                 | Missing { .. }
                 | Damaged { .. }
                 | Tables(_)
+                | Unreadable(_)
+                | Lost(_)
                 | RowsLost(_)
                 | Recorded(_)
         )

@@ -24,6 +24,7 @@ pub(crate) mod builder;
 mod cache;
 pub(crate) mod checkpoint;
 pub(crate) mod compaction;
+mod damage;
 #[cfg(test)]
 mod invariants;
 mod merge;
@@ -53,14 +54,20 @@ use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
 use serde::{Deserialize, Serialize};
 
 pub use batch::Batch;
+pub use pointer::Pointer;
 pub use scan::Scan;
+pub use value_log::repair::{Repair, Repairs};
 pub use view::View;
 
-use pointer::Pointer;
 use sstable::{KeyHash, Selection, SsTable};
 use value_log::{Generation, Reader, ValueLog};
 
-use crate::{Error, codec, damage::DamageRecord, metadata::Position, types::Types};
+use crate::{
+    Error, Lineage, codec,
+    damage::DamageRecord,
+    metadata::{LogId, Position},
+    types::Types,
+};
 
 /// A row's value.
 #[derive(Clone)]
@@ -123,6 +130,21 @@ pub struct KeyRange {
     pub to: Vec<u8>,
 }
 
+impl KeyRange {
+    /// The range of all keys.
+    pub fn all() -> KeyRange {
+        KeyRange { from: Vec::new(), to: vec![u8::MAX; sstable::END_KEY_BYTES] }
+    }
+
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.from <= *key && *key < *self.to
+    }
+
+    pub fn overlaps(&self, other: &KeyRange) -> bool {
+        self.from < other.to && other.from < self.to
+    }
+}
+
 /// A row's value, or where to find it.
 #[derive(Clone, Debug)]
 pub(crate) enum Stored {
@@ -130,6 +152,15 @@ pub(crate) enum Stored {
     Separated(Pointer),
     /// A separated value, with a copy that serves reads until its piece is [gathered](builder).
     Copied(Pointer, Bytes),
+}
+
+impl Stored {
+    fn pointer(&self) -> Option<Pointer> {
+        match self {
+            Stored::Inline(_) => None,
+            Stored::Separated(pointer) | Stored::Copied(pointer, _) => Some(*pointer),
+        }
+    }
 }
 
 /// The latest write of each key, in key order.
@@ -178,9 +209,20 @@ pub(crate) struct Watermark {
     pub(crate) is_metadata_only: bool,
     /// The sequence number of the group's last put.
     pub(crate) sequence: u64,
+    /// See [`Lineage::forks`].
+    pub(crate) forks: Arc<Vec<LogIdOf<Types>>>,
 }
 
 impl Watermark {
+    /// Moves to the next entry.
+    pub(crate) fn advance(&mut self, next: LogIdOf<Types>) {
+        if let Some(last) = self.applied.replace(next)
+            && Lineage::is_fork(&last, &next)
+        {
+            Arc::make_mut(&mut self.forks).push(last);
+        }
+    }
+
     pub(crate) fn index(&self) -> Option<u64> {
         self.applied.map(|applied| applied.index)
     }
@@ -195,6 +237,7 @@ impl Watermark {
             installed: self.installed,
             is_metadata_only: self.is_metadata_only,
             sequence: self.sequence,
+            forks: self.forks.iter().copied().map(LogId::from).collect(),
         };
         codec::encode(&stored).map(Bytes::from).map_err(|error| Error::Tables(error.to_string()))
     }
@@ -212,6 +255,7 @@ impl Watermark {
             installed: stored.installed,
             is_metadata_only: stored.is_metadata_only,
             sequence: stored.sequence,
+            forks: Arc::new(stored.forks.into_iter().map(Into::into).collect()),
         })
     }
 }
@@ -223,6 +267,7 @@ struct StoredWatermark {
     installed: Option<u64>,
     is_metadata_only: bool,
     sequence: u64,
+    forks: Vec<LogId>,
 }
 
 pub(crate) type Watermarks = BTreeMap<u64, Watermark>;
@@ -239,9 +284,25 @@ pub(crate) struct Version {
     pub(crate) sstables: Vec<Arc<SsTable>>,
     /// In address order.
     pub(crate) generations: Vec<Arc<Generation>>,
+    /// The suspended groups, each with its key ranges if those are hidden.
+    pub(crate) suspended: BTreeMap<u64, Vec<KeyRange>>,
 }
 
 impl Version {
+    /// The newest value of a key in the SSTables, even if it is hidden.
+    fn get(&self, key: &[u8]) -> Result<Option<Stored>, Error> {
+        let hash = KeyHash::of(key);
+        for table in self.sstables.iter().rev() {
+            // A point tombstone or a range tombstone hides all older tables.
+            match table.get(key, hash)? {
+                Some(found) => return Ok(found.value),
+                None if table.properties().clears(key) => break,
+                None => {}
+            }
+        }
+        Ok(None)
+    }
+
     pub(crate) fn sstable_bytes(&self) -> u64 {
         self.sstables.iter().map(|table| table.bytes()).sum()
     }
@@ -277,6 +338,11 @@ pub(crate) struct FrozenMemtable {
 }
 
 impl Layers {
+    /// The newest write of a key in the memtables.
+    fn recent(&self, key: &[u8]) -> Option<&Write<Value>> {
+        self.active.get(key).or_else(|| self.frozen.iter().rev().find_map(|frozen| frozen.rows.get(key)))
+    }
+
     /// Freezes the active memtable and starts an empty one.
     fn freeze(&mut self) {
         if !self.active.is_empty() {
@@ -314,7 +380,7 @@ pub struct Traffic {
 #[derive(Clone)]
 pub struct Tables {
     shared: Arc<Shared>,
-    /// An I/O error unwinds to [`try_read`](Self::try_read), and does not stop the store.
+    /// An error unwinds to [`try_read`](Self::try_read), and does not stop the store.
     is_fallible: bool,
 }
 
@@ -348,8 +414,7 @@ impl Tables {
         Tables { shared: Arc::new(shared), is_fallible: false }
     }
 
-    /// Runs reads that change nothing. An I/O error in one of them fails only this call. Corrupt data also stops the
-    /// store, as in any other read.
+    /// Runs reads that change nothing. An I/O error or corrupt data fails only this call.
     pub fn try_read<T>(&self, read: impl FnOnce(&Tables) -> T) -> Result<T, Arc<Error>> {
         let tables = Tables { shared: self.shared.clone(), is_fallible: true };
         catch_unwind(AssertUnwindSafe(|| read(&tables)))
@@ -390,34 +455,54 @@ impl Tables {
     fn lookup(&self, key: &[u8]) -> Option<Value> {
         let version = {
             let layers = self.layers();
-            if let Some(found) = layers.active.get(key) {
-                return found.value.clone();
-            }
-            if let Some(found) = layers.frozen.iter().rev().find_map(|frozen| frozen.rows.get(key)) {
+            if let Some(found) = layers.recent(key) {
                 return found.value.clone();
             }
             layers.version.clone()
         };
 
+        if version.hidden().any(|range| range.contains(key)) {
+            return None;
+        }
         self.get_from_disk(key, version).unwrap_or_else(|error| self.abort_read(error))
     }
 
-    fn get_from_disk(&self, key: &[u8], version: Arc<Version>) -> Result<Option<Value>, Error> {
-        let hash = KeyHash::of(key);
-        for table in version.sstables.iter().rev() {
-            match table.get(key, hash)?.map(|found| found.value) {
-                Some(Some(Stored::Inline(value))) => return Ok(Some(value)),
-                Some(Some(Stored::Copied(_, value))) => return Ok(Some(Value::Bytes(value))),
-                Some(Some(Stored::Separated(pointer))) => {
-                    let mut values = Reader::new(self.value_log().clone(), version.clone());
-                    return Ok(Some(Value::Bytes(values.cached(pointer)?)));
-                }
-                None if !table.properties().clears(key) => {}
-                // A point tombstone or a range tombstone hides all older tables.
-                Some(None) | None => break,
+    /// Reads a row for the [`Repair`] of another replica, which verifies it. Unlike [`get`](Self::get), it also finds
+    /// the rows of a suspended group: they may be the last copy, and a refill is about to replace them.
+    pub fn get_for_repair(&self, key: &[u8]) -> Result<Option<Value>, Error> {
+        let version = {
+            let layers = self.layers();
+            if let Some(found) = layers.recent(key) {
+                return Ok(found.value.clone());
             }
-        }
-        Ok(None)
+            layers.version.clone()
+        };
+
+        self.get_from_disk(key, version)
+    }
+
+    fn get_from_disk(&self, key: &[u8], version: Arc<Version>) -> Result<Option<Value>, Error> {
+        Ok(match version.get(key)? {
+            None => None,
+            Some(Stored::Inline(value)) => Some(value),
+            Some(Stored::Copied(_, value)) => Some(Value::Bytes(value)),
+            Some(Stored::Separated(pointer)) => {
+                Some(Value::Bytes(Reader::new(self.value_log().clone(), version).cached(pointer)?))
+            }
+        })
+    }
+
+    /// False if the current row of a key is known not to be the one with this pointer.
+    fn may_point_to(&self, key: &[u8], pointer: Pointer) -> bool {
+        let version = {
+            let layers = self.layers();
+            if layers.recent(key).is_some() {
+                return false;
+            }
+            layers.version.clone()
+        };
+
+        version.get(key).map_or(true, |stored| stored.and_then(|stored| stored.pointer()) == Some(pointer))
     }
 
     /// Iterates over the rows of `from..to` in ascending key order.
@@ -490,6 +575,10 @@ impl Tables {
         self.layers().bytes()
     }
 
+    pub(crate) fn damage(&self) -> &DamageRecord {
+        &self.shared.damage
+    }
+
     pub(crate) fn watermark(&self, group: u64) -> Option<Watermark> {
         self.layers().watermarks.get(&group).cloned()
     }
@@ -529,6 +618,10 @@ impl Tables {
         let mut layers = self.layers_mut();
         layers.push(table, generations);
         layers.watermarks.insert(group, watermark.clone());
+        if let Some(hidden) = Arc::make_mut(&mut layers.version).suspended.get_mut(&group) {
+            hidden.clear();
+        }
+        self.announce_gaps(generations);
     }
 
     /// Replaces adjacent SSTables with their compacted output, and adds the generations with its gathered pieces.

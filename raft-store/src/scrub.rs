@@ -3,8 +3,8 @@
 //!
 //! A pass covers the log, the SSTables and the value log. One starts shortly after the store opens, and then every
 //! half [period](crate::Options::scrub_period). It reads at [`BYTES_PER_SECOND_MIN`], or faster if that is needed to
-//! finish within the half period, so every byte is read at least once per period. Findings are written to the [damage
-//! record](crate::damage).
+//! finish within the half period, so every byte is read at least once per period. Findings go to the [damage
+//! record](crate::damage), or to the [repair](crate::lsm::value_log::repair) of the value log.
 
 use std::{
     sync::{
@@ -16,10 +16,7 @@ use std::{
 
 use crate::{
     damage::DamageRecord,
-    lsm::{
-        Tables,
-        value_log::{self, Verified},
-    },
+    lsm::{Tables, value_log::Verified},
     threads::{self, JoinHandle},
     wal::{Wal, segment},
 };
@@ -94,11 +91,11 @@ impl Scrub {
         }
 
         // Look tables up by name: a handle would keep the file of a compacted table on disk.
-        // Tables and generations record their own damage, so an error only ends the loop.
+        // Tables and generations record their own damage.
         for name in &names {
             let mut block = 0;
             let table = || self.tables.version().sstables.iter().find(|table| table.name() == name).cloned();
-            while let Some(Ok(Some((next, bytes)))) = table().map(|table| table.verify(block)) {
+            while let Some((next, bytes)) = table().and_then(|table| table.verify(block)) {
                 block = next;
                 pace(bytes)?;
             }
@@ -107,29 +104,13 @@ impl Scrub {
         for generation in generations {
             let log = self.tables.value_log();
             let mut progress = Verified::default();
-            while let Some(Ok(Some(bytes))) = generation.upgrade().map(|it| log.verify(&it, &mut progress)) {
+            let mut verify =
+                || log.verify(&self.tables.version(), &*generation.upgrade()?, &mut progress).ok()?;
+            while let Some(bytes) = verify() {
                 pace(bytes)?;
             }
         }
-
-        self.forget_purged_damage();
         Ok(())
-    }
-
-    /// A damaged log segment is harmless once its entries are in the tables and it is removed. So is a generation
-    /// that garbage collection has deleted.
-    fn forget_purged_damage(&self) {
-        let Some(known) = self.damage.known().filter(|known| !known.is_fatal) else { return };
-        let number = known.file.rsplit('/').next().and_then(segment::number);
-        let is_purged = number.is_some_and(|number| !self.wal.segment_numbers().contains(&number));
-        let is_collected = known.file.starts_with(value_log::DIR)
-            && self.tables.version().generations.iter().all(|generation| generation.path() != known.file);
-
-        if (is_purged || is_collected)
-            && let Err(error) = self.damage.clear()
-        {
-            tracing::warn!(%error, "cannot remove the record of damage to a deleted file");
-        }
     }
 
     fn sleep_until(&self, deadline: Instant) -> Result<(), Closed> {

@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Error,
+    Error, Place,
     lsm::{KeyRange, Tables, View, Watermark, checkpoint::Flusher, sstable::SsTable, table_set::TableSet},
     transfer::{self, Export, Importer, Received},
 };
@@ -38,7 +38,7 @@ pub struct SnapshotData {
 }
 
 enum SnapshotContent {
-    /// The result of `build_snapshot`, which openraft never reads.
+    /// The result of `build_snapshot`, which openraft never reads, or the snapshot of a suspended group.
     Unreadable,
     MetadataOnly,
     /// The rows stay in the tables, pinned until this value is dropped.
@@ -164,13 +164,15 @@ impl Installation<'_> {
     pub(crate) fn run(mut self, snapshot: &SnapshotData) -> Result<Watermark, Error> {
         let failed = Error::io("a snapshot");
         let received = self.local_files(snapshot).map_err(failed)?;
-        let Received { file, values, sequence } = &*received;
+        let Received { file, values, sequence, forks } = &*received;
         self.watermark.sequence = *sequence;
+        self.watermark.forks = Arc::new(forks.clone());
         check(self.ranges.clone(), &file.open()?)?;
 
         let cleared = if self.tables.is_metadata_only(self.group) { Vec::new() } else { self.ranges };
         self.flusher.install(self.tables, file, values, cleared, self.group, &self.watermark)?;
-        self.metrics.installed.fetch_add(u64::from(!self.watermark.is_metadata_only), Ordering::Relaxed);
+        self.tables.damage().forget(|damage| damage.place == Place::Rows(self.group))?;
+        self.metrics.installed.fetch_add(u64::from(!snapshot.is_metadata_only()), Ordering::Relaxed);
         Ok(self.watermark)
     }
 

@@ -1,6 +1,8 @@
 //! The implementation of openraft's `RaftStateMachine`: applies a group's committed entries to the tables, and builds
 //! and installs its snapshots.
 
+mod suspension;
+
 use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -40,9 +42,42 @@ pub struct StateMachine {
     pub(crate) flusher: Arc<Flusher>,
     pub(crate) metrics: Arc<SnapshotMetrics>,
     pub(crate) watermark: Watermark,
+    /// Set while the group is suspended: the position that Raft has reached. The rows stay at `watermark`.
+    pub(crate) skipped: Option<SnapshotMetaOf<Types>>,
     pub(crate) running_hash: RunningHash,
     /// The index of the last snapshot.
     pub(crate) snapshot: Arc<AtomicU64>,
+}
+
+impl StateMachine {
+    /// Replaces the rows with those of a snapshot. Later entries are applied, even if the group was suspended.
+    async fn install(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: SnapshotData) -> io::Result<()> {
+        let watermark = Watermark {
+            applied: meta.last_log_id,
+            membership: Arc::new(meta.last_membership.clone()),
+            installed: meta.last_log_id.map(|log_id| log_id.index),
+            is_metadata_only: snapshot.is_metadata_only(),
+            ..Watermark::default()
+        };
+
+        let tables = self.tables.clone();
+        let flusher = self.flusher.clone();
+        let metrics = self.metrics.clone();
+        let group = self.group;
+        let ranges = self.machine.ranges(group);
+        let work = move || {
+            Installation { tables: &tables, flusher: &flusher, metrics: &metrics, group, ranges, watermark }
+                .run(&snapshot)
+        };
+        let installed = crate::threads::spawn_blocking(work).await.map_err(io::Error::other)??;
+
+        self.snapshot.store(installed.index().unwrap_or_default(), Ordering::Relaxed);
+        self.watermark = installed;
+        self.skipped = None;
+        self.running_hash.interrupt();
+        self.machine.restored(self.group);
+        Ok(())
+    }
 }
 
 impl RaftStateMachine<Types> for StateMachine {
@@ -52,7 +87,8 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>), io::Error> {
-        Ok((self.watermark.applied, (*self.watermark.membership).clone()))
+        let position = self.skipped.clone().unwrap_or_else(|| self.watermark.meta());
+        Ok((position.last_log_id, position.last_membership))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
@@ -70,6 +106,17 @@ impl RaftStateMachine<Types> for StateMachine {
             self.tables.wait_for_capacity().await?;
             let entry = self.log.resolve(entry).await?;
             let log_id = entry.log_id;
+
+            if let Some(skipped) = &mut self.skipped {
+                skipped.last_log_id = Some(log_id);
+                if let EntryPayload::Membership(membership) = entry.payload {
+                    skipped.last_membership = StoredMembership::new(Some(log_id), membership);
+                }
+                if let Some(responder) = responder {
+                    responder.send(Bytes::new());
+                }
+                continue;
+            }
 
             let mut batch = Batch::new(self.tables.clone());
             let reply = match entry.payload {
@@ -89,7 +136,7 @@ impl RaftStateMachine<Types> for StateMachine {
             };
 
             self.running_hash.take(log_id.index, || batch.hash().wrapping_add(self.watermark.sequence));
-            self.watermark.applied = Some(log_id);
+            self.watermark.advance(log_id);
             self.tables.commit(self.group, batch, &mut self.watermark);
             self.machine.applied(self.group, log_id.index);
             if let Some(responder) = responder {
@@ -97,8 +144,8 @@ impl RaftStateMachine<Types> for StateMachine {
             }
         }
 
-        if let Some(applied) = self.watermark.index() {
-            self.log.release(applied);
+        if let Some(applied) = self.skipped.as_ref().map_or(self.watermark.applied, |it| it.last_log_id) {
+            self.log.release(applied.index);
         }
         Ok(())
     }
@@ -117,29 +164,8 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMetaOf<Types>,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        let watermark = Watermark {
-            applied: meta.last_log_id,
-            membership: Arc::new(meta.last_membership.clone()),
-            installed: meta.last_log_id.map(|log_id| log_id.index),
-            is_metadata_only: snapshot.is_metadata_only(),
-            sequence: 0,
-        };
-
-        let tables = self.tables.clone();
-        let flusher = self.flusher.clone();
-        let metrics = self.metrics.clone();
-        let group = self.group;
-        let ranges = self.machine.ranges(group);
-        let work = move || {
-            Installation { tables: &tables, flusher: &flusher, metrics: &metrics, group, ranges, watermark }
-                .run(&snapshot)
-        };
-        let installed = crate::threads::spawn_blocking(work).await.map_err(io::Error::other)??;
-
-        self.snapshot.store(installed.index().unwrap_or_default(), Ordering::Relaxed);
-        self.watermark = installed;
-        self.running_hash.interrupt();
-        self.machine.restored(self.group);
+        self.install(meta, snapshot).await?;
+        self.tables.resume(self.group);
         Ok(())
     }
 
@@ -154,6 +180,11 @@ impl RaftStateMachine<Types> for StateMachine {
                 meta: self.watermark.meta(),
                 snapshot: SnapshotData::metadata_only(),
             }));
+        }
+
+        if self.skipped.is_some() {
+            let snapshot = SnapshotData::unreadable();
+            return Ok(Some(SnapshotOf::<Types, _> { meta: self.watermark.meta(), snapshot }));
         }
 
         let snapshot = SnapshotData::pinned(Source {
@@ -184,7 +215,7 @@ impl SnapshotBuilder {
         let previous = self.snapshot.load(Ordering::Relaxed);
         let covered = watermark.index()?.checked_sub(previous)?;
         let applied = self.watermark.index()? - previous;
-        (2 * covered > applied).then_some(watermark)
+        (covered == applied || 2 * covered > applied).then_some(watermark)
     }
 }
 

@@ -4,6 +4,7 @@
 //! Five threads work in the background: the log writer, the segment preallocator, the checkpointer, the compactor and
 //! the scrub. A file lock keeps other processes out of the directory.
 
+mod damage;
 mod erasure;
 mod gc;
 mod salvage;
@@ -25,8 +26,8 @@ pub use erasure::ErasedTables;
 pub use salvage::Salvaged;
 
 use crate::{
-    Error, Key, StoreFault,
-    damage::{Damage, DamageRecord},
+    Error, Key, KeyRange, Lineage, StoreFault,
+    damage::DamageRecord,
     disk::{
         Disk, Lock, OsDisk,
         watched::{Waits, WatchedDisk},
@@ -37,7 +38,7 @@ use crate::{
         checkpoint::{CheckpointOptions, Checkpointer, Flusher},
         compaction::{Compactor, Erasures},
         table_set::TableSet,
-        value_log::{self, Databases, ValueLog, ValueLogOptions, sled::SledDatabases},
+        value_log::{Databases, ValueLog, ValueLogOptions, sled::SledDatabases},
     },
     machine::Machine,
     running_hash::{RunningHash, SpanHash},
@@ -63,6 +64,13 @@ pub struct Options {
     /// whose keys differ only in their last eight bytes. The store gathers the rows between them, so that a series
     /// which grew slowly lies in few databases. By default every row is a series of its own.
     pub is_boundary: fn(&[u8], &[u8]) -> bool,
+    /// Returns the *partition* of a key: a range that contains it, and that lies within the ranges of one group. A
+    /// block of an SSTable never spans two partitions, so its damage affects one group. By default there is one
+    /// partition.
+    pub partition: fn(&[u8]) -> KeyRange,
+    /// Whether other members can [refill](StateMachine::refill) a group. If so, a store with fatal damage to some
+    /// groups opens, and suspends them.
+    pub has_replicas: bool,
     /// The approximate memory for open sled databases, in bytes.
     pub cache_bytes: u64,
     /// Tolerates the loss of the log's tail, for example because other members have it: a damaged last write is
@@ -82,6 +90,8 @@ impl Default for Options {
             checkpoint: CheckpointOptions::default(),
             is_separated: |_| false,
             is_boundary: |_, _| true,
+            partition: |_| KeyRange::all(),
+            has_replicas: false,
             cache_bytes: 64 << 20,
             allow_tail_loss: false,
             key: None,
@@ -112,6 +122,8 @@ struct Inner {
     /// Groups that were recovered from the log and are not yet open.
     recovered: Mutex<BTreeMap<u64, Recovered>>,
     groups: Mutex<BTreeMap<u64, LogStore>>,
+    /// The key ranges of the open groups.
+    ranges: Mutex<BTreeMap<u64, Vec<KeyRange>>>,
     /// Set when entries were purged.
     purged: Arc<AtomicBool>,
     erasures: Arc<Erasures>,
@@ -154,6 +166,8 @@ pub struct StoreMetrics {
     pub history_bytes: u64,
     /// Uncompressed bytes that garbage collection has copied from one generation to another.
     pub history_copied_bytes: u64,
+    /// Uncompressed bytes of the generations that repairs have written.
+    pub history_repaired_bytes: u64,
     /// How often a read had to open a generation.
     pub history_opens: u64,
     /// Bytes that the scrub has verified, its complete passes, and the Unix time in seconds at which the last one
@@ -203,26 +217,12 @@ impl Store {
 
     fn assemble(Files { disk, databases, waits, lock }: Files, options: Options) -> Result<Store, Error> {
         let damage = Arc::new(DamageRecord::open(disk.clone())?);
-        let table_set = Arc::new(TableSet::new(disk.clone(), options.key, damage.clone())?);
+        let table_set =
+            Arc::new(TableSet::new(disk.clone(), options.key, options.partition, damage.clone())?);
         let sstables = table_set.open_all()?;
-        let (value_log, generations) =
-            ValueLog::open(databases, options.value_log(), damage.clone(), &sstables)?;
-        let version = Version { sstables, generations };
-        if let Some(missing) = version.missing_addresses().first() {
-            let dir = value_log::DIR;
-            let address = missing.start;
-            return Err(Error::RowsLost(format!(
-                "the generation with address {address:x} is missing from {dir}/"
-            )));
-        }
-
-        if let Some(known) = damage.known() {
-            if !persists(&known, &version, &value_log) {
-                damage.clear()?;
-            } else if known.is_fatal {
-                return Err(Error::Recorded(known.why));
-            }
-        }
+        let (value_log, generations) = ValueLog::open(databases, options.value_log(), &sstables)?;
+        let version = Version { sstables, generations, ..Version::default() };
+        damage::check_recorded(&damage, &version, options.has_replicas)?;
 
         // A store without an SSTable has applied nothing.
         let newest = version.sstables.last().map(|newest| newest.properties().clone()).unwrap_or_default();
@@ -243,6 +243,7 @@ impl Store {
             running_hashes: Mutex::default(),
             recovered: Mutex::new(recovered),
             groups: Mutex::default(),
+            ranges: Mutex::default(),
             purged: Arc::default(),
             erasures: Arc::default(),
             erased_entries: Mutex::default(),
@@ -261,6 +262,7 @@ impl Store {
                 inner.shrink_if_idle(&mut idle);
                 inner.retire_log();
                 inner.gc(is_wanted);
+                inner.forget_deleted_files();
             }
         });
         let checkpointer = Checkpointer { tables: tables.clone(), flusher, options: options.checkpoint, gc };
@@ -304,7 +306,15 @@ impl Store {
         check(group, &log, watermark.index(), may_be_ahead)?;
         groups.insert(group, log.clone());
 
+        let ranges = machine.ranges(group);
+        inner.ranges().insert(group, ranges.clone());
+        let is_unusable = inner.damage_of(group).iter().any(|damage| damage.is_fatal);
+        if is_unusable {
+            inner.tables.suspend(group, ranges);
+        }
+
         let state = StateMachine {
+            skipped: is_unusable.then(|| watermark.meta()),
             group,
             machine,
             log: log.clone(),
@@ -356,6 +366,12 @@ impl Store {
         self.inner.tables.watermark(group).unwrap_or_default().meta()
     }
 
+    /// The last entry that a group has applied, and the forks before it.
+    pub fn lineage(&self, group: u64) -> Lineage {
+        let watermark = self.inner.tables.watermark(group).unwrap_or_default();
+        Lineage { applied: watermark.applied, forks: watermark.forks.to_vec() }
+    }
+
     /// The hashes of a group's writes from span `since` on, for comparison with other members.
     pub fn span_hashes(&self, group: u64, since: u64) -> Vec<SpanHash> {
         self.inner.running_hashes().get(&group).map(|running| running.since(since)).unwrap_or_default()
@@ -367,27 +383,6 @@ impl Store {
         let log = self.inner.groups().get(&group).cloned();
         let (vote, last) = log.map(|log| (log.vote(), log.last())).unwrap_or_default();
         (vote, last.max(self.inner.tables.watermark(group).and_then(|watermark| watermark.applied)))
-    }
-
-    /// A description of known damage. Unless there is also a [`fault`](Self::fault), the store keeps running and serves
-    /// no damaged data, but it should be replaced from a good copy.
-    pub fn damage(&self) -> Option<String> {
-        self.inner.damage.known().map(|known| known.why)
-    }
-
-    /// Verifies all rows without rate limit, and fails at the first damage. No entry may be applied concurrently.
-    pub fn verify(&self) -> Result<(), Error> {
-        let version = self.inner.tables.version();
-        for table in &version.sstables {
-            for block in 0..table.blocks() {
-                table.block(block)?;
-            }
-        }
-        for generation in &version.generations {
-            self.inner.tables.value_log().verify_all(generation)?;
-        }
-
-        self.damage().map_or(Ok(()), |why| Err(Error::Recorded(why)))
     }
 
     /// For each group, the last index that should be snapshotted and purged, because the log exceeds its size limit or
@@ -436,6 +431,7 @@ impl Store {
             history_generations: version.generations.len() as u64,
             history_bytes: version.value_log_bytes(),
             history_copied_bytes: read(&made.history_copied_bytes),
+            history_repaired_bytes: read(&made.history_repaired_bytes),
             history_opens: self.inner.tables.value_log().opens(),
             scrubbed_bytes: read(&self.inner.scrubbed.bytes),
             scrub_passes: read(&self.inner.scrubbed.passes),
@@ -502,15 +498,6 @@ fn check(group: u64, log: &LogStore, applied: Option<u64>, installed: Option<u64
     Ok(())
 }
 
-/// Whether recorded damage still exists. Segments need no check here, because opening the log verifies all of them.
-fn persists(known: &Damage, version: &Version, value_log: &ValueLog) -> bool {
-    let table = version.sstables.iter().find(|table| table.name() == known.file);
-    let generation = version.generations.iter().find(|generation| generation.path() == known.file);
-    known.file.is_empty()
-        || table.is_some_and(|table| (0..table.blocks()).any(|block| table.block(block).is_err()))
-        || generation.is_some_and(|generation| value_log.verify_all(generation).is_err())
-}
-
 /// A locked data directory, all operations on which are watched for a hung disk.
 struct Files {
     disk: Arc<dyn Disk>,
@@ -531,7 +518,7 @@ impl Files {
 
     #[cfg(any(test, feature = "testing"))]
     fn over(disk: Arc<dyn Disk>) -> Result<Files, Error> {
-        Files::new(disk, |disk, _| value_log::files::FileDatabases::open(disk))
+        Files::new(disk, |disk, _| crate::lsm::value_log::files::FileDatabases::open(disk))
     }
 
     fn new<D: Databases>(
@@ -555,6 +542,10 @@ fn lock(disk: &dyn Disk) -> Result<Lock, Error> {
 impl Inner {
     fn groups(&self) -> MutexGuard<'_, BTreeMap<u64, LogStore>> {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn ranges(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<KeyRange>>> {
+        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn erased_entries(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {

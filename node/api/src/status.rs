@@ -45,6 +45,7 @@ pub fn of_reject(reject: Reject) -> Status {
                 WorkflowExecutionAlreadyStartedFailure { start_request_id, run_id, first_execution_run_id };
             detailed(Code::AlreadyExists, message, &detail)
         }
+        Reject::DataLoss(message) => Status::data_loss(message),
         Reject::OutOfRange(message) => Status::out_of_range(message),
         Reject::FailedPrecondition(message) => Status::failed_precondition(message),
         Reject::WorkflowNotReady(message) => {

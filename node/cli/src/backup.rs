@@ -291,16 +291,22 @@ fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
 fn describe(outcome: &str, summaries: &[Summary]) -> (Value, String) {
     let mut objects = Vec::new();
     let mut text = String::new();
-    for Summary { header, rows } in summaries {
+    for Summary { header, rows, lost_bytes } in summaries {
         let name = header.name();
         let time = header.time.proto();
         let content = if header.base.is_some() { "changed rows" } else { "rows" };
         text +=
             &format!("{name} {outcome}: {rows} {content} of cluster {}, as of {time}\n", header.cluster_id);
         text.extend(header.full_because.as_ref().map(|why| format!("It is a full backup, because {why}.\n")));
+        if *lost_bytes > 0 {
+            text += &format!(
+                "But it lacks {lost_bytes} bytes of history that were already lost; an earlier backup may have them.\n"
+            );
+        }
 
         let mut object = to_json(header);
         object["records"] = json!(rows);
+        object["lost_bytes"] = json!(lost_bytes);
         objects.push(object);
     }
     (json!({ "backups": objects }), text)

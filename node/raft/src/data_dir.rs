@@ -38,7 +38,7 @@ const ERASED_FILE: &str = "erased";
 const LOCK_FILE: &str = "node.lock";
 /// The format version of everything in the directory. Until the first tagged release, each new layout of an entry, row
 /// or file raises it. After that, a new layout gets a feature level instead; see `docs/internals/formats.md`.
-pub const FORMAT_VERSION: u32 = 16;
+pub const FORMAT_VERSION: u32 = 17;
 /// The subdirectories of the store, which are quarantined when it is damaged.
 const STORE_DIRS: [&str; 3] = ["log", "sstables", "history"];
 /// The quarantine directory while it is incomplete.
@@ -99,6 +99,9 @@ struct Identity {
     recovering: Option<Loss>,
     #[serde(default)]
     timeline: Timeline,
+    /// If the last loss was a copy for which an operator vouched: the first term of the timeline that this began.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    vouched_copy: Option<u64>,
     /// The latest incarnation of this node, and of each other node.
     #[serde(default)]
     incarnation: Incarnation,
@@ -135,6 +138,7 @@ impl Identity {
             Some(earlier) if earlier.kind >= kind => (earlier.kind, earlier.why, earlier.quarantine),
             _ => (kind, why.to_owned(), None),
         };
+        self.vouched_copy = None;
         self.recovering = Some(Loss { kind, why, id, waiver: None, quarantine });
     }
 }
@@ -326,6 +330,7 @@ impl DataDir {
             it.recovering = None;
             it.is_forcing_new_cluster = false;
             it.timeline = Timeline::default();
+            it.vouched_copy = None;
 
             it.others.clear();
             it.other_incarnations.clear();
@@ -453,7 +458,15 @@ impl DataDir {
 
     /// Clears the loss: the node has caught up.
     pub fn end_recovery(&self) -> Result<(), Error> {
-        self.change(|identity| identity.recovering = None)
+        self.change(|identity| {
+            let is_vouched_copy = identity.recovering.take().is_some_and(|loss| loss.is_vouched_copy());
+            identity.vouched_copy = is_vouched_copy.then_some(identity.timeline.term);
+        })
+    }
+
+    /// If the node has recovered because an operator vouched for its copy: the first term of the timeline then.
+    pub fn vouched_copy(&self) -> Option<u64> {
+        self.identity().vouched_copy
     }
 
     /// Records that this empty directory belongs to an existing member, which has lost all its state.
@@ -706,7 +719,7 @@ mod tests {
     /// Every build of this format version reads this file, and rejects unknown fields in it.
     #[test]
     fn the_identity_file_matches_its_golden_file() {
-        const GOLDEN: &str = include_str!("../golden/identity-16.json");
+        const GOLDEN: &str = include_str!("../golden/identity-17.json");
         let incarnation = |number, token: &str, before: &str| Incarnation {
             number,
             token: token.to_owned(),
@@ -729,13 +742,8 @@ mod tests {
                 waiver: Some(Waiver::AllCopies),
                 quarantine: Some("damaged-1".to_owned()),
             }),
-            timeline: Timeline {
-                term: 1_500,
-                members: ["loss".to_owned()].into(),
-                is_of_copies: true,
-                parent: 7,
-                base: vec![(8, 1, 9)],
-            },
+            timeline: Timeline { term: 1_500, members: ["loss".to_owned()].into(), is_of_copies: true },
+            vouched_copy: None,
             incarnation: incarnation(5, "this", "last"),
             other_incarnations: [(NodeId::new(1), incarnation(7, "other", "before"))].into(),
             joined: true,

@@ -30,6 +30,7 @@ mod bootstrap;
 mod bounded;
 mod compare;
 mod connection;
+mod divergence;
 mod failover;
 mod group;
 mod inbox;
@@ -40,6 +41,7 @@ mod pipeline;
 mod propose;
 mod purge;
 mod recovery;
+mod refill;
 mod snapshot;
 mod step_down;
 mod survey;
@@ -56,6 +58,7 @@ pub use membership::{Membership, Step, Wanted};
 pub use observer::inform_observers;
 pub use propose::{Applied, Proposal, ProposeError};
 pub use recovery::{Recovery, recover};
+pub use refill::{refill_damaged, yield_damaged_leadership};
 pub use step_down::step_down_when_unhealthy;
 pub use survey::Survey;
 pub use timeline::follow_timeline;
@@ -117,6 +120,14 @@ impl Groups {
     ) -> Result<Self, Error> {
         let library = Arc::new(openraft_config(config)?);
 
+        let discarded = spawn_blocking({
+            let store = store.clone();
+            let machine = machine.clone();
+            move || store.discard_diverged(&machine)
+        });
+        let discarded = discarded.await;
+        discarded.unwrap_or(Err(everlog_raft_store::Error::Closed)).map_err(Error::Log)?;
+
         // Open all before starting any, so that damage is found before anything is changed.
         let opened = ShardId::all(config.shards).map(|group| {
             let opened = store.group(group.group(), machine.clone());
@@ -128,16 +139,16 @@ impl Groups {
         let mut starting = Vec::new();
         let transfers = Arc::new(snapshot::Transfers::new(config.snapshot_bytes_per_second, &metrics.raft));
         for (group, (log, state)) in opened {
-            let log = bounded::Bounded { log, bytes_max: config.append_bytes_max as usize };
-            let network = network::Network::new(group, peers.clone(), log.clone(), transfers.clone());
-            starting.push(spawn_raft(me, library.clone(), network, log, state));
+            let bounded = bounded::Bounded { log: log.clone(), bytes_max: config.append_bytes_max as usize };
+            let network = network::Network::new(group, peers.clone(), bounded.clone(), transfers.clone());
+            starting.push((log, spawn_raft(me, library.clone(), network, bounded, state)));
         }
 
         let mut groups = Vec::new();
-        for (group, started) in ShardId::all(config.shards).zip(starting) {
+        for (group, (log, started)) in ShardId::all(config.shards).zip(starting) {
             let failed = |source| Error::Start { group, source };
             let raft = started.await.map_err(|died| failed(died.into()))?.map_err(failed)?;
-            groups.push(Group::new(group, me, raft, store.tables(), machine.clone(), metrics));
+            groups.push(Group::new(group, me, raft, log, store.tables(), machine.clone(), metrics));
         }
         store.opened();
 

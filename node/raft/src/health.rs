@@ -42,8 +42,6 @@ pub enum Grade {
 pub enum Cause {
     Clock,
     Disk,
-    /// Its store has a corrupt block, which it could not send to a follower.
-    Damage,
     /// It is drained, or is leaving the cluster.
     Operator,
     /// No other node can reach it.
@@ -55,7 +53,6 @@ impl Cause {
         match self {
             Cause::Clock => "clock",
             Cause::Disk => "disk",
-            Cause::Damage => "damage",
             Cause::Network => "network",
             Cause::Operator => "operator",
         }
@@ -98,7 +95,7 @@ impl NodeHealth {
 
         let node_health = self.clone();
         metrics.on_scrape(move || {
-            for cause in [Cause::Clock, Cause::Disk, Cause::Damage, Cause::Operator, Cause::Network] {
+            for cause in [Cause::Clock, Cause::Disk, Cause::Operator, Cause::Network] {
                 let label = KindLabel { kind: cause.name() };
                 unhealthy.get_or_create(&label).set(i64::from(node_health.check(cause).is_err()));
             }

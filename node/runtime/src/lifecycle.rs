@@ -242,7 +242,6 @@ fn node_tasks<'a>(
     tasks.add_monitor("peer monitor", peer_monitor::watch(dir, groups, peers, node_health).err_into());
     tasks.add_monitor("feature level", watch_feature_level(dir, &node.identity).map(Err));
     tasks.add_monitor("store", watch_store(store, dir.path()).map(Err));
-    tasks.add_monitor("repair", repair::watch(node).map(Err));
     tasks.add_monitor("raft", watch_raft(node).map(Err));
 
     tasks.add("peer discovery", peer_monitor::locate(&config.join, peers));
@@ -265,6 +264,8 @@ fn node_tasks<'a>(
         clocks::synchronize(clock.clone(), groups.clone(), peers.clone(), node_health.clone(), metrics),
     );
 
+    tasks.add("log repair", repair::watch_log(store));
+    tasks.add("damaged leaders", groups::yield_damaged_leadership(groups, peers));
     tasks.add("observers", groups::inform_observers(groups, peers));
     tasks.add("failover", groups::fail_over(groups, peers));
     tasks.add("leader log", groups.log_leaders());

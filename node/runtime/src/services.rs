@@ -12,6 +12,7 @@ pub mod erasure;
 pub mod event_log;
 mod gather;
 pub mod history_limit;
+pub mod history_repair;
 pub mod limit_metrics;
 pub mod orphans;
 pub mod rebuild;

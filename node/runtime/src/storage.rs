@@ -3,13 +3,16 @@
 pub mod data_key;
 pub mod disk_space;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
 use everlog_common::config::Config;
 use everlog_raft::data_dir::DataDir;
-use everlog_raft_store::{Error as StoreError, Options, Store, StoreFault, threads::spawn_blocking};
-use everlog_state::{base::rows, workflow::history_rows};
+use everlog_raft_store::{
+    Error as StoreError, KeyRange, Options, Store, StoreFault, threads::spawn_blocking,
+};
+use everlog_state::{base::rows, cluster, workflow::history_rows};
+use everlog_types::id::{SLOTS, SLOTS_PER_BLOCK};
 use tokio::time::Instant;
 
 /// How long a full disk is tolerated. The node then exits, so that other nodes take over and its supervisor notices.
@@ -23,20 +26,30 @@ pub async fn options(config: &Config, dir: &DataDir) -> anyhow::Result<Options> 
         key,
         is_separated: rows::is_history,
         is_boundary: history_rows::is_boundary,
+        partition,
         ..config.store_options()
     })
 }
 
+/// The keys around a key that always belong to the same shard: those of a block of slots, or the cluster's metadata.
+fn partition(key: &[u8]) -> KeyRange {
+    let slot = key.first_chunk().map(|prefix| u16::from_be_bytes(*prefix)).filter(|slot| *slot < SLOTS);
+    if let Some(slot) = slot {
+        let first = slot - slot % SLOTS_PER_BLOCK;
+        return KeyRange {
+            from: first.to_be_bytes().into(),
+            to: (first + SLOTS_PER_BLOCK).to_be_bytes().into(),
+        };
+    }
+
+    let Range { start: from, end: to } = cluster::rows::range();
+    KeyRange { from, to }
+}
+
 /// Opens the store in `path`, which is the data directory or its quarantine. Runs on a blocking thread, since crash
 /// recovery can take seconds.
-pub async fn open_store(
-    config: &Config,
-    dir: &DataDir,
-    path: &Path,
-    allow_tail_loss: bool,
-) -> anyhow::Result<Store> {
+pub async fn open_store(path: &Path, options: Options) -> anyhow::Result<Store> {
     let directory = path.to_owned();
-    let options = Options { allow_tail_loss, ..options(config, dir).await? };
     match spawn_blocking(move || Store::open(&directory, options)).await? {
         Err(error) if error.is_full() => Err(disk_full(&error.to_string(), path)),
         opened => Ok(opened.with_context(|| format!("cannot open the data directory {}", path.display()))?),

@@ -29,7 +29,7 @@ use super::{
     value_log::{Appended, is_unreadable},
 };
 use crate::{
-    Error, StoreFault,
+    Error, Place, StoreFault,
     threads::{self, Condvar, JoinHandle},
 };
 
@@ -77,6 +77,8 @@ pub(crate) struct CheckpointMetrics {
     pub(crate) compacted_bytes: AtomicU64,
     /// Uncompressed bytes that garbage collection has copied within the value log.
     pub(crate) history_copied_bytes: AtomicU64,
+    /// Uncompressed bytes of the generations that repairs have written.
+    pub(crate) history_repaired_bytes: AtomicU64,
 }
 
 pub(super) struct Checkpoints {
@@ -277,17 +279,15 @@ impl Tables {
     /// unwinds the caller. The rest of the node sees a [`StoreFault`].
     pub(super) fn abort_read(&self, error: Error) -> ! {
         // None of this is a bug, so it bypasses the panic hook. The caller or the exiting node reports the reason.
-        if self.is_fallible && !error.is_damage() {
+        if self.is_fallible {
             resume_unwind(Box::new(Arc::new(error)));
         }
 
-        if is_unreadable(&error) {
+        // The value log keeps no record of its damage.
+        if is_unreadable(&error) && !matches!(error, Error::Unreadable(_) | Error::Lost(_)) {
             self.shared.damage.escalate(&error);
         }
         let error = self.stop(error);
-        if self.is_fallible {
-            resume_unwind(Box::new(error));
-        }
         resume_unwind(Box::new(format!("the tables cannot be read: {error}")));
     }
 
@@ -300,10 +300,10 @@ impl Tables {
         error
     }
 
-    /// Records that the rows differ from those of the other members. The store stops and does not open again.
-    pub fn fail_as_diverged(&self, why: &str) {
+    /// Records that some data differs from that of the other members, and stops the store. The next start replaces it.
+    pub fn fail_as_diverged(&self, place: Place, why: &str) {
         let error = Error::RowsLost(why.to_owned());
-        self.shared.damage.found_fatal("", &error);
+        self.shared.damage.found_fatal(place, &error);
         self.stop(error);
     }
 

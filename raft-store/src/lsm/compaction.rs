@@ -20,8 +20,8 @@
 //!   or together with the put that created the key ([`merge_writes`](super::merge::merge_writes)).
 //! - Work starts only if its output is expected to fit on the disk, and a merge is aborted once it has used half of the
 //!   free space. The rest is reserved for the log and for checkpoints, without which nothing can be deleted.
-//! - A table with a bad block is left untouched, and only newer tables are merged, until the store is
-//!   [replaced](crate::damage).
+//! - A table with a bad block is left untouched, and only newer tables are merged, until a snapshot has
+//!   [replaced](super::damage) its rows.
 
 use std::{
     ops::Range,
@@ -37,7 +37,7 @@ use super::{
     builder::TableBuilder,
     checkpoint::CheckpointOptions,
     merge::Merge,
-    sstable::{END_KEY_BYTES, Properties, SsTable},
+    sstable::{Properties, SsTable},
     table_set::TableSet,
     value_log::gc::{self, Garbage},
 };
@@ -133,12 +133,12 @@ impl Compactor {
 
         let mut retry_after = RETRY_AFTER_MIN;
         while !checkpoints.is_closing() {
-            let damaged = self.damaged_tables();
+            let damaged = self.bad_blocks();
             match self.step() {
                 Ok(Step::Done) => retry_after = RETRY_AFTER_MIN,
                 Ok(Step::Idle) => checkpoints.pause(POLL_INTERVAL),
                 // The next step skips the damaged table.
-                Err(_) if self.damaged_tables() > damaged => {}
+                Err(_) if self.bad_blocks() > damaged => {}
                 Err(error) if error.is_transient() => {
                     if retry_after == RETRY_AFTER_MIN {
                         tracing::warn!(%error, "compaction waits for disk space or file descriptors");
@@ -157,8 +157,8 @@ impl Compactor {
         }
     }
 
-    fn damaged_tables(&self) -> usize {
-        self.tables.version().sstables.iter().filter(|table| table.is_damaged()).count()
+    fn bad_blocks(&self) -> usize {
+        self.tables.version().sstables.iter().map(|table| table.bad_blocks().len()).sum()
     }
 
     /// Runs the size-tiered merge that is due among the tables from `first` on, if it fits on the disk.
@@ -184,7 +184,7 @@ impl Compactor {
         let collected = self.collect_garbage()?;
         if collected == Step::Idle
             && let Some((ticket, garbage)) = &self.erasing
-            && garbage.is_deleted(self.tables.value_log())?
+            && garbage.is_deleted(&self.tables)?
         {
             self.erasures.done.store(*ticket, Ordering::Release);
             self.erasing = None;
@@ -205,11 +205,26 @@ impl Compactor {
     fn compact(&mut self) -> Result<Step, Error> {
         // Read first, so that the tables include the checkpoint that has preceded the request.
         let ticket = self.erasures.wanted.load(Ordering::Acquire);
-        let sstables = self.tables.version().sstables.clone();
+        let version = self.tables.version();
+        let (sstables, last_damaged) = (version.sstables.clone(), version.last_damaged());
+        // It would keep obsolete generations on disk during the merge.
+        drop(version);
 
-        if let Some(damaged) = sstables.iter().rposition(|table| table.is_damaged()) {
+        if let Some(damaged) = last_damaged {
             return self.merge_due(&sstables, damaged + 1);
         }
+
+        // No reader needs the damaged bytes of this table, so a merge removes them.
+        if let Some(damaged) = sstables.iter().position(|table| table.is_damaged())
+            && sstables.len() > 1
+        {
+            let first = damaged.min(sstables.len() - 2);
+            if self.table_set.has_space_for(&sstables[first..first + 2]) {
+                self.merge(&sstables[first..first + 2], first == 0)?;
+                return Ok(Step::Done);
+            }
+        }
+
         if self.merge_due(&sstables, 0)? == Step::Done {
             return Ok(Step::Done);
         }
@@ -251,6 +266,13 @@ impl Compactor {
         Ok(Step::Idle)
     }
 
+    /// The range tombstones of the tables that are newer than this one.
+    fn cleared_after(&self, table: &Arc<SsTable>) -> Vec<KeyRange> {
+        let version = self.tables.version();
+        let position = version.sstables.iter().position(|other| Arc::ptr_eq(other, table));
+        version.cleared_from(position.expect("only compaction removes tables") + 1).cloned().collect()
+    }
+
     /// Merges adjacent tables into one. If they are the bottom of the tree, tombstones are dropped.
     fn merge(&self, old: &[Arc<SsTable>], is_bottom: bool) -> Result<(), Error> {
         let checkpoints = &self.tables.shared.checkpoints;
@@ -261,8 +283,7 @@ impl Compactor {
             "only the oldest table has the first checkpoint"
         );
 
-        let everything = KeyRange { from: Vec::new(), to: vec![u8::MAX; END_KEY_BYTES] };
-        let mut rows = Merge::new(old, &everything.into(), false)?;
+        let mut rows = Merge::new(old, self.cleared_after(newest), &KeyRange::all().into(), false)?;
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
         let mut builder = TableBuilder::new(&file, self.tables.value_log());
 

@@ -1,10 +1,6 @@
 //! The check of the invariants of the LSM tree and the value log, for tests.
 
-use super::{
-    Memtable, Tables, Version, Watermarks,
-    pointer::{Addresses, count, overlap},
-    row_bytes,
-};
+use super::{Memtable, Tables, Version, Watermarks, pointer::Addresses, row_bytes};
 
 impl Tables {
     /// Panics unless the memtables, the SSTables, the value log and the watermarks agree.
@@ -49,7 +45,11 @@ fn check_memtable(rows: &Memtable, bytes: usize) {
 fn check_watermarks(older: &Watermarks, newer: &Watermarks) {
     for (group, before) in older {
         let after = newer.get(group).expect("a group keeps its watermark");
-        assert!(before.index() <= after.index(), "the applied index of group {group} never decreases");
+        let is_discarded = after.applied.is_none();
+        assert!(
+            is_discarded || before.index() <= after.index(),
+            "the applied index of group {group} never decreases"
+        );
     }
 
     for watermark in newer.values() {
@@ -64,15 +64,13 @@ fn check_value_log(version: &Version) {
         assert!(!live.overlaps(range), "no two SSTables point to the same byte");
         live.insert(range.clone());
     }
-    assert!(version.missing_addresses().is_empty(), "every live address has a generation");
 
     let mut end = 0;
     for generation in &version.generations {
         let addresses = generation.addresses();
         assert!(end <= addresses.start, "generations are disjoint, and in address order");
         end = addresses.end;
-
-        let live_bytes = count(overlap(&live, addresses));
-        assert!(live_bytes <= generation.value_bytes(), "a generation holds all its live bytes");
+        live.remove(addresses);
     }
+    assert!(live.is_empty(), "every live address has a generation");
 }

@@ -13,6 +13,16 @@ pub(crate) fn overlap(set: &Addresses, within: Range<u64>) -> impl Iterator<Item
     set.overlapping(within).map(move |range| range.start.max(start)..range.end.min(end))
 }
 
+/// Whether two ranges have an address in common.
+pub(crate) fn intersect(one: &Range<u64>, other: &Range<u64>) -> bool {
+    one.start < other.end && other.start < one.end
+}
+
+/// The addresses of `set` that are not in `other`.
+pub(crate) fn difference(set: &Addresses, other: &Addresses) -> Addresses {
+    set.iter().flat_map(|range| other.gaps(range)).collect()
+}
+
 /// The number of addresses in some disjoint ranges.
 pub(crate) fn count(ranges: impl IntoIterator<Item = Range<u64>>) -> u64 {
     ranges.into_iter().map(|range| range.end - range.start).sum()
@@ -20,7 +30,7 @@ pub(crate) fn count(ranges: impl IntoIterator<Item = Range<u64>>) -> u64 {
 
 /// The location and the checksum of a value in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Pointer {
+pub struct Pointer {
     pub(crate) address: u64,
     pub(super) bytes: u32,
     pub(super) crc: u32,
@@ -29,6 +39,16 @@ pub(crate) struct Pointer {
 impl Pointer {
     /// The encoded size.
     pub(crate) const BYTES: usize = 16;
+
+    /// The size of the value.
+    pub fn value_bytes(&self) -> usize {
+        self.bytes as usize
+    }
+
+    /// Whether some bytes have the size and the checksum of the value.
+    pub fn matches(&self, value: &[u8]) -> bool {
+        value.len() == self.value_bytes() && crc32c::crc32c(value) == self.crc
+    }
 
     pub(crate) fn addresses(&self) -> Range<u64> {
         self.address..self.address.saturating_add(self.bytes.into())

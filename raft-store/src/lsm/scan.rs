@@ -8,6 +8,7 @@ use std::{cmp::Ordering, collections::VecDeque, ops::Bound, sync::Arc};
 use super::{
     FrozenMemtable, KeyRange, Memtable, Stored, Tables, Value, Write,
     merge::Merge,
+    pointer::Pointer,
     sstable::{Entry, Selection},
     value_log::Reader,
 };
@@ -80,6 +81,32 @@ impl Scan {
         std::iter::from_fn(move || self.next_stored().map(|row| row.key))
     }
 
+    /// Yields the pointer of each separated value that is unreadable, where the scan itself would fail.
+    pub fn checked(mut self) -> impl Iterator<Item = (Vec<u8>, Result<Value, Pointer>)> {
+        std::iter::from_fn(move || {
+            let Row { key, value, .. } = self.next_stored()?;
+            let checked = match (value.pointer(), self.read(value)) {
+                (_, Ok(value)) => Ok(value),
+                (Some(pointer), Err(Error::Unreadable(_) | Error::Lost(_))) => Err(pointer),
+                (_, Err(error)) => self.tables.abort_read(error),
+            };
+            Some((key, checked))
+        })
+    }
+
+    fn read(&mut self, stored: Stored) -> Result<Value, Error> {
+        let value = match stored {
+            Stored::Inline(value) => value,
+            Stored::Copied(_, copy) => Value::Bytes(copy),
+            Stored::Separated(pointer) => {
+                let (_, values) = self.disk.as_mut().expect("the pointer was read from an SSTable");
+                Value::Bytes(values.cached(pointer)?)
+            }
+        };
+        self.tables.count_reads(0, value.encoded_bytes());
+        Ok(value)
+    }
+
     fn next_stored(&mut self) -> Option<Row> {
         while self.rows.is_empty() && !self.cursor.is_empty() {
             self.fetch().unwrap_or_else(|error| self.tables.abort_read(error));
@@ -98,7 +125,7 @@ impl Scan {
         let disk = match self.disk.take() {
             Some(disk) if Arc::ptr_eq(disk.1.version(), &version) => disk,
             _ => {
-                let merge = Merge::new(&version.sstables, &self.cursor.selection, self.cursor.backward)?;
+                let merge = version.merge(&self.cursor.selection, self.cursor.backward)?;
                 (DiskRows::new(merge), Reader::new(self.tables.value_log().clone(), version))
             }
         };
@@ -115,15 +142,7 @@ impl Iterator for Scan {
 
     fn next(&mut self) -> Option<Self::Item> {
         let Row { key, value, .. } = self.next_stored()?;
-        let value = match value {
-            Stored::Inline(value) => value,
-            Stored::Copied(_, copy) => Value::Bytes(copy),
-            Stored::Separated(pointer) => {
-                let (_, values) = self.disk.as_mut().expect("the pointer was read from an SSTable");
-                Value::Bytes(values.cached(pointer).unwrap_or_else(|error| self.tables.abort_read(error)))
-            }
-        };
-        self.tables.count_reads(0, value.encoded_bytes());
+        let value = self.read(value).unwrap_or_else(|error| self.tables.abort_read(error));
         Some((key, value))
     }
 }

@@ -7,9 +7,11 @@
 //!
 //! ```text
 //! block*       ( key bytes u32 | key | tag u32 | value | sequence number u64 )*
-//! meta block   see `MetaBlock`
-//! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64
+//! meta block   see `MetaBlock`; twice
+//! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64; twice
 //! ```
+//!
+//! A bad block affects only its own keys, but a table without its meta block would affect all. Hence the two copies.
 //!
 //! `tag` is 0 for a tombstone, which ends there. Otherwise it is `4 * (value bytes + 1)`, plus 1 if no older table has
 //! the key, plus 2 if the value is a [`Pointer`]. Any bytes after the pointer are a copy of what it points to.
@@ -18,9 +20,10 @@ mod filter;
 mod writer;
 
 use std::{
+    collections::BTreeSet,
     ops::Range,
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -40,7 +43,7 @@ use super::{
 };
 use crate::{Error, damage::DamageRecord, disk::DiskFile};
 
-const MAGIC: &[u8; 8] = b"EVERSST3";
+const MAGIC: &[u8; 8] = b"EVERSST4";
 const FOOTER_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
 const IS_NEW: usize = 1;
 const IS_POINTER: usize = 2;
@@ -118,7 +121,7 @@ pub(crate) struct Properties {
 impl Properties {
     /// Whether a range tombstone covers this key.
     pub(crate) fn clears(&self, key: &[u8]) -> bool {
-        self.cleared.iter().any(|range| *range.from <= *key && *key < *range.to)
+        self.cleared.iter().any(|range| range.contains(key))
     }
 }
 
@@ -198,6 +201,41 @@ pub(crate) struct SsTable {
     /// Where bad blocks are reported, once the table is part of a store.
     damage: Option<Arc<DamageRecord>>,
     is_damaged: AtomicBool,
+    bad_blocks: Mutex<BTreeSet<usize>>,
+}
+
+/// Reads the meta block of a file. Also returns whether both copies of it and of the footer are intact.
+fn read_meta_block(name: &str, file: &dyn DiskFile, bytes: u64) -> Result<(Vec<u8>, bool), Error> {
+    let read = |at: u64, bytes: u64| {
+        let mut content = vec![0; bytes as usize];
+        file.read_at(at, &mut content).map(|_| content).map_err(Error::io(name))
+    };
+
+    let footers_at = bytes.checked_sub(2 * FOOTER_BYTES as u64);
+    let footers_at = footers_at.ok_or_else(|| damaged(name, "the file is truncated"))?;
+    let footers = read(footers_at, 2 * FOOTER_BYTES as u64)?;
+    let footers: Vec<_> = footers.chunks(FOOTER_BYTES).filter_map(parse_footer).collect();
+    let (at, crc) = *footers.first().ok_or_else(|| damaged(name, "the footer is missing or corrupt"))?;
+
+    let both_bytes = footers_at.checked_sub(at);
+    let copy_bytes =
+        both_bytes.ok_or_else(|| damaged(name, "the offset of the meta block is out of range"))? / 2;
+    let [first, second] = [at, at + copy_bytes].map(|at| {
+        let copy = read(at, copy_bytes)?;
+        if crc32c::crc32c(&copy) != crc {
+            return Err(damaged(name, "checksum mismatch in the meta block"));
+        }
+        Ok(copy)
+    });
+
+    let is_intact = footers.len() == 2 && first.is_ok() && second.is_ok();
+    Ok((first.or(second)?, is_intact))
+}
+
+/// The offset and the checksum of the meta block, unless the footer is corrupt.
+fn parse_footer(footer: &[u8]) -> Option<(u64, u32)> {
+    let (mut fields, crc) = footer.strip_suffix(MAGIC)?.split_last_chunk()?;
+    (crc32c::crc32c(fields) == u32::from_le_bytes(*crc)).then(|| (fields.get_u64_le(), fields.get_u32_le()))
 }
 
 impl SsTable {
@@ -207,26 +245,7 @@ impl SsTable {
         let damaged = |what: &str| damaged(&name, what);
 
         let bytes = file.bytes().map_err(failed)?;
-        let footer_at =
-            bytes.checked_sub(FOOTER_BYTES as u64).ok_or_else(|| damaged("the file is truncated"))?;
-        let mut end = [0; FOOTER_BYTES];
-        file.read_at(footer_at, &mut end).map_err(failed)?;
-        let (checked, magic) = end.split_at(FOOTER_BYTES - MAGIC.len());
-        let (fields, crc) = checked.split_at(checked.len() - 4);
-        if magic != MAGIC || crc32c::crc32c(fields).to_le_bytes() != crc {
-            return Err(damaged("the footer is missing or corrupt"));
-        }
-
-        let (at, crc) = fields.split_first_chunk().expect("the footer has a fixed size");
-        let at = u64::from_le_bytes(*at);
-        let meta_block_bytes = footer_at
-            .checked_sub(at)
-            .ok_or_else(|| damaged("the offset of the meta block is out of range"))?;
-        let mut meta_block = vec![0; meta_block_bytes as usize];
-        file.read_at(at, &mut meta_block).map_err(failed)?;
-        if crc32c::crc32c(&meta_block).to_le_bytes() != crc {
-            return Err(damaged("checksum mismatch in the meta block"));
-        }
+        let (meta_block, _) = read_meta_block(&name, &*file, bytes)?;
         let decoded = bincode::DefaultOptions::new().with_fixint_encoding().deserialize(&meta_block);
         let meta_block: MetaBlock = decoded.map_err(|error| damaged(&error.to_string()))?;
 
@@ -255,6 +274,7 @@ impl SsTable {
             references: meta_block.references.into_iter().map(|(start, end)| start..end).collect(),
             damage: None,
             is_damaged: AtomicBool::new(false),
+            bad_blocks: Mutex::default(),
         })
     }
 
@@ -382,7 +402,10 @@ impl SsTable {
                 .map(Bytes::from)
                 .ok_or_else(|| damaged(&self.name, "checksum mismatch in a block")),
         };
-        rows.inspect_err(|error| self.report(error))
+        rows.inspect_err(|error| {
+            self.bad_blocks.lock().unwrap_or_else(PoisonError::into_inner).insert(block);
+            self.report(error);
+        })
     }
 
     fn report(&self, error: &Error) {
@@ -392,28 +415,45 @@ impl SsTable {
         }
     }
 
-    /// Whether a reader has found a bad block.
+    /// The blocks that a reader has failed to read.
+    pub(super) fn bad_blocks(&self) -> BTreeSet<usize> {
+        self.bad_blocks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Whether a reader has found a bad block, or a bad copy of the meta block.
     pub(crate) fn is_damaged(&self) -> bool {
         self.is_damaged.load(Ordering::Relaxed)
     }
 
     /// Verifies about a megabyte starting at block `from`, bypassing the page cache. The meta block counts as the block
-    /// after the last. Returns the next block and the bytes read, or `None` at the end.
-    pub(crate) fn verify(&self, from: usize) -> Result<Option<(usize, u64)>, Error> {
-        let Some(&begin) = self.index.offsets.get(from) else { return Ok(None) };
+    /// after the last. Reports all damage, and returns the next block and the bytes read, or `None` at the end.
+    pub(crate) fn verify(&self, from: usize) -> Option<(usize, u64)> {
+        let begin = *self.index.offsets.get(from)?;
         if from == self.blocks() {
             self.file.evict(begin, self.bytes - begin);
-            SsTable::open(self.name.clone(), self.file.clone()).inspect_err(|error| self.report(error))?;
-            return Ok(Some((from + 1, self.bytes - begin)));
+            match read_meta_block(&self.name, &*self.file, self.bytes) {
+                Ok((_, true)) => {}
+                Ok((_, false)) => self.report(&damaged(&self.name, "one copy of the meta block is corrupt")),
+                Err(error) => self.report(&error),
+            }
+            return Some((from + 1, self.bytes - begin));
         }
 
         let to = self.index.offsets.partition_point(|at| *at < begin + CHUNK_BYTES as u64).min(self.blocks());
         let bytes = self.index.offsets[to] - begin;
         self.file.evict(begin, bytes);
         for block in from..to {
-            self.read(block)?;
+            drop(self.read(block));
         }
-        Ok(Some((to, bytes)))
+        Some((to, bytes))
+    }
+
+    /// Verifies the whole table.
+    pub(crate) fn verify_all(&self) {
+        let mut block = 0;
+        while let Some((next, _)) = self.verify(block) {
+            block = next;
+        }
     }
 
     /// All rows of a block, in order.
@@ -506,9 +546,9 @@ impl SsTable {
         self.filters = meta_block.filters;
 
         let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
-        end.extend_from_slice(&fields);
-        end.extend_from_slice(&crc32c::crc32c(&fields).to_le_bytes());
-        end.extend_from_slice(MAGIC);
+        let footer = [&fields[..], &crc32c::crc32c(&fields).to_le_bytes(), MAGIC].concat();
+        end.extend_from_within(..);
+        end.extend_from_slice(&footer.repeat(2));
 
         let failed = |error| Error::io(self.name.clone())(error);
         self.bytes = at + end.len() as u64;
@@ -553,7 +593,7 @@ impl Rows {
                 return Ok(Some(row));
             }
 
-            let Some(block) = self.block.take() else { return Ok(None) };
+            let Some(block) = self.block else { return Ok(None) };
             let KeyRange { from, to } = &self.range;
             // Only the first block is cached: a scan that continues reads many blocks, each once.
             let rest = if self.has_begun { self.table.read(block)? } else { self.table.cached(block)? };
@@ -571,14 +611,27 @@ impl Rows {
 
             if self.backward {
                 rows.reverse();
-                let is_last = *self.table.block_begin(block) <= **from;
-                self.block = if is_last { None } else { block.checked_sub(1) };
-            } else {
-                let next = block + 1;
-                let is_there = next < self.table.blocks() && *self.table.block_begin(next) < **to;
-                self.block = is_there.then_some(next);
             }
             self.rows = rows.into_iter();
+            self.block = self.block_after(block);
+        }
+    }
+
+    /// Moves past the block at which [`next`](Self::next) has failed, and returns its keys.
+    pub(super) fn skip_block(&mut self) -> KeyRange {
+        let block = self.block.expect("only reading a block fails");
+        self.block = self.block_after(block);
+        self.table.block_keys(block)
+    }
+
+    /// The next block of the range, in the direction of the iterator.
+    fn block_after(&self, block: usize) -> Option<usize> {
+        let KeyRange { from, to } = &self.range;
+        if self.backward {
+            block.checked_sub(1).filter(|_| *self.table.block_begin(block) > **from)
+        } else {
+            Some(block + 1)
+                .filter(|next| *next < self.table.blocks() && *self.table.block_begin(*next) < **to)
         }
     }
 }
@@ -727,16 +780,18 @@ mod tests {
     }
 
     #[test]
-    fn every_changed_byte_is_noticed() {
+    fn a_changed_byte_is_noticed_and_costs_at_most_its_block() {
         let disk = SimDisk::new(1);
         drop(table(&disk, 300));
         let whole = disk.content(NAME);
-        for at in (0..whole.len()).step_by(101) {
+        for at in (0..whole.len()).step_by(101).chain(whole.len() - 2 * FOOTER_BYTES..whole.len()) {
             disk.flip_bit(NAME, at as u64, 4);
-            let opened = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file"));
-            let read =
-                opened.and_then(|table| (0..table.blocks()).try_for_each(|at| table.block(at).map(drop)));
-            assert!(matches!(read, Err(Error::Tables(_))), "byte {at}: {read:?}");
+            let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
+            table.verify_all();
+
+            let is_in_a_block = (at as u64) < table.block_offset(table.blocks());
+            assert!(table.is_damaged(), "byte {at}");
+            assert_eq!(table.bad_blocks().len(), usize::from(is_in_a_block), "byte {at}");
             disk.flip_bit(NAME, at as u64, 4);
         }
         disk.replace(NAME, Some(whole[..whole.len() - 1].to_vec()));
@@ -747,7 +802,7 @@ mod tests {
     fn a_table_matches_the_golden_file() {
         let disk = SimDisk::new(1);
         drop(table(&disk, 7));
-        let golden = crate::tests::golden::check("sstable-3.bin", &disk.content(NAME));
+        let golden = crate::tests::golden::check("sstable-4.bin", &disk.content(NAME));
         disk.replace(NAME, Some(golden));
         let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
         let rows = table.block(0).expect("it reads").into_iter().map(plain);

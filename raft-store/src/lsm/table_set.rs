@@ -14,6 +14,7 @@ use std::{
 };
 
 use super::{
+    KeyRange,
     sstable::{Properties, SsTable, Writer},
     value_log::Appended,
 };
@@ -29,6 +30,7 @@ const NEW: &str = "new-";
 pub(crate) struct TableSet {
     disk: Arc<dyn Disk>,
     key: Option<Key>,
+    partition: fn(&[u8]) -> KeyRange,
     damage: Arc<DamageRecord>,
     next_new: AtomicU64,
 }
@@ -38,12 +40,13 @@ pub(crate) struct NewFile {
     disk: Arc<dyn Disk>,
     name: String,
     file: Arc<dyn DiskFile>,
+    partition: fn(&[u8]) -> KeyRange,
     is_kept: AtomicBool,
 }
 
 impl NewFile {
     pub(crate) fn writer(&self) -> Writer {
-        Writer::new(self.name.clone(), self.file.clone())
+        Writer::new(self.name.clone(), self.file.clone()).partitioned(self.partition)
     }
 
     /// Whether the file has its final name, which may be durable.
@@ -70,10 +73,11 @@ impl TableSet {
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         key: Option<Key>,
+        partition: fn(&[u8]) -> KeyRange,
         damage: Arc<DamageRecord>,
     ) -> Result<TableSet, Error> {
         disk.create_dir(DIR).map_err(Error::io(DIR))?;
-        Ok(TableSet { disk, key, damage, next_new: AtomicU64::new(1) })
+        Ok(TableSet { disk, key, partition, damage, next_new: AtomicU64::new(1) })
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -87,7 +91,13 @@ impl TableSet {
     pub(crate) fn new_file(&self) -> io::Result<NewFile> {
         let name = format!("{DIR}/{NEW}{}", self.next_new.fetch_add(1, Ordering::Relaxed));
         let file = self.open(&name)?;
-        Ok(NewFile { disk: self.disk.clone(), name, file, is_kept: AtomicBool::new(false) })
+        Ok(NewFile {
+            disk: self.disk.clone(),
+            name,
+            file,
+            partition: self.partition,
+            is_kept: AtomicBool::new(false),
+        })
     }
 
     /// Whether the estimated live rows of these tables would take less than half of the free space.
@@ -213,7 +223,8 @@ mod tests {
     fn recovery_deletes_leftovers_and_detects_gaps() {
         let disk = SimDisk::new(1);
         let damage = Arc::new(DamageRecord::open(Arc::new(disk.clone())).expect("a directory"));
-        let table_set = TableSet::new(Arc::new(disk.clone()), None, damage).expect("a directory");
+        let table_set =
+            TableSet::new(Arc::new(disk.clone()), None, |_| KeyRange::all(), damage).expect("a directory");
         std::mem::forget(table_set.new_file().expect("a file"));
         for (first, last) in [(1, 4), (5, 5), (6, 6), (5, 6), (7, 7)] {
             put(&table_set, first, last);

@@ -9,34 +9,38 @@
 //! [sled databases](sled), each with a range of addresses. A generation maps the end address of each block, a
 //! big-endian `u64`, to the [encoded](super::block) and optionally encrypted block.
 //!
-//! [Garbage collection](gc) changes no address, so it never touches the LSM tree and cannot race with an apply.
+//! [Garbage collection](gc) and [repair] change no address, so they never touch the LSM tree and cannot race with an
+//! apply.
 //!
 //! # Invariants
 //!
 //! - A generation is durable before any SSTable that points into it, and both become visible together.
 //! - A byte is live exactly if an SSTable points to it. Each SSTable lists the addresses that it points to.
 //! - A generation is deleted only when no reader has a [`Version`] that contains it.
-//! - There is no manifest. A generation is committed by renaming it to `START-END-BYTES`: its addresses, and how many
-//!   of them it holds. Recovery deletes a generation that has no live byte or that a rewritten one covers, and reports
-//!   a live address without a generation as damage.
+//! - There is no manifest. A generation is committed by renaming it to its [`Name`]. Recovery deletes a generation that
+//!   has no live byte or that a rewritten one covers.
+//! - Every live address lies in a generation. One that is missing from the disk is an empty, damaged generation.
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) mod files;
 pub(crate) mod gc;
 mod read_ahead;
+pub(crate) mod repair;
 pub(crate) mod sled;
 mod writer;
 
 use std::{
     cmp::Reverse,
+    fmt,
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use bytes::Bytes;
+use tokio::sync::Notify;
 
 pub(crate) use read_ahead::ReadAhead;
 pub(crate) use writer::{Appended, Appender};
@@ -44,14 +48,16 @@ pub(crate) use writer::{Appended, Appender};
 use super::{
     Version, block,
     cache::CacheId,
-    pointer::{Addresses, Pointer, count, overlap},
+    pointer::{Addresses, Pointer, count, difference, intersect, overlap},
     sstable::SsTable,
 };
-use crate::{Error, Key, damage::DamageRecord};
+use crate::{Error, Key};
 
 pub(crate) const DIR: &str = "history";
 /// The prefix of the name of a generation that is being written.
 const NEW: &str = "new-";
+/// The suffix of the name of a generation that was written without some live values.
+const PARTIAL: &str = "-partial";
 /// Bytes of a generation that are verified at once.
 const VERIFY_BYTES: u64 = 1 << 20;
 
@@ -69,8 +75,11 @@ pub(crate) trait Databases: Send + Sync + 'static {
     fn opens(&self) -> u64;
     /// Drops a database from all caches, so that the next read comes from the device.
     fn evict(&self, _name: &str) {}
-    /// If a database does not open, deletes the files that can be rebuilt from its data.
-    fn repair(&self, _name: &str) {}
+    /// If a database does not open, deletes the files that can be rebuilt from its data. Returns false if it is still
+    /// too damaged to open.
+    fn make_openable(&self, _name: &str) -> bool {
+        true
+    }
     /// Releases all files, and deletes none from now on, because another store may open the directory.
     fn close(&self) {}
 }
@@ -100,28 +109,74 @@ impl Drop for Owned {
     }
 }
 
+/// The name of a generation: `START-END-BYTES-REVISION` in hexadecimal, and [`PARTIAL`] if that applies.
+#[derive(Clone)]
+struct Name {
+    addresses: Range<u64>,
+    /// The number of addresses that it holds. A rewritten generation has holes.
+    value_bytes: u64,
+    /// Above that of each generation that it replaces.
+    revision: u64,
+    is_partial: bool,
+}
+
+impl Name {
+    fn parse(name: &str) -> Option<Name> {
+        let is_partial = name.ends_with(PARTIAL);
+        let name = name.strip_suffix(PARTIAL).unwrap_or(name);
+        let mut numbers = name.splitn(4, '-').map(|number| u64::from_str_radix(number, 16).ok());
+        let addresses = numbers.next()??..numbers.next()??;
+        let value_bytes = numbers.next()??;
+        let revision = numbers.next()??;
+        (!addresses.is_empty()).then_some(Name { addresses, value_bytes, revision, is_partial })
+    }
+
+    /// Whether this generation has replaced a part of another one, and lacks values that the other may still have.
+    fn partly_replaces(&self, other: &Name) -> bool {
+        self.is_partial && self.revision > other.revision && intersect(&self.addresses, &other.addresses)
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Name { addresses, value_bytes, revision, is_partial } = self;
+        let suffix = if *is_partial { PARTIAL } else { "" };
+        write!(f, "{:016x}-{:016x}-{value_bytes:x}-{revision:x}{suffix}", addresses.start, addresses.end)
+    }
+}
+
 /// One immutable database of the log.
 pub(crate) struct Generation {
     database: Owned,
     addresses: Range<u64>,
-    /// The number of addresses that it holds. A rewritten generation has holes.
     value_bytes: u64,
+    revision: u64,
     disk_bytes: u64,
+    /// Some of its bytes are unreadable, or it lacks a live one.
     is_damaged: AtomicBool,
     /// An erasure waits for its dead bytes to be removed, however few they are.
     must_be_rewritten: AtomicBool,
+    /// Its successor after a repair, for the views that still have this one.
+    repaired: OnceLock<Arc<Generation>>,
 }
 
 impl Generation {
-    fn name(addresses: &Range<u64>, value_bytes: u64) -> String {
-        format!("{:016x}-{:016x}-{value_bytes:x}", addresses.start, addresses.end)
+    fn new(database: Owned, name: Name, disk_bytes: u64) -> Arc<Generation> {
+        let Name { addresses, value_bytes, revision, is_partial } = name;
+        Arc::new(Generation {
+            database,
+            addresses,
+            value_bytes,
+            revision,
+            disk_bytes,
+            is_damaged: is_partial.into(),
+            must_be_rewritten: false.into(),
+            repaired: OnceLock::new(),
+        })
     }
 
-    fn parse(name: &str) -> Option<(Range<u64>, u64)> {
-        let mut numbers = name.splitn(3, '-').map(|number| u64::from_str_radix(number, 16).ok());
-        let addresses = numbers.next()??..numbers.next()??;
-        let value_bytes = numbers.next()??;
-        (!addresses.is_empty()).then_some((addresses, value_bytes))
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.is_damaged.load(Ordering::Relaxed)
     }
 
     /// The path within the data directory.
@@ -166,7 +221,15 @@ pub(crate) struct ValueLog {
     id: CacheId,
     databases: Arc<dyn Databases>,
     options: ValueLogOptions,
-    damage: Arc<DamageRecord>,
+    /// Notified when a generation turns out to be damaged.
+    damage_found: Notify,
+    /// Unreadable addresses that a repair has given up on: their rows are deleted, or no replica has them.
+    written_off: Mutex<Addresses>,
+    /// Generations that a partial one has replaced. They stay on disk while an overlapping generation is damaged: their
+    /// own damage may have been temporary, or an operator may have restored them.
+    spares: Mutex<Vec<Arc<Generation>>>,
+    /// Held while generations are replaced, by garbage collection or by a repair.
+    rewriting: Mutex<()>,
     allocation: Mutex<Allocation>,
     next_new: AtomicU64,
     /// The generations that no SSTable pointed into at startup.
@@ -187,65 +250,85 @@ impl ValueLog {
     pub(crate) fn open(
         databases: Arc<dyn Databases>,
         options: ValueLogOptions,
-        damage: Arc<DamageRecord>,
         sstables: &[Arc<SsTable>],
     ) -> Result<(Arc<ValueLog>, Vec<Arc<Generation>>), Error> {
         let mut found = Vec::new();
         for name in databases.list()? {
-            match Generation::parse(&name) {
-                Some((addresses, value_bytes)) => found.push((addresses, value_bytes)),
+            match Name::parse(&name) {
+                Some(name) => found.push(name),
                 None if name.starts_with(NEW) => databases.remove(&name)?,
                 None => {}
             }
         }
         // A rewritten generation sorts before those that it replaces.
-        found.sort_by_key(|(addresses, value_bytes)| (addresses.start, Reverse(addresses.end), *value_bytes));
+        found.sort_by_key(|name| (name.addresses.start, Reverse(name.addresses.end), Reverse(name.revision)));
 
         let referenced = sstables.iter().filter_map(|table| table.references().last());
-        let ends = referenced.chain(found.iter().map(|(addresses, _)| addresses)).map(|range| range.end);
+        let ends = referenced.chain(found.iter().map(|name| &name.addresses)).map(|range| range.end);
         let mut log = ValueLog {
             id: CacheId::new(),
             allocation: Mutex::new(Allocation { next: ends.max().unwrap_or(0), ..Allocation::default() }),
             databases,
             options,
-            damage,
+            damage_found: Notify::new(),
+            written_off: Mutex::default(),
+            spares: Mutex::default(),
+            rewriting: Mutex::default(),
             next_new: AtomicU64::new(1),
             orphans: Mutex::default(),
         };
 
         let mut generations = Vec::<Arc<Generation>>::new();
         let mut orphans = Vec::new();
-        for (addresses, value_bytes) in found {
-            let is_covered = generations.last().is_some_and(|last| addresses.end <= last.addresses.end);
-            let name = Generation::name(&addresses, value_bytes);
-            if is_covered {
-                log.databases.remove(&name)?;
-            } else if sstables.iter().any(|table| table.references().overlaps(&addresses)) {
-                generations.push(log.generation(addresses, value_bytes, true)?);
+        let partial: Vec<Name> = found.iter().filter(|name| name.is_partial).cloned().collect();
+        for name in found {
+            let is_covered = generations.last().is_some_and(|last| name.addresses.end <= last.addresses.end);
+            if partial.iter().any(|partial| partial.partly_replaces(&name)) {
+                let spare = log.generation(name, true)?;
+                log.spares().push(spare);
+            } else if is_covered {
+                log.databases.remove(&name.to_string())?;
+            } else if sstables.iter().any(|table| table.references().overlaps(&name.addresses)) {
+                generations.push(log.generation(name, true)?);
             } else {
-                orphans.push(name);
+                orphans.push(name.to_string());
             }
         }
         log.orphans = orphans.into();
+
+        for addresses in missing_generations(&generations, sstables) {
+            let name = Name { addresses, value_bytes: 0, revision: 0, is_partial: false };
+            let missing = Generation::new(log.owned(name.to_string(), true), name, 0);
+            log.damaged(&missing, "the generation with these addresses is missing");
+            generations.push(missing);
+        }
+        generations.sort_by_key(|generation| generation.addresses.start);
         Ok((Arc::new(log), generations))
     }
 
-    fn generation(
-        &self,
-        addresses: Range<u64>,
-        value_bytes: u64,
-        is_kept: bool,
-    ) -> Result<Arc<Generation>, Error> {
-        let database = self.owned(Generation::name(&addresses, value_bytes), is_kept);
+    fn generation(&self, name: Name, is_kept: bool) -> Result<Arc<Generation>, Error> {
+        let database = self.owned(name.to_string(), is_kept);
         let disk_bytes = self.databases.bytes(&database.name)?;
-        Ok(Arc::new(Generation {
-            database,
-            addresses,
-            value_bytes,
-            disk_bytes,
-            is_damaged: false.into(),
-            must_be_rewritten: false.into(),
-        }))
+        Ok(Generation::new(database, name, disk_bytes))
+    }
+
+    fn spares(&self) -> MutexGuard<'_, Vec<Arc<Generation>>> {
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Deletes the spare generations that overlap no damaged one. The caller must hold `rewriting`.
+    fn remove_spares(&self, version: &Version) {
+        let damaged = || version.generations.iter().filter(|generation| generation.is_damaged());
+        let is_needless =
+            |spare: &mut Arc<Generation>| !damaged().any(|it| intersect(&it.addresses, &spare.addresses));
+        let needless: Vec<_> = self.spares().extract_if(.., is_needless).collect();
+        for spare in needless {
+            spare.set_kept(false);
+        }
+    }
+
+    fn written_off(&self) -> MutexGuard<'_, Addresses> {
+        self.written_off.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn owned(&self, name: String, is_kept: bool) -> Owned {
@@ -305,6 +388,10 @@ impl ValueLog {
     /// Reads and verifies the first block that ends after an address. All readers use this, so every bad block is
     /// reported.
     fn block_after(&self, generation: &Generation, address: u64) -> Result<Option<Block>, Error> {
+        if generation.value_bytes == 0 {
+            return Ok(None);
+        }
+
         let read = || self.databases.block_after(&generation.database.name, address);
         // A device can fail once. Only an error that persists is damage.
         let found = read().or_else(|error| if is_unreadable(&error) { read() } else { Err(error) });
@@ -321,54 +408,80 @@ impl ValueLog {
         self.report(generation, Error::Tables(format!("{}: {what}", generation.path())))
     }
 
+    /// Marks a generation for repair if an error shows that it is damaged.
     fn report(&self, generation: &Generation, error: Error) -> Error {
-        if is_unreadable(&error) {
-            generation.is_damaged.store(true, Ordering::Relaxed);
-            self.damage.found(&generation.path(), &error);
+        if !is_unreadable(&error) {
+            return error;
         }
-        error
+
+        let why = if let Error::Tables(why) = error { why } else { error.to_string() };
+        if !generation.is_damaged.swap(true, Ordering::Relaxed) {
+            tracing::warn!(why, "stored history is damaged");
+            self.damage_found.notify_one();
+        }
+        Error::Unreadable(why)
     }
 
     /// Verifies the next megabyte of a generation, bypassing the caches. Returns the bytes read, or `None` at the end.
     pub(crate) fn verify(
         &self,
+        version: &Version,
         generation: &Generation,
         progress: &mut Verified,
     ) -> Result<Option<u64>, Error> {
-        let before = progress.value_bytes;
-        if before == 0 {
+        if progress.found.is_empty() {
             self.databases.evict(&generation.database.name);
         }
 
-        while progress.value_bytes < before + VERIFY_BYTES
+        let mut bytes = 0;
+        while bytes < VERIFY_BYTES
             && let Some(block) = self.block_after(generation, progress.address)?
+            && !block.addresses.is_empty()
         {
             progress.address = block.addresses.end;
-            progress.value_bytes += count([block.addresses]);
+            bytes += count([block.addresses.clone()]);
+            progress.found.insert(block.addresses);
         }
-        if progress.value_bytes > before {
-            return Ok(Some(progress.value_bytes - before));
+        if bytes > 0 {
+            return Ok(Some(bytes));
         }
-
         self.databases.evict(&generation.database.name);
-        if before != generation.value_bytes {
-            let what = format!("{} bytes were written, but {before} were found", generation.value_bytes);
-            return Err(self.damaged(generation, &what));
+
+        let live: Addresses = generation.live(&version.sstables).collect();
+        let expected = difference(&live, &self.written_off());
+        let missing = count(difference(&expected, &progress.found));
+        if missing > 0 {
+            return Err(self.damaged(generation, &format!("{missing} bytes are missing")));
         }
         Ok(None)
     }
+}
 
-    /// Makes a generation readable again if only its derived files are damaged.
-    pub(crate) fn repair(&self, generation: &Generation) {
-        self.databases.repair(&generation.database.name);
-    }
+/// The address ranges of the generations that the SSTables point into, and that are not among `held`. None has more
+/// live bytes than a generation should.
+fn missing_generations(held: &[Arc<Generation>], sstables: &[Arc<SsTable>]) -> Vec<Range<u64>> {
+    let held: Addresses = held.iter().map(|generation| generation.addresses()).collect();
 
-    /// Verifies a whole generation.
-    pub(crate) fn verify_all(&self, generation: &Generation) -> Result<(), Error> {
-        let mut progress = Verified::default();
-        while self.verify(generation, &mut progress)?.is_some() {}
-        Ok(())
+    let mut missing = Vec::<Range<u64>>::new();
+    for gap in held.gaps(&(0..u64::MAX)) {
+        let live: Addresses =
+            sstables.iter().flat_map(|table| overlap(table.references(), gap.clone())).collect();
+        let mut capacity = 0;
+        for mut range in live {
+            while !range.is_empty() {
+                if capacity == 0 {
+                    missing.push(range.start..range.start);
+                    capacity = writer::GENERATION_BYTES;
+                }
+
+                let bytes = capacity.min(range.end - range.start);
+                capacity -= bytes;
+                range.start += bytes;
+                missing.last_mut().expect("one was just added").end = range.start;
+            }
+        }
     }
+    missing
 }
 
 /// Whether an error comes from the stored data or the device. Opening a database can also fail for lack of a resource.
@@ -380,25 +493,14 @@ pub(crate) fn is_unreadable(error: &Error) -> bool {
 #[derive(Default)]
 pub(crate) struct Verified {
     address: u64,
-    value_bytes: u64,
+    found: Addresses,
 }
 
 impl Version {
-    /// The addresses that an SSTable points to and that no generation has.
-    pub(crate) fn missing_addresses(&self) -> Addresses {
-        let held: Addresses = self.generations.iter().map(|generation| generation.addresses()).collect();
-        let gaps = || held.gaps(&(0..u64::MAX));
-        self.sstables
-            .iter()
-            .flat_map(|table| gaps().flat_map(|gap| overlap(table.references(), gap)))
-            .collect()
-    }
-
-    fn generation_of(&self, address: u64) -> Result<&Generation, Error> {
+    fn generation_of(&self, address: u64) -> Result<&Arc<Generation>, Error> {
         let at = self.generations.partition_point(|generation| generation.addresses.end <= address);
         let found = self.generations.get(at).filter(|generation| generation.addresses.contains(&address));
-        Ok(found
-            .ok_or_else(|| Error::RowsLost(format!("{DIR}: no generation has the address {address:x}")))?)
+        found.ok_or_else(|| Error::RowsLost(format!("{DIR}: no generation has the address {address:x}")))
     }
 }
 
@@ -418,6 +520,8 @@ pub(crate) enum Extent {
         value_bytes: u64,
     },
     Plain(Bytes),
+    /// This many addresses, whose bytes are lost.
+    Gap(u64),
 }
 
 impl Extent {
@@ -430,7 +534,7 @@ impl Extent {
     /// The number of addresses that it takes.
     pub(crate) fn value_bytes(&self) -> u64 {
         match self {
-            Extent::Block { value_bytes, .. } => *value_bytes,
+            Extent::Block { value_bytes, .. } | Extent::Gap(value_bytes) => *value_bytes,
             Extent::Plain(bytes) => bytes.len() as u64,
         }
     }
@@ -454,7 +558,12 @@ impl Reader {
 
     /// Reads a value through the cache.
     pub(crate) fn cached(&mut self, pointer: Pointer) -> Result<Bytes, Error> {
-        self.log.id.get(pointer.address, || self.value(pointer))
+        match self.log.id.get(pointer.address, || self.value(pointer)) {
+            Err(Error::Unreadable(why)) if self.log.written_off().overlaps(&pointer.addresses()) => {
+                Err(Error::Lost(why))
+            }
+            read => read,
+        }
     }
 
     /// Reads and verifies a value.
@@ -465,7 +574,7 @@ impl Reader {
             value.extend_from_slice(&self.content(start + value.len() as u64..end)?);
         }
 
-        if crc32c::crc32c(&value) != pointer.crc {
+        if !pointer.matches(&value) {
             return Err(self.log.damaged(self.version.generation_of(start)?, "checksum mismatch in a value"));
         }
         Ok(value.into())
@@ -504,8 +613,14 @@ impl Reader {
             Some(block) => block,
             None => {
                 let generation = self.version.generation_of(address)?;
-                let block = self.log.block_after(generation, address)?.filter(has);
-                block.ok_or_else(|| self.log.damaged(generation, "a block is missing"))?
+                match self.log.block_after(generation, address)?.filter(has) {
+                    Some(block) => block,
+                    // A repair has left this hole on purpose.
+                    None if self.log.written_off().contains(&address) => {
+                        return Err(Error::Unreadable(format!("{}: a value is lost", generation.path())));
+                    }
+                    None => return Err(self.log.damaged(generation, "a block is missing")),
+                }
             }
         };
         Ok(self.block.insert(block))

@@ -6,16 +6,16 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use crc32c::crc32c;
+use openraft::type_config::alias::LogIdOf;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::{
     FrozenMemtable, KeyRange, Stored, Tables, Version, Watermark, Watermarks,
-    merge::Merge,
     pointer::Addresses,
     scan::{Cursor, DiskRows, Row},
-    value_log::{ReadAhead, Reader, ValueLog},
+    value_log::{ReadAhead, Reader, ValueLog, repair::RepairedReader},
 };
-use crate::Error;
+use crate::{Error, types::Types};
 
 impl Tables {
     /// Pins a point-in-time view of all rows.
@@ -41,7 +41,7 @@ impl Tables {
 
 /// Assumes that the value log is divided like the SSTables.
 fn disk_bytes(version: &Version, range: &KeyRange) -> u64 {
-    let Version { sstables, generations } = version;
+    let Version { sstables, generations, .. } = version;
     let bytes: u64 = sstables.iter().map(|table| table.bytes_of(range)).sum();
     let values: u64 = generations.iter().map(|it| it.disk_bytes().min(it.value_bytes())).sum();
     bytes + (values as f64 * bytes as f64 / version.sstable_bytes().max(1) as f64) as u64
@@ -59,7 +59,14 @@ pub struct View {
 impl View {
     /// The applied index of a group in this view, or `None` if the view has no rows of the group.
     pub fn applied(&self, group: u64) -> Option<u64> {
+        if self.version.suspended.contains_key(&group) {
+            return None;
+        }
         self.watermarks.get(&group).filter(|watermark| !watermark.is_metadata_only).and_then(Watermark::index)
+    }
+
+    pub(crate) fn forks(&self, group: u64) -> &[LogIdOf<Types>] {
+        self.watermarks.get(&group).map_or(&[], |watermark| &watermark.forks)
     }
 
     /// The size of a range on disk, roughly.
@@ -104,6 +111,10 @@ impl View {
         ReadAhead::new(Reader::new(self.value_log().clone(), self.version.clone()), addresses)
     }
 
+    pub(crate) fn repaired_values(&self) -> RepairedReader {
+        RepairedReader::new(self.tables.clone(), self.version.clone())
+    }
+
     /// Fails if the store is closing, so that a long read ends.
     pub(crate) fn check_open(&self) -> Result<(), Error> {
         if self.tables.is_closing() { Err(Error::Closed) } else { Ok(()) }
@@ -126,7 +137,7 @@ impl ViewRows {
                 self.batch = cursor.read_batch(disk_rows, &self.view.frozen, Vec::new())?;
             } else if let Some(range) = self.ranges.pop_front() {
                 let cursor = Cursor::all(range.into());
-                let merge = Merge::new(&self.view.version.sstables, &cursor.selection, false)?;
+                let merge = self.view.version.merge(&cursor.selection, false)?;
                 self.range = Some((cursor, DiskRows::new(merge)));
             } else {
                 break;

@@ -21,7 +21,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Fails if the store is damaged, has failed or is closing.
+    /// Fails if an SSTable has a bad block, or if the store has failed or is closing.
     pub async fn erase_tables(&self) -> Result<ErasedTables, Error> {
         let tables = &self.inner.tables;
         let applied = tables.all_applied();
@@ -30,12 +30,27 @@ impl Store {
         self.wait_until(|| tables.has_checkpoint(checkpoint)).await?;
 
         let erasure = self.inner.erasures.request();
-        self.wait_until(|| self.inner.erasures.is_done(erasure)).await?;
+        let is_done = || self.inner.erasures.is_done(erasure);
+        self.wait_until(|| is_done() || tables.version().last_damaged().is_some()).await?;
+        if !is_done() {
+            return Err(Error::Tables("an SSTable has a bad block, and cannot be merged".to_owned()));
+        }
         Ok(ErasedTables(applied))
     }
 
+    /// Repairs a [damaged log](Self::is_log_damaged) from memory and from the tables: takes a checkpoint, and replaces
+    /// all segments, like [`erase_log`](Self::erase_log).
+    pub async fn replace_log(&self) -> Result<(), Error> {
+        let tables = &self.inner.tables;
+        let applied = tables.all_applied();
+
+        let checkpoint = tables.request_checkpoint();
+        self.wait_until(|| tables.has_checkpoint(checkpoint)).await?;
+        self.erase_log(ErasedTables(applied)).await
+    }
+
     /// Completes an erasure. Its entries become [excess](Self::log_excess), which the caller's Raft groups must purge.
-    /// A member that lacks one of them then needs a snapshot. Fails like [`erase_tables`](Self::erase_tables).
+    /// A member that lacks one of them then needs a snapshot. Fails if the store has failed or is closing.
     pub async fn erase_log(&self, ErasedTables(applied): ErasedTables) -> Result<(), Error> {
         let inner = &self.inner;
         for (group, index) in &applied {
@@ -56,9 +71,6 @@ impl Store {
 
     async fn wait_until(&self, is_done: impl Fn() -> bool) -> Result<(), Error> {
         while !is_done() {
-            if let Some(why) = self.damage() {
-                return Err(Error::Recorded(why));
-            }
             if self.inner.tables.has_failed() || self.inner.tables.is_closing() {
                 return Err(Error::Closed);
             }

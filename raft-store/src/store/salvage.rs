@@ -1,23 +1,18 @@
 //! Salvage: makes a damaged store usable again by discarding its unreadable data.
 //!
-//! This is an operator's last resort when no member has a good copy. SSTables are rewritten without their bad blocks
-//! and without the rows whose values are unreadable in sled, and the log is truncated before its first bad record. Such
-//! a row is afterwards missing or has an older value, so a salvaged store must never rejoin other replicas.
+//! This is an operator's last resort when no member has a good copy. SSTables are rewritten without their bad blocks,
+//! and the log is truncated before its first bad record. A row is afterwards missing or has an older value, so a
+//! salvaged store must never rejoin other replicas. The value log needs no salvage: it has its own
+//! [repair](crate::lsm::value_log::repair), which loses no key.
 
 use std::sync::Arc;
 
 use super::Files;
 use crate::{
-    Error, Options,
+    Error, Options, Place,
     damage::DamageRecord,
     disk::Disk,
-    lsm::{
-        KeyRange, Stored, Value, Version, Write,
-        pointer::{Addresses, Pointer},
-        sstable::SsTable,
-        table_set::TableSet,
-        value_log::{self, Reader, ValueLog, gc},
-    },
+    lsm::{KeyRange, Write, sstable::SsTable, table_set::TableSet},
     wal::{self, segment},
 };
 
@@ -35,117 +30,55 @@ pub struct Salvaged {
 impl Salvaged {
     /// Whether rows of a range may be missing or wrong. Ignores truncation of the log, which shows in its last index.
     pub fn affects(&self, range: &KeyRange) -> bool {
-        self.is_all_suspect
-            || self.dropped.iter().any(|dropped| dropped.from < range.to && range.from < dropped.to)
-    }
-}
-
-pub(super) fn salvage(Files { disk, databases, .. }: &Files, options: &Options) -> Result<Salvaged, Error> {
-    let damage = Arc::new(DamageRecord::open(disk.clone())?);
-    let diverged = damage.known().filter(|known| known.file.is_empty()).map(|known| known.why);
-    let mut salvaged = Salvaged { is_all_suspect: diverged.is_some(), ..Salvaged::default() };
-    salvaged.accepted.extend(diverged);
-
-    let table_set = TableSet::new(disk.clone(), options.key, damage.clone())?;
-    let sstables = table_set.open_all()?;
-    let (log, generations) =
-        ValueLog::open(databases.clone(), options.value_log(), damage.clone(), &sstables)?;
-    let version = Arc::new(Version { sstables, generations });
-
-    let mut bad = Vec::new();
-    for generation in &version.generations {
-        log.repair(generation);
-        if is_lost(log.verify_all(generation))? {
-            bad.push(generation.clone());
-        }
-    }
-    let mut suspect = version.missing_addresses();
-    suspect.extend(bad.iter().map(|generation| generation.addresses()));
-
-    let mut values = Reader::new(log.clone(), version.clone());
-    let mut intact = Version::clone(&version);
-    for table in &mut intact.sstables {
-        let is_suspect = suspect.iter().any(|range| table.references().overlaps(range));
-        if is_suspect || (0..table.blocks()).any(|block| table.block(block).is_err()) {
-            *table = salvaged.rewrite(&table_set, table, &suspect, &mut values)?;
-        }
+        self.is_all_suspect || self.dropped.iter().any(|dropped| dropped.overlaps(range))
     }
 
-    // Recovery prefers the rewritten generation, and deletes one that no row points into.
-    let intact = Arc::new(intact);
-    for generation in bad {
-        if intact.sstables.iter().any(|table| table.references().overlaps(&generation.addresses())) {
-            gc::rewrite(&log, &intact, &[generation])?;
-        }
+    /// The keys of the blocks that were dropped.
+    pub fn dropped(&self) -> &[KeyRange] {
+        &self.dropped
     }
 
-    salvaged.accepted.extend(truncate_log(disk, options)?);
-    damage.clear()?;
-    Ok(salvaged)
-}
-
-/// Whether a read of the value log has found damage. Any other error ends the salvage.
-fn is_lost<T>(read: Result<T, Error>) -> Result<bool, Error> {
-    match read {
-        Ok(_) => Ok(false),
-        Err(error) if value_log::is_unreadable(&error) => Ok(true),
-        Err(error) => Err(error),
-    }
-}
-
-impl Salvaged {
-    /// Rewrites a table without its bad blocks, and without the rows whose `suspect` values are unreadable.
-    fn rewrite(
-        &mut self,
-        table_set: &TableSet,
-        table: &SsTable,
-        suspect: &Addresses,
-        values: &mut Reader,
-    ) -> Result<Arc<SsTable>, Error> {
+    /// Rewrites a table without its bad blocks.
+    fn rewrite(&mut self, table_set: &TableSet, table: &SsTable) -> Result<(), Error> {
         let file = table_set.new_file().map_err(Error::io("a new table"))?;
         let mut writer = file.writer();
 
         let mut blocks = 0;
-        let mut rows = 0;
         for block in 0..table.blocks() {
-            let Ok(found) = table.block(block) else {
+            let Ok(rows) = table.block(block) else {
                 self.dropped.push(table.block_keys(block));
                 blocks += 1;
                 continue;
             };
-
-            for row in found {
-                let mut is_unreadable = |pointer: Pointer| -> Result<bool, Error> {
-                    Ok(suspect.overlaps(&pointer.addresses()) && is_lost(values.value(pointer))?)
-                };
-                let value = match row.write.value {
-                    Some(Stored::Separated(pointer)) if is_unreadable(pointer)? => {
-                        self.dropped
-                            .push(KeyRange { from: row.key.to_vec(), to: [&row.key[..], &[0]].concat() });
-                        rows += 1;
-                        None
-                    }
-                    // The next compaction appends it to the value log again.
-                    Some(Stored::Copied(pointer, copy)) if is_unreadable(pointer)? => {
-                        Some(Stored::Inline(Value::Bytes(copy)))
-                    }
-                    intact => intact,
-                };
-                writer.put(&row.key, &Write { value, sequence: row.write.sequence, is_new: false })?;
+            for row in rows {
+                writer.put(&row.key, &Write { is_new: false, ..row.write })?;
             }
         }
 
         if blocks > 0 {
             self.accepted.push(format!("{}: dropped {blocks} of {} blocks", table.name(), table.blocks()));
         }
-        if rows > 0 {
-            let dir = value_log::DIR;
-            self.accepted
-                .push(format!("{}: dropped {rows} rows that are unreadable in {dir}/", table.name()));
-        }
-
-        table_set.put(&file, writer.finish(table.properties().clone())?)
+        table_set.put(&file, writer.finish(table.properties().clone())?).map(drop)
     }
+}
+
+pub(super) fn salvage(Files { disk, .. }: &Files, options: &Options) -> Result<Salvaged, Error> {
+    let damage = Arc::new(DamageRecord::open(disk.clone())?);
+    let diverged = damage.known().into_iter().filter(|known| !matches!(known.place, Place::File(_)));
+    let accepted: Vec<String> = diverged.map(|known| known.why).collect();
+    let mut salvaged = Salvaged { is_all_suspect: !accepted.is_empty(), accepted, dropped: Vec::new() };
+
+    let table_set = TableSet::new(disk.clone(), options.key, options.partition, damage.clone())?;
+    for table in table_set.open_all()? {
+        table.verify_all();
+        if table.is_damaged() {
+            salvaged.rewrite(&table_set, &table)?;
+        }
+    }
+
+    salvaged.accepted.extend(truncate_log(disk, options)?);
+    damage.forget(|_| true)?;
+    Ok(salvaged)
 }
 
 /// Truncates the log until it opens. Returns a description of the loss, if any.

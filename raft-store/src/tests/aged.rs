@@ -241,7 +241,7 @@ fn a_power_cut_anywhere_in_gathering_loses_no_value() {
 }
 
 #[test]
-fn a_salvage_keeps_a_row_that_has_a_copy() {
+fn a_repair_takes_a_row_from_its_copy() {
     run(async {
         let mut node = Node::new();
         node.age(0, b"first").await;
@@ -250,8 +250,11 @@ fn a_salvage_keeps_a_row_that_has_a_copy() {
         let world = node.stop();
         world.disk.replace(&format!("history/{}", world.disk.list("history").unwrap()[1]), None);
 
-        Store::salvage_over(Arc::new(world.disk.clone()), lazy()).expect("it ends");
-        assert_eq!(Node::open(world, lazy()).rows(), expected);
+        let node = Node::open(world, lazy());
+        let repair = node.store.tables().repairs().next().expect("one is missing").expect("a diagnosis");
+        assert!(repair.wanted().is_empty() && repair.finish().expect("it is rewritten"));
+        node.store.verify().expect("it is intact");
+        assert_eq!(node.rows(), expected);
     });
 }
 

@@ -3,9 +3,13 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 
-use super::support::{Group, World, expected_rows, noise, options as separating, prefix, rows, run};
-use crate::{Batch, KeyRange, Machine, Options, Payload, Store, Value, disk::Disk as _};
+use super::support::{
+    Group, Model, TestMachine, World, expected_rows, noise, options as separating, prefix, rows, run, until,
+    vote,
+};
+use crate::{Batch, KeyRange, Machine, Options, Payload, Place, Store, Value, disk::Disk as _};
 
 const GROUP: u64 = 3;
 const ENTRIES: u64 = 18;
@@ -15,9 +19,10 @@ fn payload(index: u64) -> Vec<u8> {
     noise(index, 4_000)
 }
 
-/// All values stay in the SSTables.
+/// All values stay in the SSTables, and each group is a partition.
 fn options() -> Options {
-    Options { is_separated: |_| false, ..separating() }
+    let partition = |key: &[u8]| KeyRange { from: key[..5].to_vec(), to: [&key[..4], b"0"].concat() };
+    Options { is_separated: |_| false, partition, ..separating() }
 }
 
 /// A world with one SSTable, and the name of that table.
@@ -105,6 +110,164 @@ fn a_bad_block_that_a_foreground_read_needs_keeps_the_store_from_opening() {
         drop(store);
         let error = world.cut().open().err().expect("it does not open");
         assert!(error.is_damage() && error.to_string().contains(&table), "{error}");
+    });
+}
+
+/// Appends and applies entries of a group.
+async fn extend(group: &mut Group, indexes: std::ops::Range<u64>) {
+    for index in indexes.clone() {
+        group.append_durably(index, &payload(index)).await;
+    }
+    group.apply(indexes.start, indexes.end).await.expect("it applies");
+}
+
+fn expected(group: u64, entries: u64) -> Model {
+    let payloads: Vec<_> = (0..entries).map(payload).collect();
+    expected_rows(group, payloads.iter().map(Vec::as_slice))
+}
+
+/// A world with one SSTable that has the rows of [`GROUP`] between those of two small groups, and a bad block.
+async fn with_a_damaged_group() -> World {
+    let world = World::new(1);
+    let store = world.open_with(options()).expect("it opens");
+    for (number, entries) in [(GROUP - 1, 1), (GROUP, ENTRIES), (GROUP + 1, 1)] {
+        extend(&mut Group::open(&store, number).expect("a group"), 0..entries).await;
+    }
+    store.close().expect("it closes");
+
+    // The first block of the group would have rows of the previous one, but for the partitions.
+    world.disk.flip_bit(&format!("sstables/{0:016x}-{0:016x}", 1), 5_000, 0);
+    world
+}
+
+#[test]
+fn fatal_damage_suspends_only_its_group_until_a_refill() {
+    run(async {
+        let world = with_a_damaged_group().await;
+        let replicated = Options { has_replicas: true, ..options() };
+        let store = Arc::new(world.open_with(replicated).expect("a start reads no blocks"));
+        let reader = store.clone();
+        assert!(std::thread::spawn(move || rows(&reader, GROUP)).join().is_err());
+        drop(store);
+
+        let world = world.cut();
+        let store = world.open_with(replicated).expect("it opens");
+        let mut groups =
+            [GROUP - 1, GROUP, GROUP + 1].map(|number| Group::open(&store, number).expect("a group"));
+        assert_eq!(groups.each_ref().map(|it| store.tables().is_suspended(it.number)), [false, true, false]);
+        assert_eq!(rows(&store, GROUP), Model::new());
+        let (last, _) = expected(GROUP, ENTRIES).pop_last().expect("a row");
+        assert!(
+            store.tables().get(&last).is_none()
+                && store.tables().get_for_repair(&last).is_ok_and(|it| it.is_some())
+        );
+        assert_eq!(
+            [rows(&store, GROUP - 1), rows(&store, GROUP + 1)],
+            [expected(GROUP - 1, 1), expected(GROUP + 1, 1)]
+        );
+
+        let damaged = &mut groups[1];
+        extend(damaged, ENTRIES..ENTRIES + 5).await;
+        damaged.state.resume().await.expect("it does nothing");
+        assert_eq!(
+            (damaged.applied().await, store.tables().applied(GROUP)),
+            (Some(ENTRIES + 4), Some(ENTRIES - 1))
+        );
+        let own = damaged.state.get_current_snapshot().await.expect("a snapshot").expect("there is one");
+        assert!(own.snapshot.stream(|_| Ok(())).is_err(), "it is no source");
+
+        let source = World::new(2).open_with(options()).expect("it opens");
+        let mut leader = Group::open(&source, GROUP).expect("a group");
+        for (entries, fits) in [(0..ENTRIES - 1, false), (ENTRIES - 1..ENTRIES + 2, true)] {
+            extend(&mut leader, entries).await;
+            let sent = leader.state.get_current_snapshot().await.expect("a snapshot").expect("there is one");
+            assert_eq!(damaged.state.refill(&sent.meta, sent.snapshot).await.expect("no error"), fits);
+        }
+        assert_eq!(rows(&store, GROUP), expected(GROUP, ENTRIES + 5));
+        assert!(!store.is_damaged(GROUP));
+
+        until("compaction has removed the bad block", || store.damage().is_none()).await;
+        store.close().expect("it closes");
+        drop((groups, store));
+        let store = world.cut().open_with(options()).expect("it opens");
+        assert_eq!(
+            [rows(&store, GROUP - 1), rows(&store, GROUP)],
+            [expected(GROUP - 1, 1), expected(GROUP, ENTRIES + 5)]
+        );
+    });
+}
+
+#[test]
+fn a_group_with_latent_damage_resumes_if_its_refill_fails() {
+    run(async {
+        let store = with_a_damaged_group().await.open_with(options()).expect("it opens");
+        let mut group = Group::open(&store, GROUP + 1).expect("a group");
+        assert!(!group.state.suspend(1), "that node has led it");
+        assert!(group.state.suspend(2));
+        extend(&mut group, 1..4).await;
+        assert_eq!(rows(&store, GROUP + 1), expected(GROUP + 1, 1));
+
+        group.state.resume().await.expect("it resumes");
+        extend(&mut group, 4..6).await;
+        assert_eq!(rows(&store, GROUP + 1), expected(GROUP + 1, 6));
+    });
+}
+
+#[test]
+fn a_diverged_replica_is_discarded_and_keeps_its_vote_through_any_power_cut() {
+    let replicated = Options { has_replicas: true, ..options() };
+    let machine: Arc<dyn Machine> = Arc::new(TestMachine);
+    for cut in 0.. {
+        let is_done = run(async {
+            let world = World::new(cut);
+            let store = world.open_with(replicated).expect("it opens");
+            let mut groups = [GROUP, GROUP + 1].map(|number| Group::open(&store, number).expect("a group"));
+            for group in &mut groups {
+                group.log.save_vote(&vote(9)).await.expect("it is durable");
+                extend(group, 0..3).await;
+            }
+            store.tables().checkpoint().expect("a checkpoint");
+            store.tables().fail_as_diverged(Place::Replica(GROUP), "it is ahead");
+            drop((groups, store));
+
+            let store = world.open_with(replicated).expect("it opens");
+            world.disk.cut_after(cut);
+            let is_done = store.discard_diverged(&machine).is_ok() && !world.disk.is_off();
+            drop(store);
+
+            let world = world.cut();
+            let store = world.open_with(replicated).expect("it opens");
+            store.discard_diverged(&machine).expect("it ends");
+            let mut group = Group::open(&store, GROUP).expect("a group");
+            assert_eq!((group.applied().await, store.hard_state(GROUP)), (None, (Some(vote(9)), None)));
+            assert_eq!(
+                (rows(&store, GROUP), rows(&store, GROUP + 1)),
+                (Model::new(), expected(GROUP + 1, 3))
+            );
+
+            extend(&mut group, 0..2).await;
+            drop((group, store));
+            let store = world.cut().open_with(replicated).expect("it opens");
+            assert_eq!(Group::open(&store, GROUP).expect("a group").last().await, Some(1));
+            is_done
+        });
+        if is_done {
+            assert!(cut > 10, "{cut} cuts");
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_bad_copy_of_a_meta_block_is_merged_away() {
+    run(async {
+        let (world, table) = with_a_table().await;
+        world.disk.flip_bit(&table, world.disk.content(&table).len() as u64 - 100, 0);
+        let store = world.open_with(scrubbing()).expect("it opens");
+        until("the scrub finds it", || store.damage().is_some()).await;
+        checkpoints(&store, 1).await;
+        until("the table is rewritten", || store.damage().is_none()).await;
+        assert_eq!(rows(&store, GROUP), expected(GROUP, ENTRIES));
     });
 }
 

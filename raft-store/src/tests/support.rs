@@ -45,6 +45,8 @@ pub(crate) fn options() -> Options {
         cache_bytes: 1 << 20,
         is_separated: |key| key.windows(6).any(|part| part == b"entry/"),
         is_boundary: |_, _| true,
+        partition: |_| KeyRange::all(),
+        has_replicas: false,
         allow_tail_loss: false,
         key: None,
         scrub_period: Duration::from_secs(3600),

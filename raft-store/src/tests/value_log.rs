@@ -239,18 +239,6 @@ fn a_power_cut_anywhere_in_garbage_collection_loses_no_value() {
     assert!(cuts > 100, "{cuts} cuts");
 }
 
-#[test]
-fn a_missing_generation_keeps_the_store_from_opening() {
-    run(async {
-        let world = with_generations(1).await;
-        world.disk.replace(&generations(&world)[1], None);
-        assert!(matches!(world.open().err(), Some(Error::RowsLost(_))));
-        let salvaged = Store::salvage_over(Arc::new(world.disk.clone()), options()).expect("it ends");
-        assert!(salvaged.affects(&Numbered.ranges(GROUP)[0]));
-        assert!(rows(&world.open().expect("it opens"), GROUP) == model((0..10).chain(20..40)));
-    });
-}
-
 /// An operator may restore the SSTables.
 #[test]
 fn generations_outlive_a_start_without_their_sstables() {
@@ -266,37 +254,192 @@ fn generations_outlive_a_start_without_their_sstables() {
     });
 }
 
+/// Repairs all known damage from the rows of another replica. Returns the number of rows that were needed, and of those
+/// that it lacks, which are written off.
+fn repair(store: &Store, replica: &Model) -> (usize, usize) {
+    let (mut needed, mut lost) = (0, 0);
+    for repair in store.tables().repairs() {
+        let mut repair = repair.expect("a diagnosis");
+        for key in Vec::from_iter(repair.wanted().keys().cloned()) {
+            needed += 1;
+            repair.supply(&key, Bytes::from(vec![7; ROW_BYTES]));
+            match replica.get(&key) {
+                Some(value) => repair.supply(&key, value.clone()),
+                None => repair.write_off(&key),
+            }
+        }
+        lost += repair.wanted().len();
+        repair.finish().expect("it ends");
+    }
+    store.check_invariants();
+    (needed, lost)
+}
+
+/// The rows that can be read.
+fn readable(store: &Store) -> Model {
+    let rows = store.tables().scan(prefix(GROUP), prefix(GROUP + 1)).checked();
+    rows.filter_map(|(key, value)| Some((key, value.ok()?.to_bytes()))).collect()
+}
+
 #[test]
-fn a_bad_or_lost_block_is_found_by_the_scrub_and_never_served() {
-    let flip: fn(&mut Vec<u8>) = |content| content[100] ^= 1;
-    let truncate: fn(&mut Vec<u8>) = |content| content.truncate(content.len() - 100);
-    for damage in [flip, truncate] {
+fn a_damaged_generation_is_found_by_the_scrub_and_repaired_by_row() {
+    let flip: fn(Vec<u8>) -> Option<Vec<u8>> = |mut content| {
+        content[100] ^= 1;
+        Some(content)
+    };
+    let truncate: fn(Vec<u8>) -> Option<Vec<u8>> = |content| Some(content[..content.len() - 100].to_vec());
+    for (damage, bad_rows) in [(flip, 5), (truncate, 5), (|_| None, 10)] {
         run(async {
             let world = with_generations(1).await;
             let name = &generations(&world)[2];
-            let mut content = world.disk.content(name);
-            damage(&mut content);
-            world.disk.replace(name, Some(content));
+            world.disk.replace(name, damage(world.disk.content(name)));
             let store = world.open_with(Options { scrub_period: Duration::from_millis(2), ..lazy() });
-            let store = Arc::new(store.expect("a start reads no values"));
-            until("the scrub finds it", || store.damage().is_some_and(|why| why.contains(name))).await;
-            assert_eq!(store.fault(), None, "the store keeps running");
-            let reader = store.clone();
-            assert!(std::thread::spawn(move || rows(&reader, GROUP)).join().is_err());
-            assert!(store.fault().is_some_and(|fault| !fault.is_transient));
-            drop(store);
-            assert!(matches!(world.open().err(), Some(Error::Recorded(_))));
+            let store = store.expect("a start reads no values");
+            store.tables().value_damage_found().await;
 
-            Store::salvage_over(Arc::new(world.disk.clone()), options()).expect("it ends");
-            let store = world.open().expect("it opens");
-            let (found, all) = (rows(&store, GROUP), model(0..40));
-            assert!(
-                found.len() == 35 && found.iter().all(|(key, value)| all[key] == value),
-                "one block is lost"
-            );
-            store.verify().expect("the rest is intact");
+            let read =
+                store.tables().try_read(|tables| tables.scan(prefix(GROUP), prefix(GROUP + 1)).count());
+            assert!(matches!(*read.expect_err("a value is bad"), Error::Unreadable(_)));
+            assert_eq!((readable(&store).len(), store.fault()), (40 - bad_rows, None));
+            assert!(store.damage().is_some() && !store.is_damaged(GROUP));
+
+            assert_eq!(repair(&store, &model(0..40)), (bad_rows, 0));
+            assert_eq!(store.metrics().history_repaired_bytes, 10 * ROW_BYTES as u64);
+            assert_eq!(store.damage(), None);
+            drop(store);
+
+            let store = world.cut().open().expect("it opens");
+            assert!(rows(&store, GROUP) == model(0..40));
+            store.verify().expect("it is intact");
         });
     }
+}
+
+#[test]
+fn a_power_cut_anywhere_in_a_repair_loses_no_value() {
+    for cut in 0.. {
+        let is_done = run(async {
+            let world = with_generations(cut).await;
+            world.disk.flip_bit(&generations(&world)[2], 100, 0);
+            let store = world.open_with(lazy()).expect("it opens");
+            store.verify().expect_err("a block is bad");
+
+            let mut repairing = store.tables().repairs().next().expect("one").expect("a diagnosis");
+            model(0..40).into_iter().for_each(|(key, value)| repairing.supply(&key, value));
+            world.disk.cut_after(cut);
+            let is_done = repairing.finish().is_ok() && !world.disk.is_off();
+            drop(store);
+
+            let store = world.cut().open_with(lazy()).expect("it opens");
+            assert!(readable(&store).len() >= if is_done { 40 } else { 35 }, "cut {cut}");
+            repair(&store, &model(0..40));
+            assert!(rows(&store, GROUP) == model(0..40), "cut {cut}");
+            is_done
+        });
+        if is_done {
+            assert!(cut > 3, "{cut} cuts");
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_lost_row_keeps_its_key_through_a_snapshot_and_can_be_repaired_later() {
+    run(async {
+        let world = with_generations(1).await;
+        world.disk.replace(&generations(&world)[1], None);
+        let store = world.open_with(lazy()).expect("it opens");
+        let mut replica = model(0..40);
+        let (lost, _) = model([13]).pop_first().expect("a row");
+        replica.remove(&lost);
+
+        // The snapshot is older than the repair.
+        let sent =
+            group(&store).state.get_current_snapshot().await.expect("a snapshot").expect("there is one");
+        assert_eq!(repair(&store, &replica), (10, 1));
+        assert!(matches!(
+            *store.tables().try_read(|it| it.get(&lost)).expect_err("it is lost"),
+            Error::Lost(_)
+        ));
+
+        let receiver = World::new(2).open_with(lazy()).expect("it opens");
+        group(&receiver).state.install_snapshot(&sent.meta, sent.snapshot).await.expect("it is installed");
+        for store in [&store, &receiver] {
+            assert!(readable(store) == replica && store.damage().is_some());
+            assert_eq!(repair(store, &model(0..40)), (1, 0));
+            assert!(rows(store, GROUP) == model(0..40));
+            store.verify().expect("it is intact");
+        }
+    });
+}
+
+#[test]
+fn a_backup_that_finds_damage_continues_after_the_repair() {
+    run(async {
+        let world = with_generations(1).await;
+        world.disk.flip_bit(&generations(&world)[2], 100, 0);
+        let store = world.open_with(lazy()).expect("it opens");
+        let view = store.tables().pin();
+        let backup = std::thread::spawn(move || viewed(&view, GROUP, Numbered.ranges(GROUP)));
+
+        store.tables().value_damage_found().await;
+        assert_eq!(repair(&store, &model(0..40)), (5, 0));
+        assert!(backup.join().expect("it succeeds") == model(0..40));
+    });
+}
+
+#[test]
+fn deleted_rows_need_no_copy() {
+    run(async {
+        let world = with_generations(1).await;
+        world.disk.replace(&generations(&world)[1], Some(Vec::new()));
+        let store = world.open_with(lazy()).expect("it opens");
+        change(&store, &mut group(&store), '-', 10..18).await;
+        store.verify().expect_err("a generation is empty");
+
+        assert_eq!(repair(&store, &model(18..20)), (2, 0));
+        store.verify().expect("the holes are known");
+        assert!(rows(&store, GROUP) == model((0..10).chain(18..40)));
+    });
+}
+
+#[test]
+fn restored_files_complete_a_partial_repair() {
+    run(async {
+        let world = with_generations(1).await;
+        let files: Vec<_> =
+            generations(&world).into_iter().map(|name| (world.disk.content(&name), name)).collect();
+        files.iter().for_each(|(_, name)| world.disk.replace(name, None));
+        assert_eq!(repair(&world.open_with(lazy()).expect("it opens"), &model([7])), (40, 39));
+
+        for (content, name) in &files {
+            world.disk.open(name).and_then(|file| file.write_at(0, content)).expect("it is restored");
+        }
+        drop(world.open_with(lazy()).expect("it opens, and deletes nothing"));
+        let store = world.open_with(lazy()).expect("it opens");
+        assert_eq!(repair(&store, &Model::new()), (0, 0));
+        assert!(rows(&store, GROUP) == model(0..40));
+        until("only the repaired generation is left", || generations(&world).len() == 1).await;
+    });
+}
+
+/// An operator may yet restore it.
+#[test]
+fn a_generation_for_which_nothing_was_found_stays_as_it_is() {
+    run(async {
+        let world = with_generations(1).await;
+        let name = &generations(&world)[1];
+        let content = world.disk.content(name);
+        world.disk.replace(name, None);
+
+        let store = world.open_with(eager()).expect("it opens");
+        assert_eq!(repair(&store, &Model::new()), (10, 10));
+        drop(store.erase_tables().await.expect("it does not wait for that generation"));
+        drop(store);
+
+        world.disk.open(name).and_then(|file| file.write_at(0, &content)).expect("it is restored");
+        assert!(rows(&world.open().expect("it opens"), GROUP) == model(0..40));
+    });
 }
 
 #[test]
@@ -335,7 +478,7 @@ fn a_golden_generation_is_readable() {
         let sstable = format!("sstables/{0:016x}-{0:016x}", 1);
         let files =
             [sstable, generations(&written).remove(0)].map(|name| (written.disk.content(&name), name));
-        let golden = super::golden::read("value-log-2.bin", &bincode::serialize(&files).expect("it encodes"));
+        let golden = super::golden::read("value-log-3.bin", &bincode::serialize(&files).expect("it encodes"));
         let world = World::new(2);
         for (content, name) in bincode::deserialize::<[(Vec<u8>, String); 2]>(&golden).expect("two files") {
             world.disk.open(&name).and_then(|file| file.write_at(0, &content)).expect("a copy");

@@ -11,6 +11,8 @@ use std::io;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::metadata::LogId;
+
 /// A chunk ends with the record that crosses this size.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
 const HEADER_BYTES: usize = 2 * size_of::<u32>();
@@ -48,6 +50,10 @@ pub(super) enum Record<'a> {
         #[serde(with = "serde_bytes")]
         value: &'a [u8],
     },
+    /// Like `Values`, for this many bytes that are lost. Their rows are sent all the same.
+    Gap(u64),
+    /// The [forks](crate::Lineage) of a snapshot's group.
+    Forks(Vec<LogId>),
 }
 
 pub(super) struct ChunkWriter<'a> {

@@ -8,11 +8,17 @@ use super::{
     chunk::{ChunkWriter, Record},
     inventory::LiveRows,
 };
-use crate::lsm::{
-    KeyRange, Stored, View,
-    pointer::{self, Addresses},
-    value_log::Extent,
+use crate::{
+    Error,
+    lsm::{
+        KeyRange, Stored, View,
+        pointer::{self, Addresses},
+        value_log::Extent,
+    },
 };
+
+/// After an unreadable block, this many bytes are read one block at a time. It exceeds a batch of the read-ahead.
+const BYTES_AFTER_DAMAGE: u64 = 8 << 20;
 
 /// The rows of one group that a stream contains.
 #[derive(Clone, Debug)]
@@ -46,6 +52,12 @@ pub(crate) fn export(
 
     let mut addresses = Addresses::new();
     for export in exports {
+        // A restored cluster has a log of its own.
+        let forks = view.forks(export.group);
+        if !has_inventory && !forks.is_empty() {
+            out.put(&Record::Forks(forks.iter().copied().map(Into::into).collect()))?;
+        }
+
         let mut live = has_inventory.then(LiveRows::default);
         let mut rows = view.rows(export.ranges.clone());
         while let Some(row) = rows.next()? {
@@ -70,19 +82,45 @@ pub(crate) fn export(
     Ok(rows)
 }
 
-fn send_values(view: &View, addresses: Addresses, out: &mut ChunkWriter<'_>) -> io::Result<()> {
-    out.put(&Record::Size(pointer::count(addresses.iter().cloned())))?;
-    let mut values = view.values(addresses);
-    while let Some(batch) = values.next()? {
-        view.check_open()?;
-        for extent in &batch {
-            out.put(&match extent {
-                Extent::Block { encoded, .. } => Record::Block { bytes: encoded.len() as u32, encoded },
-                Extent::Plain(bytes) => Record::Values(bytes),
-            })?;
+fn send_values(view: &View, mut left: Addresses, out: &mut ChunkWriter<'_>) -> io::Result<()> {
+    out.put(&Record::Size(pointer::count(left.iter().cloned())))?;
+    while !left.is_empty() {
+        let mut values = view.values(left.clone());
+        loop {
+            match values.next() {
+                Ok(Some(batch)) => batch.iter().try_for_each(|extent| send_extent(extent, &mut left, out))?,
+                Ok(None) | Err(Error::Unreadable(_)) => break,
+                Err(error) => return Err(error.into()),
+            }
+            view.check_open()?;
+        }
+        drop(values);
+
+        let repaired = view.repaired_values();
+        let mut bytes = 0;
+        while bytes < BYTES_AFTER_DAMAGE
+            && let Some(range) = left.first()
+        {
+            let extent = repaired.extent(range)?;
+            bytes += extent.value_bytes();
+            send_extent(&extent, &mut left, out)?;
         }
     }
     Ok(())
+}
+
+/// Sends the extent with which `left` begins, and removes its addresses.
+fn send_extent(extent: &Extent, left: &mut Addresses, out: &mut ChunkWriter<'_>) -> io::Result<()> {
+    let first = left.first().expect("only requested addresses are read");
+    let sent = first.start..first.start + extent.value_bytes();
+    assert!(sent.end <= first.end, "an extent lies within one range");
+    left.remove(sent);
+
+    out.put(&match extent {
+        Extent::Block { encoded, .. } => Record::Block { bytes: encoded.len() as u32, encoded },
+        Extent::Plain(bytes) => Record::Values(bytes),
+        Extent::Gap(bytes) => Record::Gap(*bytes),
+    })
 }
 
 fn send_rows(

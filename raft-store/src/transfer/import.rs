@@ -3,6 +3,7 @@
 use std::{io, ops::Range};
 
 use bytes::Bytes;
+use openraft::type_config::alias::LogIdOf;
 
 use super::chunk::{ChunkReader, Record, damaged};
 use crate::lsm::{
@@ -13,6 +14,7 @@ use crate::lsm::{
     table_set::{NewFile, TableSet},
     value_log::{Appended, Extent},
 };
+use crate::types::Types;
 
 /// A stream with more bytes of separated values is corrupt.
 const VALUE_BYTES_MAX: u64 = 1 << 46;
@@ -26,6 +28,7 @@ pub(crate) struct Importer {
     values: Range<u64>,
     expected_bytes: u64,
     sequence: u64,
+    forks: Vec<LogIdOf<Types>>,
 }
 
 /// The files of a complete stream. They are deleted on drop, unless they were installed.
@@ -34,6 +37,7 @@ pub(crate) struct Received {
     pub(crate) values: Appended,
     /// The last sequence number of the stream's last group.
     pub(crate) sequence: u64,
+    pub(crate) forks: Vec<LogIdOf<Types>>,
 }
 
 impl Importer {
@@ -47,6 +51,7 @@ impl Importer {
             values: 0..0,
             expected_bytes: 0,
             sequence: 0,
+            forks: Vec::new(),
         })
     }
 
@@ -64,6 +69,11 @@ impl Importer {
             Record::Values(bytes) => self.append(Extent::Plain(Bytes::copy_from_slice(bytes))),
             Record::Block { encoded, .. } => {
                 self.append(Extent::of_block(Bytes::copy_from_slice(encoded)).ok_or_else(damaged)?)
+            }
+            Record::Gap(bytes) => self.append(Extent::Gap(bytes)),
+            Record::Forks(forks) => {
+                self.forks = forks.into_iter().map(Into::into).collect();
+                Ok(())
             }
             Record::Group { sequence, .. } => {
                 self.sequence = sequence;
@@ -123,6 +133,6 @@ impl Importer {
     /// Completes the files with the rows that have arrived so far.
     pub(crate) fn into_files(self) -> io::Result<Received> {
         let (_, values) = self.table.finish(Properties::default())?;
-        Ok(Received { file: self.file, values, sequence: self.sequence })
+        Ok(Received { file: self.file, values, sequence: self.sequence, forks: self.forks })
     }
 }

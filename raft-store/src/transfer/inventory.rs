@@ -58,9 +58,15 @@ pub struct Verifier {
     inventory: Inventory,
     /// For each group whose inventory is complete: its checksum, less the rows that were found.
     missing: BTreeMap<u64, u64>,
+    lost_bytes: u64,
 }
 
 impl Verifier {
+    /// The size of the separated values in the streams so far that were lost when those were written.
+    pub fn lost_bytes(&self) -> u64 {
+        self.lost_bytes
+    }
+
     /// Verifies the next chunk of a stream, and returns the number of its rows.
     pub fn read(&mut self, stream: &mut ChunkReader, chunk: &[u8]) -> io::Result<u64> {
         let mut rows = 0;
@@ -79,6 +85,7 @@ impl Verifier {
                         *missing = missing.wrapping_sub(xxh3_64_with_seed(key, sequence));
                     }
                 }
+                Record::Gap(bytes) => self.lost_bytes = self.lost_bytes.saturating_add(bytes),
                 _ => {}
             }
             Ok(())

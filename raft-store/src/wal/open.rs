@@ -274,6 +274,13 @@ fn later_write(rest: &[u8], used: usize, bad: u64) -> Option<u64> {
 }
 
 impl Recovered {
+    /// Has the effect of a [`Kind::Reset`].
+    pub(crate) fn reset(&mut self) {
+        self.entries.clear();
+        self.meta.purged = None;
+        self.meta.committed = None;
+    }
+
     fn replay(&mut self, record: &record::Read<'_>, location: Location) {
         let head = record.head;
         match head.kind {
@@ -294,6 +301,7 @@ impl Recovered {
             Kind::Purge => {
                 self.entries = self.entries.split_off(&(head.index + 1));
             }
+            Kind::Reset => self.reset(),
             Kind::Vote | Kind::Committed => {}
         }
 

@@ -44,12 +44,16 @@ pub(crate) enum Kind {
     Committed = 6,
     /// An entry that was copied forward so that its old segment can be deleted.
     Moved = 7,
+    /// Deletes all entries of the group, and what was purged and committed. Its vote stays.
+    Reset = 8,
 }
 
 impl Kind {
     fn of(byte: u8) -> Option<Kind> {
         use Kind::*;
-        [Entry, Vote, Truncate, Purge, Begin, Committed, Moved].into_iter().find(|kind| *kind as u8 == byte)
+        [Entry, Vote, Truncate, Purge, Begin, Committed, Moved, Reset]
+            .into_iter()
+            .find(|kind| *kind as u8 == byte)
     }
 }
 

@@ -37,12 +37,13 @@ pub(crate) struct GroupMeta {
 }
 
 impl GroupMeta {
-    /// Updates the metadata from a vote, purge or commit record.
+    /// Updates the metadata from a vote, purge, commit or reset record.
     pub(crate) fn update(&mut self, head: &Head, body: &[u8]) {
         match head.kind {
             Kind::Vote => self.vote = Some(body.to_vec()),
             Kind::Purge => self.purged = Some((head.index, body.to_vec())),
             Kind::Committed => self.committed = Some((head.index, body.to_vec())),
+            Kind::Reset => (self.purged, self.committed) = (None, None),
             Kind::Entry | Kind::Truncate | Kind::Begin | Kind::Moved => {}
         }
     }

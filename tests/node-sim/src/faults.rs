@@ -1,6 +1,6 @@
 //! The steps of a plan. Each undoes its fault when it ends, except for what only an operator can repair.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use anyhow::Result;
 use everlog_raft_store::disk::{Disk as _, sim::SimDisk};
@@ -23,6 +23,10 @@ use crate::{
 
 /// The time that it takes to exchange a directory.
 const EXCHANGE: Duration = Duration::from_millis(300);
+/// No plan starts with fewer replicas.
+const REPLICAS_MIN: usize = 3;
+/// For each step and machine.
+const ROTTEN_GENERATIONS: u32 = 4;
 
 pub(crate) async fn execute(operator: &Operator, step: &Step) -> Result<()> {
     sleep(step.at).await;
@@ -134,6 +138,18 @@ async fn on_machine(operator: &Operator, step: &Step, machine: &Machine) -> Resu
             lasting.await;
             keep_down(machine, Down::Killed, EXCHANGE).await;
         }
+        Action::HistoryRot => {
+            let others = operator.world.plan.steps.iter().filter(|other| other.action.destroys_copies());
+            let spare_copies =
+                (REPLICAS_MIN - 1).saturating_sub(others.map(|other| other.machines.len()).sum());
+            let rank = rotting_machines(&operator.world).position(|index| index == machine.index);
+            if rank.is_some_and(|rank| rank < spare_copies) {
+                for _ in 0..ROTTEN_GENERATIONS {
+                    sleep(step.lasts / ROTTEN_GENERATIONS).await;
+                    rot_history(machine, random);
+                }
+            }
+        }
         Action::ClockStep(millis) => {
             machine.step_clock(millis * 1_000_000);
             lasting.await;
@@ -176,6 +192,29 @@ async fn exchange(machine: &Machine, other: impl FnOnce(&SimDisk) -> SimDisk) ->
     });
     machine.bring_up(Down::Killed);
     former
+}
+
+/// The machines of all steps with [`Action::HistoryRot`], in order.
+fn rotting_machines(world: &World) -> impl Iterator<Item = usize> {
+    let steps = world.plan.steps.iter().filter(|step| step.action == Action::HistoryRot);
+    BTreeSet::from_iter(steps.flat_map(|step| step.machines.iter().copied())).into_iter()
+}
+
+fn rot_history(machine: &Machine, random: &mut StdRng) {
+    let disk = machine.state().disk.clone();
+    // Listing the disk itself would wait for it.
+    let copy = disk.copy(0);
+    let mut names = copy.list("history").unwrap_or_default();
+    names.retain(|name| !name.starts_with("new-"));
+    let Some(name) = names.choose(random).map(|name| format!("history/{name}")) else { return };
+
+    let bytes = copy.content(&name).len() as u64;
+    trace::note(format_args!("{machine}: {name} rots"));
+    if bytes == 0 || random.random_ratio(1, 4) {
+        disk.replace(&name, Some(Vec::new()));
+    } else {
+        disk.flip_bit(&name, random.random_range(0..bytes), random.random_range(0..8));
+    }
 }
 
 /// Selects a byte of the store that is in use.

@@ -88,6 +88,9 @@ pub(crate) enum Action {
     /// A write or a sync fails.
     DiskError,
     BitRot,
+    /// Generations of the value log are corrupted or emptied, on as many machines as leave one intact copy of each row.
+    /// That needs neither an operator nor a restart.
+    HistoryRot,
     /// The system clock is wrong by this many milliseconds.
     ClockStep(i64),
     /// The node starts on an empty directory, as after a missing mount.
@@ -139,6 +142,7 @@ impl Action {
             FullDisk,
             DiskError,
             BitRot,
+            HistoryRot,
             ClockStep(0),
             EmptyDirectory,
             CopiedDirectory,
@@ -185,6 +189,15 @@ impl Action {
     pub(crate) fn loses_state(self) -> bool {
         use Action::*;
         matches!(self, PowerCut | EmptyDirectory | LostMachine | Replace)
+    }
+
+    /// Whether the step may cost a machine its copy of some history.
+    pub(crate) fn destroys_copies(self) -> bool {
+        use Action::*;
+        matches!(
+            self,
+            BitRot | EmptyDirectory | RolledBackDirectory | LostMachine | Remove | Replace | SetReplicas
+        )
     }
 
     /// Whether the run executes the step at a fixed stage, instead of at its time.

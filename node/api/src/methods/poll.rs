@@ -17,14 +17,14 @@ use everlog_proto::api::{
     },
 };
 use tokio::time::Instant;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     backend::{POLL_ID, Poll},
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::{events, history::LONG_POLL_MARGIN},
-    route::{Retry, to_leader},
+    route::{Retry, RouteError, to_leader},
 };
 
 /// The minimum poll timeout. With a shorter one, the poll would return before a task could arrive.
@@ -62,7 +62,13 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
                 // Confirm even if the history is unreadable, so that the task times out instead of being redelivered in
                 // a loop.
                 delivery.confirm();
-                response
+                match response {
+                    // A failed poll would make the worker pause, or exit, for all its workflows.
+                    Err(RouteError::Status(status)) if status.code() == Code::DataLoss => {
+                        Ok(encode(&PollWorkflowTaskQueueResponse::default()))
+                    }
+                    response => response,
+                }
             }
             None => Ok(encode(&PollWorkflowTaskQueueResponse::default())),
         }

@@ -1,25 +1,33 @@
-//! A member whose data is corrupt or missing is rebuilt automatically from the others.
+//! Corrupt or missing data is repaired automatically from the other members, and what none has is reported exactly.
 
 use std::{
     fs::{self, File},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use anyhow::{Context, Result, ensure};
 use everlog_cluster_tests::{
-    cluster::{Cluster, NODES, admin},
+    api::{NAMESPACE, execution, history},
+    cluster::{Cluster, NODES, admin, metrics},
     load,
     program::Program,
     record::Recorder,
-    unique::unique,
+    scenario::Load,
+    unique::{Rng, unique},
     wait::until,
 };
+use everlog_proto::api::workflowservice::v1::DeleteWorkflowExecutionRequest;
+use tonic::Code;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Offset of the first record in a log segment.
 const RECORDS_FROM: u64 = 4096;
+
+const REPAIRED: &str = "everlog_store_history_repaired_bytes_total";
+const REFILLED: &str = "the damaged rows of a shard are replaced";
+const RESTARTS: &str = "the node restarts";
 
 type Damage = fn(&Path) -> Result<()>;
 
@@ -43,18 +51,162 @@ async fn a_damaged_member_is_rebuilt() -> Result<()> {
         } else {
             cluster.node(3).kill();
         }
-        let before = quarantines(&cluster.node(3).data_dir());
-        damage(&cluster.node(3).data_dir()).context(what)?;
+        let data = cluster.node(3).data_dir();
+        let before = quarantines(&data);
+        damage(&data).context(what)?;
         cluster.node(3).start()?;
-        if what.contains("generation") {
-            // Only the scrub reads it. The node then quarantines its store and restarts itself.
-            let data = cluster.node(3).data_dir();
-            until("the store is quarantined", async || Ok(quarantines(&data) > before)).await?;
+        if what.contains("generation") || what.contains("histories") {
+            until("it is repaired", async || Ok(cluster.total(REPAIRED, "").await? > 0)).await?;
+            ensure!(quarantines(&data) == before, "{what}: the whole store was replaced");
         }
         cluster.wait_ready().await.context(what)?;
         write(&cluster).await.context(what)?;
         ensure!(admin::compare_replicas(&cluster).await.context(what)? > 0, "{what}: nothing was compared");
     }
+    cluster.passed()
+}
+
+/// In each round, one node is spared, so that each row keeps an intact copy. Every node has its turn.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn random_damage_to_sled_files_under_load_stops_nothing() -> Result<()> {
+    let settings = ["raft.shards=2", "store.checkpoint_seconds=2", "store.scrub_seconds=2"];
+    let cluster = Cluster::start_with(&settings).await?;
+    let load = Load::start(cluster.api()?);
+    let seed = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
+    println!("seed {seed}");
+    let random = &mut Rng::new(seed);
+
+    for round in 0..2 * NODES {
+        load.acknowledge(100).await?;
+        for node in cluster.running().filter(|node| node.id != 1 + round % NODES) {
+            // There may be no generation yet, and garbage collection may delete the chosen one.
+            until("a file is damaged", async || Ok(damage_sled(&node.data_dir(), random).is_ok())).await?;
+        }
+        wait_intact(&cluster).await?;
+    }
+
+    ensure!(cluster.total(REPAIRED, "").await? > 0, "no damage was met");
+    ensure!(logged(&cluster, REFILLED)? + logged(&cluster, RESTARTS)? == 0, "more than history was repaired");
+    load.conclude(Some(&cluster)).await?;
+    cluster.passed()
+}
+
+/// How often the logs of all nodes have a text.
+fn logged(cluster: &Cluster, text: &str) -> Result<usize> {
+    cluster.nodes.iter().map(|node| Ok(fs::read_to_string(node.log_file())?.matches(text).count())).sum()
+}
+
+/// Damages one file of a random generation, or all of them.
+fn damage_sled(data: &Path, random: &mut Rng) -> Result<()> {
+    let mut choose = |dir: &Path| {
+        let mut paths = Vec::from_iter(fs::read_dir(dir)?.flatten().map(|entry| entry.path()));
+        paths.retain(|path| !path.ends_with("blobs") && !path.to_string_lossy().contains("/new-"));
+        ensure!(!paths.is_empty(), "{} is empty", dir.display());
+        Ok(paths.swap_remove(random.below(paths.len() as u64) as usize))
+    };
+    let generation = choose(&data.join("history"))?;
+    let (file, db) = (choose(&generation)?, generation.join("db"));
+
+    let mut position = |path: &Path| anyhow::Ok(random.below(fs::metadata(path)?.len().max(1)));
+    let (at, in_db) = (position(&file)?, position(&db)?);
+    let open = |path: &Path| File::options().write(true).open(path);
+    let kind = random.below(5);
+    println!("{}: damage {kind}", file.display());
+    match kind {
+        0 => fs::remove_dir_all(generation)?,
+        1 => fs::remove_file(file)?,
+        2 => open(&file)?.set_len(at)?,
+        3 => open(&file)?.write_all_at(&[0xa5; 8], at)?,
+        // Most of a small database is padding, after its blocks.
+        _ => open(&db)?.write_all_at(&[0xa5; 512], in_db % 20_000)?,
+    }
+    Ok(())
+}
+
+/// Waits until a pass of the scrub that began after the call has ended on each node, and all damage is repaired.
+async fn wait_intact(cluster: &Cluster) -> Result<()> {
+    for node in cluster.running() {
+        let read = async |name| {
+            let metrics = metrics::read(&node.addresses.metrics).await?;
+            anyhow::Ok(metrics.all(name).map(|(_, value)| value).sum::<f64>())
+        };
+        let passes = read("everlog_store_scrub_passes_total").await?;
+        until("the node is scrubbed and intact", async || {
+            Ok(read("everlog_store_scrub_passes_total").await? >= passes + 2.0
+                && read("everlog_store_damaged").await? == 0.0)
+        })
+        .await?;
+    }
+    Ok(())
+}
+
+/// Two nodes are damaged in the same shard, and the third in another one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn bad_blocks_on_all_nodes_cost_only_their_shards() -> Result<()> {
+    let mut cluster = Cluster::start_with(&["raft.shards=4"]).await?;
+    let load = Load::start(cluster.api()?);
+    load.acknowledge(200).await?;
+    for id in 1..=NODES {
+        cluster.node(id).terminate(TIMEOUT)?;
+    }
+
+    for id in 1..=NODES {
+        let tables = fs::read_dir(cluster.node(id).data_dir().join("sstables"))?.flatten();
+        let table =
+            tables.max_by_key(|table| table.metadata().map_or(0, |it| it.len())).context("no SSTable")?;
+        // The keys of shard 0 come first.
+        flip(&table.path(), |content| if id == 1 { content.len() as u64 / 2 } else { 20 })?;
+        cluster.node(id).start()?;
+    }
+    cluster.wait_ready().await?;
+    until("three replicas are refilled", async || Ok(logged(&cluster, REFILLED)? >= 3)).await?;
+    wait_intact(&cluster).await?;
+
+    ensure!(logged(&cluster, REFILLED)? == 3, "other shards were refilled too");
+    ensure!((1..=NODES).all(|id| quarantines(&cluster.node(id).data_dir()) == 0), "a store was replaced");
+    load.conclude(Some(&cluster)).await?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn history_that_no_replica_has_is_listed_and_affects_only_its_run() -> Result<()> {
+    let mut cluster = Cluster::start_with(&["raft.shards=2"]).await?;
+    let (api, recorder) = (cluster.api()?, Recorder::new());
+    let run_id = load::start_unattended(&api, &recorder, 0, "lost", TIMEOUT).await.context("no start")?;
+    admin::compare_replicas(&cluster).await?;
+    for id in 1..=NODES {
+        cluster.node(id).terminate(TIMEOUT)?;
+    }
+    for id in 1..=NODES {
+        fs::remove_dir_all(cluster.node(id).data_dir().join("history"))?;
+        cluster.node(id).start()?;
+    }
+    cluster.wait_ready().await?;
+
+    let is_lost =
+        async |node| history(api.node(node), "lost", "").await.is_err_and(|it| it.code() == Code::DataLoss);
+    let is_listed = async |cluster: &Cluster| {
+        let status = admin::run(cluster, &["status"]).await;
+        status.is_err_and(|error| format!("{error:#}").contains(&run_id))
+    };
+    until("the run is lost and listed", async || Ok(is_lost(0).await && is_listed(&cluster).await)).await?;
+
+    // Neither the replacement of a disk nor a backup waits for it.
+    load::start_unattended(&api, &recorder, 0, "intact", TIMEOUT).await.context("no start")?;
+    cluster.node(3).lose_disk()?;
+    cluster.node(3).start()?;
+    cluster.wait_ready().await?;
+    let written = admin::back_up(&cluster, 1, tempfile::tempdir()?.path()).await?;
+    ensure!(written.contains("already lost"), "{written}");
+    ensure!(!history(api.node(2), "intact", "").await?.is_empty());
+
+    let workflow_execution = Some(execution("lost", &run_id));
+    let request = DeleteWorkflowExecutionRequest { namespace: NAMESPACE.into(), workflow_execution };
+    api.node(0).delete_workflow_execution(request).await?;
+    until("the cluster is healthy", async || Ok(admin::run(&cluster, &["status"]).await.is_ok())).await?;
     cluster.passed()
 }
 

@@ -10,7 +10,7 @@ use super::Metrics;
 /// The name, the help text and the accessor of a metric.
 type Metric = (&'static str, &'static str, fn(&StoreMetrics) -> u64);
 
-const COUNTERS: [Metric; 11] = [
+const COUNTERS: [Metric; 12] = [
     ("everlog_raft_log_syncs", "Times the log was synced to disk", |it| it.log_syncs),
     ("everlog_raft_log_bytes", "Bytes written to the log", |it| it.log_bytes),
     ("everlog_store_checkpoints", "Checkpoints made", |it| it.checkpoints),
@@ -18,6 +18,9 @@ const COUNTERS: [Metric; 11] = [
     ("everlog_store_checkpoint_rows", "Rows written by checkpoints", |it| it.checkpoint_rows),
     ("everlog_store_checkpoint_bytes", "Bytes written by checkpoints", |it| it.checkpoint_bytes),
     ("everlog_store_compacted_bytes", "Bytes written by compaction", |it| it.compacted_bytes),
+    ("everlog_store_history_repaired_bytes", "Bytes of history rewritten to repair damage", |it| {
+        it.history_repaired_bytes
+    }),
     ("everlog_store_history_copied_bytes", "Bytes of history copied to reclaim space", |it| {
         it.history_copied_bytes
     }),

@@ -7,7 +7,7 @@ use everlog_proto::cluster::{self as proto, StatusReply};
 use serde::{Deserialize, Serialize};
 
 /// The extent of a possible loss. Later variants are worse.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LossKind {
     /// The directory is a copy of unknown age.
@@ -21,7 +21,7 @@ pub enum LossKind {
 }
 
 /// The reason why a node's data is accepted as complete without proof.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Hash, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Waiver {
     /// No member has an original directory.
@@ -31,7 +31,7 @@ pub enum Waiver {
 }
 
 /// The record that a node may have lost writes or votes that it had acknowledged.
-#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq, Hash, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Loss {
     pub kind: LossKind,
@@ -44,22 +44,22 @@ pub struct Loss {
 }
 
 /// The history of a cluster since it last continued under a [`Waiver`].
-#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq, Hash, Serialize)]
 #[serde(deny_unknown_fields)]
 pub struct Timeline {
     /// Its first Raft term, which also identifies it. 0 for the original timeline.
     pub term: u64,
-    /// The incarnation tokens and loss ids of the nodes that it started with.
+    /// The ids of the losses of the nodes that it started with.
     pub members: BTreeSet<String>,
     /// It started under [`Waiver::AllCopies`].
     pub is_of_copies: bool,
-    /// The first term of the timeline before it.
-    pub parent: u64,
-    /// By shard: term, leader and index of the last entry that any of its members had when it started.
-    pub base: Vec<(u64, u64, u64)>,
 }
 
 impl Loss {
+    pub fn is_vouched_copy(&self) -> bool {
+        self.kind == LossKind::Copied && self.waiver == Some(Waiver::Operator)
+    }
+
     /// Returns the loss as reported to other nodes. A waiver counts for them once its timeline has started.
     pub fn report(&self, timeline: &Timeline) -> proto::Loss {
         let kind = match self.kind {
@@ -78,32 +78,18 @@ impl Timeline {
         self.members.contains(&loss.id)
     }
 
-    /// Whether a node's data is part of this timeline: the node is in it, or is in its parent and either was a member
-    /// at its start or has no entry beyond its base.
-    pub fn continues(&self, status: &StatusReply) -> bool {
-        let term = status.timeline.as_ref().map_or(0, |timeline| timeline.term);
-        let ids = [&status.incarnation].into_iter().chain(status.loss.as_ref().map(|loss| &loss.id));
-        let is_member = ids.into_iter().any(|id| self.members.contains(id));
-        let is_prefix = status.groups.iter().zip(&self.base).all(|(view, base)| position(view) <= *base);
-        term == self.term || (term == self.parent && (is_member || is_prefix))
-    }
-
     pub fn report(&self) -> proto::Timeline {
         proto::Timeline {
             term: self.term,
             members: self.members.iter().cloned().collect(),
             of_copies: self.is_of_copies,
-            parent: self.parent,
-            base: self.base.iter().map(|&(term, node, index)| proto::LogId { term, node, index }).collect(),
         }
     }
 
     /// Returns the timeline that a node reports.
     pub fn of(status: &StatusReply) -> Timeline {
-        let proto::Timeline { term, members, of_copies, parent, base } =
-            status.timeline.clone().unwrap_or_default();
-        let base = base.into_iter().map(|id| (id.term, id.node, id.index)).collect();
-        Timeline { term, members: members.into_iter().collect(), is_of_copies: of_copies, parent, base }
+        let proto::Timeline { term, members, of_copies } = status.timeline.clone().unwrap_or_default();
+        Timeline { term, members: members.into_iter().collect(), is_of_copies: of_copies }
     }
 }
 

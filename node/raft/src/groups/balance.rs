@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use everlog_proto::cluster::StatusReply;
-use everlog_types::id::NodeId;
+use everlog_proto::cluster::{RowCondition, StatusReply};
+use everlog_types::id::{NodeId, ShardId};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -83,7 +83,7 @@ pub async fn transfer_all_leadership(groups: &Groups, peers: &Peers) {
 /// Transfers one leadership to the most advanced voter that satisfies `suits` and accepts it. Best effort.
 pub async fn transfer_leadership_to(group: &Group, peers: &Peers, suits: impl Fn(&NodeId) -> bool) {
     for to in group.successors().into_iter().filter(suits) {
-        if group.check_transfer(to).is_err() || !accepts_leadership(peers, to).await {
+        if group.check_transfer(to).is_err() || !accepts_leadership(peers, to, group.id()).await {
             continue;
         }
 
@@ -114,7 +114,7 @@ async fn better_leader(me: NodeId, group: &Group, preferred: NodeId, peers: &Pee
         }
 
         let Ok(status) = peers.status(to).await else { continue };
-        if is_eligible(&status) {
+        if may_lead(&status, group.id()) {
             let unreached = voters
                 .iter()
                 .filter(|voter| **voter != to && !status.reachable_peers.contains(&voter.get()))
@@ -140,15 +140,23 @@ fn preferred(groups: &Groups) -> Vec<NodeId> {
     chosen
 }
 
-/// Whether a node answers, is part of the cluster, and is not draining, recovering or unhealthy.
-pub async fn accepts_leadership(peers: &Peers, node: NodeId) -> bool {
-    match peers.status(node).await {
-        Ok(status) => is_eligible(&status),
-        Err(_) => false,
-    }
+/// Whether a node answers, is part of the cluster, is not draining, recovering or unhealthy, and has intact rows of a
+/// shard.
+pub async fn accepts_leadership(peers: &Peers, node: NodeId, shard: ShardId) -> bool {
+    peers.status(node).await.is_ok_and(|status| may_lead(&status, shard))
+}
+
+pub(super) fn may_lead(status: &StatusReply, shard: ShardId) -> bool {
+    is_eligible(status) && row_condition(status, shard) == RowCondition::Intact
 }
 
 /// Whether a node with this status may become a leader.
 pub(super) fn is_eligible(status: &StatusReply) -> bool {
-    status.initialized && !status.draining && !status.recovering && !status.unhealthy
+    let has_metadata = row_condition(status, ShardId::METADATA) != RowCondition::Suspended;
+    status.initialized && !status.draining && !status.recovering && !status.unhealthy && has_metadata
+}
+
+/// The condition of another node's rows of a shard.
+pub(super) fn row_condition(status: &StatusReply, shard: ShardId) -> RowCondition {
+    status.groups.get(shard.index()).map_or(RowCondition::Suspended, |view| view.rows())
 }

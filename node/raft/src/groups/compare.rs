@@ -1,15 +1,15 @@
 //! A consistency check: replicas that applied the same entries must have written the same rows.
 //!
 //! Each node periodically compares the hashes of its writes, by span of entries, with those of the others. The quorum
-//! is right, since clients were answered from it. A replica that has diverged marks its own store as damaged: its node
-//! exits, and is resynced after its next start. The cause may be memory, a processor or a bug.
+//! is right, since clients were answered from it. A replica that has diverged marks its own rows as damaged: its node
+//! restarts, and the shard is [refilled](super::refill). The cause may be memory, a processor or a bug.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use everlog_proto::cluster::{GroupSpans, SpanHashesReply, SpanHashesRequest};
-use everlog_raft_store::SpanHash;
+use everlog_raft_store::{Place, SpanHash};
 use prometheus_client::metrics::counter::Counter;
 
 use super::{Group, Groups};
@@ -143,9 +143,12 @@ async fn report(member: &Group, span: u64, verdict: Verdict) {
         }
         Verdict::Diverged => {
             member
-                .condemn(format!(
-                    "this replica's rows differ from those of a quorum in group {group}, span {span}"
-                ))
+                .condemn(
+                    Place::Rows(group.group()),
+                    format!(
+                        "this replica's rows differ from those of a quorum in group {group}, span {span}"
+                    ),
+                )
                 .await;
         }
     }

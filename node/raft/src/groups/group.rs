@@ -11,7 +11,8 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use everlog_proto::cluster::{Configuration, GroupStatus};
 use everlog_raft_store::{
-    KeyRange, Machine, Member, Payload, StateMachine, Tables, View, threads::spawn_blocking,
+    KeyRange, LogStore, Machine, Member, Payload, Place, SnapshotData, StateMachine, Tables, View,
+    threads::spawn_blocking,
 };
 use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
@@ -19,6 +20,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::impls::ProgressResponder;
 use openraft::raft::TransferLeaderRequest;
 use openraft::storage::RaftStateMachine as _;
+use openraft::type_config::alias::SnapshotOf;
 use openraft::{Instant as _, ReadPolicy, ServerState};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::watch;
@@ -60,6 +62,7 @@ struct Inner {
     id: ShardId,
     me: NodeId,
     raft: Raft,
+    log: LogStore,
     tables: Tables,
     machine: Arc<dyn Machine>,
     trust: Mutex<Trust>,
@@ -154,6 +157,7 @@ impl Group {
         id: ShardId,
         me: NodeId,
         raft: Raft,
+        log: LogStore,
         tables: Tables,
         machine: Arc<dyn Machine>,
         metrics: &Metrics,
@@ -169,6 +173,7 @@ impl Group {
                 id,
                 me,
                 raft,
+                log,
                 tables,
                 machine,
                 trust: Mutex::new(Trust::None),
@@ -260,8 +265,8 @@ impl Group {
 
         let index = confirmed.read_log_id().index();
         match confirmed.try_await_ready(&inner.raft, Some(READ_APPLY_TIMEOUT)).await {
-            Ok(Ok(_)) => Ok(index),
-            Ok(Err(_)) => Err(ReadError::Behind),
+            Ok(Ok(_)) if self.has_applied(index) => Ok(index),
+            Ok(_) => Err(ReadError::Behind),
             Err(_) => Err(ReadError::Fatal),
         }
     }
@@ -491,6 +496,8 @@ impl Group {
 
     /// Returns the state of the group for operators.
     pub fn status(&self) -> GroupStatus {
+        // It is lower than openraft's while the group is suspended.
+        let applied_to_rows = self.inner.tables.applied(self.inner.id.group()).unwrap_or_default();
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let index = |log_id: &Option<openraft::type_config::alias::LogIdOf<C>>| {
@@ -520,7 +527,7 @@ impl Group {
             term: view_override.map_or(metrics.current_term, |view| view.term),
             last_log_index: metrics.last_log_index.unwrap_or_default(),
             commit_index: index(&metrics.cluster_committed).max(index(&metrics.local_committed)),
-            applied_index: index(&metrics.last_applied),
+            applied_index: index(&metrics.last_applied).min(applied_to_rows),
             snapshot_index: index(&metrics.snapshot),
             purged_index: index(&metrics.purged),
             voters: membership.voter_ids().collect::<std::collections::BTreeSet<u64>>().into_iter().collect(),
@@ -578,6 +585,53 @@ impl Group {
         self.inner.tables.is_metadata_only(self.inner.id.group())
     }
 
+    /// Whether the group applies no entries on this node, because its rows are damaged.
+    pub fn is_suspended(&self) -> bool {
+        self.inner.tables.is_suspended(self.inner.id.group())
+    }
+
+    /// Whether this node has rows of the group that it may read.
+    pub fn has_rows(&self) -> bool {
+        !self.is_observer() && !self.is_suspended()
+    }
+
+    /// Whether the rows may be read, and reflect the entry at an index.
+    fn has_applied(&self, index: u64) -> bool {
+        self.has_rows() && self.inner.tables.applied(self.inner.id.group()) >= Some(index)
+    }
+
+    /// The size of the group's rows on disk, roughly.
+    pub(super) fn estimated_bytes(&self) -> u64 {
+        self.inner.tables.estimated_bytes(&self.inner.machine.ranges(self.inner.id.group()))
+    }
+
+    /// See [`StateMachine::suspend`].
+    pub(super) async fn suspend(&self) -> bool {
+        let me = self.inner.me.get();
+        let suspended =
+            self.inner.raft.with_state_machine(move |state| Box::pin(async move { state.suspend(me) }));
+        suspended.await.unwrap_or(false)
+    }
+
+    /// See [`StateMachine::refill`]. Call [`resume`](Self::resume) afterwards.
+    pub(super) async fn refill(
+        &self,
+        SnapshotOf::<C, _> { meta, snapshot }: SnapshotOf<C, SnapshotData>,
+    ) -> bool {
+        let raft = &self.inner.raft;
+        let refilled = raft
+            .with_state_machine(move |state| Box::pin(async move { state.refill(&meta, snapshot).await }));
+        matches!(refilled.await, Ok(Ok(true)))
+    }
+
+    /// See [`StateMachine::resume`].
+    pub(super) async fn resume(&self) {
+        // An error has stopped the store or the group, which makes the node exit.
+        let _ = self.inner.raft.with_state_machine(|state| Box::pin(state.resume())).await;
+        // This node may have been elected meanwhile.
+        self.inner.view_override.send_modify(|_| {});
+    }
+
     /// Returns the time since this observer last learned of a leader with a quorum.
     pub fn notice_age(&self) -> Option<Duration> {
         self.inner.noticed.lock().unwrap_or_else(PoisonError::into_inner).map(|at| at.elapsed())
@@ -593,11 +647,11 @@ impl Group {
         &self.inner.rows_lock
     }
 
-    /// Marks the store as damaged, because its rows are wrong. The node exits, and is resynced after its next start.
-    pub(super) async fn condemn(&self, why: String) {
+    /// Marks data as damaged, because it differs from that of the others. The node restarts, and replaces it.
+    pub(super) async fn condemn(&self, place: Place, why: String) {
         let tables = self.inner.tables.clone();
         // If this fails, the next start detects the same problem.
-        let _ = spawn_blocking(move || tables.fail_as_diverged(&why)).await;
+        let _ = spawn_blocking(move || tables.fail_as_diverged(place, &why)).await;
     }
 
     pub(super) fn me(&self) -> NodeId {
@@ -646,7 +700,19 @@ impl Group {
     }
 
     fn may_campaign(&self) -> bool {
-        self.trust() == Trust::Full && self.inner.is_healthy.load(Ordering::Relaxed)
+        // A leader acts on the cluster's metadata, except for the one that has to get it refilled.
+        let lacks_metadata =
+            self.inner.id != ShardId::METADATA && self.inner.tables.is_suspended(ShardId::METADATA.group());
+        self.trust() == Trust::Full && self.inner.is_healthy.load(Ordering::Relaxed) && !lacks_metadata
+    }
+
+    /// Starts or stops the elections, after a change of the metadata's suspension.
+    pub(super) fn update_elections(&self) {
+        self.inner.raft.runtime_config().elect(self.may_campaign());
+    }
+
+    pub(super) fn log(&self) -> &LogStore {
+        &self.inner.log
     }
 
     pub(super) fn set_trust(&self, trust: Trust) {
@@ -722,12 +788,15 @@ async fn follow_leadership(
                 && now.current_leader == Some(me.get());
             (now.current_leader, wire::vote_term(&now.vote), elected)
         };
-        let caught_up = applied.get().is_some_and(|log_id| wire::term(&log_id) == term);
-        let own = Leadership {
-            leader: leader.map(NodeId::new),
-            term,
-            is_me: elected && caught_up && !tables.is_metadata_only(id.group()),
+        let last_applied = applied.get();
+        let caught_up = last_applied.is_some_and(|log_id| wire::term(&log_id) == term);
+        // A suspended group skips its entries.
+        let has_rows = || {
+            !tables.is_metadata_only(id.group())
+                && tables.applied(id.group()) >= last_applied.map(|it| it.index)
         };
+        let own =
+            Leadership { leader: leader.map(NodeId::new), term, is_me: elected && caught_up && has_rows() };
         let next = view_override.borrow_and_update().filter(|view| view.overrides(term)).unwrap_or(own);
 
         publish.send_if_modified(|before| {

@@ -66,6 +66,7 @@ async fn answer(from: NodeId, group: &Group, body: Body) -> Result<Body, String>
         Body::Transfer(_) if trust != Trust::Full => Err(RECOVERING.to_owned()),
         Body::Append(append) => {
             let request = wire::parse_append(append).map_err(malformed)?;
+            group.check_entries(&request).await?;
             group.renew_lease(&request.vote);
             observer::append(group, request).await.map(wire::append_reply)
         }

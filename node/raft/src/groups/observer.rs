@@ -87,6 +87,7 @@ pub(super) async fn handle_notice(group: &Group, notice: Notice) -> Result<Body,
         return Err("the notice is out of date".to_owned());
     }
 
+    group.check_history(&vote, position.last_log_id).await?;
     if vote != group.vote()
         && let rejection @ Err(AppendError::HigherVote(_)) = heartbeat(group, vote, None).await?
     {

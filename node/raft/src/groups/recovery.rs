@@ -10,7 +10,7 @@
 //! 2. `Above`: it has adopted the highest of these votes, so it rejects what it may have promised to reject. It follows
 //!    leaders, which resync it with entries or a snapshot. It votes only for a candidate whose log is at least as
 //!    advanced as the most advanced one that it saw (the *floor*), and does not campaign.
-//! 3. `Full`: its own log has reached the floor.
+//! 3. `Full`: its own log has reached the floor, in this group and in that of the metadata.
 //!
 //! [`machine`] makes all decisions. This module gathers its inputs and executes its actions.
 //!
@@ -40,6 +40,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_proto::cluster::{self as proto, StatusReply};
+use everlog_raft_store::Place;
 use everlog_types::id::{NodeId, ShardId};
 use openraft::raft::VoteRequest;
 use openraft::type_config::alias::{LogIdOf, VoteOf};
@@ -108,9 +109,10 @@ impl Recovery {
 
     /// Feeds one round of inputs to the machine. Breaks when the recovery is complete.
     async fn round(&self, machine: &mut Machine, why: &str) -> Result<ControlFlow<()>, Error> {
-        if machine.needs_survey(self.dir.loss().and_then(|loss| loss.waiver)) {
+        let (loss, timeline) = self.dir.loss_and_timeline();
+        if machine.needs_survey(loss.and_then(|loss| loss.waiver), timeline.term) {
             let survey = Survey::take(&self.dir, &self.peers, &self.remembered, self.groups.statuses()).await;
-            let local = LocalState::read(&self.dir, &self.groups);
+            let local = LocalState::read(&self.dir, &self.groups, &self.peers);
             for action in machine.on_survey(survey, local, random::seed()) {
                 self.execute(action, why).await?;
             }
@@ -142,7 +144,7 @@ impl Recovery {
             }
             Action::Condemn => {
                 self.dir.clear_other_incarnations()?;
-                self.groups.get(ShardId::METADATA)?.condemn(OTHER_TIMELINE.to_owned()).await;
+                self.groups.get(ShardId::METADATA)?.condemn(Place::Store, OTHER_TIMELINE.to_owned()).await;
                 return Err(Error::Rejected(OTHER_TIMELINE.to_owned()));
             }
             Action::Claim => self.peers.identity().claim(),
@@ -255,7 +257,7 @@ impl Groups {
             loss: loss.map(|loss| loss.report(&timeline)),
             timeline: Some(timeline.report()),
             admitted_incarnations,
-            incarnation: dir.incarnation().token,
+            vouched_copy: dir.vouched_copy(),
             damage: self.store().damage().unwrap_or_default(),
             removed: dir.removed().into_iter().map(NodeId::get).collect(),
             reachable_peers: peers.reached().into_iter().map(NodeId::get).collect(),
@@ -271,7 +273,12 @@ impl Groups {
             let (vote, last) = self.store().hard_state(group.id().group());
             let vote = vote.as_ref().map(wire::vote);
             let last_log_id = last.as_ref().map(wire::log_id);
-            proto::GroupStatus { intact, vote, last_log_id, ..group.status() }
+
+            let lineage = self.store().lineage(group.id().group());
+            let applied = lineage.applied.as_ref().map(wire::log_id);
+            let forks = lineage.forks.iter().map(wire::log_id).collect();
+            let rows = self.row_condition(group).into();
+            proto::GroupStatus { intact, vote, last_log_id, applied, forks, rows, ..group.status() }
         };
         self.iter().map(status).collect()
     }

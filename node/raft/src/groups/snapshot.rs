@@ -11,6 +11,9 @@
 //! openraft's reply to an installation never counts as an acknowledgement, since it may come before the state is
 //! durable. The position in a reply is read from the store, and the leader confirms it with an AppendEntries under its
 //! own vote.
+//!
+//! A [refill](super::refill) uses the same transfer, but openraft does not see it: the receiver already has the
+//! entries.
 
 mod receive;
 mod send;
@@ -26,7 +29,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub(super) use receive::receive;
-pub(super) use send::catch_up;
+pub(super) use send::{catch_up, refill};
 
 use super::Group;
 

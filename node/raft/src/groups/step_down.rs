@@ -76,7 +76,8 @@ async fn resign_or_follow(group: &Group, others: &BTreeMap<NodeId, StatusReply>)
     }
 
     if group.leadership().borrow().is_me {
-        let able = |node: &NodeId| others.get(node).is_some_and(super::balance::is_eligible);
+        let able =
+            |node: &NodeId| others.get(node).is_some_and(|it| super::balance::may_lead(it, group.id()));
         if let Some(to) = group.successors().into_iter().find(able) {
             tracing::info!(group = group.id().get(), to = to.get(), "resigning as the leader");
             group.resign(to).await;

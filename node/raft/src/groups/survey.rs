@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everlog_proto::cluster::{Configuration, GroupStatus, StatusReply, loss::Kind};
+use everlog_proto::cluster::{Configuration, GroupStatus, RowCondition, StatusReply, loss::Kind};
 use everlog_types::{
     id::{NodeId, ShardId},
     mutant::{self, Mutant},
@@ -47,6 +47,11 @@ pub enum Obstacle {
         "no other node has an undamaged and current copy of shards {0:?}; see `everlog cluster recover --help`"
     )]
     NoGoodCopy(Vec<ShardId>),
+    #[error(
+        "nodes {0:?} have continued from other data than this node's, and neither side is a majority. Start all nodes, \
+         or empty the data directories of the side that you do not want to keep; see `everlog cluster recover --help`"
+    )]
+    Diverged(BTreeSet<NodeId>),
 }
 
 impl Survey {
@@ -157,10 +162,11 @@ impl Survey {
             let mut voters =
                 self.latest(*shard).into_iter().flat_map(|view| &view.voters).copied().map(NodeId::new);
             let committed = self.views(*shard).map(|(_, view)| view.commit_index).max().unwrap_or_default();
+            let is_source =
+                |view: &GroupStatus| view.rows() == RowCondition::Intact && position(view).2 >= committed;
             voters.any(|node| {
                 self.is_witness(node, *shard)
-                    && self.answers[&node].damage.is_empty()
-                    && self.has_reached(node, *shard, committed)
+                    && self.views(*shard).any(|(of, view)| of == node && is_source(view))
             })
         };
 
@@ -168,31 +174,28 @@ impl Survey {
         if lacking.is_empty() { Ok(()) } else { Err(Obstacle::NoGoodCopy(lacking)) }
     }
 
-    /// Whether this node can discard its data without making a shard unavailable: all other voters have the entries
-    /// that it has committed.
-    pub fn is_redundant(&self) -> bool {
-        let others_have = |(shard, own): (ShardId, &GroupStatus)| {
-            let mut voters =
-                self.latest(shard).into_iter().flat_map(|view| &view.voters).copied().map(NodeId::new);
-            voters.all(|node| node == self.me || self.has_reached(node, shard, own.commit_index))
-        };
-        self.check_replaceable().is_ok()
-            && ShardId::all(self.own.len() as u64).zip(&self.own).all(others_have)
-    }
-
-    fn has_reached(&self, node: NodeId, shard: ShardId, index: u64) -> bool {
-        self.views(shard).any(|(of, view)| of == node && position(view).2 >= index)
-    }
-
     /// Returns all other members that any node knows of.
     pub(super) fn others(&self) -> BTreeSet<NodeId> {
         &self.all_other_voters() | &(&self.remembered - &self.removed)
     }
 
-    /// Whether every other member reports that its directory is a copy.
+    /// Whether the directory of every other member is a copy. One for which an operator has vouched still counts, until
+    /// its timeline has begun in every shard: otherwise that command would keep the others from starting.
     pub(super) fn are_all_copies(&self) -> bool {
-        let kind = |node: &NodeId| Some(self.answers.get(node)?.loss.as_ref()?.kind());
-        self.others().iter().all(|node| kind(node) == Some(Kind::Copied))
+        let has_begun = |term: u64, shard: ShardId| {
+            self.views(shard).any(|(_, view)| view.applied.is_some_and(|applied| applied.term >= term))
+        };
+        let is_copy = |status: &StatusReply| match (&status.loss, status.vouched_copy) {
+            (Some(loss), _) => loss.kind() == Kind::Copied,
+            (None, Some(term)) => !ShardId::all(self.shards).all(|shard| has_begun(term, shard)),
+            (None, None) => false,
+        };
+        self.others().iter().all(|node| self.answers.get(node).is_some_and(is_copy))
+    }
+
+    /// Whether this node has the lowest id among those that wait for a waiver.
+    pub(super) fn is_first_to_wait(&self) -> bool {
+        self.answers.range(..self.me).all(|(_, status)| status.loss.as_ref().is_none_or(|loss| loss.accepted))
     }
 }
 
@@ -279,22 +282,10 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_serves_keeps_its_data_until_all_others_have_caught_up() {
-        let at = |index| node(GroupStatus { commit_index: index, ..view(index, &[&[1, 2, 3]], true) });
-        let serving = |answers| Survey { own: at(9).groups, ..survey(answers) };
-        assert!(serving([(2, at(9)), (3, at(9))]).is_redundant());
-        assert!(!serving([(2, at(9)), (3, at(5))]).is_redundant());
-        let damaged = StatusReply { damage: "a bad block".to_owned(), ..at(9) };
-        assert_eq!(
-            survey([(2, damaged), (3, at(5))]).check_replaceable(),
-            Err(Obstacle::NoGoodCopy(vec![ShardId::new(0)]))
-        );
-    }
-
-    #[test]
     fn data_is_replaced_only_from_an_undamaged_copy() {
         let intact = || node(view(9, &[&[1, 2, 3]], true));
-        let damaged = || StatusReply { damage: "a bad block".to_owned(), ..intact() };
+        let damaged =
+            || node(GroupStatus { rows: RowCondition::Damaged.into(), ..view(9, &[&[1, 2, 3]], true) });
         assert_eq!(survey([(2, damaged()), (3, intact())]).check_replaceable(), Ok(()));
         assert_eq!(
             survey([(2, damaged()), (3, damaged())]).check_replaceable(),

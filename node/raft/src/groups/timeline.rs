@@ -1,19 +1,23 @@
 //! Timelines: histories of a cluster that must never be mixed.
 //!
 //! A cluster that continues under a [waiver](super::recovery) may lack writes that a directory elsewhere still has. Its
-//! new entries reuse the indexes of those writes, so Raft would merge the two logs, or overwrite one with a snapshot.
-//! So each waiver starts a new timeline, as a restore does in PostgreSQL, and nodes of different timelines reject each
-//! other's calls.
+//! new entries would reuse the indexes of those writes. So each waiver starts a new timeline, as a restore does in
+//! PostgreSQL: its terms lie in a new epoch, and nodes of different timelines reject each other's calls.
 //!
-//! A node enters a newer timeline if that one [continues](Timeline::continues) its data. Otherwise the side with fewer
-//! nodes recovers, which quarantines its data once the other side is known to hold every shard.
+//! That alone displaces nobody. Two nodes are *rivals* only if, in some shard, each has applied an entry that is not in
+//! the history of the other, which their [`Lineage`]s show. A node enters a newer timeline in which it has no rival. It
+//! gives up its data only if its rivals are a majority of the cluster.
 
 use std::collections::BTreeMap;
 
 use everlog_proto::cluster::{GroupStatus, StatusReply};
-use everlog_types::id::NodeId;
+use everlog_raft_store::Lineage;
+use everlog_types::{
+    id::NodeId,
+    mutant::{self, Mutant},
+};
 
-use super::Groups;
+use super::{Groups, wire};
 use crate::data_dir::{self, DataDir, Loss, Timeline};
 use crate::transport::Peers;
 
@@ -21,21 +25,18 @@ use crate::transport::Peers;
 pub(super) const OTHER_TIMELINE: &str = "it belongs to another timeline: either it or the other nodes \
      continued from copies of data directories that lack the writes of the other side";
 
-/// Keeps a node that is not recovering in the timeline of the others, given their statuses.
+/// Keeps a node in the timeline of the others, given their statuses.
 pub fn follow_timeline(
     dir: &DataDir,
     groups: &Groups,
     peers: &Peers,
     others: &BTreeMap<NodeId, StatusReply>,
 ) -> Result<(), data_dir::Error> {
-    if dir.loss().is_some() {
-        return Ok(());
-    }
-
-    if let Some(newer) = LocalState::read(dir, groups).successor(others) {
+    let local = LocalState::read(dir, groups, peers);
+    if let Some(newer) = local.successor(others) {
         return dir.enter_timeline(newer, None);
     }
-    if is_outnumbered(&dir.loss_and_timeline().1, others) {
+    if local.loss.is_none() && local.is_outnumbered(others) {
         peers.identity().require_recovery(OTHER_TIMELINE);
     }
     Ok(())
@@ -43,6 +44,9 @@ pub fn follow_timeline(
 
 /// This node's state at one moment, as far as timelines and recovery depend on it.
 pub(super) struct LocalState {
+    pub(super) me: NodeId,
+    /// The number of nodes in the cluster.
+    pub(super) nodes: usize,
     /// The token of this incarnation.
     pub(super) token: String,
     pub(super) loss: Option<Loss>,
@@ -51,76 +55,56 @@ pub(super) struct LocalState {
 }
 
 impl LocalState {
-    pub(super) fn read(dir: &DataDir, groups: &Groups) -> LocalState {
+    pub(super) fn read(dir: &DataDir, groups: &Groups, peers: &Peers) -> LocalState {
         let (loss, timeline) = dir.loss_and_timeline();
-        LocalState { token: dir.incarnation().token, loss, timeline, groups: groups.statuses() }
-    }
-
-    /// Returns the newest timeline of another node that continues this node's data.
-    pub(super) fn successor(&self, others: &BTreeMap<NodeId, StatusReply>) -> Option<Timeline> {
-        let own = StatusReply {
-            groups: self.groups.clone(),
-            incarnation: self.token.clone(),
-            loss: self.loss.as_ref().map(|loss| loss.report(&self.timeline)),
-            timeline: Some(self.timeline.report()),
-            ..StatusReply::default()
-        };
-
-        let newer = others.values().map(Timeline::of).filter(|theirs| theirs.term > self.timeline.term);
-        newer.filter(|theirs| theirs.continues(&own)).max_by_key(|theirs| theirs.term)
-    }
-}
-
-/// Whether more nodes are outside this node's timeline than in it. The newer timeline wins a tie.
-fn is_outnumbered(own: &Timeline, others: &BTreeMap<NodeId, StatusReply>) -> bool {
-    let active = others.values().filter(|status| status.loss.as_ref().is_none_or(|loss| loss.accepted));
-    let (allies, rivals): (Vec<_>, Vec<_>) = active.partition(|status| own.continues(status));
-    let newest = rivals.iter().map(|status| Timeline::of(status).term).max().unwrap_or_default();
-    (rivals.len(), newest) > (allies.len() + 1, own.term)
-}
-
-#[cfg(test)]
-mod tests {
-    use everlog_proto::cluster::LogId;
-
-    use super::*;
-
-    fn second() -> Timeline {
-        Timeline {
-            term: 2_000,
-            members: ["surveyed".to_owned()].into(),
-            base: vec![(3, 1, 10)],
-            ..Timeline::default()
+        LocalState {
+            me: peers.identity().node_id,
+            nodes: peers.known().len() + 1,
+            token: dir.incarnation().token,
+            loss,
+            timeline,
+            groups: groups.statuses(),
         }
     }
 
-    fn node(timeline: &Timeline, index: u64) -> StatusReply {
-        let view =
-            GroupStatus { last_log_id: Some(LogId { term: 3, node: 1, index }), ..GroupStatus::default() };
-        StatusReply { timeline: Some(timeline.report()), groups: vec![view], ..StatusReply::default() }
+    /// Whether another node has diverged from this one. Only voters count: another replica is
+    /// [replaced](super::Group::check_history) on its own.
+    pub(super) fn is_rival(&self, other: &StatusReply) -> bool {
+        if mutant::is(Mutant::EmptyTimelineDisplaces) && Timeline::of(other).term != self.timeline.term {
+            return self.groups.iter().zip(&other.groups).any(|(own, theirs)| own.applied != theirs.applied);
+        }
+
+        self.groups.iter().zip(&other.groups).any(|(own, theirs)| {
+            let are_voters = own.voters.contains(&self.me.get()) && theirs.voters.contains(&other.node_id);
+            are_voters && lineage(own).has_diverged_from(&lineage(theirs))
+        })
     }
 
-    #[test]
-    fn a_timeline_continues_the_data_that_it_began_from_and_no_later_writes() {
-        let first = Timeline::default();
-        assert!(second().continues(&node(&first, 10)));
-        assert!(!second().continues(&node(&first, 11)));
-        assert!(second().continues(&StatusReply { incarnation: "surveyed".to_owned(), ..node(&first, 11) }));
-        assert!(!second().continues(&node(&Timeline { term: 1_000, ..first }, 10)), "that is not its parent");
+    /// Whether this node may enter the timeline that begins with `term`.
+    pub(super) fn may_enter(&self, term: u64, others: &BTreeMap<NodeId, StatusReply>) -> bool {
+        !active(others).any(|status| Timeline::of(status).term == term && self.is_rival(status))
     }
 
-    #[test]
-    fn the_smaller_side_recovers() {
-        let (first, second) = (Timeline::default(), second());
-        let yields = |own: &Timeline, others: &[&Timeline]| {
-            is_outnumbered(
-                own,
-                &(1..).map(NodeId::new).zip(others.iter().map(|timeline| node(timeline, 11))).collect(),
-            )
-        };
-        assert!(yields(&first, &[&second, &second]) && !yields(&second, &[&first, &second]));
-        assert!(yields(&second, &[&first, &first]) && !yields(&first, &[&first, &second]));
-        assert!(yields(&first, &[&second]) && !yields(&second, &[&first]));
-        assert!(!yields(&first, &[]));
+    /// Returns the newest timeline of another node that is newer than this node's, and that it may enter.
+    pub(super) fn successor(&self, others: &BTreeMap<NodeId, StatusReply>) -> Option<Timeline> {
+        let newer = active(others).map(Timeline::of).filter(|theirs| theirs.term > self.timeline.term);
+        newer.filter(|theirs| self.may_enter(theirs.term, others)).max_by_key(|theirs| theirs.term)
     }
+
+    /// Whether this node's rivals are a majority of the cluster, or half of it and in a newer timeline.
+    pub(super) fn is_outnumbered(&self, others: &BTreeMap<NodeId, StatusReply>) -> bool {
+        let rivals: Vec<_> = active(others).filter(|status| self.is_rival(status)).collect();
+        let newest = rivals.iter().map(|status| Timeline::of(status).term).max().unwrap_or_default();
+        (2 * rivals.len(), newest) > (self.nodes, self.timeline.term)
+    }
+}
+
+/// The nodes that have lost nothing, or whose loss is waived.
+pub(super) fn active(others: &BTreeMap<NodeId, StatusReply>) -> impl Iterator<Item = &StatusReply> {
+    others.values().filter(|status| status.loss.as_ref().is_none_or(|loss| loss.accepted))
+}
+
+fn lineage(view: &GroupStatus) -> Lineage {
+    let forks = view.forks.iter().copied().map(wire::parse_log_id).collect();
+    Lineage { applied: view.applied.map(wire::parse_log_id), forks }
 }

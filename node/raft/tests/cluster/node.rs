@@ -17,7 +17,11 @@ use everlog_raft::{
     health::NodeHealth,
     transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source},
 };
-use everlog_raft_store::{Store, counting_machine::Counting, disk::sim::SimDisk};
+use everlog_raft_store::{
+    Options, Store,
+    counting_machine::{self, Counting},
+    disk::sim::SimDisk,
+};
 use everlog_types::{id::NodeId, time::Time};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -56,8 +60,9 @@ impl Node {
             peers.learn(*node, address, Source::Configuration)?;
         }
 
-        // No test writes enough for rows to reach the base table, so each start can use an empty one.
-        let open = || Store::over(Arc::new(disk.clone()), config.store.options());
+        let options =
+            Options { has_replicas: true, partition: counting_machine::partition, ..config.store.options() };
+        let open = || Store::over(Arc::new(disk.clone()), options);
         let store = Arc::new(match open() {
             Err(error) if error.is_damage() => {
                 dir.quarantine(&error.to_string())?;
@@ -102,16 +107,27 @@ async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, me
         obstacles: watch::Sender::default(),
     };
     let remembered = dir.others(&config).into_keys().collect();
-    let recovery = Recovery { remembered, dir, groups: groups.clone(), peers: peers.clone() };
+    let recovery = Recovery { remembered, dir: dir.clone(), groups: groups.clone(), peers: peers.clone() };
     let (balance, compare) =
         (Duration::from_millis(raft.balance_ms), Duration::from_millis(raft.consistency_check_ms));
     tokio::select! {
         Err(error) = groups::bootstrap(bootstrap) => panic!("{error}"),
         error = groups::recover(recovery) => panic!("{error}"),
         () = groups::inform_observers(&groups, &peers) => {}
+        () = watch_peers(&dir, &groups, &peers) => {}
+        () = groups::yield_damaged_leadership(&groups, &peers) => {}
         () = groups::fail_over(&groups, &peers) => {}
         () = groups::check_consistency(groups.clone(), peers.clone(), compare, &metrics) => {}
         () = groups::balance(me, groups.clone(), peers.clone(), balance, stopping), if !balance.is_zero() => {}
+    }
+}
+
+async fn watch_peers(dir: &DataDir, groups: &Groups, peers: &Peers) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        let others = peers.statuses().await;
+        groups::follow_timeline(dir, groups, peers, &others).expect("the directory is written");
+        groups::refill_damaged(groups, peers, &others);
     }
 }
 

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use everlog_common::config::Config;
-use everlog_raft_store::disk::{DataDisk as _, Disk as _, sim::SimDisk};
+use everlog_raft_store::{
+    Place,
+    disk::{DataDisk as _, Disk as _, sim::SimDisk},
+};
 
 use crate::harness::{Cluster, empty_disk};
 
@@ -95,9 +98,62 @@ fn a_diverged_replica_is_detected_and_refilled() {
 
     cluster.kill(victim);
     cluster.start_node(victim);
-    assert!(cluster.disks[&victim].exists("damaged-1/log"));
-    cluster.wait_ready();
+    cluster.wait_until("it is refilled", || cluster.store(victim).damage().is_none());
     assert_eq!(cluster.converged(GROUP), 150);
+    assert_eq!(cluster.store(victim).metrics().snapshots_installed, 1, "the other shards are untouched");
+    assert!(!cluster.disks[&victim].exists("damaged-1"));
+}
+
+/// The only intact rows are on a node that lags, so a damaged replica must first be elected and send it the entries.
+#[test]
+fn a_quorum_with_damaged_rows_keeps_voting_and_is_refilled() {
+    let mut cluster = Cluster::start(3, |_| {});
+    write(&cluster, 5);
+    cluster.converged(GROUP);
+    cluster.kill(3);
+    write(&cluster, 5);
+    for id in [1, 2] {
+        cluster.store(id).tables().fail_as_diverged(Place::Rows(GROUP), "a test");
+        cluster.kill(id);
+    }
+    [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+
+    cluster.propose_anywhere(GROUP + 1, "the other shards go on");
+    cluster.run_for(Duration::from_secs(5));
+    for id in [1, 2] {
+        let group = cluster.group(id, GROUP);
+        assert!(!group.leadership().borrow().is_me && cluster.run(group.read_index()).is_err());
+    }
+
+    cluster.start_node(3);
+    assert_eq!(cluster.leader(GROUP).0, 3);
+    write(&cluster, 5);
+    cluster.wait_until("both are refilled", || [1, 2].iter().all(|id| cluster.store(*id).damage().is_none()));
+    assert_eq!(cluster.converged(GROUP), 15);
+}
+
+/// Node 1 is moved to another disk, and the others go on without it.
+#[test]
+fn a_truthful_vouch_displaces_nobody() {
+    let mut cluster = Cluster::start(3, |_| {});
+    write(&cluster, 5);
+    cluster.kill(1);
+    cluster.disks.insert(1, copy(&cluster.disks[&1]));
+    write(&cluster, 5);
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+
+    cluster.start_node(1);
+    let dir = cluster.node(1).dir.clone();
+    assert!(dir.vouch(&dir.loss().expect("it is a copy").id).expect("it is written"));
+    cluster.wait_until("it has recovered", || dir.loss().is_none());
+    for id in [2, 3] {
+        cluster.start_node(id);
+        write(&cluster, 1);
+    }
+
+    cluster.wait_ready();
+    assert_eq!(cluster.converged(GROUP), 12);
+    assert!(cluster.ids().into_iter().all(|id| cluster.store(id).damage().is_none()));
 }
 
 #[test]

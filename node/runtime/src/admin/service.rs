@@ -163,7 +163,7 @@ impl proto::admin_server::Admin for Admin {
             to => {
                 let to = NodeId::new(to);
                 group.check_transfer(to).map_err(status)?;
-                if to != self.me.id && !groups::accepts_leadership(&self.peers, to).await {
+                if to != self.me.id && !groups::accepts_leadership(&self.peers, to, group.id()).await {
                     return Err(status(TransferError::Unwilling { to }));
                 }
                 to
@@ -205,7 +205,7 @@ impl proto::admin_server::Admin for Admin {
         for group in self.groups.iter() {
             let (applied_index, hash) =
                 group.state_hash().await.map_err(|error| Status::internal(error.to_string()))?;
-            if !group.is_observer() {
+            if group.has_rows() {
                 groups.push(proto::GroupHash { group: group.id().group(), applied_index, hash });
             }
         }
@@ -217,7 +217,9 @@ impl Admin {
     /// Selects the best voter to transfer leadership to.
     async fn successor(&self, group: &Group) -> Result<NodeId, TransferError> {
         for to in group.successors() {
-            if group.check_transfer(to).is_ok() && groups::accepts_leadership(&self.peers, to).await {
+            if group.check_transfer(to).is_ok()
+                && groups::accepts_leadership(&self.peers, to, group.id()).await
+            {
                 return Ok(to);
             }
         }

@@ -174,7 +174,7 @@ pub async fn refresh(context: &NodeContext) -> Result<(), Reject> {
     let index = barrier::commit_index(context, ShardId::METADATA).await?;
     let group = context.group(ShardId::METADATA)?;
     let caught_up = async {
-        while group.status().applied_index < index {
+        while !group.has_rows() || group.status().applied_index < index {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };

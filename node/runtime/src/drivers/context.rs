@@ -23,6 +23,7 @@ use everlog_types::{
 use super::{
     audit_buffer::AuditBuffer,
     load::Load,
+    lost_runs::LostRuns,
     mailbox::ShardHandle,
     metrics::WorkMetrics,
     pacer::Pacer,
@@ -59,6 +60,7 @@ pub struct Shared {
     /// Limits the rate at which schedules start workflows.
     pub schedule_starts: Pacer,
     pub readers: Readers,
+    pub lost_runs: Arc<LostRuns>,
     /// By shard.
     pub shards: Vec<ShardHandle>,
     /// Set once [`cluster`](Self::cluster) has caught up with the leader of shard 0 for the first time.
@@ -95,6 +97,7 @@ impl NodeContext {
             groups,
             peers,
             readers: Readers::new(tables.clone()),
+            lost_runs: Arc::default(),
             tables,
             machine,
             cluster,

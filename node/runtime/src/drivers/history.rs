@@ -1,21 +1,24 @@
 //! History reads. Histories are append-only, so any replica that has applied the requested events can serve them.
+//!
+//! A row that is damaged here comes from another [replica](super::replicas). A read never returns events with a gap.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everlog_api::backend::{HistoryRead, Order};
 use everlog_engine::workflow::read::execution_core;
-use everlog_raft_store::Tables;
+use everlog_raft_store::{Pointer, Tables};
 use everlog_state::{
     base::{reject::Reject, rows},
     workflow::{history_rows, record::Event},
 };
-use everlog_types::key::RunKey;
+use everlog_types::{id::ShardId, key::RunKey};
 use serde::{Deserialize, Serialize};
 
 use super::{
     context::NodeContext,
     readers::{Caller, Class},
+    replicas::{self, Fetched},
     retry::Retry,
     rpc::{Handlers, rpcs},
     scan::CountingReader,
@@ -44,17 +47,20 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 ///
 /// Falls back to the leader if this replica lags or cannot be read, or if this node holds no replica of the shard.
 pub async fn read(context: &NodeContext, run: &RunKey, read: HistoryRead) -> Result<Vec<Bytes>, Reject> {
-    if read.to < read.from {
+    if read.to < read.from.max(1) {
         return Ok(Vec::new());
     }
 
     let attempt = || async move {
         let reject = match read_local(context, run, read).await {
-            Ok(rows) => return Ok(rows),
-            Err(reject) => reject,
+            Err(reject @ Reject::Unavailable(_)) => reject,
+            read => return read,
         };
         let shard = context.router.shard_of_slot(run.workflow.slot());
-        context.rpc.call_leader(shard, ReadHistory { run: run.clone(), read }).await.map_err(|_| reject)
+        match context.rpc.call_leader(shard, ReadHistory { run: run.clone(), read }).await {
+            Err(Reject::Unavailable(_)) => Err(reject),
+            read => read,
+        }
     };
     Retry::LEADER_CHANGE.run(attempt).await
 }
@@ -71,20 +77,87 @@ async fn read_local(context: &NodeContext, run: &RunKey, read: HistoryRead) -> R
         return Ok(rows);
     }
 
-    let class = if read.is_urgent { Class::Urgent } else { Class::Bulk };
-    let owned = run.clone();
-    let reading = context.readers.run(class, &run.workflow.namespace_id, move |tables, caller| {
-        read_stored(tables, &owned, read, caller)
-    });
     // Boxed, so that the common case above has a small future.
-    let rows = Box::pin(reading).await?;
+    Box::pin(read_from_disk(context, run, read)).await
+}
+
+async fn read_from_disk(
+    context: &NodeContext,
+    run: &RunKey,
+    read: HistoryRead,
+) -> Result<Vec<Bytes>, Reject> {
+    let class = if read.is_urgent { Class::Urgent } else { Class::Bulk };
+    let namespace_id = &run.workflow.namespace_id;
+    let owned = run.clone();
+    let reading = context
+        .readers
+        .run(class, namespace_id, move |tables, caller| read_stored(tables, &owned, read, caller));
+    let stored = reading.await?;
 
     // This node's replica may have been removed during the scan.
-    let is_observer = context.group(context.router.shard_of_slot(run.workflow.slot()))?.is_observer();
-    if is_observer {
-        return Err(lagging());
+    let shard = context.router.shard_of_slot(run.workflow.slot());
+    let group = context.group(shard)?;
+    let stored = stored.filter(|_| group.has_rows()).ok_or_else(lagging)?;
+
+    let first_ids: Vec<_> = stored.iter().filter_map(|(key, _)| rows::history_first_event(key)).collect();
+    let has_gap = match replace_damaged(context, shard, stored).await? {
+        Some(rows) if is_contiguous(&first_ids, &rows, read) => return Ok(rows),
+        rows => rows.is_some(),
+    };
+
+    // A deletion also removes rows, and may have begun during the read.
+    let owned = run.clone();
+    let is_stored = move |tables: &Tables, _: &Caller| {
+        execution_core(&CountingReader::new(tables), &owned).is_some_and(|execution| !execution.deleted)
+    };
+    if !context.readers.run(class, namespace_id, is_stored).await? {
+        return Err(if group.has_rows() { Reject::execution_not_found() } else { lagging() });
     }
-    rows.ok_or_else(lagging)
+
+    if has_gap {
+        context.lost_runs.add_gap(run);
+    }
+    Err(Reject::history_lost(run))
+}
+
+/// The values of some rows, with those of other replicas for the damaged ones. `None` if one is lost.
+async fn replace_damaged(
+    context: &NodeContext,
+    shard: ShardId,
+    stored: Vec<StoredRow>,
+) -> Result<Option<Vec<Bytes>>, Reject> {
+    let damaged: BTreeMap<_, _> =
+        stored.iter().filter_map(|(key, value)| Some((key.clone(), *value.as_ref().err()?))).collect();
+    let mut fetched =
+        if damaged.is_empty() { BTreeMap::new() } else { replicas::fetch(context, shard, &damaged).await? };
+
+    let mut rows = Vec::with_capacity(stored.len());
+    for (key, value) in stored {
+        match value.map_err(|_| fetched.remove(&key).expect("each damaged row has an outcome")) {
+            Ok(value) | Err(Fetched::Found(value)) => rows.push(value),
+            Err(Fetched::Lost) => return Ok(None),
+            Err(Fetched::Undecided) => {
+                return Err(Reject::Unavailable(
+                    "the history is damaged, and a replica that may have it is unavailable".into(),
+                ));
+            }
+        }
+    }
+    Ok(Some(rows))
+}
+
+/// Whether rows, with the ids of their first events, begin where a read does and have no gap. A later page finds a gap
+/// after them.
+fn is_contiguous(first_ids: &[i64], rows: &[Bytes], read: HistoryRead) -> bool {
+    let last_ids = rows.iter().map(|row| history_rows::last_event_id(row).unwrap_or_default());
+    let mut spans: Vec<_> = first_ids.iter().zip(last_ids).map(|(first, last)| *first..=last).collect();
+    let begin = if read.order == Order::Forward { read.from.max(1) } else { read.to };
+    let has_begin = spans.first().is_some_and(|span| span.contains(&begin));
+
+    if read.order == Order::Backward {
+        spans.reverse();
+    }
+    has_begin && spans.windows(2).all(|pair| *pair[0].end() + 1 == *pair[1].start())
 }
 
 /// Reads events that fit into one page, if they are all in the memtables. Never blocks.
@@ -102,8 +175,11 @@ fn read_recent(tables: &Tables, run: &RunKey, read: HistoryRead) -> Option<Vec<B
     Some(rows)
 }
 
+/// The key of a row, and its value or, if that is damaged, its pointer.
+type StoredRow = (Vec<u8>, Result<Bytes, Pointer>);
+
 /// `None` if this replica lacks some of the events.
-fn read_stored(tables: &Tables, run: &RunKey, read: HistoryRead, caller: &Caller) -> Option<Vec<Bytes>> {
+fn read_stored(tables: &Tables, run: &RunKey, read: HistoryRead, caller: &Caller) -> Option<Vec<StoredRow>> {
     if execution_core(&CountingReader::new(tables), run)?.history_length() < read.to {
         return None;
     }
@@ -120,10 +196,10 @@ fn read_stored(tables: &Tables, run: &RunKey, read: HistoryRead, caller: &Caller
 
     let mut found = Vec::new();
     let mut bytes = 0;
-    for (_, value) in rows {
-        let value = value.to_bytes();
-        bytes += value.len();
-        found.push(value);
+    for (key, value) in rows.checked() {
+        let value = value.map(|value| value.to_bytes());
+        bytes += value.as_ref().map_or_else(Pointer::value_bytes, Bytes::len);
+        found.push((key, value));
         if found.len() >= read.rows_max || bytes >= read.bytes_max || caller.has_gone() {
             break;
         }

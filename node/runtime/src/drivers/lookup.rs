@@ -44,7 +44,7 @@ pub async fn on_leader<T: Send + 'static>(
     let found = context.readers.run(Class::Scan, namespace_id, |tables, _| read(tables)).await;
 
     // This node's replica may have been removed during the read.
-    if context.group(shard)?.is_observer() {
+    if !context.group(shard)?.has_rows() {
         return Err(Reject::Unavailable("the shard has moved to other nodes, please retry".into()));
     }
     found

@@ -785,6 +785,8 @@ async fn start_task(context: &NodeContext, matched: &Match) -> Result<Option<Dis
     if let Some(StartedTask::Activity(task, Some(event_id))) = &mut started {
         match history::event(context, &matched.task.key.run, *event_id).await {
             Ok(event) => attach_input(&mut task.0, event),
+            // The attempt times out. Returning the task would offer it again at once.
+            Err(Reject::DataLoss(_)) => return Ok(None),
             // If the task cannot be returned either, it times out.
             Err(reject) => {
                 let token = TaskToken::decode(&task.task_token)?;

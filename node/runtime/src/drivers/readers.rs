@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Weak};
 
-use everlog_raft_store::{Tables, threads::spawn_blocking};
+use everlog_raft_store::{Error, Tables, threads::spawn_blocking};
 use everlog_state::base::reject::Reject;
 use everlog_types::id::NamespaceId;
 
@@ -49,7 +49,8 @@ impl Readers {
         }
     }
 
-    /// Runs `read` on a thread that may block. An I/O error fails it with [`Reject::Unavailable`], and nothing else.
+    /// Runs `read` on a thread that may block. An I/O error or damage fails it with [`Reject::Unavailable`], and
+    /// nothing else; lost history with [`Reject::DataLoss`].
     pub async fn run<T: Send + 'static>(
         &self,
         class: Class,
@@ -66,7 +67,10 @@ impl Readers {
         });
 
         let result = reading.await.map_err(|error| Reject::Internal(error.to_string()))?;
-        result.map_err(|error| Reject::Unavailable(format!("cannot read from the data directory: {error}")))
+        result.map_err(|error| match &*error {
+            Error::Lost(_) => Reject::DataLoss(format!("{error}; see `everlog cluster status`")),
+            _ => Reject::Unavailable(format!("cannot read from the data directory: {error}")),
+        })
     }
 }
 

@@ -51,6 +51,7 @@ use crate::{
         mailbox::{self, ShardHandle},
         matching::{self, Matching},
         messenger::{self, Messenger},
+        replicas,
         rpc::Handlers,
         schedule_calls,
         shard::{self, Environment, NodeWorld, Prefetcher},
@@ -59,7 +60,8 @@ use crate::{
     },
     services::{
         audit, batches, deletion, deployments, drainage, erasure::Eraser, event_log, history_limit,
-        limit_metrics, orphans, retention, settings, time_series, top, usage, visibility, waits, workers,
+        history_repair, limit_metrics, orphans, retention, settings, time_series, top, usage, visibility,
+        waits, workers,
     },
     storage::data_key,
 };
@@ -146,6 +148,7 @@ impl Everlog {
         tasks.spawn_finite("initial namespaces", cluster::bootstrap(context(), self.bootstrap.clone()));
         tasks.spawn_finite("upgrade", upgrade::raise_when_due(context(), upgrade_after));
         tasks.spawn("history limit", history_limit::wake_paused(context()));
+        tasks.spawn("history repair", history_repair::run(context()));
         tasks.spawn("membership", reconciler.run(node.stopping.clone()));
         tasks.spawn("lost tasks", matching::return_lost_tasks(context()));
         tasks.spawn("backlog metrics", matching.clone().report_backlogs());
@@ -250,6 +253,10 @@ impl Application for Everlog {
             &node.metrics,
         );
 
+        let lost_runs = context.lost_runs.clone();
+        let cluster = view.clone();
+        node.cluster_health.check("history", move || history_repair::check(&lost_runs, &cluster.borrow()));
+
         let mut handlers = Handlers::default();
         let matching = matching::start(context.clone(), node.memory.budget, &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
@@ -279,6 +286,7 @@ impl Application for Everlog {
             lookup::register,
             membership::register,
             messenger::register,
+            replicas::register,
             schedule_calls::register,
             settings::register,
         ] {

@@ -47,12 +47,16 @@ pub(super) fn check_cluster(node: &Node) {
     checks.check("expiry", move || expiry.check());
 
     let store = node.store.clone();
-    checks.check("damage", move || match store.damage() {
-        Some(why) => Err(format!(
-            "{why}. The node is resynced once all others have caught up and its disk has space for a second copy; or \
-             start it with an empty directory. If no node has good data, see `everlog cluster recover --help`"
-        )),
-        None => Ok(()),
+    let groups = node.groups.clone();
+    checks.check("damage", move || {
+        let Some(why) = store.damage() else { return Ok(()) };
+        match shards_where(&groups, "damaged replicas of shards", |group| store.is_damaged(group.id().group())) {
+            Ok(()) => Err(format!("{why}. It is not repaired yet")),
+            Err(shards) => Err(format!(
+                "{why}; {shards}. Each is refilled once its leader has an intact copy, and this disk has space for \
+                 it. If no node has one, see `everlog cluster recover --help`"
+            )),
+        }
     });
 }
 
@@ -113,9 +117,13 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
     health.check("applied", move || {
         shards_where(&checked, "lagging shards", |group| {
             let status = group.status();
-            // A shard that is still moving to this node does not affect readiness.
-            let is_needed = group.id() == ShardId::METADATA || status.voters.contains(&me.get());
-            is_needed && status.commit_index > status.applied_index + LAG_MAX
+            let is_lagging = status.commit_index > status.applied_index + LAG_MAX;
+            if group.id() == ShardId::METADATA {
+                return is_lagging || group.is_suspended();
+            }
+
+            // A shard that is still moving to this node, or is being refilled, does not affect readiness.
+            is_lagging && status.voters.contains(&me.get()) && !group.is_suspended()
         })
     });
 }

@@ -42,6 +42,7 @@ pub(super) async fn watch(
             return dir.remember_members(BTreeMap::new(), [me].into());
         }
         groups::follow_timeline(dir, groups, peers, &statuses)?;
+        groups::refill_damaged(groups, peers, &statuses);
 
         let expected = if dir.initialized() { peers.known() } else { Vec::new() };
         for (node, address) in expected {

@@ -1,9 +1,11 @@
-//! Repair of a damaged store: it is quarantined, and the node is resynced from the other members.
+//! Repair of a damaged log, and of a store that does not open: it is quarantined, and the node is resynced from the
+//! other members. Damaged [history](crate::services::history_repair) and [rows](everlog_raft::groups::refill_damaged)
+//! need neither.
 //!
 //! Members may share a bug or a bad batch of disks, so their data cannot be assumed intact. The store stays in place
-//! until a [survey](Survey::check_replaceable) has shown that they hold every shard. Until then, a store with latent
-//! damage keeps serving, and a node with fatal damage is in *standby*: it serves only status requests. The quarantined
-//! store stays in the data directory, where `everlog cluster recover` finds it.
+//! until a [survey](Survey::check_replaceable) has shown that they hold every shard. Until then the node is in
+//! *standby*: it serves only status requests. The quarantined store stays in the data directory, where
+//! `everlog cluster recover` finds it.
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
@@ -12,14 +14,13 @@ use everlog_common::{
     metrics::{HealthChecks, Metrics},
     tls::Tls,
 };
-use everlog_proto::cluster::{GroupStatus, MemberStatus, StatusReply, StatusRequest};
+use everlog_proto::cluster::{MemberStatus, StatusReply, StatusRequest};
 use everlog_raft::{
     data_dir::{DataDir, LossKind},
-    groups::{self, Groups, Survey},
-    health::{Cause, Grade},
+    groups::{Groups, Survey},
     transport::Peers,
 };
-use everlog_raft_store::{Error as StoreError, Machine, Store, disk, threads};
+use everlog_raft_store::{Error as StoreError, Machine, Options, Store, disk, threads};
 use everlog_types::{
     id::NodeId,
     mutant::{self, Mutant},
@@ -29,13 +30,14 @@ use tonic::service::Routes;
 
 use crate::{
     net::{connections::ConnectionMetrics, grpc, port::Port},
-    storage::{damage, fault_error, is_damage, open_store},
+    storage::{self, damage, fault_error, is_damage, open_store},
 };
 
 /// Interval between two surveys.
 const SURVEY_INTERVAL: Duration = Duration::from_millis(500);
 /// Nodes that start together briefly miss each other, so the wait is logged only after this many surveys.
 const WARN_AFTER_SURVEYS: u32 = 4;
+const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Grace period for connections to close when standby ends.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 const STATUS_PATH: &str = "/everlog.cluster.v1.Admin/Status";
@@ -120,19 +122,12 @@ impl Opening<'_> {
         if mutant::is(Mutant::DamageForgotten) {
             let _ = disk::at(&config.data_dir).remove("sstables/damage");
         }
-        let store = Arc::new(open_store(config, self.dir, &config.data_dir, allow_tail_loss).await?);
-
-        let applied = |shard| store.position(shard).last_log_id.map_or(0, |last| last.index);
-        let own = (0..self.dir.shards())
-            .map(|shard| GroupStatus { commit_index: applied(shard), ..Default::default() });
-        // This node does not serve its peer port yet, so two nodes that survey at once cannot rely on each other.
-        if let Some(why) = store.damage()
-            && !others.is_empty()
-            && has_space_for_a_copy(self.dir)
-            && Survey::take(self.dir, self.peers, others, own.collect()).await.is_redundant()
-        {
-            return Err(StoreError::Recorded(why).into());
-        }
+        let options = Options {
+            allow_tail_loss,
+            has_replicas: !others.is_empty(),
+            ..storage::options(config, self.dir).await?
+        };
+        let store = Arc::new(open_store(&config.data_dir, options).await?);
 
         let started = Groups::start(
             config.node_id,
@@ -242,32 +237,18 @@ impl Opening<'_> {
     }
 }
 
-/// Returns when the store has latent damage and can be replaced. Meanwhile the node gives up leadership, if it has
-/// peers.
-pub(super) async fn watch(node: &super::Node) -> anyhow::Error {
-    let super::Node { config, dir, store, groups, peers, .. } = node;
+/// Replaces the segments of the log whenever the scrub has found a bad record, which the next start would reject. Never
+/// returns.
+pub(super) async fn watch_log(store: &Store) {
     loop {
-        tokio::time::sleep(SURVEY_INTERVAL).await;
-        let others: Vec<NodeId> = dir.others(config).into_keys().collect();
-        let damage = if others.is_empty() { None } else { store.damage() };
-        node.node_health.set(Cause::Damage, damage.clone().map(|why| (Grade::Unhealthy, why)));
-        let Some(why) = damage else { continue };
-
-        let survey = Survey::take(dir, peers, &others, groups.statuses()).await;
-        // One node is repaired at a time, the lowest id first.
-        let is_ahead =
-            |it: &StatusReply| it.recovering || (!it.damage.is_empty() && it.node_id < config.node_id.get());
-        if survey.is_redundant() && !survey.answers().values().any(is_ahead) && has_space_for_a_copy(dir) {
-            groups::transfer_all_leadership(groups, peers).await;
-            return anyhow::anyhow!(why);
+        tokio::time::sleep(LOG_CHECK_INTERVAL).await;
+        if store.is_log_damaged() {
+            match store.replace_log().await {
+                Ok(()) => tracing::info!("replaced the damaged log"),
+                Err(error) => tracing::warn!(%error, "cannot replace the damaged log"),
+            }
         }
     }
-}
-
-/// Whether the replacement fits next to the quarantined store. A node that still serves is more useful than one that
-/// cannot be resynced.
-fn has_space_for_a_copy(dir: &DataDir) -> bool {
-    disk::at(dir.path()).space().is_ok_and(|space| space.free > dir.store_bytes())
 }
 
 /// Returns the root cause to report for a failed node. If the store has a fault, it replaces `error`, which it caused.

@@ -334,7 +334,7 @@ impl Scanner {
                 });
                 let found = found.await?;
                 // This node's replica may have been removed during the scan.
-                if group.is_observer() { Err(no_leader()) } else { Ok((shard, found?)) }
+                if group.has_rows() { Ok((shard, found?)) } else { Err(no_leader()) }
             }
         };
         try_join_all(cursors.into_iter().map(scan_shard)).await

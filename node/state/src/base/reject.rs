@@ -2,7 +2,7 @@
 //! supplies only the message.
 
 use everlog_proto::api::failure::v1::Failure;
-use everlog_types::key::StandaloneKind;
+use everlog_types::key::{RunKey, StandaloneKind};
 use serde::{Deserialize, Serialize};
 
 use crate::base::codec::Proto;
@@ -65,6 +65,8 @@ pub enum Reject {
     DeploymentsFull(String),
     /// A cursor points at events that have expired.
     OutOfRange(String),
+    /// Stored history is lost on all replicas.
+    DataLoss(String),
 }
 
 /// Temporal's error messages that several requests share.
@@ -81,6 +83,13 @@ impl Reject {
 
     pub fn execution_not_found() -> Reject {
         Reject::NotFound("workflow execution not found".into())
+    }
+
+    pub fn history_lost(run: &RunKey) -> Reject {
+        Reject::DataLoss(format!(
+            "a part of the history of workflow ID {:?} and run ID {:?} is lost; see `everlog cluster status`",
+            run.workflow.workflow_id, run.run_id
+        ))
     }
 
     pub fn already_completed() -> Reject {

@@ -297,6 +297,11 @@ pub fn parse_run_row(key: &[u8]) -> Option<RunKey> {
     parse_run(key.get(3..)?)
 }
 
+/// The run in the key of a history row.
+pub fn parse_history_row(key: &[u8]) -> Option<RunKey> {
+    parse_run_row(key.split_last_chunk::<{ size_of::<i64>() }>()?.0)
+}
+
 /// The key prefix of the states of all runs of a workflow.
 pub fn executions_start(workflow: &WorkflowKey) -> Vec<u8> {
     let mut key = kind_start(workflow.slot(), Kind::Execution);

@@ -1,6 +1,6 @@
 //! Writing an SSTable: divides the rows into blocks, and builds the index and the filters.
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{Arc, Mutex, atomic::AtomicBool};
 
 use super::{
     BLOCK_BYTES, CHUNK_BYTES, FILTER_HASHES, FLAG_BITS, HUGE_ROW_BYTES, IS_NEW, IS_POINTER, Index,
@@ -11,7 +11,7 @@ use crate::{
     Error,
     disk::{DiskFile, SYNC_EVERY_BYTES},
     lsm::{
-        Stored, Write, block,
+        KeyRange, Stored, Write, block,
         cache::CacheId,
         pointer::{Addresses, Pointer},
     },
@@ -27,6 +27,9 @@ pub(crate) struct Writer {
     synced_to: u64,
     block: Vec<u8>,
     last_key: Vec<u8>,
+    partition: fn(&[u8]) -> KeyRange,
+    /// The end of the partition of the last row.
+    partition_end: Vec<u8>,
     references: Addresses,
     hashes: Hashes,
     filter_from: usize,
@@ -47,6 +50,8 @@ impl Writer {
             synced_to: 0,
             block: Vec::with_capacity(BLOCK_BYTES),
             last_key: Vec::new(),
+            partition: |_| KeyRange::all(),
+            partition_end: Vec::new(),
             references: Addresses::new(),
             hashes: Hashes::default(),
             filter_from: 0,
@@ -55,6 +60,11 @@ impl Writer {
             index,
             filters: Vec::new(),
         }
+    }
+
+    /// Keeps each block within one [partition](crate::Options::partition).
+    pub(crate) fn partitioned(self, partition: fn(&[u8]) -> KeyRange) -> Writer {
+        Writer { partition, ..self }
     }
 
     /// Appends a row. Keys must be strictly ascending.
@@ -84,8 +94,15 @@ impl Writer {
 
     fn put_encoded(&mut self, key: &[u8], tag: usize, fields: &[&[u8]]) -> Result<(), Error> {
         let bytes = key.len() + fields.iter().map(|field| field.len()).sum::<usize>();
-        if self.index.blocks() == 0 {
-            self.index.begin_block(&[]);
+        if *key >= *self.partition_end {
+            let partition = (self.partition)(key);
+            if !partition.contains(key) {
+                return Err(damaged(&self.name, "a key is in no partition"));
+            }
+
+            self.end_partition(&partition.from)?;
+            self.index.begin_block(&partition.from);
+            self.partition_end = partition.to;
         }
 
         // A large row gets its own block, so that lookups of its small neighbours do not read it.
@@ -114,6 +131,16 @@ impl Writer {
         }
         if bytes >= HUGE_ROW_BYTES {
             self.index.begin_block(&[key, &[0]].concat());
+        }
+        Ok(())
+    }
+
+    /// Ends the last block of a partition, and covers the keys between that partition and `next` with an empty block.
+    fn end_partition(&mut self, next: &[u8]) -> Result<(), Error> {
+        self.end_block()?;
+        if *self.partition_end < *next {
+            self.index.begin_block(&self.partition_end);
+            self.end_block()?;
         }
         Ok(())
     }
@@ -155,7 +182,9 @@ impl Writer {
 
     /// Writes the meta block and the footer. The file is then complete, but not yet durable.
     pub(crate) fn finish(mut self, properties: Properties) -> Result<SsTable, Error> {
-        self.end_block()?;
+        if self.rows > 0 {
+            self.end_partition(&KeyRange::all().to)?;
+        }
         if self.hashes.len() > 0 {
             self.end_filter();
         }
@@ -176,6 +205,7 @@ impl Writer {
             references: self.references,
             damage: None,
             is_damaged: AtomicBool::new(false),
+            bad_blocks: Mutex::default(),
         };
         table.write_meta_block()?;
         Ok(table)

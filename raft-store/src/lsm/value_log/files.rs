@@ -77,7 +77,10 @@ impl Databases for FileDatabases {
     }
 
     fn remove(&self, name: &str) -> Result<(), Error> {
-        self.disk.remove(&path(name)).map_err(Error::io(path(name)))
+        match self.disk.remove(&path(name)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(Error::io(path(name))),
+        }
     }
 }
 

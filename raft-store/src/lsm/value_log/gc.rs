@@ -6,18 +6,21 @@
 //! as those of a lightly loaded node, are merged in the same way.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::{Arc, atomic::Ordering},
 };
 
+use bytes::Bytes;
+
 use super::{
-    Addresses, Generation, Reader, ValueLog, count,
+    Addresses, Extent, Generation, Name, Reader, ValueLog, count, difference, overlap,
     writer::{GENERATION_BYTES, Writer},
 };
 use crate::{
     Error,
     lsm::{Tables, Version},
+    threads,
 };
 
 /// A generation with fewer live bytes is small.
@@ -45,7 +48,10 @@ impl Usage {
 /// `bytes_max`. Returns whether anything has changed.
 pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<bool, Error> {
     let log = tables.value_log();
+    let _rewriting = threads::lock(&log.rewriting);
     let (version, reserved) = version_and_reservations(tables);
+
+    log.remove_spares(&version);
 
     let mut usages = Vec::new();
     let mut dead = Vec::new();
@@ -62,7 +68,7 @@ pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<boo
             live,
             // The size comes from a file name, which has no checksum.
             dead: generation.value_bytes.saturating_sub(live),
-            is_readable: !generation.is_damaged.load(Ordering::Relaxed),
+            is_readable: !generation.is_damaged(),
             follows_reservation: !gap.is_empty() && reserved.overlaps(&gap),
             must_be_rewritten: generation.must_be_rewritten.load(Ordering::Relaxed),
         });
@@ -75,9 +81,10 @@ pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<boo
 
     let Some(due) = due(&usages, fan_in, bytes_max) else { return Ok(false) };
     let old = &version.generations[due];
-    let new = match rewrite(log, &version, old) {
+    let written_off = log.written_off().clone();
+    let new = match rewrite(log, &version, old, &written_off, &BTreeMap::new(), false) {
         // The next step skips the damaged generation.
-        Err(_) if old.iter().any(|generation| generation.is_damaged.load(Ordering::Relaxed)) => {
+        Err(_) if old.iter().any(|generation| generation.is_damaged()) => {
             return Ok(true);
         }
         new => new?,
@@ -102,12 +109,12 @@ impl Garbage {
     pub(crate) fn mark(tables: &Tables) -> Result<Garbage, Error> {
         let mut names = BTreeSet::from_iter(tables.value_log().databases.list()?);
         let (version, reserved) = version_and_reservations(tables);
-        names.retain(|name| {
-            Generation::parse(name).is_some_and(|(addresses, _)| !reserved.overlaps(&addresses))
-        });
+        names.retain(|name| Name::parse(name).is_some_and(|name| !reserved.overlaps(&name.addresses)));
+        let written_off = tables.value_log().written_off().clone();
 
         for generation in &version.generations {
-            if count(generation.live(&version.sstables)) < generation.value_bytes {
+            let live: Addresses = generation.live(&version.sstables).collect();
+            if count(difference(&live, &written_off)) < generation.value_bytes {
                 generation.must_be_rewritten.store(true, Ordering::Relaxed);
                 names.insert(generation.database.name.clone());
             } else {
@@ -117,22 +124,52 @@ impl Garbage {
         Ok(Garbage(names))
     }
 
-    pub(crate) fn is_deleted(&self, log: &ValueLog) -> Result<bool, Error> {
-        Ok(log.databases.list()?.iter().all(|name| !self.0.contains(name)))
+    /// Does not wait for a generation with lost rows, which is never rewritten: an operator may yet restore its files.
+    pub(crate) fn is_deleted(&self, tables: &Tables) -> Result<bool, Error> {
+        let log = tables.value_log();
+        let mut names = BTreeSet::from_iter(log.databases.list()?);
+        for generation in &tables.version().generations {
+            if generation.is_damaged() && log.written_off().overlaps(&generation.addresses) {
+                names.remove(&generation.database.name);
+            }
+        }
+        for spare in &*log.spares() {
+            names.remove(&spare.database.name);
+        }
+        Ok(names.is_disjoint(&self.0))
     }
 }
 
-/// Copies the live values of adjacent generations into a new one that covers them.
-pub(crate) fn rewrite(
+/// Copies the live values of adjacent generations into a new one that covers them. It does not read the `skipped`
+/// addresses, but fills those for which `patches` has a value, by address.
+pub(super) fn rewrite(
     log: &Arc<ValueLog>,
     version: &Arc<Version>,
     old: &[Arc<Generation>],
+    skipped: &Addresses,
+    patches: &BTreeMap<u64, Bytes>,
+    is_partial: bool,
 ) -> Result<Arc<Generation>, Error> {
     let live: Addresses = old.iter().flat_map(|generation| generation.live(&version.sstables)).collect();
+    let mut pieces: Vec<_> = difference(&live, skipped).into_iter().map(|range| (range, None)).collect();
+    for (address, value) in patches {
+        // A value may continue in the next generation.
+        for range in overlap(&live, *address..address + value.len() as u64) {
+            let part = value.slice((range.start - address) as usize..(range.end - address) as usize);
+            pieces.push((range, Some(part)));
+        }
+    }
+    pieces.sort_by_key(|(range, _)| range.start);
+
     let mut reader = Reader::new(log.clone(), version.clone());
     let mut writer = Writer::new(log, old[0].addresses.start)?;
+    writer.is_partial = is_partial;
+    for (range, patch) in pieces {
+        if let Some(patch) = patch {
+            writer.write(range.start, Extent::Plain(patch))?;
+            continue;
+        }
 
-    for range in live {
         let mut address = range.start;
         while address < range.end {
             let (addresses, extent) = reader.extent(address, &range)?;
@@ -141,7 +178,8 @@ pub(crate) fn rewrite(
         }
     }
 
-    let new = writer.finish(old[old.len() - 1].addresses.end)?;
+    let revision = old.iter().map(|generation| generation.revision).fold(0, u64::max);
+    let new = writer.finish(old[old.len() - 1].addresses.end, revision.saturating_add(1))?;
     new.set_kept(true);
     Ok(new)
 }

@@ -326,17 +326,31 @@ impl Databases for SledDatabases {
 
     /// Without its page table, sled rescans its file and truncates it at the first bad byte. That loses less than a
     /// database that does not open, and more than one that does.
-    fn repair(&self, name: &str) {
+    fn make_openable(&self, name: &str) -> bool {
         self.close_database(name);
         let dir = self.path(name);
-        if self.run(name, || reopen(&dir).map(drop)).is_err_and(|error| error.is_damage()) {
+        // No reader may open the database meanwhile.
+        let cell = self.lock().cell(name);
+        let is_damaged = || {
+            let reopened = self.run(name, || match &*cell.write().unwrap_or_else(PoisonError::into_inner) {
+                Some(_) => Ok(()),
+                None => reopen(&dir).map(drop),
+            });
+            reopened.is_err_and(|error| error.is_damage())
+        };
+
+        for prefix in DERIVED_FILES {
+            if !is_damaged() {
+                return true;
+            }
             for file in fs::read_dir(&dir).into_iter().flatten().flatten() {
-                if DERIVED_FILES.iter().any(|prefix| file.file_name().to_string_lossy().starts_with(prefix)) {
+                if file.file_name().to_string_lossy().starts_with(prefix) {
                     // If this fails, the database stays unreadable.
                     let _ = fs::remove_file(file.path());
                 }
             }
         }
+        !is_damaged()
     }
 
     fn close(&self) {
@@ -532,7 +546,7 @@ mod tests {
             }
             let read = databases.block_after(damaged, 0);
             assert!(read.as_ref().map_or_else(Error::is_damage, Option::is_none), "{damaged}: {read:?}");
-            databases.repair(damaged);
+            databases.make_openable(damaged);
             let has =
                 |key| databases.block_after(damaged, key - 1).ok() == Some(Some((key, block(key).into())));
             assert_eq!(keys(48).all(has), ["conf", "snap"].contains(&damaged), "{damaged}, after a repair");

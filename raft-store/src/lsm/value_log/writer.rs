@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Extent, Generation, NEW, NewDatabase, Owned, Pointer, ValueLog};
+use super::{Extent, Generation, NEW, Name, NewDatabase, Owned, Pointer, ValueLog};
 use crate::{Error, lsm::block};
 
 /// A block ends with the value that crosses this size, so the adjacent rows of a run are compressed together.
@@ -31,6 +31,8 @@ pub(super) struct Writer {
     block: Vec<u8>,
     end: u64,
     value_bytes: u64,
+    /// Some live values are left out.
+    pub(super) is_partial: bool,
 }
 
 impl Writer {
@@ -39,18 +41,31 @@ impl Writer {
         let temporary = log.owned(format!("{NEW}{}", log.next_new.fetch_add(1, Ordering::Relaxed)), false);
         let database = log.databases.create(&temporary.name)?;
         let block = Vec::with_capacity(BLOCK_BYTES_MAX);
-        Ok(Writer { log: log.clone(), database, temporary, start, block, end: start, value_bytes: 0 })
+        Ok(Writer {
+            log: log.clone(),
+            database,
+            temporary,
+            start,
+            block,
+            end: start,
+            value_bytes: 0,
+            is_partial: false,
+        })
     }
 
     /// Writes an extent at an address after all earlier ones.
     pub(super) fn write(&mut self, address: u64, extent: Extent) -> Result<(), Error> {
         assert!(address >= self.end, "addresses ascend");
 
-        self.value_bytes += extent.value_bytes();
         match extent {
+            Extent::Gap(_) => {
+                self.is_partial = true;
+                Ok(())
+            }
             Extent::Plain(bytes) => self.write_plain(address, &bytes),
             Extent::Block { encoded, value_bytes } => {
                 self.end_block()?;
+                self.value_bytes += value_bytes;
                 self.end = address + value_bytes;
                 self.database.put(self.end, self.log.seal(self.end, encoded.into())?)
             }
@@ -58,6 +73,7 @@ impl Writer {
     }
 
     fn write_plain(&mut self, mut address: u64, bytes: &[u8]) -> Result<(), Error> {
+        self.value_bytes += bytes.len() as u64;
         for piece in bytes.chunks(BLOCK_BYTES_MAX) {
             let is_full = self.block.len() >= BLOCK_BYTES || self.block.len() + piece.len() > BLOCK_BYTES_MAX;
             if is_full || address != self.end {
@@ -81,13 +97,19 @@ impl Writer {
     }
 
     /// Commits the generation, with addresses up to `end`. It is deleted on drop unless it is then kept.
-    pub(super) fn finish(mut self, end: u64) -> Result<Arc<Generation>, Error> {
+    pub(super) fn finish(mut self, end: u64, revision: u64) -> Result<Arc<Generation>, Error> {
         assert!(self.end <= end, "a generation covers the addresses of its values");
 
         self.end_block()?;
-        self.database.commit(&Generation::name(&(self.start..end), self.value_bytes))?;
+        let name = Name {
+            addresses: self.start..end,
+            value_bytes: self.value_bytes,
+            revision,
+            is_partial: self.is_partial,
+        };
+        self.database.commit(&name.to_string())?;
         self.temporary.is_kept.store(true, Ordering::Relaxed);
-        self.log.generation(self.start..end, self.value_bytes, false)
+        self.log.generation(name, false)
     }
 }
 
@@ -153,7 +175,7 @@ impl Appender {
         };
         self.free.start += extent.value_bytes();
         writer.write(address, extent)?;
-        if writer.value_bytes >= GENERATION_BYTES {
+        if self.free.start - writer.start >= GENERATION_BYTES {
             self.end_generation()?;
         }
         Ok(address)
@@ -161,7 +183,7 @@ impl Appender {
 
     fn end_generation(&mut self) -> Result<(), Error> {
         if let Some(writer) = self.writer.take() {
-            self.appended.generations.push(writer.finish(self.free.start)?);
+            self.appended.generations.push(writer.finish(self.free.start, 0)?);
         }
         Ok(())
     }

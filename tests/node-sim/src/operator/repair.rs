@@ -4,8 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use everlog_cluster_tests::api::limited;
-use everlog_proto::cluster::{InitializeRequest, StatusReply, VouchRequest, loss::Kind, member};
+use everlog_cluster_tests::api::{execution, limited};
+use everlog_proto::{
+    api::workflowservice::v1::DeleteWorkflowExecutionRequest,
+    cluster::{InitializeRequest, StatusReply, VouchRequest, loss::Kind, member},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{COMMAND_TIMEOUT, Operator};
@@ -155,9 +158,9 @@ impl Operator {
                 loss.kind() == Kind::Copied && self.notes().copies.get(&machine.index) == Some(&false);
             if !is_complete {
                 self.notes().accept_loss();
+                // The side of the cluster that is left behind exits, to be resynced.
+                self.world.machines.iter().for_each(|machine| machine.state().may_exit = true);
             }
-            // The side of the cluster that is left behind exits, to be resynced.
-            self.world.machines.iter().for_each(|machine| machine.state().may_exit = true);
             let vouched =
                 limited(COMMAND_TIMEOUT, self.admin(machine).vouch(VouchRequest { loss: loss.id.clone() }))
                     .await;
@@ -166,12 +169,39 @@ impl Operator {
             }
             return Ok(true);
         }
+        if advice.contains("history is lost") {
+            self.delete_lost_runs(advice).await?;
+            return Ok(true);
+        }
         if advice.contains("cluster recover") {
             let all: Vec<usize> = self.world.deployed().map(|machine| machine.index).collect();
             self.recover_from(&all).await?;
             return Ok(true);
         }
         Ok(false)
+    }
+
+    /// Deletes the runs that some advice lists.
+    async fn delete_lost_runs(&self, advice: &str) -> Result<()> {
+        self.notes().accept_loss();
+        let api = self.live_api()?;
+        for line in advice.lines() {
+            let words: Vec<_> = line.split([' ', ';']).map(|word| word.trim_matches('"')).collect();
+            let flag = |name| words.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
+            let (Some(namespace), Some(id), Some(run_id)) =
+                (flag("--namespace"), flag("--workflow-id"), flag("--run-id"))
+            else {
+                continue;
+            };
+
+            trace::note(format_args!("the operator deletes {id}"));
+            let workflow_execution = Some(execution(id, run_id));
+            let request =
+                DeleteWorkflowExecutionRequest { namespace: namespace.to_owned(), workflow_execution };
+            // If this fails, the run is listed again.
+            let _ = limited(COMMAND_TIMEOUT, api.node(0).delete_workflow_execution(request)).await;
+        }
+        Ok(())
     }
 }
 

@@ -15,11 +15,14 @@ use everlog_proto::api::{
     enums::v1::{ResetReapplyExcludeType, WorkflowExecutionStatus as Status},
     workflowservice::v1::ResetWorkflowExecutionRequest,
 };
-use everlog_state::workflow::{
-    apply::hash_event,
-    execution::Execution,
-    history_rows,
-    record::{EncodedEvent, Event},
+use everlog_state::{
+    base::reject::Reject,
+    workflow::{
+        apply::hash_event,
+        execution::Execution,
+        history_rows,
+        record::{EncodedEvent, Event},
+    },
 };
 use everlog_types::key::{RunKey, WorkflowKey};
 
@@ -209,10 +212,10 @@ pub(super) fn history(
     run: &RunKey,
     from: i64,
     reader: &dyn StateReader,
-) -> Vec<EncodedEvent> {
+) -> Result<Vec<EncodedEvent>, Reject> {
     let prefix =
         prefetched.iter().find(|prefix| prefix.run == *run && prefix.from == from && prefix.is_whole);
-    prefix.and_then(|prefix| complete(prefix, reader)).unwrap_or_else(|| reader.history(run, from))
+    prefix.and_then(|prefix| complete(prefix, reader)).map_or_else(|| read_whole(run, from, reader), Ok)
 }
 
 /// The stored events of a run that a reset may reapply. `prefetched` must belong to that reset.
@@ -221,12 +224,25 @@ pub(super) fn reappliable(
     run: &RunKey,
     excluded: &[ResetReapplyExcludeType],
     reader: &dyn StateReader,
-) -> Vec<EncodedEvent> {
+) -> Result<Vec<EncodedEvent>, Reject> {
     let prefix = prefetched.iter().find(|prefix| prefix.run == *run);
     let completed = prefix.and_then(|prefix| Some((complete(prefix, reader)?, prefix.to)));
-    let (mut events, filtered_to) = completed.unwrap_or_else(|| (reader.history(run, 1), 0));
+    let (mut events, filtered_to) = match completed {
+        Some(completed) => completed,
+        None => (read_whole(run, 1, reader)?, 0),
+    };
     events.retain(|event| event.id <= filtered_to || reset::is_reappliable(&event.decode(), excluded));
-    events
+    Ok(events)
+}
+
+/// Reads the events of a run from id `from` on. Fails if there is a gap, as after a salvage.
+fn read_whole(run: &RunKey, from: i64, reader: &dyn StateReader) -> Result<Vec<EncodedEvent>, Reject> {
+    let events = reader.history(run, from);
+    let stored = reader.execution(run).filter(|stored| !stored.deleted);
+    if stored.is_some_and(|stored| !events.iter().map(|event| event.id).eq(from..=stored.history_length())) {
+        return Err(Reject::history_lost(run));
+    }
+    Ok(events)
 }
 
 /// Appends the events that were committed after a prefix was read. `None` if the run has been replaced since.

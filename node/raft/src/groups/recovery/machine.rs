@@ -6,21 +6,24 @@
 
 use std::collections::BTreeSet;
 
-use everlog_proto::cluster::StatusReply;
-use everlog_types::id::{NodeId, ShardId};
+use everlog_proto::cluster::{LogId, StatusReply};
+use everlog_raft_store::Lineage;
+use everlog_types::{
+    id::{NodeId, ShardId},
+    mutant::{self, Mutant},
+};
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 
 use super::Trust;
 use crate::data_dir::{LossKind, Timeline, Waiver, position};
 use crate::groups::survey::{Obstacle, Survey};
-use crate::groups::timeline::LocalState;
+use crate::groups::timeline::{LocalState, active};
 use crate::groups::{C, wire};
 
 /// Nodes that start together miss each other briefly, so an obstacle is logged only after this many ticks.
 const WARN_AFTER_TICKS: u32 = 20;
-/// A new timeline starts at least this many terms after the highest known one. A random gap of up to a hundred times
-/// as many is added, so that two timelines from the same copies differ.
-const TIMELINE_GAP_TERMS: u64 = 1_000;
+/// A new timeline skips a random number of epochs, below this one, so that two timelines from the same copies differ.
+const SKIPPED_EPOCHS: u64 = 100_000;
 
 /// An effect for the driver to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,10 +57,8 @@ pub(super) struct Promise {
 /// The state of one recovery.
 #[derive(Debug, Default)]
 pub(super) struct Machine {
-    /// The waiver at the start of this round.
-    waiver: Option<Waiver>,
-    /// The waiver at the start of the round whose survey succeeded, if the latest one did.
-    promised_under: Option<Option<Waiver>>,
+    /// The waiver and the first term of the timeline under which the latest survey succeeded, if it did.
+    promised_under: Option<(Option<Waiver>, u64)>,
     /// The obstacles of this round and of the previous one.
     obstacle: Option<Obstacle>,
     previous_obstacle: Option<Obstacle>,
@@ -66,10 +67,9 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Starts a round. A new waiver changes whose answers count, so it calls for a new survey.
-    pub(super) fn needs_survey(&mut self, waiver: Option<Waiver>) -> bool {
-        self.waiver = waiver;
-        self.promised_under != Some(waiver)
+    /// Starts a round. A new waiver or timeline changes whose answers count, so it calls for a new survey.
+    pub(super) fn needs_survey(&self, waiver: Option<Waiver>, timeline_term: u64) -> bool {
+        self.promised_under != Some((waiver, timeline_term))
     }
 
     /// Moves all groups from `None` to `Above`, if the survey allows it. `local` is read after the survey.
@@ -77,7 +77,10 @@ impl Machine {
         let mut decision = Decision { local, actions: Vec::new() };
         decision.choose_timeline(&survey, seed);
         self.obstacle = decision.promise(survey).err();
-        self.promised_under = self.obstacle.is_none().then_some(self.waiver);
+
+        let LocalState { loss, timeline, .. } = decision.local;
+        self.promised_under =
+            self.obstacle.is_none().then(|| (loss.and_then(|loss| loss.waiver), timeline.term));
         decision.actions
     }
 
@@ -86,9 +89,11 @@ impl Machine {
         let mut actions = Vec::new();
         let mut groups_left = Vec::new();
         for (group, (trust, last)) in ShardId::all(groups.len() as u64).zip(groups) {
+            // A leader acts on the cluster's metadata, so that comes first.
+            let has_metadata = !groups_left.contains(&ShardId::METADATA);
             match trust {
                 Trust::Full => {}
-                Trust::Above(floor) if last >= floor => actions.push(Action::Restore(group)),
+                Trust::Above(floor) if last >= floor && has_metadata => actions.push(Action::Restore(group)),
                 Trust::Above(_) | Trust::None => groups_left.push(group),
             }
         }
@@ -114,27 +119,30 @@ struct Decision {
 }
 
 impl Decision {
-    /// Enters a newer timeline that continues this node's data, and starts one if a waiver allows it.
+    /// Enters a newer timeline in which this node has no rival, and starts one if a waiver allows it.
     fn choose_timeline(&mut self, survey: &Survey, seed: u64) {
-        if let Some(newer) = self.local.successor(survey.answers()) {
-            self.enter(newer);
+        let own = &self.local.timeline;
+        let is_waiver_due = own.is_of_copies
+            && self.local.loss.as_ref().is_some_and(|loss| loss.waiver.is_none() && own.covers(loss));
+        if let Some(timeline) = self.local.successor(survey.answers()).or(is_waiver_due.then(|| own.clone()))
+        {
+            self.enter(timeline);
         }
 
         let LocalState { loss: Some(loss), timeline: own, groups, .. } = &self.local else { return };
-        if own.covers(loss) {
-            return;
-        }
-
-        let is_vouched = loss.waiver == Some(Waiver::Operator);
-        let is_of_copies = !is_vouched
-            && match survey.others().first() {
-                None => loss.kind <= LossKind::Cut,
-                // The lowest id decides, so that there is only one new timeline.
-                Some(lowest) => {
-                    survey.me() < *lowest && loss.kind == LossKind::Copied && survey.are_all_copies()
-                }
-            };
-        if !is_vouched && !is_of_copies {
+        let is_of_copies = match loss.waiver {
+            Some(_) if own.covers(loss) => return,
+            Some(_) => false,
+            None if survey.others().is_empty() => loss.kind <= LossKind::Cut,
+            // The lowest id decides, so that there is only one new timeline.
+            None => {
+                loss.kind == LossKind::Copied
+                    && survey.are_all_copies()
+                    && survey.is_first_to_wait()
+                    && survey.check_premise().is_err()
+            }
+        };
+        if loss.waiver.is_none() && !is_of_copies {
             return;
         }
 
@@ -142,23 +150,16 @@ impl Decision {
         let views = shards.clone().flat_map(|shard| survey.views(shard));
         let terms = views.map(|(_, view)| position(view).0.max(view.vote.map_or(0, |vote| vote.term)));
         let highest = terms.chain(survey.answers().values().map(|it| Timeline::of(it).term)).max();
-        let gap = TIMELINE_GAP_TERMS + seed % (100 * TIMELINE_GAP_TERMS);
+        let epoch =
+            highest.unwrap_or_default().max(own.term) / Lineage::EPOCH_TERMS + 1 + seed % SKIPPED_EPOCHS;
 
-        let mut survey = survey.clone();
-        survey.retain(|status| Timeline::of(status).term == own.term);
-        let ids =
-            |it: &StatusReply| [Some(it.incarnation.clone()), it.loss.as_ref().map(|loss| loss.id.clone())];
-        let members = survey.answers().values().flat_map(ids).flatten().chain([loss.id.clone()]);
-
-        let timeline = Timeline {
-            term: highest.unwrap_or_default().max(own.term) + gap,
+        let losses = survey.answers().values().filter_map(|status| status.loss.as_ref());
+        let members = losses.map(|loss| loss.id.clone()).chain([loss.id.clone()]);
+        self.enter(Timeline {
+            term: epoch * Lineage::EPOCH_TERMS,
             members: members.filter(|id| !id.is_empty()).collect(),
             is_of_copies,
-            parent: own.term,
-            base: shards.map(|shard| survey.latest(shard).map(position).unwrap_or_default()).collect(),
-        };
-        debug_assert!(timeline.term > timeline.parent, "a timeline starts after its parent");
-        self.enter(timeline);
+        });
     }
 
     /// Enters a timeline. One that started from copies, this node's among them, waives the loss.
@@ -178,32 +179,42 @@ impl Decision {
 
     /// Checks the premise, joins the timeline of the others, claims the node id, and adopts their votes.
     fn promise(&mut self, mut survey: Survey) -> Result<(), Obstacle> {
-        let LocalState { loss: Some(loss), timeline, groups, token } = &self.local else { return Ok(()) };
-        if loss.waiver.is_some() {
-            survey.retain(|status| timeline.continues(status));
+        let Some(waiver) = self.local.loss.as_ref().map(|loss| loss.waiver) else { return Ok(()) };
+        if waiver.is_some() {
+            let timeline = &self.local.timeline;
+            // A node with a rival in this timeline never enters it.
+            survey
+                .retain(|status| Timeline::of(status).term == timeline.term || !self.local.is_rival(status));
         }
-        match loss.waiver {
+        match waiver {
             None => survey.check_premise()?,
             Some(Waiver::AllCopies) => survey.check_complete()?,
             Some(Waiver::Operator) => {}
         }
 
-        let mut first_term = timeline.term;
-        if !timeline.covers(loss) {
-            let theirs =
-                survey.answers().values().filter(|it| it.loss.as_ref().is_none_or(|loss| loss.accepted));
-            let theirs = theirs.map(Timeline::of).max_by_key(|it| it.term).unwrap_or_default();
-            if theirs.term != timeline.term && loss.kind != LossKind::Total {
+        if waiver.is_none() {
+            if self.local.is_outnumbered(survey.answers()) {
                 self.actions.push(Action::Condemn);
                 return Ok(());
             }
-            first_term = theirs.term;
+
+            let rivals = active(survey.answers()).filter(|status| self.local.is_rival(status));
+            let rivals: BTreeSet<NodeId> = rivals.map(|status| NodeId::new(status.node_id)).collect();
+            if !rivals.is_empty() {
+                return Err(Obstacle::Diverged(rivals));
+            }
+
+            let theirs =
+                active(survey.answers()).map(Timeline::of).max_by_key(|it| it.term).unwrap_or_default();
+            self.local.timeline = theirs.clone();
             self.actions.push(Action::EnterTimeline(theirs, None));
         }
 
+        let LocalState { timeline, groups, token, .. } = &self.local;
+        let first_term = timeline.term;
         self.actions.push(Action::Claim);
         // A node that stands by with a damaged store has no votes to report, and fences nothing.
-        let is_needed = |it: &&StatusReply| loss.waiver != Some(Waiver::Operator) || !it.groups.is_empty();
+        let is_needed = |it: &&StatusReply| waiver != Some(Waiver::Operator) || !it.groups.is_empty();
         let voters = survey.all_other_voters();
         let answers = survey
             .answers()
@@ -232,7 +243,14 @@ impl Decision {
                     .views(group)
                     .filter(|(node, _)| voters.contains(&node.get()) || *node == survey.me());
                 let floor = counted.filter_map(|(_, view)| view.last_log_id).map(wire::parse_log_id).max();
-                Promise { group, vote, floor }
+
+                // A learner may be ahead of the voters. It knows only once it has an entry of their timeline.
+                let is_learner = group == ShardId::METADATA && !voters.contains(&survey.me().get());
+                let must_confirm =
+                    is_learner && first_term > 0 && !mutant::is(Mutant::LearnerKeepsLostEntries);
+                let first_entry =
+                    must_confirm.then(|| wire::parse_log_id(LogId { term: first_term, node: 0, index: 0 }));
+                Promise { group, vote, floor: floor.max(first_entry) }
             });
         self.actions.push(Action::Promise(promises.collect()));
         Ok(())
@@ -240,8 +258,11 @@ impl Decision {
 }
 
 #[cfg(test)]
+mod model;
+
+#[cfg(test)]
 mod tests {
-    use everlog_proto::cluster::{Configuration, GroupStatus, LogId, Vote};
+    use everlog_proto::cluster::{Configuration, GroupStatus, Vote};
 
     use super::*;
     use crate::data_dir::Loss;
@@ -258,6 +279,7 @@ mod tests {
             configurations: vec![Configuration { voters: vec![1, 2, 3] }],
             vote: Some(Vote { term, node: 2, committed: true }),
             last_log_id: Some(LogId { term: 1, node: 1, index }),
+            applied: Some(LogId { term: 1, node: 1, index }),
             intact,
             ..GroupStatus::default()
         }
@@ -280,13 +302,13 @@ mod tests {
 
     /// Runs the survey of one round on node `me` of three, whose log ends at index 5.
     fn survey(machine: &mut Machine, me: u64, loss: Loss, answers: &[StatusReply]) -> Vec<Action> {
-        assert!(machine.needs_survey(loss.waiver));
+        assert!(machine.needs_survey(loss.waiver, 0));
         let groups = vec![view(1, 5, false)];
         let answers = answers.iter().map(|status| (NodeId::new(status.node_id), status.clone())).collect();
         let others = (1..=3).filter(|node| *node != me).map(NodeId::new).collect();
         let survey = Survey::new(NodeId::new(me), 1, groups.clone(), others, BTreeSet::new(), answers);
-        let local =
-            LocalState { token: TOKEN.to_owned(), loss: Some(loss), timeline: Timeline::default(), groups };
+        let (me, token, timeline) = (NodeId::new(me), TOKEN.to_owned(), Timeline::default());
+        let local = LocalState { me, nodes: 3, token, loss: Some(loss), timeline, groups };
         machine.on_survey(survey, local, 7)
     }
 
@@ -318,8 +340,11 @@ mod tests {
 
         let actions = survey(&mut machine, 1, stale(), &[intact(2, 4, 9), intact(3, 6, 7)]);
         assert_eq!(actions, [&claim[..], &[promise(wire::vote_of(6, NodeId::new(2), true), 9)]].concat());
-        assert!(!machine.needs_survey(None));
-        assert!(machine.needs_survey(Some(Waiver::Operator)));
+        assert!(!machine.needs_survey(None, 0));
+        assert!(
+            machine.needs_survey(Some(Waiver::Operator), 0)
+                && machine.needs_survey(None, Lineage::EPOCH_TERMS)
+        );
     }
 
     #[test]
@@ -333,12 +358,12 @@ mod tests {
     fn a_group_votes_again_when_its_log_reaches_the_floor() {
         let (mut machine, above) = (Machine::default(), Trust::Above(log_id(9)));
         assert_eq!(
-            machine.on_tick(&[(above, log_id(8)), (above, log_id(9)), (Trust::None, log_id(9))]),
+            machine.on_tick(&[(above, log_id(9)), (above, log_id(8)), (Trust::None, log_id(9))]),
             [
-                Action::Restore(ShardId::new(1)),
+                Action::Restore(ShardId::new(0)),
                 Action::Wait {
                     obstacle: None,
-                    groups_left: vec![ShardId::new(0), ShardId::new(2)],
+                    groups_left: vec![ShardId::new(1), ShardId::new(2)],
                     warn: false
                 }
             ]
@@ -347,16 +372,16 @@ mod tests {
             machine.on_tick(&[(above, log_id(10)), (Trust::Full, None)]),
             [Action::Restore(ShardId::new(0)), Action::Finish]
         );
+        let without_metadata = machine.on_tick(&[(above, log_id(8)), (above, log_id(9))]);
+        assert!(matches!(without_metadata[..], [Action::Wait { .. }]), "{without_metadata:?}");
     }
 
     #[test]
     fn the_lowest_of_all_copies_starts_a_timeline() {
         let timeline = Timeline {
-            term: 4 + TIMELINE_GAP_TERMS + 7,
+            term: 8 * Lineage::EPOCH_TERMS,
             members: (1..=3).map(|node| format!("loss {node}")).collect(),
             is_of_copies: true,
-            parent: 0,
-            base: vec![(1, 1, 9)],
         };
         let (enter, first_vote) = (
             Action::EnterTimeline(timeline.clone(), Some(Waiver::AllCopies)),
@@ -366,7 +391,12 @@ mod tests {
         assert_eq!(decide(1, loss(LossKind::Copied, 1), &[copied(2), copied(3)]), expected);
 
         assert_eq!(decide(2, loss(LossKind::Copied, 2), &[copied(1), copied(3)]), []);
-        let first = StatusReply { timeline: Some(timeline.report()), ..copied(1) };
+        let waived = Loss { waiver: Some(Waiver::AllCopies), ..loss(LossKind::Copied, 1) };
+        let first = StatusReply {
+            timeline: Some(timeline.report()),
+            loss: Some(waived.report(&timeline)),
+            ..copied(1)
+        };
         assert_eq!(decide(2, loss(LossKind::Copied, 2), &[first, copied(3)]), expected, "the others follow");
     }
 
@@ -376,20 +406,27 @@ mod tests {
         let [Action::EnterTimeline(timeline, None), Action::Claim, last] = &actions[..] else {
             panic!("{actions:?}")
         };
-        assert!(timeline.term > TIMELINE_GAP_TERMS && !timeline.is_of_copies);
+        assert!(timeline.term >= Lineage::EPOCH_TERMS && !timeline.is_of_copies);
         assert_eq!(*last, promise(wire::vote_of(timeline.term, NodeId::new(0), false), 5));
     }
 
     #[test]
-    fn data_of_another_timeline_is_condemned_and_an_empty_node_joins_it() {
-        let theirs = Timeline { term: 2_000, base: vec![(1, 1, 4)], ..Timeline::default() };
-        let answers =
-            [2, 3].map(|node| StatusReply { timeline: Some(theirs.report()), ..intact(node, 2_001, 9) });
-        assert_eq!(decide(1, loss(LossKind::Stale, 1), &answers), [Action::Condemn]);
-        assert_eq!(
-            decide(1, loss(LossKind::Total, 1), &answers)[..2],
-            [Action::EnterTimeline(theirs, None), Action::Claim]
-        );
+    fn only_data_beyond_the_fork_of_another_timeline_is_condemned() {
+        let theirs = Timeline { term: Lineage::EPOCH_TERMS, ..Timeline::default() };
+        let decide_after_fork_at = |index| {
+            let mut view = view(theirs.term, 9, true);
+            view.applied = Some(LogId { term: theirs.term, node: 2, index: 9 });
+            view.forks = vec![LogId { term: 1, node: 1, index }];
+            let status = |node| StatusReply {
+                timeline: Some(theirs.report()),
+                groups: vec![view.clone()],
+                ..intact(node, 0, 0)
+            };
+            decide(1, loss(LossKind::Stale, 1), &[2, 3].map(status))
+        };
+
+        assert_eq!(decide_after_fork_at(4), [Action::Condemn]);
+        assert!(matches!(decide_after_fork_at(5)[..], [Action::EnterTimeline(..), .., Action::Promise(_)]));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
+use everlog_proto::cluster::{RowCondition, SnapshotChunk, SnapshotOffer, SnapshotReply};
 use everlog_raft_store::{
     SnapshotData, SnapshotWriter,
     threads::{block_on, spawn_blocking},
@@ -62,15 +62,37 @@ async fn run(
         return Err(Status::unavailable(RECOVERING));
     }
 
-    let (permit, writer) = match accept(groups, shard, offer).await {
+    let (permit, writer) = match accept(groups, group, offer).await {
         Ok(accepted) => accepted,
         Err(rejection) => {
             let receiving = lock(&groups.transfers.receiving).get(&group.id()).and_then(|it| it.index);
             return Ok(SnapshotReply { rejection, receiving, ..position(groups, group).await? });
         }
     };
-    let _ = replies.send(Ok(position(groups, group).await?));
 
+    let received = async {
+        let _ = replies.send(Ok(position(groups, group).await?));
+        let (vote, snapshot) = read(from, chunks, writer, &permit, offer).await?;
+        if offer.is_refill { refill(group, snapshot).await } else { install(group, vote, snapshot).await }
+    };
+    let outcome = received.await;
+
+    // The permit is still held, so this suspension is not that of a later refill.
+    if offer.is_refill {
+        group.resume().await;
+    }
+    outcome?;
+    position(groups, group).await
+}
+
+/// Receives the header and the rows. Returns the sender's vote with them.
+async fn read(
+    from: NodeId,
+    mut chunks: Streaming<SnapshotChunk>,
+    writer: SnapshotWriter,
+    permit: &ReceivePermit,
+    offer: SnapshotOffer,
+) -> Result<(VoteOf<C>, SnapshotOf<C, SnapshotData>), Status> {
     // Empty chunks keep the stream alive until the header is ready.
     let mut header = None;
     while header.is_none() {
@@ -81,12 +103,10 @@ async fn run(
 
     let index = meta.last_log_id.map(|last| last.index);
     let incoming = Incoming { index, bytes: 0, expected_bytes: offer.bytes };
-    lock(&permit.transfers.receiving).insert(group.id(), incoming);
-    let (snapshot, bytes) = write(chunks, writer, &permit).await?;
-    tracing::info!(group = group.id().get(), from = from.get(), index, bytes, "snapshot received");
-
-    install(group, vote, SnapshotOf::<C, SnapshotData> { meta, snapshot }).await?;
-    position(groups, group).await
+    lock(&permit.transfers.receiving).insert(permit.group, incoming);
+    let (snapshot, bytes) = write(chunks, writer, permit).await?;
+    tracing::info!(group = permit.group.get(), from = from.get(), index, bytes, "snapshot received");
+    Ok((vote, SnapshotOf::<C, SnapshotData> { meta, snapshot }))
 }
 
 /// One of the [`RECEIVING_MAX`] permits, released on drop.
@@ -122,17 +142,28 @@ impl Drop for ReceivePermit {
 /// Accepts an offer, or returns the reason for rejecting it.
 async fn accept(
     groups: &Groups,
-    shard: ShardId,
+    group: &Group,
     offer: SnapshotOffer,
 ) -> Result<(ReceivePermit, SnapshotWriter), String> {
     if offer.is_probe {
         return Err("nothing was offered".to_owned());
     }
 
-    let permit = ReceivePermit::take(&groups.transfers, shard).ok_or("it is receiving other snapshots")?;
+    if offer.is_refill && groups.row_condition(group) == RowCondition::Intact {
+        return Err("its rows are intact".to_owned());
+    }
+
+    let permit =
+        ReceivePermit::take(&groups.transfers, group.id()).ok_or("it is receiving other snapshots")?;
     let store = groups.store.clone();
     let writer = spawn_blocking(move || store.receive_snapshot(offer.bytes)).await;
-    Ok((permit, writer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?))
+    let writer = writer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+
+    // The rows must not pass the snapshot, which the sender takes after this reply.
+    if offer.is_refill && !group.suspend().await {
+        return Err("it was the leader until recently".to_owned());
+    }
+    Ok((permit, writer))
 }
 
 /// Returns the last entry that the group has applied, once that is durable in the log or in an installed snapshot.
@@ -197,6 +228,7 @@ async fn install(
         }
 
         let vote = std::cmp::max_by_key(sent, group.vote(), wire::vote_order);
+        group.check_history(&sent, last).await.map_err(Status::failed_precondition)?;
         let logged = group.raft().data_metrics().borrow_watched().last_log;
         let is_sent_by_successor =
             vote != sent && logged >= last && logged.is_some_and(|logged| logged.leader_id == vote.leader_id);
@@ -219,6 +251,22 @@ async fn install(
         tokio::time::sleep(LEADER_POLL_EVERY).await;
     }
     Err(Status::unavailable("cannot install the snapshot: the group has no leader"))
+}
+
+/// Replaces the rows of a suspended group, once its log has reached the snapshot.
+async fn refill(group: &Group, snapshot: SnapshotOf<C, SnapshotData>) -> Result<(), Status> {
+    let last = snapshot.meta.last_log_id;
+    let began = Instant::now();
+    while began.elapsed() < LEADER_TIMEOUT && group.raft().data_metrics().borrow_watched().last_applied < last
+    {
+        tokio::time::sleep(LEADER_POLL_EVERY).await;
+    }
+
+    if !group.refill(snapshot).await {
+        return Err(Status::aborted("the snapshot does not fit the log"));
+    }
+    tracing::info!(group = group.id().get(), "the damaged rows of a shard are replaced");
+    Ok(())
 }
 
 async fn next(chunks: &mut Streaming<SnapshotChunk>) -> Result<Option<SnapshotChunk>, Status> {

@@ -27,8 +27,8 @@ use tonic::{Request, Streaming};
 
 use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, RETAINED_FOR, Transfers};
 use crate::{
-    groups::{C, connection::Connection, wire},
-    transport::Priority,
+    groups::{C, Group, connection::Connection, wire},
+    transport::{Peers, Priority},
 };
 
 /// Interval of the empty chunks that a sender emits while it has no data.
@@ -84,6 +84,48 @@ pub(in crate::groups) async fn catch_up(
     }
 }
 
+/// Sends snapshots to members with damaged rows, one after another, unless this node is already sending one.
+pub(in crate::groups) fn refill(transfers: &Arc<Transfers>, peers: &Peers, wanted: Vec<(Group, NodeId)>) {
+    if wanted.is_empty() {
+        return;
+    }
+    let Ok(permit) = transfers.sending.clone().try_acquire_owned() else { return };
+
+    let (transfers, peers) = (transfers.clone(), peers.clone());
+    tokio::spawn(async move {
+        let _permit = permit;
+        for (group, target) in wanted {
+            if let Err(error) = send_refill(&transfers, &peers, &group, target).await {
+                let why = format!("{error:#}");
+                tracing::warn!(
+                    group = group.id().get(),
+                    target = target.get(),
+                    why,
+                    "cannot refill a replica yet"
+                );
+            }
+        }
+    });
+}
+
+async fn send_refill(
+    transfers: &Arc<Transfers>,
+    peers: &Peers,
+    group: &Group,
+    target: NodeId,
+) -> anyhow::Result<()> {
+    let offer = SnapshotOffer {
+        group: group.id().group(),
+        bytes: group.estimated_bytes(),
+        is_probe: false,
+        is_refill: true,
+    };
+    let (mut transfer, reply) =
+        timeout(OFFER_TIMEOUT, Transfer::offer(group.id(), target, peers, transfers, offer)).await??;
+    ensure!(reply.rejection.is_empty(), "{}", reply.rejection);
+    transfer.run(group.vote()).await.map(drop)
+}
+
 struct CatchUp<'a> {
     connection: &'a mut Connection,
     transfers: &'a Arc<Transfers>,
@@ -112,9 +154,15 @@ impl CatchUp<'_> {
         let transfers = self.transfers;
         let permit =
             timeout(PROBE_EVERY, transfers.sending.clone().acquire_owned()).await.ok().transpose()?;
-        let offer = SnapshotOffer { group: group.group(), bytes: self.bytes, is_probe: permit.is_none() };
+        let offer = SnapshotOffer {
+            group: group.group(),
+            bytes: self.bytes,
+            is_probe: permit.is_none(),
+            is_refill: false,
+        };
         let (mut transfer, reply) =
-            timeout(OFFER_TIMEOUT, Transfer::offer(self.connection, transfers, offer)).await??;
+            timeout(OFFER_TIMEOUT, Transfer::offer(group, target, &self.connection.peers, transfers, offer))
+                .await??;
 
         if let Some(position) = self.reached_by_log(&reply).await? {
             drop((permit, transfer));
@@ -214,27 +262,22 @@ struct Transfer {
 
 impl Transfer {
     async fn offer(
-        connection: &Connection,
+        group: ShardId,
+        target: NodeId,
+        peers: &Peers,
         transfers: &Arc<Transfers>,
         offer: SnapshotOffer,
     ) -> anyhow::Result<(Self, SnapshotReply)> {
-        let Connection { group, target, peers, .. } = connection;
         let (chunks, outbound) = mpsc::channel(1);
         chunks.send(SnapshotChunk { offer: Some(offer), ..SnapshotChunk::default() }).await?;
 
         let mut request = Request::new(kept_alive(outbound));
-        peers.address(&mut request, *target)?;
-        let mut replies = peers.snapshot_client(*target)?.snapshot(request).await?.into_inner();
+        peers.address(&mut request, target)?;
+        let mut replies = peers.snapshot_client(target)?.snapshot(request).await?.into_inner();
         let reply = replies.message().await?.context("the offer got no reply")?;
 
-        let transfer = Self {
-            group: *group,
-            target: *target,
-            transfers: transfers.clone(),
-            chunks: Some(chunks),
-            replies,
-            bytes: 0,
-        };
+        let transfer =
+            Self { group, target, transfers: transfers.clone(), chunks: Some(chunks), replies, bytes: 0 };
         Ok((transfer, reply))
     }
 

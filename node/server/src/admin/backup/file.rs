@@ -94,6 +94,8 @@ impl Header {
 pub struct Summary {
     pub header: Header,
     pub rows: u64,
+    /// The bytes of history that it lacks, because no replica had them.
+    pub lost_bytes: u64,
 }
 
 pub(super) struct Writer<W> {
@@ -182,6 +184,7 @@ impl<R: Read> Reader<R> {
 
 /// Reads a whole backup, verifies its checksums, and passes its rows to the verifier of its chain.
 pub(super) fn verify(from: impl Read, verifier: &mut Verifier) -> Result<Summary> {
+    let lost_before = verifier.lost_bytes();
     let (header, mut reader) = Reader::new(from)?;
     let mut streams = BTreeMap::<u64, ChunkReader>::new();
     let mut rows = 0;
@@ -189,7 +192,7 @@ pub(super) fn verify(from: impl Read, verifier: &mut Verifier) -> Result<Summary
         rows += verifier.read(streams.entry(stream).or_default(), chunk).context(DAMAGED)?;
     }
     streams.into_values().try_for_each(ChunkReader::finish).context(DAMAGED)?;
-    Ok(Summary { header, rows })
+    Ok(Summary { header, rows, lost_bytes: verifier.lost_bytes() - lost_before })
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 //!
 //! It gets a new cluster id, so it never accepts a member of the old cluster as its own.
 
+mod history;
+
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -10,10 +12,12 @@ use everlog_common::{clock::Clock, config::Config, encryption::Encryption};
 use everlog_engine::cluster::{self, ApiKey, Member, MemberState, Record};
 use everlog_raft::data_dir::{DataDir, Origin};
 use everlog_raft_store::{
-    Machine as _, Payload, Restore, Salvaged, Store,
+    Error as StoreError, Machine as _, Options, Payload, Restore, Salvaged, Store,
     threads::{block_on, spawn_blocking},
 };
-use everlog_runtime::{admin::membership, drivers::state_machine::StateMachine, storage};
+use everlog_runtime::{
+    admin::membership, drivers::state_machine::StateMachine, services::history_repair::describe, storage,
+};
 
 use super::{
     file::{Reader, Summary},
@@ -80,6 +84,15 @@ pub async fn recover(
         }
     }
 
+    let stores: Vec<_> = theirs.iter().map(|opened| opened.store.tables()).collect();
+    let lost = spawn_blocking(move || history::repair(&stores)).await??;
+    ensure!(
+        lost.is_empty() || accepted.damaged,
+        "the histories of {} runs are damaged in all these directories. Add another node's directory, or use \
+         --accept-damaged",
+        lost.len()
+    );
+
     let mut mine = theirs.remove(0);
     let is_lacking = |shard: &usize| {
         let copies = || theirs.iter().chain([&mine]).map(|it| &it.groups[*shard]);
@@ -117,7 +130,16 @@ pub async fn recover(
         }
     }
 
+    let tables = mine.store.tables();
+    let dropped: Vec<_> =
+        theirs.iter().chain([&mine]).flat_map(|it| it.salvaged.dropped()).cloned().collect();
+    let incomplete = spawn_blocking(move || history::incomplete(&tables, lost, &dropped)).await?;
+
+    let cluster = mine.machine.cluster();
     mine.force_new_cluster(config, dir).await?;
+    damage.extend(
+        incomplete.iter().map(|run| format!("history is lost: {}", describe(run, &cluster.borrow()))),
+    );
     Ok(damage)
 }
 
@@ -137,7 +159,8 @@ impl Opened {
             Err(error) => return Err(error),
             // Verify all blocks, or latent corruption would be carried into the new cluster.
             Ok(opened) => match opened.store.verify() {
-                Ok(()) => return Ok(opened),
+                // The other directories may have the damaged history.
+                Ok(()) | Err(StoreError::Unreadable(_)) => return Ok(opened),
                 Err(error) => error.to_string(),
             },
         };
@@ -155,7 +178,11 @@ impl Opened {
         let salvaged = spawn_blocking(move || Store::salvage(&directory, options)).await?;
         let salvaged =
             salvaged.with_context(|| format!("cannot salvage {}; restore a backup", path.display()))?;
-        Ok(Opened { salvaged, ..Opened::new(config, dir, path, true).await? })
+        let opened = Opened { salvaged, ..Opened::new(config, dir, path, true).await? };
+        match opened.store.verify() {
+            Ok(()) | Err(StoreError::Unreadable(_)) => Ok(opened),
+            Err(error) => Err(error.into()),
+        }
     }
 
     fn is_damaged(&self, shard: usize) -> bool {
@@ -164,7 +191,8 @@ impl Opened {
 
     async fn new(config: &Config, dir: &DataDir, path: &Path, allow_tail_loss: bool) -> Result<Opened> {
         let config = Config { data_dir: dir.path().to_owned(), ..config.clone() };
-        let store = Arc::new(storage::open_store(&config, dir, path, allow_tail_loss).await?);
+        let options = Options { allow_tail_loss, ..storage::options(&config, dir).await? };
+        let store = Arc::new(storage::open_store(path, options).await?);
         let machine = Arc::new(StateMachine::new(dir.shards() as u16, None));
         let groups = (0..dir.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));
         Ok(Opened { groups: groups.collect::<Result<_>>()?, store, machine, salvaged: Salvaged::default() })

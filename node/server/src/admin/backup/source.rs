@@ -148,6 +148,10 @@ fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> 
     let mut shards = BTreeMap::new();
     for shard in context.router.shards() {
         let Some(index) = view.applied(shard.group()) else { continue };
+        if context.groups.store().is_damaged(shard.group()) {
+            continue;
+        }
+
         let slot = context.slots().of(shard).first().copied().unwrap_or_default();
         let pinned = PinnedShard {
             end: End { index, sequence: view.sequence(shard.group()) },

@@ -44,7 +44,7 @@ impl Batch<RunChanges> {
             if run.execution.deleted {
                 return Err(Reject::Unavailable("the run is being deleted, please retry".into()));
             }
-            import::check_repeated(&self.events(&key, reader), import)?;
+            import::check_repeated(&self.events(&key, reader)?, import)?;
             return Ok(Reply::Imported { is_new: false });
         }
 

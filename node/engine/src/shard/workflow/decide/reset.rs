@@ -94,7 +94,7 @@ impl Batch<RunChanges> {
             reset::end_current(current, &request.reason);
         }
 
-        let mut events = self.events(base_state.key(), reader);
+        let mut events = self.events(base_state.key(), reader)?;
         let before_termination = events.len();
         if is_current && let Some(current) = &current {
             events.extend(events_of(&current.records));
@@ -160,7 +160,7 @@ impl Batch<RunChanges> {
             // A workflow that keeps running would otherwise outdate every draft.
             _ if let Some(draft) = &self.changes.draft => (draft.base.run_id().to_owned(), draft.point),
             ResetTo::FirstTask | ResetTo::LastTask => {
-                let events = self.events(run.execution.key(), reader);
+                let events = self.events(run.execution.key(), reader)?;
                 (run_id.to_string(), reset::point_of_task(&events, *to == ResetTo::LastTask)?)
             }
         };
@@ -192,7 +192,7 @@ impl Batch<RunChanges> {
             // As in Temporal, the chain ends at a run that was deleted.
             let Some(run_id) = next.and_then(|next| find_run(workflow, &next, reader).ok()) else { break };
             let run = &workflow.runs.get(&run_id).ok_or_else(Reject::execution_not_found)?.execution;
-            let mut events = prefetch::reappliable(&self.changes.prefetched, run.key(), excluded, reader);
+            let mut events = prefetch::reappliable(&self.changes.prefetched, run.key(), excluded, reader)?;
             events.extend(self.added_events(run.key()));
             if let Some(current) = current.filter(|current| current.execution.key().run_id == run_id) {
                 events.extend(events_of(&current.records));
@@ -214,10 +214,10 @@ impl Batch<RunChanges> {
     }
 
     /// The events of a run, with those that this batch has added.
-    pub(super) fn events(&self, run: &RunKey, reader: &dyn StateReader) -> Vec<EncodedEvent> {
-        let mut events = prefetch::history(&self.changes.prefetched, run, 1, reader);
+    pub(super) fn events(&self, run: &RunKey, reader: &dyn StateReader) -> Result<Vec<EncodedEvent>, Reject> {
+        let mut events = prefetch::history(&self.changes.prefetched, run, 1, reader)?;
         events.extend(self.added_events(run));
-        events
+        Ok(events)
     }
 
     fn added_events(&self, run: &RunKey) -> impl Iterator<Item = EncodedEvent> {
@@ -239,7 +239,7 @@ pub(super) fn end_of_chain(
     }
 
     let event = last.parent.report.as_ref().map(|report| report.0.clone()).or_else(|| {
-        let mut events = prefetch::history(prefetched, last.key(), last.close_event_id, reader);
+        let mut events = prefetch::history(prefetched, last.key(), last.close_event_id, reader).ok()?;
         events.pop().map(|event| *event.decode().event)
     });
     let child = Proto(message::execution_of(&last));

@@ -1,0 +1,160 @@
+//! Repairs the damaged generations of this node's value log from the other replicas, and reports what is lost.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use anyhow::{Result, anyhow};
+use everlog_engine::{cluster::Cluster, workflow::read::execution_core};
+use everlog_raft_store::{Repair, threads::spawn_blocking};
+use everlog_state::base::rows;
+use everlog_types::{
+    id::{NamespaceId, ShardId},
+    key::RunKey,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::drivers::{
+    context::NodeContext,
+    lost_runs::{Lists, LostRuns},
+    readers::Class,
+    replicas::{self, Fetched},
+    scan::CountingReader,
+};
+
+/// While damage remains, the pause between two rounds is this long, or that many times as long as a round.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+const PAUSE_FACTOR: u32 = 20;
+/// The most runs that a health check names.
+const LISTED_MAX: usize = 100;
+
+/// Runs forever.
+pub async fn run(context: NodeContext) {
+    let mut has_failed = false;
+    loop {
+        let began = Instant::now();
+        let outcome = round(&context).await;
+        if let Err(error) = &outcome
+            && !has_failed
+        {
+            tracing::warn!("cannot repair damaged history yet: {error:#}");
+        }
+        has_failed = outcome.is_err();
+
+        let is_done = outcome.unwrap_or(false);
+        tokio::select! {
+            () = context.tables.value_damage_found() => {}
+            () = context.lost_runs.gap_found() => {}
+            () = sleep(PAUSE_MIN.max(PAUSE_FACTOR * began.elapsed())), if !is_done => {}
+        }
+    }
+}
+
+/// Tries to repair each damaged generation. Returns whether nothing is left to watch.
+async fn round(context: &NodeContext) -> Result<bool> {
+    let mut left = Lists::default();
+    let mut failure = Ok(());
+    let mut repairs = context.tables.repairs();
+    loop {
+        let next;
+        (next, repairs) = spawn_blocking(move || (repairs.next(), repairs)).await?;
+        let Some(next) = next else { break };
+        // One generation that cannot be repaired must not hold up the others.
+        failure = failure.and(async { repair(context, next?, &mut left).await }.await);
+    }
+
+    let with_gaps = context.lost_runs.lists().with_gaps.clone();
+    let deleted = context.readers.run(Class::Scan, NamespaceId::none(), move |tables, _| {
+        let is_deleted = |run: &RunKey| execution_core(&CountingReader::new(tables), run).is_none();
+        Vec::from_iter(with_gaps.into_iter().filter(is_deleted))
+    });
+    let deleted = deleted.await.unwrap_or_default();
+
+    let mut lists = context.lost_runs.lists();
+    for run in left.unreadable.difference(&lists.unreadable) {
+        tracing::error!(?run, "a part of a history is lost: no replica has an intact copy");
+    }
+    for run in &deleted {
+        lists.with_gaps.remove(run);
+    }
+    lists.unreadable = left.unreadable;
+    lists.waiting = &left.waiting - &lists.unreadable;
+
+    failure?;
+    Ok(lists.unreadable.is_empty() && lists.waiting.is_empty() && lists.with_gaps.is_empty())
+}
+
+/// Repairs one generation as far as possible, and adds the runs that stay damaged to `left`.
+async fn repair(context: &NodeContext, mut repair: Repair, left: &mut Lists) -> Result<()> {
+    let run_of =
+        |key: &[u8]| rows::parse_history_row(key).ok_or_else(|| anyhow!("{key:?} is no history row"));
+    let mut by_shard = BTreeMap::<ShardId, BTreeMap<_, _>>::new();
+    for (key, pointer) in repair.wanted() {
+        let shard = context.router.shard_of_slot(run_of(key)?.workflow.slot());
+        by_shard.entry(shard).or_default().insert(key.clone(), *pointer);
+    }
+
+    let mut fetched_rows = 0;
+    for (shard, wanted) in by_shard {
+        let fetched =
+            replicas::fetch(context, shard, &wanted).await.map_err(|reject| anyhow!("{reject:?}"))?;
+        for (key, outcome) in fetched {
+            match outcome {
+                Fetched::Found(value) => {
+                    repair.supply(&key, value);
+                    fetched_rows += 1;
+                }
+                Fetched::Lost => {
+                    repair.write_off(&key);
+                    left.unreadable.insert(run_of(&key)?);
+                }
+                Fetched::Undecided => {
+                    left.waiting.insert(run_of(&key)?);
+                }
+            }
+        }
+    }
+
+    let generation = repair.path();
+    if spawn_blocking(move || repair.finish()).await?? {
+        tracing::info!(generation, fetched_rows, "rewrote a damaged generation of history");
+    }
+    Ok(())
+}
+
+/// The health check that lists the runs whose history cannot be served.
+pub fn check(lost_runs: &LostRuns, cluster: &Cluster) -> Result<(), String> {
+    let Lists { unreadable, waiting, with_gaps } = lost_runs.lists().clone();
+    let lost = &unreadable | &with_gaps;
+
+    let mut problems = Vec::new();
+    if !lost.is_empty() {
+        problems.push(format!(
+            "history is lost on all replicas. Restore these runs from a backup, or delete them; see \"Lost history\" in \
+             docs/operations.md:{}",
+            list(&lost, cluster)
+        ));
+    }
+    if !waiting.is_empty() {
+        problems.push(format!(
+            "history is damaged on all replicas that respond. Start the other nodes, for these runs:{}",
+            list(&waiting, cluster)
+        ));
+    }
+    if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
+}
+
+fn list(runs: &BTreeSet<RunKey>, cluster: &Cluster) -> String {
+    let lines = runs.iter().take(LISTED_MAX).map(|run| format!("\n  {}", describe(run, cluster)));
+    let more = runs.len().checked_sub(LISTED_MAX).filter(|more| *more > 0);
+    lines.chain(more.map(|more| format!("\n  and {more} more"))).collect()
+}
+
+/// Names a run by the flags with which the `temporal` command selects it.
+pub fn describe(run: &RunKey, cluster: &Cluster) -> String {
+    let id = &run.workflow.namespace_id;
+    let namespace =
+        cluster.namespaces.get(id).map_or_else(|| id.to_string(), |namespace| namespace.name.clone());
+    format!("--namespace {namespace:?} --workflow-id {:?} --run-id {}", run.workflow.workflow_id, run.run_id)
+}
