@@ -145,7 +145,7 @@ async fn wait_intact(cluster: &Cluster) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `cargo x cluster`"]
 async fn bad_blocks_on_all_nodes_cost_only_their_shards() -> Result<()> {
-    let mut cluster = Cluster::start_with(&["raft.shards=4"]).await?;
+    let mut cluster = Cluster::start_with(&["raft.shards=4", "store.scrub_seconds=2"]).await?;
     let load = Load::start(cluster.api()?);
     load.acknowledge(200).await?;
     for id in 1..=NODES {
