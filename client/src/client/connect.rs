@@ -143,7 +143,8 @@ impl Connect {
         self
     }
 
-    /// Sets the deadline of a call, including retries. Defaults to 10 seconds.
+    /// Sets the deadline of a call, including retries. Defaults to 10 seconds. A wait for a result has no deadline, but
+    /// fails if no node responds for this long, and for at least two minutes.
     #[doc = example!("let client = Client::connect(address).deadline(MINUTE).await?;")]
     pub fn deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;

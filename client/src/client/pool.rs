@@ -40,8 +40,8 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 const FAILOVER_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Timeout of one long poll. The server responds within 20 s.
 const LONG_POLL_ATTEMPT: Duration = Duration::from_secs(35);
-/// Maximum time to retry a long poll while no node responds.
-const LONG_POLL_RETRY_MAX: Duration = Duration::from_secs(120);
+/// While no node responds, a long poll is retried for this long, or until the client's deadline if that is later.
+const LONG_POLL_RETRY_MIN: Duration = Duration::from_secs(120);
 
 /// A raw client of the gRPC `WorkflowService`.
 pub type Service = WorkflowServiceClient<InterceptedService<Channel, Headers>>;
@@ -95,23 +95,30 @@ struct Node {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Plan {
     attempt: Option<Duration>,
-    total: Option<Duration>,
+    total: Total,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Total {
+    /// The client's deadline, but at least this long.
+    Deadline(Duration),
+    Fixed(Duration),
 }
 
 impl Plan {
     /// An ordinary call, within the client's own deadline.
     pub(crate) fn quick() -> Self {
-        Self { attempt: None, total: None }
+        Self { attempt: None, total: Total::Deadline(Duration::ZERO) }
     }
 
     /// A long poll for a result.
     pub(crate) fn long_poll() -> Self {
-        Self::slow(LONG_POLL_ATTEMPT, LONG_POLL_RETRY_MAX)
+        Self { attempt: Some(LONG_POLL_ATTEMPT), total: Total::Deadline(LONG_POLL_RETRY_MIN) }
     }
 
     /// A long call, with a timeout per attempt, retried for up to `total`.
     pub(crate) fn slow(attempt: Duration, total: Duration) -> Self {
-        Self { attempt: Some(attempt), total: Some(total) }
+        Self { attempt: Some(attempt), total: Total::Fixed(total) }
     }
 }
 
@@ -199,7 +206,10 @@ impl Pool {
         self.codecs.encode(&mut message)?;
 
         let started = Instant::now();
-        let total = plan.total.unwrap_or(self.deadline);
+        let total = match plan.total {
+            Total::Deadline(least) => self.deadline.max(least),
+            Total::Fixed(total) => total,
+        };
         let mut backoff = Backoff::new(FIRST_WAIT, WAIT_MAX);
         loop {
             let left = total.saturating_sub(started.elapsed());
@@ -405,20 +415,35 @@ mod tests {
         assert_eq!(Verdict::of(&broken), Verdict::Failover);
     }
 
-    #[tokio::test]
-    async fn an_unreachable_cluster_is_reported_with_its_addresses() {
+    fn unreachable(deadline: Duration) -> Pool {
         let pool = Pool::new(Settings {
             addresses: vec!["127.0.0.1:1".into(), "127.0.0.1:2".into()],
             namespace: "default".into(),
             identity: "me".into(),
-            deadline: Duration::from_millis(300),
+            deadline,
             codecs: Codecs::default(),
             interceptors: Interceptors::default(),
             headers: Vec::new(),
             tls: Tls::default(),
             transport: Arc::new(Endpoint::connect_lazy),
         });
-        let pool = pool.unwrap();
+        pool.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_poll_outlasts_an_outage_as_long_as_any_call() {
+        for (deadline, expected) in [(10, 120), (900, 900)] {
+            let pool = unreachable(Duration::from_secs(deadline));
+            let request = everlog_proto::api::workflowservice::v1::GetSystemInfoRequest {};
+            let started = Instant::now();
+            rpc!(pool, Plan::long_poll(), get_system_info, request).unwrap_err();
+            assert!(started.elapsed().as_secs().abs_diff(expected) <= 2, "{:?}", started.elapsed());
+        }
+    }
+
+    #[tokio::test]
+    async fn an_unreachable_cluster_is_reported_with_its_addresses() {
+        let pool = unreachable(Duration::from_millis(300));
         let request = everlog_proto::api::workflowservice::v1::GetSystemInfoRequest {};
         let started = Instant::now();
         let error = rpc!(pool, Plan::quick(), get_system_info, request).unwrap_err().to_string();
