@@ -54,6 +54,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         let mut fuzzer = Command::new(program);
         fuzzer.args([
             &format!("-max_total_time={seconds}"),
+            // The targets are too slow to wait until the fuzzer allows longer inputs.
+            "-len_control=0",
             "-verbosity=0",
             "-print_final_stats=1",
             "corpus",
