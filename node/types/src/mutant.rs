@@ -61,6 +61,7 @@ mutants! {
     EmptyTimelineDisplaces "empty_timeline_displaces" "a timeline that has committed nothing displaces intact nodes",
     LearnerKeepsLostEntries "learner_keeps_lost_entries" "a learner keeps entries that its voters have lost",
     HistoryNotRepaired "history_not_repaired" "damaged history is neither read from a replica nor repaired",
+    HistoryGapServed "history_gap_served" "a history is served without its lost rows",
     SnapshotForDeadMember "snapshot_for_dead_member" "a leader prepares snapshots for a member that is down",
     RemovalIgnoresShards "removal_ignores_shards" "a removal is accepted although some shards have no quorum",
     CursorSurvivesRollback "cursor_survives_rollback" "a cursor of the event log stays valid after a rollback",

@@ -27,8 +27,9 @@ const NODE_PLANS: &[(&str, &[&str])] = &[
     ("lost_quorum_continues", &["3 nodes", "EmptyDirectory on m1 m2"]),
     ("damage_forgotten", &["3 nodes", "BitRot"]),
     ("empty_timeline_displaces", &["3 nodes", "CopiedDirectory on m1 m2"]),
-    ("learner_keeps_lost_entries", &["5 nodes", "3 replicas", "RolledBackDirectory on m1 m2 m3 m4 m5"]),
+    ("learner_keeps_lost_entries", &["5 nodes", "3 replicas", "RolledBackCluster"]),
     ("history_not_repaired", &["3 nodes", "HistoryRot"]),
+    ("history_gap_served", &["3 nodes", "HistoryLoss"]),
     ("snapshot_for_dead_member", &["3 nodes", "every 10 entries", "LongOutage"]),
     ("removal_ignores_shards", &["5 nodes", "3 replicas", "LostMachine", "CopiedDirectory"]),
     ("cursor_survives_rollback", &["3 nodes", "RolledBackDirectory on m1 m2 m3"]),
@@ -46,7 +47,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let mut tally = Tally::default();
 
     let simulator = tools::ci_binary(workspace, sim::PROGRAM)?;
-    let node_simulator = tools::ci_binary(workspace, node_sim::PROGRAM)?;
+    let node_simulator = node_sim::optimized_binary(workspace)?;
     let (of_engine, of_node) = (list(&simulator)?, list(&node_simulator)?);
     let source = workspace.read(STORE_MUTANTS)?;
     let of_store = variants(&source);

@@ -1,12 +1,15 @@
 //! `cargo x node-sim`: deterministic simulation of whole nodes.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::{
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    path::PathBuf,
+};
 
 use anyhow::{Context, Result};
 
 use crate::{tally::Tally, tools, workspace::Workspace};
 
-pub const PROGRAM: &str = "everlog-node-sim";
+const PROGRAM: &str = "everlog-node-sim";
 /// The number of seeds that are new for each version of the sources.
 const FRESH_SEEDS: u64 = 1_000;
 /// The directories of the code that the simulation runs. `Cargo.lock` stands for the dependencies.
@@ -18,7 +21,12 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     if arguments.is_empty() {
         return fresh(workspace, 0, FRESH_SEEDS);
     }
-    Tally::of("node-sim", workspace.command(tools::ci_binary(workspace, PROGRAM)?).args(arguments))
+    Tally::of("node-sim", workspace.command(optimized_binary(workspace)?).args(arguments))
+}
+
+/// Builds the simulation with the profile `sim`, and returns its path.
+pub fn optimized_binary(workspace: &Workspace) -> Result<PathBuf> {
+    tools::binary(workspace, PROGRAM, &["--profile=sim", "--package", PROGRAM])
 }
 
 /// Like [`run`], on the build of `cargo test`.

@@ -1,18 +1,25 @@
 //! Invariants of the nodes. Those of the work are in [`workload`](crate::workload), and liveness is in
 //! [`Operator::repair`].
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
-use anyhow::{Result, anyhow, bail, ensure};
-use everlog_cluster_tests::api::{Api, CALL_TIMEOUT, NAMESPACE, execution, limited};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use everlog_cluster_tests::api::{self, Api, CALL_TIMEOUT, NAMESPACE, execution, limited};
 use everlog_proto::{
-    api::workflowservice::v1::DescribeWorkflowExecutionRequest,
+    api::{
+        common::v1::WorkflowExecution,
+        history::v1::HistoryEvent,
+        workflowservice::v1::{DescribeWorkflowExecutionRequest, ListWorkflowExecutionsRequest},
+    },
     cluster::{HashesRequest, ListQuarantineRequest, StatusRequest, operator_client::OperatorClient},
 };
-use futures::future::join_all;
+use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
 use serde_json::Value;
 use tokio::time::sleep;
-use tonic::Code;
+use tonic::{Code, Response};
 
 use crate::{
     operator::{Operator, peer_channel},
@@ -27,6 +34,9 @@ const LAG_SAMPLES_MAX: usize = 12;
 const STARTING: Duration = Duration::from_secs(16);
 /// The number of workflow ids whose reads together reach nearly every shard.
 const PROBES: usize = 8;
+/// For the final check of all histories, on a healthy cluster.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+const CONCURRENT_READS: usize = 8;
 
 /// An idle cluster has a window of this length in which each node stays within the following limits.
 const IDLE_WINDOW: Duration = Duration::from_secs(3);
@@ -136,6 +146,70 @@ async fn serving_if_healthy(world: &World, api: &Api) -> anyhow::Error {
             return anyhow!("calls fail, although all nodes report that they are healthy: through {machine}");
         }
         pause.await;
+    }
+}
+
+/// Invariant: the ids of a history's events count from 1.
+pub(crate) fn consecutive(workflow_id: &str, events: &[HistoryEvent]) -> Result<()> {
+    match events.iter().zip(1..).find(|(event, id)| event.event_id != *id) {
+        Some((event, id)) => {
+            bail!("a history has a gap: event {id} of {workflow_id} has the id {}", event.event_id)
+        }
+        None => Ok(()),
+    }
+}
+
+/// Invariant: each listed run has its whole history, or the cluster names it as lost, so that the operator can delete it.
+pub(crate) async fn histories(operator: &Operator) -> Result<()> {
+    let lost = unreadable_runs(operator).await?;
+    if lost.is_empty() {
+        return Ok(());
+    }
+
+    operator.repair().await?;
+    ensure!(operator.has_accepted_loss(), "a history with an intact copy is not served: {lost:?}");
+    let lost = unreadable_runs(operator).await?;
+    ensure!(lost.is_empty(), "the cluster is healthy, although a history is lost: {lost:?}");
+    Ok(())
+}
+
+/// Reads the histories of all runs, each through the next node. Returns the runs that answer DATA_LOSS.
+async fn unreadable_runs(operator: &Operator) -> Result<Vec<WorkflowExecution>> {
+    let api = operator.live_api()?;
+    let mut request = ListWorkflowExecutionsRequest { namespace: NAMESPACE.into(), ..Default::default() };
+    let mut runs = Vec::new();
+    loop {
+        let list = async |mut node: api::Client| node.list_workflow_executions(request.clone()).await;
+        let page = api.read(0, Instant::now() + READ_TIMEOUT, list).await?;
+        runs.extend(page.executions.into_iter().filter_map(|info| info.execution));
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        request.next_page_token = page.next_page_token;
+    }
+
+    let reads = runs.iter().enumerate().map(|(first, run)| is_lost(operator, &api, first, run));
+    let outcomes: Vec<bool> = stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
+    let lost =
+        Vec::from_iter(runs.iter().zip(outcomes).filter(|(_, is_lost)| *is_lost).map(|(run, _)| run.clone()));
+    trace::note(format_args!("of {} histories, {} are lost", runs.len(), lost.len()));
+    Ok(lost)
+}
+
+async fn is_lost(operator: &Operator, api: &Api, first: usize, run: &WorkflowExecution) -> Result<bool> {
+    let read = async |node| match api::history(node, &run.workflow_id, &run.run_id).await {
+        Err(status) if status.code() == Code::DataLoss => Ok(Response::new(None)),
+        // The deletion of a lost run may have finished since it was listed.
+        Err(status) if status.code() == Code::NotFound && operator.has_accepted_loss() => {
+            Ok(Response::new(Some(Vec::new())))
+        }
+        read => read.map(|events| Response::new(Some(events))),
+    };
+
+    let events = api.read(first, Instant::now() + READ_TIMEOUT, read).await;
+    match events.with_context(|| format!("a history is not served: {run:?}"))? {
+        Some(events) => consecutive(&run.workflow_id, &events).map(|()| false),
+        None => Ok(true),
     }
 }
 

@@ -1,6 +1,8 @@
 //! The steps of a plan. Each undoes its fault when it ends, except for what only an operator can repair.
 
-use std::{collections::BTreeSet, time::Duration};
+pub(crate) mod rot;
+
+use std::time::Duration;
 
 use anyhow::Result;
 use everlog_raft_store::disk::{Disk as _, sim::SimDisk};
@@ -23,10 +25,6 @@ use crate::{
 
 /// The time that it takes to exchange a directory.
 const EXCHANGE: Duration = Duration::from_millis(300);
-/// No plan starts with fewer replicas.
-const REPLICAS_MIN: usize = 3;
-/// For each step and machine.
-const ROTTEN_GENERATIONS: u32 = 4;
 
 pub(crate) async fn execute(operator: &Operator, step: &Step) -> Result<()> {
     sleep(step.at).await;
@@ -138,17 +136,15 @@ async fn on_machine(operator: &Operator, step: &Step, machine: &Machine) -> Resu
             lasting.await;
             keep_down(machine, Down::Killed, EXCHANGE).await;
         }
-        Action::HistoryRot => {
-            let others = operator.world.plan.steps.iter().filter(|other| other.action.destroys_copies());
-            let spare_copies =
-                (REPLICAS_MIN - 1).saturating_sub(others.map(|other| other.machines.len()).sum());
-            let rank = rotting_machines(&operator.world).position(|index| index == machine.index);
-            if rank.is_some_and(|rank| rank < spare_copies) {
-                for _ in 0..ROTTEN_GENERATIONS {
-                    sleep(step.lasts / ROTTEN_GENERATIONS).await;
-                    rot_history(machine, random);
-                }
-            }
+        Action::HistoryRot | Action::TableRot => {
+            rot::within_tolerance(&operator.world, step, machine, random).await;
+        }
+        Action::HistoryLoss => {
+            operator.expect_lost_history(machine);
+            rot::beyond_tolerance(machine, random);
+            // A restart empties the caches, and begins a scrub.
+            lasting.await;
+            keep_down(machine, Down::Stopped, EXCHANGE).await;
         }
         Action::ClockStep(millis) => {
             machine.step_clock(millis * 1_000_000);
@@ -169,6 +165,17 @@ async fn on_machine(operator: &Operator, step: &Step, machine: &Machine) -> Resu
             lasting.await;
             operator.expect_copy(machine, true);
             exchange(machine, |_| copy).await;
+        }
+        Action::RolledBackCluster => {
+            let copied_after = random.random_range(Duration::ZERO..step.lasts);
+            sleep(copied_after).await;
+            let copy = machine.state().disk.copy(random.random());
+            sleep(step.lasts - copied_after).await;
+
+            // The nodes return in any order.
+            operator.expect_copy(machine, true);
+            let outage = keep_down(machine, Down::Killed, random.random_range(Duration::ZERO..step.lasts));
+            tokio::join!(outage, exchange(machine, |_| copy));
         }
         Action::LostMachine => operator.lose(machine).await,
         _ => return operator.command(step, machine, random).await,
@@ -192,29 +199,6 @@ async fn exchange(machine: &Machine, other: impl FnOnce(&SimDisk) -> SimDisk) ->
     });
     machine.bring_up(Down::Killed);
     former
-}
-
-/// The machines of all steps with [`Action::HistoryRot`], in order.
-fn rotting_machines(world: &World) -> impl Iterator<Item = usize> {
-    let steps = world.plan.steps.iter().filter(|step| step.action == Action::HistoryRot);
-    BTreeSet::from_iter(steps.flat_map(|step| step.machines.iter().copied())).into_iter()
-}
-
-fn rot_history(machine: &Machine, random: &mut StdRng) {
-    let disk = machine.state().disk.clone();
-    // Listing the disk itself would wait for it.
-    let copy = disk.copy(0);
-    let mut names = copy.list("history").unwrap_or_default();
-    names.retain(|name| !name.starts_with("new-"));
-    let Some(name) = names.choose(random).map(|name| format!("history/{name}")) else { return };
-
-    let bytes = copy.content(&name).len() as u64;
-    trace::note(format_args!("{machine}: {name} rots"));
-    if bytes == 0 || random.random_ratio(1, 4) {
-        disk.replace(&name, Some(Vec::new()));
-    } else {
-        disk.flip_bit(&name, random.random_range(0..bytes), random.random_range(0..8));
-    }
 }
 
 /// Selects a byte of the store that is in use.

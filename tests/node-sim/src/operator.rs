@@ -112,6 +112,12 @@ impl Operator {
         self.notes().suspects.insert(machine.index);
     }
 
+    pub(crate) fn expect_lost_history(&self, machine: &Machine) {
+        let mut notes = self.notes();
+        notes.suspects.insert(machine.index);
+        notes.accept_loss();
+    }
+
     pub(crate) fn expect_copy(&self, machine: &Machine, is_old: bool) {
         self.expect_lost_state(machine);
         let mut notes = self.notes();

@@ -18,7 +18,9 @@ use serde::{Deserialize, Serialize};
 const SPARES: usize = 2;
 const MACHINES_MAX: usize = 7;
 /// All steps begin within this time.
-const SCHEDULE_MILLIS: u64 = 20_000;
+const SCHEDULE_MILLIS: u64 = 12_000;
+/// Enough for 5 to 20 checkpoints, and for the journal's large signals.
+const AGING: Duration = Duration::from_secs(20);
 /// A clock that is wrong by more than any timeout, and than the shortest retention.
 const A_DAY_MILLIS: i64 = 25 * 3_600_000;
 
@@ -45,6 +47,9 @@ pub(crate) struct Plan {
     pub(crate) mix: Vec<&'static dyn Feature>,
     pub(crate) steps: Vec<Step>,
     pub(crate) has_scheduled_backups: bool,
+    /// For this long before the other work and the faults, only the [journal](crate::workload::journal) grows.
+    #[serde(default, rename = "aging_ms", with = "file::millis")]
+    pub(crate) aging: Duration,
 }
 
 /// One fault, or one command of the operator.
@@ -88,9 +93,13 @@ pub(crate) enum Action {
     /// A write or a sync fails.
     DiskError,
     BitRot,
-    /// Generations of the value log are corrupted or emptied, on as many machines as leave one intact copy of each row.
-    /// That needs neither an operator nor a restart.
+    /// Generations of the value log are corrupted or emptied, while each row keeps one intact copy. That needs neither an
+    /// operator nor a restart.
     HistoryRot,
+    /// The same for bits of SSTables. That needs no operator.
+    TableRot,
+    /// Most generations of the value log are damaged on all nodes at once, so that some runs are lost.
+    HistoryLoss,
     /// The system clock is wrong by this many milliseconds.
     ClockStep(i64),
     /// The node starts on an empty directory, as after a missing mount.
@@ -99,6 +108,8 @@ pub(crate) enum Action {
     CopiedDirectory,
     /// The directory is replaced by a copy from the beginning of the step.
     RolledBackDirectory,
+    /// All directories are replaced by copies of different ages, as from snapshots of their volumes.
+    RolledBackCluster,
     /// The machine never returns.
     LostMachine,
     Join,
@@ -108,6 +119,8 @@ pub(crate) enum Action {
     Replace,
     SetReplicas,
     TransferLeader,
+    /// Leaders change about twice a second, while batch operations run.
+    LeaderChurn,
     ChangeSetting,
     RotateKey,
     Upgrade,
@@ -143,10 +156,13 @@ impl Action {
             DiskError,
             BitRot,
             HistoryRot,
+            TableRot,
+            HistoryLoss,
             ClockStep(0),
             EmptyDirectory,
             CopiedDirectory,
             RolledBackDirectory,
+            RolledBackCluster,
             LostMachine,
             Join,
             Drain,
@@ -154,6 +170,7 @@ impl Action {
             Replace,
             SetReplicas,
             TransferLeader,
+            LeaderChurn,
             ChangeSetting,
             RotateKey,
             Upgrade,
@@ -174,6 +191,7 @@ impl Action {
                 | Replace
                 | SetReplicas
                 | TransferLeader
+                | LeaderChurn
                 | ChangeSetting
                 | RotateKey
                 | Upgrade
@@ -191,18 +209,24 @@ impl Action {
         matches!(self, PowerCut | EmptyDirectory | LostMachine | Replace)
     }
 
-    /// Whether the step may cost a machine its copy of some history.
-    pub(crate) fn destroys_copies(self) -> bool {
-        use Action::*;
-        matches!(
-            self,
-            BitRot | EmptyDirectory | RolledBackDirectory | LostMachine | Remove | Replace | SetReplicas
-        )
-    }
-
     /// Whether the run executes the step at a fixed stage, instead of at its time.
     pub(crate) fn is_final(self) -> bool {
         matches!(self, Action::Restore | Action::Recover | Action::LongOutage)
+    }
+}
+
+impl Step {
+    /// The most copies of a row that the step may destroy, without regard to the others.
+    pub(crate) fn destroyed_copies(&self) -> usize {
+        use Action::*;
+        match self.action {
+            BitRot | HistoryLoss | EmptyDirectory | RolledBackDirectory | RolledBackCluster | LostMachine
+            | Remove | Replace => self.machines.len(),
+            SetReplicas => 2,
+            // Only the directories of the step's machines are used.
+            Recover => MACHINES_MAX,
+            _ => 0,
+        }
     }
 }
 
@@ -211,7 +235,7 @@ impl Plan {
         let random = &mut StdRng::seed_from_u64(seed);
         let nodes = one_of(random, &[3, 3, 3, 3, 4, 5, 5, 5, 7]);
         let mix_size = one_of(random, &[0, 1, 2, 3]);
-        Plan {
+        let mut plan = Plan {
             expected_failure: None,
             seed,
             nodes,
@@ -223,7 +247,14 @@ impl Plan {
             mix: FEATURES.sample(random, mix_size).copied().collect(),
             steps: schedule(random, nodes),
             has_scheduled_backups: random.random_ratio(1, 6),
+            aging: if random.random_ratio(1, 6) { AGING } else { Duration::ZERO },
+        };
+
+        let is_batches = |feature: &&&dyn Feature| feature.name() == "batches";
+        if plan.step(Action::LeaderChurn).is_some() && !plan.mix.iter().any(|it| is_batches(&it)) {
+            plan.mix.extend(FEATURES.iter().find(is_batches));
         }
+        plan
     }
 
     pub(crate) fn step(&self, action: Action) -> Option<&Step> {
@@ -283,6 +314,7 @@ fn schedule(random: &mut StdRng, nodes: usize) -> Vec<Step> {
 fn step(random: &mut StdRng, mut action: Action, nodes: usize, clock_steps: usize) -> Step {
     let count = match action {
         Action::PartialPartition => 2,
+        Action::HistoryLoss | Action::RolledBackCluster => nodes,
         _ if action.affects_one_machine() => 1,
         _ => one_of(random, &[1, 1, 1, 2, nodes / 2 + 1, nodes]),
     };
@@ -319,11 +351,12 @@ impl fmt::Display for Plan {
         write!(
             f,
             "seed {}: {} nodes, {shards} shards, {replicas} replicas, a snapshot every {snapshot_entries} entries, \
-             {}encrypted, {}mix {mix:?}",
+             {}encrypted, {}{}mix {mix:?}",
             self.seed,
             self.nodes,
             if self.is_encrypted { "" } else { "not " },
             if self.has_scheduled_backups { "scheduled backups, " } else { "" },
+            if self.aging.is_zero() { "" } else { "aged, " },
         )?;
         self.steps.iter().try_for_each(|step| write!(f, "\n{step}"))
     }

@@ -21,7 +21,7 @@ use crate::{
     operator::Operator,
     plan::{Action, Plan},
     trace,
-    workload::{Workload, events::Consumer},
+    workload::{Workload, events::Consumer, journal::Journal},
     world::{TICK, World, machine},
 };
 
@@ -123,6 +123,7 @@ async fn direct(operator: &Operator) -> Result<()> {
     operator.bootstrap().await?;
     let consumer = Consumer::start(operator).await?;
     let baseline = check::Resources::measure(world);
+    let mut journal = Journal::start(operator).await?;
     let mut workload = Workload::start(operator, &plan.mix).await?;
     let steps = plan.steps.iter().filter(|step| !step.action.is_final());
     let faults = try_join_all(steps.map(|step| faults::execute(operator, step)));
@@ -138,16 +139,21 @@ async fn direct(operator: &Operator) -> Result<()> {
         && let Some(backup) = operator.last_backup()
     {
         workload.abort().await;
+        journal.stop(operator).await?;
         operator.restore(&backup).await?;
         operator.repair().await?;
         history.check_cut(operator, backup.began).await?;
+        journal.check(operator, backup.began).await?;
     } else {
         if let Some(step) = plan.step(Action::Recover) {
             operator.recover_from(&step.machines).await?;
         }
         operator.repair().await?;
         sleep(AFTERMATH).await;
+        journal.stop(operator).await?;
         if !operator.has_accepted_loss() {
+            journal.close().await?;
+            journal.check(operator, trace::now()).await?;
             workload.conclude(operator).await?;
         } else {
             workload.abort().await;
@@ -162,6 +168,7 @@ async fn direct(operator: &Operator) -> Result<()> {
     }
 
     consumer.conclude(operator).await?;
+    check::histories(operator).await?;
     check::replicas(operator).await?;
     check::idle(operator).await?;
     baseline.check(world).await?;

@@ -2,6 +2,7 @@
 //! tests' mixed workload.
 
 pub(crate) mod events;
+pub(crate) mod journal;
 mod ledger;
 mod pairs;
 
@@ -10,7 +11,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use everlog_client::{Client, Worker};
 use everlog_cluster_tests::{
-    api::NAMESPACE,
+    api::{Answer, NAMESPACE},
     mix::{self, Mix, feature::Feature},
     unique::unique,
 };
@@ -125,5 +126,12 @@ impl Workload {
         tokio::try_join!(own, async { mix.await.context("the mixed workload") })?;
         ensure!(self.worker.try_join_next().is_none(), "a worker has exited");
         Ok(())
+    }
+}
+
+fn acknowledged<T>(answer: Answer<T>) -> Result<T> {
+    match answer {
+        Answer::Done(reply) => Ok(reply),
+        Answer::Rejected(status) | Answer::Unknown(_, status) => Err(status.into()),
     }
 }

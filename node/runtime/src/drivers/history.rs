@@ -12,7 +12,11 @@ use everlog_state::{
     base::{reject::Reject, rows},
     workflow::{history_rows, record::Event},
 };
-use everlog_types::{id::ShardId, key::RunKey};
+use everlog_types::{
+    id::ShardId,
+    key::RunKey,
+    mutant::{self, Mutant},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -102,6 +106,7 @@ async fn read_from_disk(
     let first_ids: Vec<_> = stored.iter().filter_map(|(key, _)| rows::history_first_event(key)).collect();
     let has_gap = match replace_damaged(context, shard, stored).await? {
         Some(rows) if is_contiguous(&first_ids, &rows, read) => return Ok(rows),
+        Some(rows) if mutant::is(Mutant::HistoryGapServed) => return Ok(rows),
         rows => rows.is_some(),
     };
 
@@ -135,6 +140,7 @@ async fn replace_damaged(
     for (key, value) in stored {
         match value.map_err(|_| fetched.remove(&key).expect("each damaged row has an outcome")) {
             Ok(value) | Err(Fetched::Found(value)) => rows.push(value),
+            Err(Fetched::Lost) if mutant::is(Mutant::HistoryGapServed) => {}
             Err(Fetched::Lost) => return Ok(None),
             Err(Fetched::Undecided) => {
                 return Err(Reject::Unavailable(

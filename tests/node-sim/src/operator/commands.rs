@@ -13,6 +13,7 @@ use everlog_proto::cluster::{
     change_quarantine_request::Action as QuarantineAction,
     change_settings_request::{Assignment, Change},
 };
+use futures::future::join_all;
 use rand::{
     RngExt as _,
     rngs::StdRng,
@@ -37,6 +38,8 @@ const SETTINGS: [(&str, &str); 4] = [
     ("system.enableEagerWorkflowStart", "false"),
     ("system.enableActivityEagerExecution", "false"),
 ];
+/// Longer than a round of the batch operations.
+const CHURN: Duration = Duration::from_secs(8);
 
 impl Operator {
     pub(crate) async fn command(&self, step: &Step, machine: &Machine, random: &mut StdRng) -> Result<()> {
@@ -53,6 +56,10 @@ impl Operator {
             Action::RotateKey => return Ok(self.world.add_master_key(random.random())?),
             Action::Inspect => return self.inspect(machine).await,
             Action::Quarantine => self.quarantine(&self.api_of([machine.index])?, step.lasts, random).await,
+            Action::LeaderChurn => {
+                let _ = timeout(CHURN, self.churn_leaders(random)).await;
+                Ok(())
+            }
             Action::Backup => self.back_up().await?,
             _ => self.request(step.action, step.lasts, machine, random).await,
         };
@@ -82,13 +89,7 @@ impl Operator {
                 self.call(contact, async |mut it| it.set_replicas(request).await).await.map(drop)
             }
             Action::TransferLeader => {
-                let (to, mut admin) = (self.node_id(contact, machine).await?, self.admin(contact));
-                for group in 0..self.world.plan.config.raft.shards {
-                    // It fails for the groups of which this node is not the leader.
-                    let _ =
-                        timeout(COMMAND_TIMEOUT, admin.transfer_leader(TransferLeaderRequest { group, to }))
-                            .await;
-                }
+                self.transfer_leaders(contact, self.node_id(contact, machine).await?).await;
                 Ok(())
             }
             Action::ChangeSetting => {
@@ -103,6 +104,28 @@ impl Operator {
                 self.call(contact, async |mut it| it.upgrade(UpgradeRequest {}).await).await.map(drop)
             }
             _ => unreachable!("{action:?} is not a command"),
+        }
+    }
+
+    /// Keeps moving the leadership of all shards between the nodes.
+    async fn churn_leaders(&self, random: &mut StdRng) {
+        loop {
+            sleep(Duration::from_millis(random.random_range(200..1_000))).await;
+            let Some(target) = self.world.deployed().choose(random) else { return };
+            let Ok(to) = self.node_id(target, target).await else { continue };
+
+            let transfers = self.world.deployed().map(|machine| self.transfer_leaders(machine, to));
+            join_all(transfers).await;
+        }
+    }
+
+    /// Transfers the leadership of the shards that a machine leads.
+    async fn transfer_leaders(&self, from: &Machine, to: u64) {
+        let mut admin = self.admin(from);
+        for group in 0..self.world.plan.config.raft.shards {
+            // It fails for the other shards.
+            let _ =
+                timeout(COMMAND_TIMEOUT, admin.transfer_leader(TransferLeaderRequest { group, to })).await;
         }
     }
 

@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context as _, bail, ensure};
 use everlog_client::{client::Handle, prelude::*};
 use everlog_cluster_tests::{
-    api::{self, Answer, Api, CALL_TIMEOUT, NAMESPACE, execution, limited},
+    api::{self, Api, CALL_TIMEOUT, NAMESPACE, execution, limited},
     mix::checker::list,
     unique::unique,
 };
@@ -34,7 +34,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 use tokio::{sync::watch, time::sleep};
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
-use super::CALL_DEADLINE;
+use super::{CALL_DEADLINE, acknowledged};
 use crate::{
     operator::{Operator, peer_channel},
     trace,
@@ -403,13 +403,6 @@ impl Pairs {
 
     fn report(&self, violation: String) {
         lock(&self.violation).get_or_insert(violation);
-    }
-}
-
-fn acknowledged<T>(answer: Answer<T>) -> anyhow::Result<T> {
-    match answer {
-        Answer::Done(reply) => Ok(reply),
-        Answer::Rejected(status) | Answer::Unknown(_, status) => Err(status.into()),
     }
 }
 

@@ -28,7 +28,7 @@ use super::{
     TICK,
     network::{LinkFault, Network, Outage},
 };
-use crate::trace;
+use crate::{faults::rot::Positions, trace};
 
 /// The time at which every run begins: 2027-01-01.
 const EPOCH: Nanos = 1_798_761_600_000_000_000;
@@ -81,6 +81,9 @@ pub(crate) struct State {
     /// The exits since the faults have ended, if they have.
     pub(crate) late_exits: Option<usize>,
     pub(crate) disk_faults: DiskFaults,
+    /// The files that were damaged on purpose, and positions that are after all their rows.
+    pub(crate) rotten_files: Vec<String>,
+    pub(crate) rotten_before: Positions,
     clock_error: Nanos,
     is_off: bool,
     restart_at: Duration,
@@ -124,6 +127,8 @@ impl Machine {
             may_exit: false,
             late_exits: None,
             disk_faults: DiskFaults::default(),
+            rotten_files: Vec::new(),
+            rotten_before: Positions::new(),
             clock_error: 0,
             is_off: false,
             restart_at: Duration::ZERO,
