@@ -71,6 +71,9 @@ pub struct Options {
     /// Whether other members can [refill](StateMachine::refill) a group. If so, a store with fatal damage to some
     /// groups opens, and suspends them.
     pub has_replicas: bool,
+    /// The address at which an empty value log begins, below 2^62. If the stores of a cluster have random ones, the
+    /// files of one never pass for those of another.
+    pub first_address: u64,
     /// The approximate memory for open sled databases, in bytes.
     pub cache_bytes: u64,
     /// Tolerates the loss of the log's tail, for example because other members have it: a damaged last write is
@@ -92,6 +95,7 @@ impl Default for Options {
             is_boundary: |_, _| true,
             partition: |_| KeyRange::all(),
             has_replicas: false,
+            first_address: 0,
             cache_bytes: 64 << 20,
             allow_tail_loss: false,
             key: None,
@@ -102,7 +106,12 @@ impl Default for Options {
 
 impl Options {
     fn value_log(&self) -> ValueLogOptions {
-        ValueLogOptions { key: self.key, is_separated: self.is_separated, is_boundary: self.is_boundary }
+        ValueLogOptions {
+            key: self.key,
+            is_separated: self.is_separated,
+            is_boundary: self.is_boundary,
+            first_address: self.first_address,
+        }
     }
 }
 

@@ -218,7 +218,9 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
         print_nodes(&reports);
         print_reasons(&reports);
         for ((check, message), nodes) in &problems {
-            outln!("cluster: {check} failed: {message} (reported by node {})", list(nodes));
+            // Further lines are a list, which operators copy from.
+            let (summary, listed) = message.split_at(message.find('\n').unwrap_or(message.len()));
+            outln!("cluster: {check} failed: {summary} (reported by node {}){listed}", list(nodes));
         }
         print_shards(&reports);
     }

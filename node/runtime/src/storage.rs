@@ -6,7 +6,7 @@ pub mod disk_space;
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
-use everlog_common::config::Config;
+use everlog_common::{config::Config, random};
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{
     Error as StoreError, KeyRange, Options, Store, StoreFault, threads::spawn_blocking,
@@ -27,6 +27,7 @@ pub async fn options(config: &Config, dir: &DataDir) -> anyhow::Result<Options> 
         is_separated: rows::is_history,
         is_boundary: history_rows::is_boundary,
         partition,
+        first_address: random::seed() >> 2,
         ..config.store_options()
     })
 }

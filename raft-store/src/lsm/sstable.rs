@@ -7,11 +7,14 @@
 //!
 //! ```text
 //! block*       ( key bytes u32 | key | tag u32 | value | sequence number u64 )*
-//! meta block   see `MetaBlock`; twice
-//! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64; twice
+//! meta block   see `MetaBlock`
+//! gap, meta block
+//! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64
+//! gap, footer
 //! ```
 //!
 //! A bad block affects only its own keys, but a table without its meta block would affect all. Hence the two copies.
+//! The gaps keep them in different sectors of the disk, and in different pages of an encrypted file.
 //!
 //! `tag` is 0 for a tombstone, which ends there. Otherwise it is `4 * (value bytes + 1)`, plus 1 if no older table has
 //! the key, plus 2 if the value is a [`Pointer`]. Any bytes after the pointer are a copy of what it points to.
@@ -43,8 +46,10 @@ use super::{
 };
 use crate::{Error, damage::DamageRecord, disk::DiskFile};
 
-const MAGIC: &[u8; 8] = b"EVERSST4";
+const MAGIC: &[u8; 8] = b"EVERSST5";
 const FOOTER_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
+/// The zeros between two copies.
+const GAP_BYTES: usize = 4 << 10;
 const IS_NEW: usize = 1;
 const IS_POINTER: usize = 2;
 const FLAG_BITS: u32 = 2;
@@ -211,16 +216,20 @@ fn read_meta_block(name: &str, file: &dyn DiskFile, bytes: u64) -> Result<(Vec<u
         file.read_at(at, &mut content).map(|_| content).map_err(Error::io(name))
     };
 
-    let footers_at = bytes.checked_sub(2 * FOOTER_BYTES as u64);
+    let footers_at = bytes.checked_sub((2 * FOOTER_BYTES + GAP_BYTES) as u64);
     let footers_at = footers_at.ok_or_else(|| damaged(name, "the file is truncated"))?;
-    let footers = read(footers_at, 2 * FOOTER_BYTES as u64)?;
-    let footers: Vec<_> = footers.chunks(FOOTER_BYTES).filter_map(parse_footer).collect();
-    let (at, crc) = *footers.first().ok_or_else(|| damaged(name, "the footer is missing or corrupt"))?;
+    let footers = [footers_at, bytes - FOOTER_BYTES as u64].map(|at| {
+        let footer = read(at, FOOTER_BYTES as u64)?;
+        parse_footer(&footer).ok_or_else(|| damaged(name, "the footer is missing or corrupt"))
+    });
+    let has_both_footers = footers.iter().all(Result::is_ok);
+    let [first, second] = footers;
+    let (at, crc) = first.or(second)?;
 
-    let both_bytes = footers_at.checked_sub(at);
+    let both_bytes = footers_at.checked_sub(at).and_then(|bytes| bytes.checked_sub(GAP_BYTES as u64));
     let copy_bytes =
         both_bytes.ok_or_else(|| damaged(name, "the offset of the meta block is out of range"))? / 2;
-    let [first, second] = [at, at + copy_bytes].map(|at| {
+    let [first, second] = [at, footers_at - copy_bytes].map(|at| {
         let copy = read(at, copy_bytes)?;
         if crc32c::crc32c(&copy) != crc {
             return Err(damaged(name, "checksum mismatch in the meta block"));
@@ -228,7 +237,7 @@ fn read_meta_block(name: &str, file: &dyn DiskFile, bytes: u64) -> Result<(Vec<u
         Ok(copy)
     });
 
-    let is_intact = footers.len() == 2 && first.is_ok() && second.is_ok();
+    let is_intact = has_both_footers && first.is_ok() && second.is_ok();
     Ok((first.or(second)?, is_intact))
 }
 
@@ -539,16 +548,16 @@ impl SsTable {
         };
 
         let encoded = bincode::DefaultOptions::new().with_fixint_encoding().serialize(&meta_block);
-        let mut end = encoded.map_err(|error| damaged(&self.name, &error.to_string()))?;
-        let crc = crc32c::crc32c(&end);
+        let encoded = encoded.map_err(|error| damaged(&self.name, &error.to_string()))?;
+        let crc = crc32c::crc32c(&encoded);
         let at = *meta_block.index.offsets.last().expect("a writer begins with the offset 0");
         self.index = meta_block.index;
         self.filters = meta_block.filters;
 
         let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
         let footer = [&fields[..], &crc32c::crc32c(&fields).to_le_bytes(), MAGIC].concat();
-        end.extend_from_within(..);
-        end.extend_from_slice(&footer.repeat(2));
+        let gap = [0; GAP_BYTES];
+        let end = [&encoded[..], &gap, &encoded, &footer, &gap, &footer].concat();
 
         let failed = |error| Error::io(self.name.clone())(error);
         self.bytes = at + end.len() as u64;
@@ -640,6 +649,7 @@ impl Rows {
 mod tests {
     use super::*;
     use crate::disk::{Disk, sim::SimDisk};
+    use crate::{Key, disk::encrypted::EncryptedFile};
 
     const NAME: &str = "table";
 
@@ -784,7 +794,13 @@ mod tests {
         let disk = SimDisk::new(1);
         drop(table(&disk, 300));
         let whole = disk.content(NAME);
-        for at in (0..whole.len()).step_by(101).chain(whole.len() - 2 * FOOTER_BYTES..whole.len()) {
+        let first_footer = whole.len() - 2 * FOOTER_BYTES - GAP_BYTES;
+        let meta_block = parse_footer(&whole[whole.len() - FOOTER_BYTES..]).expect("a footer").0 as usize;
+        let copy_bytes = (first_footer - meta_block - GAP_BYTES) / 2;
+        let used = (0..meta_block + copy_bytes).chain(first_footer - copy_bytes..first_footer).step_by(101);
+        let footers =
+            (first_footer..first_footer + FOOTER_BYTES).chain(whole.len() - FOOTER_BYTES..whole.len());
+        for at in used.chain(footers) {
             disk.flip_bit(NAME, at as u64, 4);
             let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
             table.verify_all();
@@ -799,10 +815,34 @@ mod tests {
     }
 
     #[test]
+    fn a_table_opens_without_any_one_sector_whether_or_not_it_is_encrypted() {
+        const SECTOR_BYTES: usize = 4 << 10;
+
+        for is_encrypted in [false, true] {
+            let disk = SimDisk::new(1);
+            let open = || -> Arc<dyn DiskFile> {
+                let file = disk.open(NAME).expect("a file");
+                if is_encrypted { Arc::new(EncryptedFile { file, key: Key([1; 32]) }) } else { file }
+            };
+            let mut writer = Writer::new(NAME.to_owned(), open());
+            writer.put(b"key", &write(None, false)).expect("it writes");
+            writer.finish(Properties::default()).expect("it writes");
+
+            let whole = disk.content(NAME);
+            for sector in 0..whole.len().div_ceil(SECTOR_BYTES) {
+                let mut content = whole.clone();
+                content.chunks_mut(SECTOR_BYTES).nth(sector).expect("it exists").fill(0xff);
+                disk.replace(NAME, Some(content));
+                assert!(SsTable::open(NAME.to_owned(), open()).is_ok(), "sector {sector}");
+            }
+        }
+    }
+
+    #[test]
     fn a_table_matches_the_golden_file() {
         let disk = SimDisk::new(1);
         drop(table(&disk, 7));
-        let golden = crate::tests::golden::check("sstable-4.bin", &disk.content(NAME));
+        let golden = crate::tests::golden::check("sstable-5.bin", &disk.content(NAME));
         disk.replace(NAME, Some(golden));
         let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
         let rows = table.block(0).expect("it reads").into_iter().map(plain);

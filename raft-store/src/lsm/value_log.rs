@@ -40,6 +40,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use rustix::io::Errno;
 use tokio::sync::Notify;
 
 pub(crate) use read_ahead::ReadAhead;
@@ -131,9 +132,11 @@ impl Name {
         (!addresses.is_empty()).then_some(Name { addresses, value_bytes, revision, is_partial })
     }
 
-    /// Whether this generation has replaced a part of another one, and lacks values that the other may still have.
+    /// Whether this generation lacks values that another one may have. The revision of a complete one says nothing:
+    /// an operator may have restored it after it was replaced as missing.
     fn partly_replaces(&self, other: &Name) -> bool {
-        self.is_partial && self.revision > other.revision && intersect(&self.addresses, &other.addresses)
+        let is_newer = !other.is_partial || self.revision > other.revision;
+        self.is_partial && is_newer && intersect(&self.addresses, &other.addresses)
     }
 }
 
@@ -214,6 +217,7 @@ pub(crate) struct ValueLogOptions {
     pub(crate) key: Option<Key>,
     pub(crate) is_separated: fn(&[u8]) -> bool,
     pub(crate) is_boundary: fn(&[u8], &[u8]) -> bool,
+    pub(crate) first_address: u64,
 }
 
 /// The parts of the log that all versions share.
@@ -225,7 +229,7 @@ pub(crate) struct ValueLog {
     damage_found: Notify,
     /// Unreadable addresses that a repair has given up on: their rows are deleted, or no replica has them.
     written_off: Mutex<Addresses>,
-    /// Generations that a partial one has replaced. They stay on disk while an overlapping generation is damaged: their
+    /// Generations that others have replaced. They stay on disk while an overlapping generation is damaged: their
     /// own damage may have been temporary, or an operator may have restored them.
     spares: Mutex<Vec<Arc<Generation>>>,
     /// Held while generations are replaced, by garbage collection or by a repair.
@@ -245,8 +249,8 @@ struct Allocation {
 }
 
 impl ValueLog {
-    /// Recovery: deletes leftover databases, and returns the log and its generations in address order. Opens none of
-    /// them.
+    /// Recovery: deletes leftover databases, and returns the log and its generations in address order. Opens only
+    /// those that have replaced a leftover.
     pub(crate) fn open(
         databases: Arc<dyn Databases>,
         options: ValueLogOptions,
@@ -265,9 +269,10 @@ impl ValueLog {
 
         let referenced = sstables.iter().filter_map(|table| table.references().last());
         let ends = referenced.chain(found.iter().map(|name| &name.addresses)).map(|range| range.end);
+        let next = ends.max().unwrap_or(options.first_address);
         let mut log = ValueLog {
             id: CacheId::new(),
-            allocation: Mutex::new(Allocation { next: ends.max().unwrap_or(0), ..Allocation::default() }),
+            allocation: Mutex::new(Allocation { next, ..Allocation::default() }),
             databases,
             options,
             damage_found: Notify::new(),
@@ -283,11 +288,9 @@ impl ValueLog {
         let partial: Vec<Name> = found.iter().filter(|name| name.is_partial).cloned().collect();
         for name in found {
             let is_covered = generations.last().is_some_and(|last| name.addresses.end <= last.addresses.end);
-            if partial.iter().any(|partial| partial.partly_replaces(&name)) {
+            if is_covered || partial.iter().any(|partial| partial.partly_replaces(&name)) {
                 let spare = log.generation(name, true)?;
                 log.spares().push(spare);
-            } else if is_covered {
-                log.databases.remove(&name.to_string())?;
             } else if sstables.iter().any(|table| table.references().overlaps(&name.addresses)) {
                 generations.push(log.generation(name, true)?);
             } else {
@@ -303,7 +306,30 @@ impl ValueLog {
             generations.push(missing);
         }
         generations.sort_by_key(|generation| generation.addresses.start);
-        Ok((Arc::new(log), generations))
+
+        let version = Version { sstables: sstables.to_vec(), generations, ..Version::default() };
+        log.verify_replacements(&version)?;
+        log.remove_spares(&version);
+        Ok((Arc::new(log), version.generations))
+    }
+
+    /// Verifies the generations that overlap a spare one, which an operator may have restored because they are damaged.
+    fn verify_replacements(&self, version: &Version) -> Result<(), Error> {
+        let spares: Addresses = self.spares().iter().map(|spare| spare.addresses()).collect();
+        let mut replacements = version.generations.iter().filter(|it| spares.overlaps(&it.addresses));
+        replacements.try_for_each(|generation| self.verify_whole(version, generation))
+    }
+
+    /// Verifies a generation without rate limit. Damage is no error, because it marks the generation.
+    fn verify_whole(&self, version: &Version, generation: &Generation) -> Result<(), Error> {
+        let mut progress = Verified::default();
+        loop {
+            match self.verify(version, generation, &mut progress) {
+                Ok(Some(_)) => {}
+                Ok(None) | Err(Error::Unreadable(_)) => return Ok(()),
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     fn generation(&self, name: Name, is_kept: bool) -> Result<Arc<Generation>, Error> {
@@ -394,7 +420,7 @@ impl ValueLog {
 
         let read = || self.databases.block_after(&generation.database.name, address);
         // A device can fail once. Only an error that persists is damage.
-        let found = read().or_else(|error| if is_unreadable(&error) { read() } else { Err(error) });
+        let found = read().or_else(|error| if is_lasting(&error) { read() } else { Err(error) });
         let Some((end, stored)) = found.map_err(|error| self.report(generation, error))? else {
             return Ok(None);
         };
@@ -410,7 +436,7 @@ impl ValueLog {
 
     /// Marks a generation for repair if an error shows that it is damaged.
     fn report(&self, generation: &Generation, error: Error) -> Error {
-        if !is_unreadable(&error) {
+        if !is_lasting(&error) {
             return error;
         }
 
@@ -448,12 +474,18 @@ impl ValueLog {
         self.databases.evict(&generation.database.name);
 
         let live: Addresses = generation.live(&version.sstables).collect();
-        let expected = difference(&live, &self.written_off());
-        let missing = count(difference(&expected, &progress.found));
-        if missing > 0 {
-            return Err(self.damaged(generation, &format!("{missing} bytes are missing")));
+        let missing = difference(&difference(&live, &self.written_off()), &progress.found);
+        if missing.is_empty() {
+            return Ok(None);
         }
-        Ok(None)
+
+        // A repair leaves out deleted rows, whose pointers last until their next compaction, and so across restarts.
+        let is_complete = count(progress.found.iter().cloned()) == generation.value_bytes;
+        if is_complete && generation.revision > 0 && !generation.is_damaged() {
+            self.written_off().extend(missing);
+            return Ok(None);
+        }
+        Err(self.damaged(generation, &format!("{} bytes are missing", count(missing))))
     }
 }
 
@@ -486,7 +518,15 @@ fn missing_generations(held: &[Arc<Generation>], sstables: &[Arc<SsTable>]) -> V
 
 /// Whether an error comes from the stored data or the device. Opening a database can also fail for lack of a resource.
 pub(crate) fn is_unreadable(error: &Error) -> bool {
-    error.is_damage() || error.errno() == Some(rustix::io::Errno::IO)
+    error.is_damage() || error.errno() == Some(Errno::IO)
+}
+
+/// Whether an error in reading a generation calls for its repair. That includes whatever the file system holds against
+/// its files, such as a corrupt inode or wrong permissions, but not the lack of a resource.
+fn is_lasting(error: &Error) -> bool {
+    let is_shortage =
+        |errno| matches!(errno, Errno::NOMEM | Errno::AGAIN | Errno::INTR) || error.is_transient();
+    error.is_damage() || error.errno().is_some_and(|errno| !is_shortage(errno))
 }
 
 /// The progress of [`ValueLog::verify`].

@@ -370,6 +370,9 @@ fn an_io_error_fails_only_its_read() {
 
         std::fs::rename(&saved, &file).unwrap();
         assert_eq!(read().unwrap(), b"first"[..]);
+
+        let repair = node.store.tables().repairs().next().expect("the error has asked for a repair").unwrap();
+        assert!(repair.wanted().is_empty() && repair.finish().unwrap());
         assert_eq!((node.store.fault(), node.store.damage()), (None, None));
     });
 }

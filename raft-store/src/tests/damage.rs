@@ -262,7 +262,7 @@ fn a_diverged_replica_is_discarded_and_keeps_its_vote_through_any_power_cut() {
 fn a_bad_copy_of_a_meta_block_is_merged_away() {
     run(async {
         let (world, table) = with_a_table().await;
-        world.disk.flip_bit(&table, world.disk.content(&table).len() as u64 - 100, 0);
+        world.disk.flip_bit(&table, world.disk.content(&table).len() as u64 - 10, 0);
         let store = world.open_with(scrubbing()).expect("it opens");
         until("the scrub finds it", || store.damage().is_some()).await;
         checkpoints(&store, 1).await;

@@ -47,6 +47,7 @@ pub(crate) fn options() -> Options {
         is_boundary: |_, _| true,
         partition: |_| KeyRange::all(),
         has_replicas: false,
+        first_address: 0,
         allow_tail_loss: false,
         key: None,
         scrub_period: Duration::from_secs(3600),

@@ -399,6 +399,10 @@ fn deleted_rows_need_no_copy() {
 
         assert_eq!(repair(&store, &model(18..20)), (2, 0));
         store.verify().expect("the holes are known");
+        drop(store);
+
+        let store = world.open_with(lazy()).expect("it opens");
+        store.verify().expect("the holes are no new damage");
         assert!(rows(&store, GROUP) == model((0..10).chain(18..40)));
     });
 }
@@ -420,6 +424,46 @@ fn restored_files_complete_a_partial_repair() {
         assert_eq!(repair(&store, &Model::new()), (0, 0));
         assert!(rows(&store, GROUP) == model(0..40));
         until("only the repaired generation is left", || generations(&world).len() == 1).await;
+    });
+}
+
+#[test]
+fn a_restored_generation_is_used_whatever_its_revision() {
+    run(async {
+        let world = with_generations(1).await;
+        let merging = world.open_with(eager()).expect("it opens");
+        until("the generations are merged", || generations(&world).len() == 1).await;
+        drop(merging);
+
+        let name = generations(&world).remove(0);
+        let content = world.disk.content(&name);
+        world.disk.replace(&name, None);
+        assert_eq!(repair(&world.open_with(lazy()).expect("it opens"), &model([7])), (40, 39));
+
+        world.disk.open(&name).and_then(|file| file.write_at(0, &content)).expect("it is restored");
+        let store = world.open_with(lazy()).expect("it opens");
+        assert_eq!(repair(&store, &Model::new()), (0, 0));
+        assert!(rows(&store, GROUP) == model(0..40));
+    });
+}
+
+#[test]
+fn restored_generations_repair_the_one_into_which_they_were_merged() {
+    run(async {
+        let world = with_generations(1).await;
+        let files: Vec<_> =
+            generations(&world).into_iter().map(|name| (world.disk.content(&name), name)).collect();
+        let merging = world.open_with(eager()).expect("it opens");
+        until("the generations are merged", || generations(&world).len() == 1).await;
+        drop(merging);
+
+        world.disk.replace(&generations(&world)[0], Some(Vec::new()));
+        for (content, name) in &files {
+            world.disk.open(name).and_then(|file| file.write_at(0, content)).expect("it is restored");
+        }
+        let store = world.open_with(lazy()).expect("it opens");
+        assert_eq!(repair(&store, &Model::new()), (0, 0));
+        assert!(rows(&store, GROUP) == model(0..40));
     });
 }
 
@@ -478,7 +522,7 @@ fn a_golden_generation_is_readable() {
         let sstable = format!("sstables/{0:016x}-{0:016x}", 1);
         let files =
             [sstable, generations(&written).remove(0)].map(|name| (written.disk.content(&name), name));
-        let golden = super::golden::read("value-log-3.bin", &bincode::serialize(&files).expect("it encodes"));
+        let golden = super::golden::read("value-log-4.bin", &bincode::serialize(&files).expect("it encodes"));
         let world = World::new(2);
         for (content, name) in bincode::deserialize::<[(Vec<u8>, String); 2]>(&golden).expect("two files") {
             world.disk.open(&name).and_then(|file| file.write_at(0, &content)).expect("a copy");

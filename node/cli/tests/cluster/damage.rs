@@ -199,7 +199,8 @@ async fn history_that_no_replica_has_is_listed_and_affects_only_its_run() -> Res
     cluster.node(3).lose_disk()?;
     cluster.node(3).start()?;
     cluster.wait_ready().await?;
-    let written = admin::back_up(&cluster, 1, tempfile::tempdir()?.path()).await?;
+    let backups = tempfile::tempdir()?;
+    let written = admin::back_up(&cluster, 1, backups.path()).await?;
     ensure!(written.contains("already lost"), "{written}");
     ensure!(!history(api.node(2), "intact", "").await?.is_empty());
 
@@ -207,6 +208,41 @@ async fn history_that_no_replica_has_is_listed_and_affects_only_its_run() -> Res
     let request = DeleteWorkflowExecutionRequest { namespace: NAMESPACE.into(), workflow_execution };
     api.node(0).delete_workflow_execution(request).await?;
     until("the cluster is healthy", async || Ok(admin::run(&cluster, &["status"]).await.is_ok())).await?;
+
+    // Had the run been repaired instead, an increment would not have it.
+    let written = admin::back_up(&cluster, 1, backups.path()).await?;
+    ensure!(written.contains("the last backup lacks history"), "{written}");
+    cluster.passed()
+}
+
+/// The files of another node have valid checksums. A directory in place of a file fails with an unusual error.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn foreign_unreadable_and_deleted_history_is_repaired() -> Result<()> {
+    let mut cluster = Cluster::start_with(&["raft.shards=2", "store.scrub_seconds=2"]).await?;
+    let (api, recorder) = (cluster.api()?, Recorder::new());
+    load::start_unattended(&api, &recorder, 0, "kept", TIMEOUT).await.context("no start")?;
+    admin::compare_replicas(&cluster).await?;
+    for id in 1..=NODES {
+        cluster.node(id).terminate(TIMEOUT)?;
+    }
+
+    let first = generation(&cluster.node(1).data_dir())?;
+    let second = generation(&cluster.node(2).data_dir())?;
+    fs::remove_dir_all(&first)?;
+    fs::rename(&second, &first)?;
+    fs::create_dir_all(second.join("db"))?;
+    for id in 1..=NODES {
+        cluster.node(id).start()?;
+    }
+    cluster.wait_ready().await?;
+    let repairs = |cluster: &Cluster| logged(cluster, "rewrote a damaged generation");
+    until("both nodes are repaired", async || Ok(repairs(&cluster)? >= 2)).await?;
+
+    fs::remove_dir_all(cluster.node(3).data_dir().join("history"))?;
+    until("the third node is repaired", async || Ok(repairs(&cluster)? >= 3)).await?;
+    wait_intact(&cluster).await?;
+    ensure!(logged(&cluster, RESTARTS)? == 0);
     cluster.passed()
 }
 

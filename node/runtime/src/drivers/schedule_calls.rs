@@ -75,6 +75,8 @@ async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRe
         Ok(Reply::State(state)) if !state.execution.is_running() => {
             match last_event(context, &state.execution).await {
                 Ok(event) => event,
+                // The state has the status. Without the result, the schedule can still go on.
+                Err(Reject::DataLoss(_)) => None,
                 Err(reject) => return OutboundReply::Rejected(reject),
             }
         }

@@ -132,13 +132,13 @@ pub fn check(lost_runs: &LostRuns, cluster: &Cluster) -> Result<(), String> {
     if !lost.is_empty() {
         problems.push(format!(
             "history is lost on all replicas. Restore these runs from a backup, or delete them; see \"Lost history\" in \
-             docs/operations.md:{}",
+             docs/operations.md{}",
             list(&lost, cluster)
         ));
     }
     if !waiting.is_empty() {
         problems.push(format!(
-            "history is damaged on all replicas that respond. Start the other nodes, for these runs:{}",
+            "history is damaged on all replicas that respond. Start the other nodes, for these runs{}",
             list(&waiting, cluster)
         ));
     }

@@ -178,7 +178,8 @@ pub(super) fn rewrite(
         }
     }
 
-    let revision = old.iter().map(|generation| generation.revision).fold(0, u64::max);
+    // A spare may have the same addresses, and must not have the same name.
+    let revision = old.iter().chain(&*log.spares()).map(|generation| generation.revision).fold(0, u64::max);
     let new = writer.finish(old[old.len() - 1].addresses.end, revision.saturating_add(1))?;
     new.set_kept(true);
     Ok(new)

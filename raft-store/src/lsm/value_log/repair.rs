@@ -18,7 +18,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Addresses, Extent, Generation, Pointer, Reader, Verified, gc, intersect};
+use super::{Addresses, Extent, Generation, Pointer, Reader, gc, intersect};
 use crate::{
     Error,
     lsm::{Stored, Tables, Version, sstable::Entry},
@@ -72,17 +72,10 @@ impl Tables {
     /// Verifies all generations, without rate limit. Those that fail are left to [`repairs`](Self::repairs).
     pub(crate) fn verify_values(&self) -> Result<(), Error> {
         let version = self.version();
-        for generation in &version.generations {
-            let mut progress = Verified::default();
-            loop {
-                match self.value_log().verify(&version, generation, &mut progress) {
-                    Ok(Some(_)) => {}
-                    Ok(None) | Err(Error::Unreadable(_)) => break,
-                    Err(error) => return Err(error),
-                }
-            }
-        }
-        Ok(())
+        version
+            .generations
+            .iter()
+            .try_for_each(|generation| self.value_log().verify_whole(&version, generation))
     }
 }
 

@@ -185,6 +185,16 @@ impl SledDatabases {
         self.sync(path)
     }
 
+    /// Creates the directory of all generations again if someone has deleted it.
+    fn ensure_dir(&self) -> io::Result<()> {
+        let dir = &self.shared.dir;
+        if !dir.exists() {
+            fs::create_dir(dir).or_else(|error| if dir.exists() { Ok(()) } else { Err(error) })?;
+            self.sync(dir.parent().expect("it lies in the data directory"))?;
+        }
+        Ok(())
+    }
+
     fn close_database(&self, name: &str) {
         let cell = self.lock().evict(name);
         if let Some(cell) = cell {
@@ -251,11 +261,15 @@ fn pad(tree: &sled::Tree, dir: &Path) -> sled::Result<()> {
 impl Databases for SledDatabases {
     fn list(&self) -> Result<Vec<String>, Error> {
         let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
-        self.run("", || fs::read_dir(&self.shared.dir)?.map(name).collect())
+        self.run("", || {
+            self.ensure_dir()?;
+            fs::read_dir(&self.shared.dir)?.map(name).collect()
+        })
     }
 
     fn create(&self, name: &str) -> Result<Box<dyn NewDatabase>, Error> {
         let (db, padding) = self.run(name, || {
+            self.ensure_dir()?;
             check_space(&self.shared.dir)?;
             let db = open(&self.path(name))?;
             let padding = PADDING_TREES.iter().map(|name| db.open_tree(name)).collect::<sled::Result<_>>()?;

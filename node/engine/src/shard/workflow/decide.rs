@@ -341,7 +341,7 @@ impl Batch<RunChanges> {
         }
 
         if let Body::HasChildClosed { first_run_id } = &message.body {
-            return outcome(reset::end_of_chain(workflow, first_run_id, &self.changes.prefetched, reader));
+            return outcome(reset::end_of_chain(workflow, first_run_id, &self.changes.prefetched, reader)?);
         }
 
         let is_external = matches!(message.body, Body::Signal { .. } | Body::Cancel { .. });

@@ -30,6 +30,8 @@ const SMALL_CHAIN_BYTES: u64 = 256 << 20;
 /// A whole chain is verified whenever it has grown by this many files, so that no long chain rests on a damaged one.
 const VERIFY_EVERY_FILES: usize = 12;
 const PARTIAL: &str = ".partial";
+/// The suffix of an empty file beside a backup that lacks lost history. Its header is written before that is known.
+const LACKS_HISTORY: &str = ".lacks-history";
 /// A partial file that has not been modified for this long was left by a crashed process.
 const ABANDONED_AFTER: Duration = Duration::from_secs(6 * 3_600);
 
@@ -133,13 +135,16 @@ impl Target {
                     .with_context(|| format!("cannot create the directory {}", dir.display()))?;
                 for (name, metadata) in files(dir, PARTIAL)? {
                     if metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
-                        self.remove(&name)?;
+                        self.remove_file(&name)?;
                     }
                 }
 
                 let mut partial = tempfile::Builder::new().prefix(PREFIX).suffix(PARTIAL).tempfile_in(dir)?;
                 let summary = fill(partial.as_file_mut())?;
                 partial.as_file().sync_all()?;
+                if let Some(note) = loss_note(&summary) {
+                    File::create(dir.join(note))?;
+                }
                 partial.persist(dir.join(summary.header.name()))?;
                 File::open(dir)?.sync_all()?;
                 Ok(summary)
@@ -155,6 +160,9 @@ impl Target {
                 })?;
 
                 let summary = fill(&mut spool)?;
+                if let Some(note) = loss_note(&summary) {
+                    bucket.put(&note, 0, io::empty())?;
+                }
                 bucket.put(
                     &summary.header.name(),
                     spool.metadata()?.len(),
@@ -172,15 +180,19 @@ impl Target {
 
     /// Lists the file names of all backups, with their sizes in bytes.
     pub fn names(&self) -> Result<BTreeMap<String, u64>> {
+        self.names_with(SUFFIX)
+    }
+
+    fn names_with(&self, suffix: &str) -> Result<BTreeMap<String, u64>> {
         Ok(match &self.medium {
             Medium::Directory(dir) if !dir.try_exists()? => BTreeMap::new(),
             Medium::Directory(dir) => {
-                files(dir, SUFFIX)?.map(|(name, metadata)| (name, metadata.len())).collect()
+                files(dir, suffix)?.map(|(name, metadata)| (name, metadata.len())).collect()
             }
             #[cfg(feature = "object-store")]
             Medium::Bucket(bucket) => {
                 let named = bucket.list()?.into_iter();
-                named.filter(|(name, _)| name.starts_with(PREFIX) && name.ends_with(SUFFIX)).collect()
+                named.filter(|(name, _)| name.starts_with(PREFIX) && name.ends_with(suffix)).collect()
             }
         })
     }
@@ -228,6 +240,13 @@ impl Target {
         ensure!(
             chain.len() <= increments_max,
             "the last full backup has its maximum of {increments_max} increments"
+        );
+
+        // A repair changes no sequence number, so an increment would lack the repaired rows too.
+        let notes = self.names_with(LACKS_HISTORY)?;
+        ensure!(
+            !notes.contains_key(&format!("{}{LACKS_HISTORY}", base.name())),
+            "the last backup lacks history that was lost at its time"
         );
 
         let sizes = self.names()?;
@@ -298,13 +317,25 @@ impl Target {
         Ok((summaries, verifier.finish(shards).with_context(|| format!("cannot restore {name}"))?))
     }
 
+    /// Deletes a backup.
     pub(super) fn remove(&self, name: &str) -> Result<()> {
+        self.remove_file(name)?;
+        let note = format!("{name}{LACKS_HISTORY}");
+        if self.names_with(LACKS_HISTORY)?.contains_key(&note) { self.remove_file(&note) } else { Ok(()) }
+    }
+
+    fn remove_file(&self, name: &str) -> Result<()> {
         match &self.medium {
             Medium::Directory(dir) => Ok(fs::remove_file(dir.join(name))?),
             #[cfg(feature = "object-store")]
             Medium::Bucket(bucket) => bucket.delete(name),
         }
     }
+}
+
+/// The name of the file that marks a backup as incomplete, if it is.
+fn loss_note(summary: &Summary) -> Option<String> {
+    (summary.lost_bytes > 0).then(|| format!("{}{LACKS_HISTORY}", summary.header.name()))
 }
 
 fn files(dir: &Path, suffix: &str) -> Result<impl Iterator<Item = (String, fs::Metadata)>> {

@@ -226,24 +226,27 @@ impl Batch<RunChanges> {
 }
 
 /// The outcome of a child's chain, for a parent created by a reset. `Done` if the child is running and will report its
-/// close.
+/// close. Fails while its last event is lost, because an operator may still restore it.
 pub(super) fn end_of_chain(
     workflow: &Workflow,
     first_run_id: &str,
     prefetched: &[HistoryPrefix],
     reader: &dyn StateReader,
-) -> Outcome {
-    let Some(last) = last_of_chain(workflow, first_run_id, reader) else { return Outcome::Unknown };
+) -> Result<Outcome, Reject> {
+    let Some(last) = last_of_chain(workflow, first_run_id, reader) else { return Ok(Outcome::Unknown) };
     if last.is_running() {
-        return Outcome::Done;
+        return Ok(Outcome::Done);
     }
 
-    let event = last.parent.report.as_ref().map(|report| report.0.clone()).or_else(|| {
-        let mut events = prefetch::history(prefetched, last.key(), last.close_event_id, reader).ok()?;
-        events.pop().map(|event| *event.decode().event)
-    });
+    let event = match &last.parent.report {
+        Some(report) => Some(report.0.clone()),
+        None => {
+            let mut events = prefetch::history(prefetched, last.key(), last.close_event_id, reader)?;
+            events.pop().map(|event| *event.decode().event)
+        }
+    };
     let child = Proto(message::execution_of(&last));
-    event.map_or(Outcome::Unknown, |event| Outcome::Closed { child, event: Box::new(Proto(event)) })
+    Ok(event.map_or(Outcome::Unknown, |event| Outcome::Closed { child, event: Box::new(Proto(event)) }))
 }
 
 /// Whether the tables have the whole draft. Another leader may have discarded it.

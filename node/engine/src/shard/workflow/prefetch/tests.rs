@@ -8,7 +8,7 @@ use everlog_proto::api::{
     workflowservice::v1::*,
 };
 use everlog_state::{
-    base::rows::{Kind, Row},
+    base::rows::{self, Kind, Row},
     workflow::{execution::Execution, record::Event},
 };
 use everlog_types::{
@@ -168,8 +168,8 @@ fn a_prefetched_import_reads_no_history() {
     assert_eq!(rows_read(&tables, &tables, &request, "is_new: false"), 0);
 }
 
-#[test]
-fn a_prefetched_question_about_a_closed_child_reads_no_history() {
+/// The tables after the reset of a parent whose child has completed, and the parent's question about that child.
+fn question_about_a_closed_child() -> (MemoryTables, EntityRequest) {
     let tables = scenario(
         "start order; take order; finish order child=pay,policy:abandon; take order; finish order; \
          terminate order; take pay; finish pay complete; wait 1s; drop-messages; reset order 9",
@@ -178,7 +178,26 @@ fn a_prefetched_question_about_a_closed_child_reads_no_history() {
     let parent = tables.executions().into_iter().find(Execution::is_running).expect("the new run");
     let keys = crate::workflow::pending::messages(&parent);
     let question = keys.into_iter().find_map(|key| crate::workflow::message::compose(&parent, key));
-    assert_eq!(rows_read(&tables, &tables, &question.expect("a message").into(), "Closed"), 0);
+    (tables, question.expect("a message").into())
+}
+
+#[test]
+fn a_prefetched_question_about_a_closed_child_reads_no_history() {
+    let (tables, question) = question_about_a_closed_child();
+    assert_eq!(rows_read(&tables, &tables, &question, "Closed"), 0);
+}
+
+/// An answer without the event would make the parent record that the child was terminated.
+#[test]
+fn a_child_whose_last_event_is_lost_does_not_answer() {
+    let (mut tables, question) = question_about_a_closed_child();
+    let child = tables.executions().into_iter().find(|run| &*run.key().workflow.workflow_id == "pay");
+    let child = child.expect("the child");
+    let [from, to] = [1, i64::MAX].map(|id| rows::history_key(child.key(), id));
+    rows::Rows::delete_range(&mut tables, from, to);
+
+    let (outcome, _) = decide(&tables, question);
+    assert!(outcome.contains("DataLoss"), "{outcome}");
 }
 
 #[test]
