@@ -159,7 +159,7 @@ pub(crate) fn consecutive(workflow_id: &str, events: &[HistoryEvent]) -> Result<
     }
 }
 
-/// Invariant: each listed run has its whole history, or the cluster names it as lost, so that the operator can delete it.
+/// Invariant: each listed run has its whole history, or the cluster names it as lost, for the operator to delete.
 pub(crate) async fn histories(operator: &Operator) -> Result<()> {
     let lost = unreadable_runs(operator).await?;
     if lost.is_empty() {

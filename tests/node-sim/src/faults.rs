@@ -1,6 +1,6 @@
 //! The steps of a plan. Each undoes its fault when it ends, except for what only an operator can repair.
 
-pub(crate) mod rot;
+mod rot;
 
 use std::time::Duration;
 

@@ -93,8 +93,8 @@ pub(crate) enum Action {
     /// A write or a sync fails.
     DiskError,
     BitRot,
-    /// Generations of the value log are corrupted or emptied, while each row keeps one intact copy. That needs neither an
-    /// operator nor a restart.
+    /// Generations of the value log are corrupted or emptied, while each row keeps one intact copy. That needs neither
+    /// an operator nor a restart.
     HistoryRot,
     /// The same for bits of SSTables. That needs no operator.
     TableRot,

@@ -1,6 +1,6 @@
 //! Damage to the history and the SSTables of running nodes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use everlog_raft_store::{Store, disk::Disk as _};
 use rand::{RngExt as _, rngs::StdRng, seq::IndexedRandom as _};
@@ -12,7 +12,7 @@ use crate::{
     trace,
     world::{
         World,
-        machine::{Down, Machine},
+        machine::{Down, Machine, Positions},
     },
 };
 
@@ -22,9 +22,6 @@ const ATTEMPTS: u32 = 4;
 const REPLICAS_MIN: usize = 3;
 const HISTORY: &str = "history";
 const SSTABLES: &str = "sstables";
-
-/// The applied index of each shard.
-pub(crate) type Positions = BTreeMap<u64, u64>;
 
 /// Damages a few files of a machine, as long as every row keeps an intact copy on another one. A machine counts as
 /// intact again once it has replaced its damaged files, so in time all machines can have their turn.

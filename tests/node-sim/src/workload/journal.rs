@@ -1,6 +1,6 @@
-//! An aged run. The journal is a workflow without a worker that never continues as new. It is signalled all the time, so
-//! its history has a piece in every checkpoint, which compaction gathers. One client follows that history, and another
-//! reads it whole, each through changing nodes.
+//! An aged run. The journal is a workflow without a worker that never continues as new. It is signalled all the time,
+//! so its history has a piece in every checkpoint, which compaction gathers. One client follows that history, and
+//! another reads it whole, each through changing nodes.
 
 use std::{
     sync::{Arc, Mutex},
@@ -147,7 +147,7 @@ impl Run {
         let mut data =
             vec![0; random.random_range(8..if is_large { LARGE_BYTES_MAX } else { SMALL_BYTES_MAX })];
         random.fill_bytes(&mut data);
-        let payloads = vec![Payload { data: data.into(), ..Default::default() }];
+        let payloads = vec![Payload { data, ..Default::default() }];
         Payloads { payloads, ..Default::default() }
     }
 
@@ -200,7 +200,11 @@ impl Run {
             sleep(READ_INTERVAL).await;
             let expected = lock(&self.acknowledged).len();
             match api::history(self.api.node(random::seed() as usize), &self.id, "").await {
-                Ok(events) => self.verify(&events, expected)?,
+                Ok(events) => {
+                    // No loss excuses a gap.
+                    check::consecutive(&self.id, &events).unwrap_or_else(trace::violate);
+                    self.verify(&events, expected)?;
+                }
                 Err(status) => self.tolerate(&status)?,
             }
         }

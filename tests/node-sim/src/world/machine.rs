@@ -1,6 +1,7 @@
 //! One machine: a disk, a clock, and a supervisor that keeps the node's process running.
 
 use std::{
+    collections::BTreeMap,
     fmt,
     future::pending,
     sync::{
@@ -28,7 +29,7 @@ use super::{
     TICK,
     network::{LinkFault, Network, Outage},
 };
-use crate::{faults::rot::Positions, trace};
+use crate::trace;
 
 /// The time at which every run begins: 2027-01-01.
 const EPOCH: Nanos = 1_798_761_600_000_000_000;
@@ -49,6 +50,9 @@ pub(crate) fn is_killing() -> bool {
 pub(crate) fn is_removal(exit_error: &str) -> bool {
     exit_error.contains("was removed")
 }
+
+/// The applied index of each shard.
+pub(crate) type Positions = BTreeMap<u64, u64>;
 
 pub(crate) struct Machine {
     pub(crate) index: usize,
