@@ -55,11 +55,11 @@ async fn a_damaged_member_is_rebuilt() -> Result<()> {
         let before = quarantines(&data);
         damage(&data).context(what)?;
         cluster.node(3).start()?;
+        cluster.wait_ready().await.context(what)?;
         if what.contains("generation") || what.contains("histories") {
             until("it is repaired", async || Ok(cluster.total(REPAIRED, "").await? > 0)).await?;
             ensure!(quarantines(&data) == before, "{what}: the whole store was replaced");
         }
-        cluster.wait_ready().await.context(what)?;
         write(&cluster).await.context(what)?;
         ensure!(admin::compare_replicas(&cluster).await.context(what)? > 0, "{what}: nothing was compared");
     }
@@ -194,14 +194,14 @@ async fn history_that_no_replica_has_is_listed_and_affects_only_its_run() -> Res
     };
     until("the run is lost and listed", async || Ok(is_lost(0).await && is_listed(&cluster).await)).await?;
 
-    // Neither the replacement of a disk nor a backup waits for it.
+    // Neither a backup nor the replacement of a disk waits for it. The new node may even rebuild it from the log.
     load::start_unattended(&api, &recorder, 0, "intact", TIMEOUT).await.context("no start")?;
-    cluster.node(3).lose_disk()?;
-    cluster.node(3).start()?;
-    cluster.wait_ready().await?;
     let backups = tempfile::tempdir()?;
     let written = admin::back_up(&cluster, 1, backups.path()).await?;
     ensure!(written.contains("already lost"), "{written}");
+    cluster.node(3).lose_disk()?;
+    cluster.node(3).start()?;
+    cluster.wait_ready().await?;
     ensure!(!history(api.node(2), "intact", "").await?.is_empty());
 
     let workflow_execution = Some(execution("lost", &run_id));
