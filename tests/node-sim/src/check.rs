@@ -2,7 +2,7 @@
 //! [`Operator::repair`].
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     time::{Duration, Instant},
 };
 
@@ -30,8 +30,8 @@ use crate::{
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Reported health may lag for this many samples, which is longer than an election and than a liveness timeout.
 const LAG_SAMPLES_MAX: usize = 12;
-/// A node that has just started waits for the leaders of all shards.
-const STARTING: Duration = Duration::from_secs(16);
+/// Before a node is first ready, it waits for the leaders of all shards: for 15 s from when it serves the first.
+const STARTING_SAMPLES_MAX: usize = 30;
 /// The number of workflow ids whose reads together reach nearly every shard.
 const PROBES: usize = 8;
 /// For the final check of all histories, on a healthy cluster.
@@ -83,10 +83,10 @@ async fn watch_directories(operator: &Operator) -> anyhow::Error {
     }
 }
 
-/// The failing checks of `/readyz` and of `/clusterz`, if the node has been running for long enough.
-fn failing_checks(machine: &Machine, running_for: Duration) -> Option<[Vec<&'static str>; 2]> {
+/// The failing checks of `/readyz` and of `/clusterz`, if the node is running.
+fn failing_checks(machine: &Machine) -> Option<[Vec<&'static str>; 2]> {
     let state = machine.state();
-    let process = state.process.as_ref().filter(|process| trace::now() >= process.started + running_for)?;
+    let process = state.process.as_ref()?;
     let ((readiness, cluster), _clock) = (process.health.as_ref()?, process.runtime.as_ref()?.enter());
     Some([readiness, cluster].map(|checks| checks.failures().into_iter().map(|(name, _)| name).collect()))
 }
@@ -103,21 +103,37 @@ async fn serves(api: &Api, machine: usize, probe: usize) -> bool {
 
 /// Invariant: while a sound node serves some calls, some node is ready.
 async fn ready_if_serving(world: &World, api: &Api) -> anyhow::Error {
-    let mut samples = 0;
+    let process = |machine: &Machine| (machine.index, machine.state().process.as_ref().map(|it| it.started));
+    let mut once_ready = BTreeSet::new();
+    // For each process, the consecutive samples in which it has served calls while no node was ready.
+    let mut samples = BTreeMap::new();
     loop {
         let pause = sleep(SAMPLE_INTERVAL);
-        let is_ready = |machine| failing_checks(machine, Duration::ZERO).is_some_and(|[it, _]| it.is_empty());
-        let is_sound = |machine| failing_checks(machine, STARTING).is_some_and(|[it, _]| it == ["leaders"]);
-        let sound = world.machines.iter().find(|machine| is_sound(machine));
-        samples = match sound.filter(|_| !world.machines.iter().any(|machine| is_ready(machine))) {
-            Some(machine) => {
-                let probes = join_all((0..PROBES).map(|probe| serves(api, machine.index, probe))).await;
-                if probes.contains(&true) { samples + 1 } else { 0 }
-            }
-            None => 0,
+        let failing_only = |names: &'static [&str]| {
+            let machines = world.machines.iter();
+            machines.filter(move |machine| failing_checks(machine).is_some_and(|[it, _]| it == names))
         };
-        if samples > LAG_SAMPLES_MAX {
-            return anyhow!("no node is ready, although calls are served");
+        let ready = Vec::from_iter(failing_only(&[]).map(|machine| process(machine)));
+        let sound = failing_only(&["leaders"]).max_by_key(|machine| once_ready.contains(&process(machine)));
+        let sound = sound.filter(|_| ready.is_empty());
+        once_ready.extend(ready);
+
+        let mut serving = None;
+        if let Some(machine) = sound {
+            let probes = join_all((0..PROBES).map(|probe| serves(api, machine.index, probe))).await;
+            serving = probes.contains(&true).then(|| process(machine));
+        }
+
+        match serving {
+            Some(process) => {
+                let starting = if once_ready.contains(&process) { 0 } else { STARTING_SAMPLES_MAX };
+                let samples = samples.entry(process).or_insert(0);
+                *samples += 1;
+                if *samples > LAG_SAMPLES_MAX + starting {
+                    return anyhow!("no node is ready, although calls are served");
+                }
+            }
+            None => samples.clear(),
         }
         pause.await;
     }
@@ -130,8 +146,7 @@ async fn serving_if_healthy(world: &World, api: &Api) -> anyhow::Error {
         let pause = sleep(SAMPLE_INTERVAL);
         let deployed: Vec<_> = world.deployed().collect();
         let machine = deployed[probe % deployed.len()];
-        let is_healthy =
-            |it| failing_checks(it, Duration::ZERO).is_some_and(|all| all.iter().all(Vec::is_empty));
+        let is_healthy = |it| failing_checks(it).is_some_and(|all| all.iter().all(Vec::is_empty));
         // A slow link or disk makes the probe time out, and is no failure.
         let is_fast = |it: &Machine| it.state().disk_faults.slow == 0;
         let is_testable = world.network.is_fast()

@@ -23,7 +23,7 @@ use everlog_proto::cluster::{
 use everlog_raft_store::disk::sim::SimDisk;
 use futures::future::join_all;
 use tonic::{
-    Response, Status,
+    Code, Response, Status,
     transport::{Channel, Endpoint},
 };
 
@@ -55,6 +55,8 @@ struct Notes {
     /// The directories that should have been mounted instead of empty ones.
     originals: BTreeMap<usize, SimDisk>,
     lost: BTreeSet<usize>,
+    /// The ids of the workflows of which a run was deleted because its history was lost.
+    deleted: BTreeSet<String>,
     last_backup: Option<Backup>,
     loss_accepted_at: Option<Duration>,
     /// A new cluster was forced from damaged data, so its rows may be inconsistent.
@@ -97,6 +99,15 @@ impl Operator {
     /// Whether the clients of some workflows were stopped before those had finished.
     pub(crate) fn has_abandoned_work(&self) -> bool {
         self.has_accepted_loss() || self.has_helped()
+    }
+
+    /// Whether a read may fail like this because all copies of a workflow's history were damaged.
+    pub(crate) fn expects_lost(&self, workflow_id: &str, status: &Status) -> bool {
+        match status.code() {
+            Code::DataLoss => self.world.plan.steps.iter().any(|step| step.destroyed_copies() > 0),
+            Code::NotFound => self.notes().deleted.contains(workflow_id),
+            _ => false,
+        }
     }
 
     pub(crate) fn has_helped(&self) -> bool {

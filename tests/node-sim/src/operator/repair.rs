@@ -195,6 +195,7 @@ impl Operator {
             };
 
             trace::note(format_args!("the operator deletes {id}"));
+            self.notes().deleted.insert(id.to_owned());
             let workflow_execution = Some(execution(id, run_id));
             let request =
                 DeleteWorkflowExecutionRequest { namespace: namespace.to_owned(), workflow_execution };

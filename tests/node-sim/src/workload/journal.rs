@@ -95,7 +95,7 @@ impl Journal {
         let expected = lock(&self.run.acknowledged).iter().filter(|at| **at < before).count();
         for first in 0..api.nodes() {
             let read = async |node| match api::history(node, &self.run.id, "").await {
-                Err(status) if self.run.is_tolerable_loss(&status) => Ok(Response::new(None)),
+                Err(status) if operator.expects_lost(&self.run.id, &status) => Ok(Response::new(None)),
                 read => read.map(|events| Response::new(Some(events))),
             };
             let events =
@@ -231,14 +231,11 @@ impl Run {
         Ok(())
     }
 
-    fn is_tolerable_loss(&self, status: &Status) -> bool {
-        self.may_be_lost && status.code() == Code::DataLoss
-    }
-
     /// Fails unless a read may have this error during a fault.
     fn tolerate(&self, status: &Status) -> Result<()> {
         let is_definite = api::is_final(status.code()) || status.code() == Code::DataLoss;
-        if is_definite && !self.is_tolerable_loss(status) {
+        let is_tolerable_loss = self.may_be_lost && status.code() == Code::DataLoss;
+        if is_definite && !is_tolerable_loss {
             bail!("a history with an intact copy is not served: {status}");
         }
         Ok(())

@@ -12,15 +12,12 @@ use std::{
 
 use anyhow::{Context as _, bail, ensure};
 use everlog_client::{client::Handle, prelude::*};
-use everlog_cluster_tests::{
-    api::{Api, history},
-    unique::unique,
-};
+use everlog_cluster_tests::{api::history, unique::unique};
 use everlog_common::random;
 use everlog_proto::api::history::v1::history_event::Attributes;
 use everlog_raft_store::threads::lock;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use crate::{
     operator::{LEDGER, Operator},
@@ -188,12 +185,15 @@ impl History {
     /// Checks that a restored cluster has the state of one moment, which is not before `since`: with any append, it
     /// has all that were acknowledged before that one was invoked, in whichever shard.
     pub(crate) async fn check_cut(&self, operator: &Operator, since: Duration) -> anyhow::Result<()> {
-        let api = operator.live_api()?;
+        let mut calls = lock(&self.calls).clone();
         let mut present = BTreeSet::new();
-        for id in self.ids.iter().filter(|_| since >= self.created) {
-            present.extend(stored_appends(&api, id).await.context("a ledger is not restored")?);
+        for (index, id) in self.ids.iter().enumerate().filter(|_| since >= self.created) {
+            match stored_appends(operator, id).await.context("a ledger is not restored")? {
+                Some(values) => present.extend(values),
+                None => calls.retain(|call| call.ledger != index),
+            }
         }
-        let calls = lock(&self.calls).clone();
+
         let appends = || {
             calls.iter().filter_map(|call| match call.operation {
                 Operation::Append { value, .. } => Some((call, present.contains(&value))),
@@ -220,11 +220,18 @@ fn is_failed_precondition(error: &(dyn std::error::Error + 'static)) -> bool {
     error.downcast_ref::<Box<Status>>().is_some_and(|status| status.code() == Code::FailedPrecondition)
 }
 
-/// The values of a ledger according to its current history, which needs no worker.
-async fn stored_appends(api: &Api, id: &str) -> anyhow::Result<Vec<u64>> {
-    let read = async |node| history(node, id, "").await.map(tonic::Response::new);
+/// The values of a ledger according to its current history, which needs no worker. `None` if that history was lost
+/// before the backup.
+async fn stored_appends(operator: &Operator, id: &str) -> anyhow::Result<Option<Vec<u64>>> {
+    let read = async |node| match history(node, id, "").await {
+        Err(status) if operator.expects_lost(id, &status) => Ok(Response::new(None)),
+        read => read.map(|events| Response::new(Some(events))),
+    };
+    let deadline = Instant::now() + Duration::from_secs(30);
+    let Some(events) = operator.live_api()?.read(0, deadline, read).await? else { return Ok(None) };
+
     let mut values = Vec::new();
-    for event in api.read(0, Instant::now() + Duration::from_secs(30), read).await? {
+    for event in events {
         let input = match event.attributes {
             Some(Attributes::WorkflowExecutionStartedEventAttributes(it)) => it.input,
             Some(Attributes::WorkflowExecutionSignaledEventAttributes(it)) => it.input,
@@ -238,7 +245,7 @@ async fn stored_appends(api: &Api, id: &str) -> anyhow::Result<Vec<u64>> {
             values.extend(list.or_else(|_| serde_json::from_slice(&payload.data).map(|value| vec![value]))?);
         }
     }
-    Ok(values)
+    Ok(Some(values))
 }
 
 /// Queries until a worker answers. A query fails while the workflow's tasks do.
