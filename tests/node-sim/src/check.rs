@@ -17,7 +17,6 @@ use everlog_proto::{
     cluster::{HashesRequest, ListQuarantineRequest, StatusRequest, operator_client::OperatorClient},
 };
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
-use serde_json::Value;
 use tokio::time::sleep;
 use tonic::{Code, Response};
 
@@ -60,13 +59,10 @@ pub(crate) async fn monitor(operator: &Operator) -> anyhow::Error {
 
 /// Invariant: a majority of the nodes never discards its stores.
 async fn watch_directories(operator: &Operator) -> anyhow::Error {
-    let identity = |machine: &Machine| {
-        serde_json::from_slice::<Value>(&machine.state().disk.content("identity.json")).unwrap_or_default()
-    };
     loop {
         sleep(SAMPLE_INTERVAL).await;
         let identities: Vec<_> =
-            operator.world.deployed().map(|machine| (machine, identity(machine))).collect();
+            operator.world.deployed().map(|machine| (machine, machine.identity())).collect();
         for (machine, identity) in &identities {
             if identity["initialized"] == true && identity["recovering"].is_null() {
                 operator.discard_original(machine);

@@ -173,7 +173,11 @@ impl Operator {
             self.delete_lost_runs(advice).await?;
             return Ok(true);
         }
-        if advice.contains("cluster recover") {
+        // If every node has been replaced, all wait to join and none can give advice.
+        let lost = self.notes().lost.clone();
+        let mut usable = self.world.deployed().filter(|machine| !lost.contains(&machine.index));
+        let has_directory = usable.any(|machine| machine.identity()["initialized"] == true);
+        if advice.contains("cluster recover") || !has_directory {
             let all: Vec<usize> = self.world.deployed().map(|machine| machine.index).collect();
             self.recover_from(&all).await?;
             return Ok(true);

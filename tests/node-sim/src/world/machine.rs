@@ -146,6 +146,11 @@ impl Machine {
         lock(&self.state)
     }
 
+    /// The content of `identity.json`, or null if the directory has none.
+    pub(crate) fn identity(&self) -> serde_json::Value {
+        serde_json::from_slice(&self.state().disk.content("identity.json")).unwrap_or_default()
+    }
+
     /// Takes the node down until [`Machine::bring_up`], and waits until its process is gone.
     pub(crate) async fn take_down(&self, how: Down) {
         self.state().down.push(how);
