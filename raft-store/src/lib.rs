@@ -55,7 +55,7 @@ pub use disk::watched::{Wait, Waits, blocking};
 pub use group::LogStore;
 pub use lineage::Lineage;
 pub use lsm::{
-    Batch, Deferred, KeyRange, Pointer, Repair, Repairs, Scan, Tables, Traffic, Value, View,
+    Batch, Deferred, Gaps, KeyRange, Pointer, Repair, Repairs, Scan, Tables, Traffic, Value, View,
     checkpoint::CheckpointOptions,
 };
 pub use machine::Machine;

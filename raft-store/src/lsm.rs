@@ -56,7 +56,7 @@ use serde::{Deserialize, Serialize};
 pub use batch::Batch;
 pub use pointer::Pointer;
 pub use scan::Scan;
-pub use value_log::repair::{Repair, Repairs};
+pub use value_log::repair::{Gaps, Repair, Repairs};
 pub use view::View;
 
 use sstable::{KeyHash, Selection, SsTable};

@@ -17,7 +17,9 @@ use bytes::Bytes;
 
 use crate::{
     Error, Place,
-    lsm::{KeyRange, Tables, View, Watermark, checkpoint::Flusher, sstable::SsTable, table_set::TableSet},
+    lsm::{
+        Gaps, KeyRange, Tables, View, Watermark, checkpoint::Flusher, sstable::SsTable, table_set::TableSet,
+    },
     transfer::{self, Export, Importer, Received},
 };
 
@@ -84,13 +86,13 @@ impl SnapshotData {
     }
 
     /// Reads the rows and passes them to `send`, a chunk at a time. Call it on a thread that may block.
-    pub fn stream(&self, mut send: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
+    pub fn stream(&self, gaps: Gaps, mut send: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
         let SnapshotContent::Pinned(source) = &*self.content else {
             return Err(io::Error::other("this snapshot has no rows to stream"));
         };
 
         let all = Export { group: source.group, ranges: source.ranges.clone(), after: 0 };
-        let rows = transfer::export(&source.view, &[all], false, &mut send)?;
+        let rows = transfer::export(&source.view, &[all], false, gaps, &mut send)?;
         source.metrics.written.fetch_add(1, Ordering::Relaxed);
         tracing::info!(group = source.group, rows, "sent a snapshot to a lagging member");
         Ok(())
@@ -189,7 +191,7 @@ impl Installation<'_> {
         if snapshot.is_metadata_only() {
             return copy.importer.into_files().map(Arc::new);
         }
-        snapshot.stream(|chunk| copy.write(&chunk))?;
+        snapshot.stream(Gaps::Lost, |chunk| copy.write(&chunk))?;
         copy.importer.finish().map(Arc::new)
     }
 }

@@ -229,6 +229,8 @@ pub(crate) struct ValueLog {
     damage_found: Notify,
     /// Unreadable addresses that a repair has given up on: their rows are deleted, or no replica has them.
     written_off: Mutex<Addresses>,
+    /// Unreadable addresses whose repair waits for a replica that does not respond.
+    postponed: Mutex<Addresses>,
     /// Generations that others have replaced. They stay on disk while an overlapping generation is damaged: their
     /// own damage may have been temporary, or an operator may have restored them.
     spares: Mutex<Vec<Arc<Generation>>>,
@@ -277,6 +279,7 @@ impl ValueLog {
             options,
             damage_found: Notify::new(),
             written_off: Mutex::default(),
+            postponed: Mutex::default(),
             spares: Mutex::default(),
             rewriting: Mutex::default(),
             next_new: AtomicU64::new(1),
@@ -355,6 +358,10 @@ impl ValueLog {
 
     fn written_off(&self) -> MutexGuard<'_, Addresses> {
         self.written_off.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn postponed(&self) -> MutexGuard<'_, Addresses> {
+        self.postponed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn owned(&self, name: String, is_kept: bool) -> Owned {

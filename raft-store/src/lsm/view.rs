@@ -13,7 +13,10 @@ use super::{
     FrozenMemtable, KeyRange, Stored, Tables, Version, Watermark, Watermarks,
     pointer::Addresses,
     scan::{Cursor, DiskRows, Row},
-    value_log::{ReadAhead, Reader, ValueLog, repair::RepairedReader},
+    value_log::{
+        ReadAhead, Reader, ValueLog,
+        repair::{Gaps, RepairedReader},
+    },
 };
 use crate::{Error, types::Types};
 
@@ -111,8 +114,8 @@ impl View {
         ReadAhead::new(Reader::new(self.value_log().clone(), self.version.clone()), addresses)
     }
 
-    pub(crate) fn repaired_values(&self) -> RepairedReader {
-        RepairedReader::new(self.tables.clone(), self.version.clone())
+    pub(crate) fn repaired_values(&self, gaps: Gaps) -> RepairedReader {
+        RepairedReader::new(self.tables.clone(), self.version.clone(), gaps)
     }
 
     /// Fails if the store is closing, so that a long read ends.

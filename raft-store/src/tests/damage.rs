@@ -9,7 +9,7 @@ use super::support::{
     Group, Model, TestMachine, World, expected_rows, noise, options as separating, prefix, rows, run, until,
     vote,
 };
-use crate::{Batch, KeyRange, Machine, Options, Payload, Place, Store, Value, disk::Disk as _};
+use crate::{Batch, Gaps, KeyRange, Machine, Options, Payload, Place, Store, Value, disk::Disk as _};
 
 const GROUP: u64 = 3;
 const ENTRIES: u64 = 18;
@@ -174,7 +174,7 @@ fn fatal_damage_suspends_only_its_group_until_a_refill() {
             (Some(ENTRIES + 4), Some(ENTRIES - 1))
         );
         let own = damaged.state.get_current_snapshot().await.expect("a snapshot").expect("there is one");
-        assert!(own.snapshot.stream(|_| Ok(())).is_err(), "it is no source");
+        assert!(own.snapshot.stream(Gaps::Lost, |_| Ok(())).is_err(), "it is no source");
 
         let source = World::new(2).open_with(options()).expect("it opens");
         let mut leader = Group::open(&source, GROUP).expect("a group");

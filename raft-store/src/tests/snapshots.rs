@@ -8,7 +8,7 @@ use openraft::{
 };
 
 use super::support::{Group, Model, World, entry, expected_rows, log_id, rows, run};
-use crate::{Error, SnapshotData, Store, Types, disk::Disk};
+use crate::{Error, Gaps, SnapshotData, Store, Types, disk::Disk};
 
 type Snapshot = SnapshotOf<Types, SnapshotData>;
 
@@ -37,7 +37,7 @@ async fn snapshot(group: &mut Group) -> Snapshot {
 
 pub(super) fn chunks(snapshot: &SnapshotData) -> std::io::Result<Vec<bytes::Bytes>> {
     let mut chunks = Vec::new();
-    snapshot.stream(|chunk| {
+    snapshot.stream(Gaps::Lost, |chunk| {
         chunks.push(chunk);
         Ok(())
     })?;
@@ -47,7 +47,7 @@ pub(super) fn chunks(snapshot: &SnapshotData) -> std::io::Result<Vec<bytes::Byte
 /// Transfers a snapshot to another store, chunk by chunk.
 fn transfer(snapshot: &Snapshot, to: &Store) -> std::io::Result<SnapshotData> {
     let mut writer = to.receive_snapshot(snapshot.snapshot.estimated_bytes())?;
-    snapshot.snapshot.stream(|chunk| writer.write(&chunk))?;
+    snapshot.snapshot.stream(Gaps::Lost, |chunk| writer.write(&chunk))?;
     writer.finish()
 }
 
@@ -59,7 +59,7 @@ fn the_sender_of_a_snapshot_writes_nothing() {
         store.tables().checkpoint().expect("a checkpoint");
         let (sent, before) = (snapshot(&mut from).await, world.disk.list("sstables").expect("names"));
         assert!(sent.snapshot.estimated_bytes() > 0);
-        let streamed = sent.snapshot.stream(|_| {
+        let streamed = sent.snapshot.stream(Gaps::Lost, |_| {
             assert_eq!(world.disk.list("sstables")?, before);
             Ok(())
         });

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use openraft::storage::RaftStateMachine as _;
 
 use super::support::{Group, Model, World, key, noise, options, prefix, rows, run, until, viewed};
-use crate::{Batch, Error, KeyRange, Machine, Options, Payload, Store, Value, disk::Disk as _};
+use crate::{Batch, Error, Gaps, KeyRange, Machine, Options, Payload, Store, Value, disk::Disk as _};
 
 const GROUP: u64 = 3;
 const ROW_BYTES: usize = 4_000;
@@ -159,7 +159,7 @@ fn a_snapshot_that_arrives_during_checkpoints_keeps_its_values() {
         let mut group = group(&store);
         change(&store, &mut group, '+', 100..101).await;
         let mut writer = store.receive_snapshot(0).expect("a file");
-        sent.snapshot.stream(|chunk| writer.write(&chunk)).expect("it arrives");
+        sent.snapshot.stream(Gaps::Lost, |chunk| writer.write(&chunk)).expect("it arrives");
         let received = writer.finish().expect("it is complete");
         for number in 101..104 {
             change(&store, &mut group, '+', number..number + 1).await;
@@ -196,7 +196,7 @@ fn an_abandoned_snapshot_leaves_no_generation() {
         let store = world.open().expect("it opens");
         for is_finished in [false, true] {
             let mut writer = store.receive_snapshot(0).expect("a file");
-            sent.snapshot.stream(|chunk| writer.write(&chunk)).expect("it arrives");
+            sent.snapshot.stream(Gaps::Lost, |chunk| writer.write(&chunk)).expect("it arrives");
             assert_eq!(generations(&world).len(), 1);
             if is_finished {
                 drop(writer.finish().expect("it is complete"))
@@ -370,6 +370,34 @@ fn a_lost_row_keeps_its_key_through_a_snapshot_and_can_be_repaired_later() {
             assert!(rows(store, GROUP) == model(0..40));
             store.verify().expect("it is intact");
         }
+    });
+}
+
+#[test]
+fn a_snapshot_with_postponed_rows_keeps_the_copies_of_its_receiver() {
+    run(async {
+        let world = with_generations(1).await;
+        world.disk.replace(&generations(&world)[1], None);
+        let store = world.open_with(lazy()).expect("it opens");
+        let repairing = store.tables().repairs().next().expect("one").expect("a diagnosis");
+        repairing.wanted().keys().for_each(|key| repairing.postpone(key));
+        assert_eq!(repairing.wanted().len(), 10);
+
+        // It has half of the rows that the sender lacks.
+        let receiver = World::new(2).open_with(lazy()).expect("it opens");
+        let mut receiving = group(&receiver);
+        change(&receiver, &mut receiving, '+', 0..15).await;
+
+        let sent =
+            group(&store).state.get_current_snapshot().await.expect("a snapshot").expect("there is one");
+        let mut writer = receiver.receive_snapshot(0).expect("there is space");
+        sent.snapshot.stream(Gaps::LostOrPostponed, |chunk| writer.write(&chunk)).expect("it does not wait");
+        let received = writer.finish().expect("it is complete");
+        receiving.state.install_snapshot(&sent.meta, received).await.expect("it is installed");
+
+        assert!(readable(&receiver) == model((0..15).chain(20..40)));
+        assert_eq!(repair(&receiver, &model(0..40)), (5, 0));
+        receiver.verify().expect("it is intact");
     });
 }
 

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     Error,
     lsm::{
-        KeyRange, Stored, View,
+        Gaps, KeyRange, Stored, View,
         pointer::{self, Addresses},
         value_log::Extent,
     },
@@ -37,7 +37,7 @@ impl View {
         exports: &[Export],
         mut send: impl FnMut(Bytes) -> io::Result<()>,
     ) -> io::Result<()> {
-        export(self, exports, true, &mut send).map(drop)
+        export(self, exports, true, Gaps::Lost, &mut send).map(drop)
     }
 }
 
@@ -46,6 +46,7 @@ pub(crate) fn export(
     view: &View,
     exports: &[Export],
     has_inventory: bool,
+    gaps: Gaps,
     send: &mut dyn FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<u64> {
     let mut out = ChunkWriter::new(send);
@@ -76,13 +77,13 @@ pub(crate) fn export(
     }
 
     let offsets = Offsets::new(&addresses);
-    send_values(view, addresses, &mut out)?;
+    send_values(view, addresses, gaps, &mut out)?;
     let rows = send_rows(view, exports, &offsets, &mut out)?;
     out.finish()?;
     Ok(rows)
 }
 
-fn send_values(view: &View, mut left: Addresses, out: &mut ChunkWriter<'_>) -> io::Result<()> {
+fn send_values(view: &View, mut left: Addresses, gaps: Gaps, out: &mut ChunkWriter<'_>) -> io::Result<()> {
     out.put(&Record::Size(pointer::count(left.iter().cloned())))?;
     while !left.is_empty() {
         let mut values = view.values(left.clone());
@@ -96,7 +97,7 @@ fn send_values(view: &View, mut left: Addresses, out: &mut ChunkWriter<'_>) -> i
         }
         drop(values);
 
-        let repaired = view.repaired_values();
+        let repaired = view.repaired_values(gaps);
         let mut bytes = 0;
         while bytes < BYTES_AFTER_DAMAGE
             && let Some(range) = left.first()

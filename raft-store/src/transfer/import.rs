@@ -9,7 +9,7 @@ use super::chunk::{ChunkReader, Record, damaged};
 use crate::lsm::{
     Stored, Tables, Value, Write,
     builder::TableBuilder,
-    pointer::Pointer,
+    pointer::{Addresses, Pointer},
     sstable::Properties,
     table_set::{NewFile, TableSet},
     value_log::{Appended, Extent},
@@ -21,12 +21,15 @@ const VALUE_BYTES_MAX: u64 = 1 << 46;
 
 /// A stream that is being received. Its files are synced as they grow.
 pub(crate) struct Importer {
+    tables: Tables,
     chunks: ChunkReader,
     file: NewFile,
     table: TableBuilder,
     /// The addresses of the values that have arrived, and the number that are still to come.
     values: Range<u64>,
     expected_bytes: u64,
+    /// The addresses of the values that the sender could not read.
+    gaps: Addresses,
     sequence: u64,
     forks: Vec<LogIdOf<Types>>,
 }
@@ -45,11 +48,13 @@ impl Importer {
         let file = table_set.new_file()?;
         let table = TableBuilder::new(&file, tables.value_log());
         Ok(Importer {
+            tables: tables.clone(),
             chunks: ChunkReader::default(),
             file,
             table,
             values: 0..0,
             expected_bytes: 0,
+            gaps: Addresses::new(),
             sequence: 0,
             forks: Vec::new(),
         })
@@ -101,7 +106,11 @@ impl Importer {
 
     fn append(&mut self, extent: Extent) -> io::Result<()> {
         self.expected_bytes = self.expected_bytes.checked_sub(extent.value_bytes()).ok_or_else(damaged)?;
+        let start = self.values.end;
         self.values.end += extent.value_bytes();
+        if matches!(extent, Extent::Gap(1..)) {
+            self.gaps.insert(start..self.values.end);
+        }
         self.table.values().append(extent)?;
         Ok(())
     }
@@ -117,11 +126,24 @@ impl Importer {
             if pointer.addresses().end > self.values.end {
                 return Err(damaged());
             }
-            Stored::Separated(pointer)
+            self.own_copy(key, pointer)?.map_or(Stored::Separated(pointer), Stored::Inline)
         } else {
             Stored::Inline(Value::Bytes(Bytes::copy_from_slice(value)))
         };
         Ok(self.table.put(key, Write { value: Some(value), sequence, is_new: false })?)
+    }
+
+    /// This store's value of a row that the stream lacks. It may be the last copy, which the stream would replace.
+    fn own_copy(&self, key: &[u8], pointer: Pointer) -> io::Result<Option<Value>> {
+        if !self.gaps.overlaps(&pointer.addresses()) {
+            return Ok(None);
+        }
+
+        match self.tables.get_for_repair(key) {
+            Ok(value) => Ok(value.filter(|value| pointer.matches(&value.to_bytes()))),
+            Err(error) if error.is_damage() => Ok(None),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Fails with `InvalidData` if the last chunk has not arrived.

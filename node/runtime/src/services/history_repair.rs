@@ -110,6 +110,7 @@ async fn repair(context: &NodeContext, mut repair: Repair, left: &mut Lists) -> 
                     left.unreadable.insert(run_of(&key)?);
                 }
                 Fetched::Undecided => {
+                    repair.postpone(&key);
                     left.waiting.insert(run_of(&key)?);
                 }
             }
@@ -138,7 +139,8 @@ pub fn check(lost_runs: &LostRuns, cluster: &Cluster) -> Result<(), String> {
     }
     if !waiting.is_empty() {
         problems.push(format!(
-            "history is damaged on all replicas that respond. Start the other nodes, for these runs{}",
+            "history is damaged on all replicas that respond. Start the other nodes, or remove those that are lost, \
+             for these runs{}",
             list(&waiting, cluster)
         ));
     }

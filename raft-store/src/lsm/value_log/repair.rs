@@ -31,6 +31,15 @@ const GENERATIONS_PER_SCAN: usize = 16;
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(20);
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The unreadable rows for which a stream has a gap, instead of waiting for their repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Gaps {
+    /// Those that are [written off](Repair::write_off).
+    Lost,
+    /// Also those that are [postponed](Repair::postpone).
+    LostOrPostponed,
+}
+
 /// The diagnosis of one damaged generation, and the values that were found for it.
 pub struct Repair {
     tables: Tables,
@@ -183,6 +192,7 @@ impl Repair {
             };
             if !is_unreadable {
                 log.written_off().remove(pointer.addresses());
+                log.postponed().remove(pointer.addresses());
                 continue;
             }
 
@@ -225,6 +235,13 @@ impl Repair {
         }
     }
 
+    /// Declares that only a replica that does not respond may have a wanted row.
+    pub fn postpone(&self, key: &[u8]) {
+        if let Some(pointer) = self.wanted.get(key) {
+            self.tables.value_log().postponed().insert(pointer.addresses());
+        }
+    }
+
     /// Rewrites the generation with the supplied values. If rows are still wanted, the new generation is partial and
     /// the old one stays on disk. Without any supplied value, nothing changes. Returns whether it was rewritten.
     /// Blocks.
@@ -253,7 +270,9 @@ impl Repair {
         log.remove_spares(&tables.version());
 
         for (address, value) in found {
-            log.written_off().remove(address..address + value.len() as u64);
+            let addresses = address..address + value.len() as u64;
+            log.written_off().remove(addresses.clone());
+            log.postponed().remove(addresses);
         }
         Ok(true)
     }
@@ -263,14 +282,15 @@ impl Repair {
 pub(crate) struct RepairedReader {
     tables: Tables,
     version: Arc<Version>,
+    gaps: Gaps,
 }
 
 impl RepairedReader {
-    pub(crate) fn new(tables: Tables, version: Arc<Version>) -> RepairedReader {
-        RepairedReader { tables, version }
+    pub(crate) fn new(tables: Tables, version: Arc<Version>, gaps: Gaps) -> RepairedReader {
+        RepairedReader { tables, version, gaps }
     }
 
-    /// The first extent of a range. It is a gap if the bytes are written off.
+    /// The first extent of a range, which may be a gap.
     pub(crate) fn extent(&self, range: &Range<u64>) -> Result<Extent, Error> {
         let generation = self.version.generation_of(range.start)?;
         let deadline = Instant::now() + REPAIR_TIMEOUT;
@@ -288,7 +308,7 @@ impl RepairedReader {
             };
 
             while Arc::ptr_eq(tried, newest()) {
-                if let Some(gap) = self.tables.value_log().written_off().get(&range.start) {
+                if let Some(gap) = self.gap_at(range.start) {
                     return Ok(Extent::Gap(
                         gap.end.min(range.end).min(generation.addresses.end) - range.start,
                     ));
@@ -299,6 +319,15 @@ impl RepairedReader {
                     return Err(error);
                 }
             }
+        }
+    }
+
+    fn gap_at(&self, address: u64) -> Option<Range<u64>> {
+        let log = self.tables.value_log();
+        let lost = log.written_off().get(&address).cloned();
+        match self.gaps {
+            Gaps::Lost => lost,
+            Gaps::LostOrPostponed => lost.or_else(|| log.postponed().get(&address).cloned()),
         }
     }
 

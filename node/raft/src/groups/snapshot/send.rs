@@ -5,7 +5,7 @@ use std::{convert::Infallible, io, sync::Arc, time::Duration};
 use anyhow::{Context as _, bail, ensure};
 use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
 use everlog_raft_store::{
-    SnapshotData,
+    Gaps, SnapshotData,
     threads::{block_on, spawn_blocking},
 };
 use everlog_types::{
@@ -207,7 +207,7 @@ impl CatchUp<'_> {
     async fn read_snapshot(&self) -> anyhow::Result<()> {
         let group = self.transfers.group(self.connection.group).context("the group has stopped")?;
         let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
-        Ok(spawn_blocking(move || snapshot.snapshot.stream(|_| Ok(()))).await??)
+        Ok(spawn_blocking(move || snapshot.snapshot.stream(Gaps::Lost, |_| Ok(()))).await??)
     }
 
     /// Returns the member's position if the log has every entry after it.
@@ -287,10 +287,14 @@ impl Transfer {
         let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
         let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
 
+        // The quorum may need a voter, also to remove the absent replica for which a repair waits. A learner must wait:
+        // it could take the place of that replica, whose copy would then be deleted.
+        let gaps = if group.voters().contains(&self.target) { Gaps::LostOrPostponed } else { Gaps::Lost };
+
         tokio::select! {
             biased;
             never = keep_retained(self.transfers.clone(), self.group, self.target, index) => match never {},
-            reply = self.send(vote, snapshot) => reply,
+            reply = self.send(vote, snapshot, gaps) => reply,
         }
     }
 
@@ -298,8 +302,9 @@ impl Transfer {
         &mut self,
         vote: VoteOf<C>,
         snapshot: SnapshotOf<C, SnapshotData>,
+        gaps: Gaps,
     ) -> anyhow::Result<SnapshotReply> {
-        let sent = self.stream(vote, snapshot).await;
+        let sent = self.stream(vote, snapshot, gaps).await;
         // Without the last chunk the receiver discards the snapshot. If it failed first, its reply has the reason.
         let reply = timeout(INSTALL_TIMEOUT, self.replies.message());
         match sent {
@@ -311,14 +316,19 @@ impl Transfer {
         }
     }
 
-    async fn stream(&mut self, vote: VoteOf<C>, snapshot: SnapshotOf<C, SnapshotData>) -> anyhow::Result<()> {
+    async fn stream(
+        &mut self,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, SnapshotData>,
+        gaps: Gaps,
+    ) -> anyhow::Result<()> {
         let chunks = self.chunks.take().context("the transfer has ended")?;
         let header = Some(wire::snapshot_header(&vote, &snapshot.meta)?);
         timeout(CHUNK_TIMEOUT, chunks.send(SnapshotChunk { header, ..SnapshotChunk::default() })).await??;
 
         let (queue, mut read) = mpsc::channel(CHUNKS_AHEAD);
         let reading = spawn_blocking(move || {
-            snapshot.snapshot.stream(|data| block_on(queue.send(data)).map_err(io::Error::other))
+            snapshot.snapshot.stream(gaps, |data| block_on(queue.send(data)).map_err(io::Error::other))
         });
 
         let mut limiter = RateLimiter::new(self.transfers.bytes_per_second);
