@@ -5,6 +5,7 @@ mod rot;
 use std::time::Duration;
 
 use anyhow::Result;
+use everlog_common::config::Config;
 use everlog_raft_store::disk::{Disk as _, sim::SimDisk};
 use futures::future::join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
@@ -18,7 +19,7 @@ use crate::{
     workload::Workload,
     world::{
         World,
-        machine::{Down, Machine},
+        machine::{Down, Machine, State},
         network::LinkFault,
     },
 };
@@ -158,24 +159,24 @@ async fn on_machine(operator: &Operator, step: &Step, machine: &Machine) -> Resu
         }
         Action::CopiedDirectory => {
             operator.expect_copy(machine, false);
-            exchange(machine, |disk| disk.copy(random.random())).await;
+            exchange(machine, |state| state.disk.copy(random.random())).await;
         }
         Action::RolledBackDirectory => {
-            let copy = machine.state().disk.copy(random.random());
+            let copy = Image::of(machine, random);
             lasting.await;
             operator.expect_copy(machine, true);
-            exchange(machine, |_| copy).await;
+            copy.roll_back(machine).await;
         }
         Action::RolledBackCluster => {
             let copied_after = random.random_range(Duration::ZERO..step.lasts);
             sleep(copied_after).await;
-            let copy = machine.state().disk.copy(random.random());
+            let copy = Image::of(machine, random);
             sleep(step.lasts - copied_after).await;
 
             // The nodes return in any order.
             operator.expect_copy(machine, true);
             let outage = keep_down(machine, Down::Killed, random.random_range(Duration::ZERO..step.lasts));
-            tokio::join!(outage, exchange(machine, |_| copy));
+            tokio::join!(outage, copy.roll_back(machine));
         }
         Action::LostMachine => operator.lose(machine).await,
         _ => return operator.command(step, machine, random).await,
@@ -189,12 +190,33 @@ async fn keep_down(machine: &Machine, how: Down, duration: Duration) {
     machine.bring_up(how);
 }
 
+/// A copy of a directory, and the configuration that belongs to it: the machine may be redeployed meanwhile.
+struct Image {
+    disk: SimDisk,
+    config: Config,
+}
+
+impl Image {
+    fn of(machine: &Machine, random: &mut StdRng) -> Image {
+        let state = machine.state();
+        Image { disk: state.disk.copy(random.random()), config: state.config.clone() }
+    }
+
+    async fn roll_back(self, machine: &Machine) {
+        let mount = |state: &mut State| {
+            state.config = self.config;
+            self.disk
+        };
+        exchange(machine, mount).await;
+    }
+}
+
 /// Restarts a node on another directory, and returns the former one.
-async fn exchange(machine: &Machine, other: impl FnOnce(&SimDisk) -> SimDisk) -> SimDisk {
+async fn exchange(machine: &Machine, other: impl FnOnce(&mut State) -> SimDisk) -> SimDisk {
     machine.take_down(Down::Killed).await;
     sleep(EXCHANGE).await;
     let former = machine.change_disk(|state| {
-        let other = other(&state.disk);
+        let other = other(state);
         std::mem::replace(&mut state.disk, other)
     });
     machine.bring_up(Down::Killed);

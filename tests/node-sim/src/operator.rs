@@ -59,6 +59,8 @@ struct Notes {
     deleted: BTreeSet<String>,
     last_backup: Option<Backup>,
     loss_accepted_at: Option<Duration>,
+    /// Every node has been started on a copy, and so the cluster may have continued from an earlier state.
+    is_rolled_back: bool,
     /// A new cluster was forced from damaged data, so its rows may be inconsistent.
     has_accepted_damage: bool,
     /// The cluster has waited for the operator, possibly for longer than clients do.
@@ -137,6 +139,7 @@ impl Operator {
         let are_all_copies = (0..self.world.plan.nodes).all(|index| notes.copies.contains_key(&index));
         if are_all_copies && notes.copies.values().any(|is_old| *is_old) {
             notes.accept_loss();
+            notes.is_rolled_back = true;
         }
     }
 

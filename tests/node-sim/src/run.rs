@@ -142,8 +142,10 @@ async fn direct(operator: &Operator) -> Result<()> {
         journal.stop(operator).await?;
         operator.restore(&backup).await?;
         operator.repair().await?;
-        history.check_cut(operator, backup.began).await?;
-        journal.check(operator, backup.began).await?;
+        if let Some(time) = backup.complete_until {
+            history.check_cut(operator, time).await?;
+            journal.check(operator, time).await?;
+        }
     } else {
         if let Some(step) = plan.step(Action::Recover) {
             operator.recover_from(&step.machines).await?;

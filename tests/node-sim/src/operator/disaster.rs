@@ -27,8 +27,9 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Backup {
     header: Header,
-    /// The time of the request. The backup has every write that was acknowledged before.
-    pub(crate) began: Duration,
+    /// The time of the request, before which every acknowledged write is in the backup. `None` if the cluster had been
+    /// rolled back.
+    pub(crate) complete_until: Option<Duration>,
 }
 
 impl Operator {
@@ -58,7 +59,8 @@ impl Operator {
         }
         let saved = target.save(|file| Ok(file.write_all(&bytes)?)).context("a backup is invalid")?;
         target.verify(&saved.header.name()).context("the chain of a backup is invalid")?;
-        self.notes().last_backup = Some(Backup { header: saved.header, began });
+        let complete_until = (!self.notes().is_rolled_back).then_some(began);
+        self.notes().last_backup = Some(Backup { header: saved.header, complete_until });
         Ok(Ok(()))
     }
 
