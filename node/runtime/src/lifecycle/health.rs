@@ -13,7 +13,11 @@ use std::{
 };
 
 use everlog_proto::cluster::StatusReply;
-use everlog_raft::{groups::Groups, health::Cause, transport::Peers};
+use everlog_raft::{
+    groups::{Group, Groups},
+    health::Cause,
+    transport::Peers,
+};
 use everlog_types::{
     id::{NodeId, ShardId},
     mutant::{self, Mutant},
@@ -115,11 +119,17 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
 
     let checked = groups.clone();
     health.check("applied", move || {
+        if checked.get(ShardId::METADATA).is_ok_and(Group::is_suspended) {
+            let why = "this node's replica of shard 0 is damaged, and waits for an intact copy. If no node has one, \
+                       see `everlog cluster recover --help`";
+            return Err(why.to_owned());
+        }
+
         shards_where(&checked, "lagging shards", |group| {
             let status = group.status();
             let is_lagging = status.commit_index > status.applied_index + LAG_MAX;
             if group.id() == ShardId::METADATA {
-                return is_lagging || group.is_suspended();
+                return is_lagging;
             }
 
             // A shard that is still moving to this node, or is being refilled, does not affect readiness.
