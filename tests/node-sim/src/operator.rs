@@ -106,7 +106,7 @@ impl Operator {
     /// Whether a read may fail like this because all copies of a workflow's history were damaged.
     pub(crate) fn expects_lost(&self, workflow_id: &str, status: &Status) -> bool {
         match status.code() {
-            Code::DataLoss => self.world.plan.steps.iter().any(|step| step.destroyed_copies() > 0),
+            Code::DataLoss => self.world.plan.may_lose_history(),
             Code::NotFound => self.notes().deleted.contains(workflow_id),
             _ => false,
         }

@@ -217,7 +217,7 @@ impl Action {
 
 impl Step {
     /// The most copies of a row that the step may destroy, without regard to the others.
-    pub(crate) fn destroyed_copies(&self) -> usize {
+    fn destroyed_copies(&self) -> usize {
         use Action::*;
         match self.action {
             BitRot | HistoryLoss | EmptyDirectory | RolledBackDirectory | RolledBackCluster | LostMachine
@@ -259,6 +259,19 @@ impl Plan {
 
     pub(crate) fn step(&self, action: Action) -> Option<&Step> {
         self.steps.iter().find(|step| step.action == action)
+    }
+
+    /// The most copies of a row that the steps may destroy together.
+    pub(crate) fn destroyed_copies(&self) -> usize {
+        self.steps.iter().map(Step::destroyed_copies).sum()
+    }
+
+    /// Whether the steps may damage a row of history and leave no other copy. A lagging replica may lack the row, so it
+    /// is enough to destroy the copies of a quorum.
+    pub(crate) fn may_lose_history(&self) -> bool {
+        const QUORUM_MIN: usize = 2;
+        let is_damaging = self.step(Action::BitRot).or(self.step(Action::HistoryLoss)).is_some();
+        is_damaging && self.destroyed_copies() >= QUORUM_MIN
     }
 }
 

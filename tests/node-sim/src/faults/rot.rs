@@ -108,7 +108,7 @@ fn positions(machine: &Machine) -> Positions {
 /// Whether undamaged machines other than `victim` have the rows up to some positions, even if the rest of the plan
 /// destroys some of their copies.
 fn has_intact_copies(world: &World, victim: &Machine, needed: &Positions) -> bool {
-    let destroyed: usize = world.plan.steps.iter().map(Step::destroyed_copies).sum();
+    let destroyed = world.plan.destroyed_copies();
     let intact = world.deployed().filter(|other| other.index != victim.index && !is_damaged(other));
     let reached: Vec<Positions> = intact.map(|other| positions(other)).collect();
 

@@ -187,6 +187,10 @@ impl Operator {
 
     /// Deletes the runs that some advice lists.
     async fn delete_lost_runs(&self, advice: &str) -> Result<()> {
+        ensure!(
+            self.world.plan.may_lose_history(),
+            "a history with an intact copy is reported as lost: {advice}"
+        );
         self.notes().accept_loss();
         let api = self.live_api()?;
         for line in advice.lines() {

@@ -61,7 +61,7 @@ impl Journal {
             api: operator.api()?,
             id: unique("journal"),
             has_large_signals: !plan.aging.is_zero(),
-            may_be_lost: plan.steps.iter().any(|step| step.destroyed_copies() > 0),
+            may_be_lost: plan.may_lose_history(),
             acknowledged: Mutex::default(),
         });
         run.create().await?;
