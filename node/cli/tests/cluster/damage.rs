@@ -153,11 +153,9 @@ async fn bad_blocks_on_all_nodes_cost_only_their_shards() -> Result<()> {
     }
 
     for id in 1..=NODES {
-        let tables = fs::read_dir(cluster.node(id).data_dir().join("sstables"))?.flatten();
-        let table =
-            tables.max_by_key(|table| table.metadata().map_or(0, |it| it.len())).context("no SSTable")?;
+        let table = largest_sstable(&cluster.node(id).data_dir())?;
         // The keys of shard 0 come first.
-        flip(&table.path(), |content| if id == 1 { content.len() as u64 / 2 } else { 20 })?;
+        flip(&table, |content| if id == 1 { content.len() as u64 / 2 } else { 20 })?;
         cluster.node(id).start()?;
     }
     cluster.wait_ready().await?;
@@ -215,6 +213,45 @@ async fn history_that_no_replica_has_is_listed_and_affects_only_its_run() -> Res
     cluster.passed()
 }
 
+/// A refill skips entries, from which its receiver might still have built the last copy of a row. So it must not bring
+/// a gap for a row that is not known to be lost.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_refill_waits_until_an_absent_replica_is_back_or_removed() -> Result<()> {
+    for is_removed in [false, true] {
+        let mut cluster = Cluster::start_with(&["raft.shards=1", "store.scrub_seconds=2"]).await?;
+        let (api, recorder) = (cluster.api()?, Recorder::new());
+        load::start_unattended(&api, &recorder, 0, "rare", TIMEOUT).await.context("no start")?;
+        admin::compare_replicas(&cluster).await?;
+        for id in 1..=NODES {
+            cluster.node(id).terminate(TIMEOUT)?;
+        }
+
+        flip(&largest_sstable(&cluster.node(2).data_dir())?, |_| 20)?;
+        for id in [1, 2] {
+            fs::remove_dir_all(cluster.node(id).data_dir().join("history"))?;
+            cluster.node(id).start()?;
+        }
+        until("a refill has been tried", async || {
+            Ok(logged(&cluster, "the snapshot cannot be read")? + logged(&cluster, REFILLED)? > 0)
+        })
+        .await?;
+        ensure!(logged(&cluster, REFILLED)? == 0, "the refill did not wait");
+
+        if is_removed {
+            admin::run(&cluster, &["remove", "3", "--allow-fewer-replicas"]).await?;
+        } else {
+            cluster.node(3).start()?;
+        }
+        until("the replica is refilled", async || Ok(logged(&cluster, REFILLED)? > 0)).await?;
+        let expected = is_removed.then_some(Code::DataLoss);
+        let answer = async || history(api.node(1), "rare", "").await.err().map(|status| status.code());
+        until("the run is served or lost", async || Ok(answer().await == expected)).await?;
+        cluster.passed()?;
+    }
+    Ok(())
+}
+
 /// The files of another node have valid checksums. A directory in place of a file fails with an unusual error.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `cargo x cluster`"]
@@ -248,6 +285,12 @@ async fn foreign_unreadable_and_deleted_history_is_repaired() -> Result<()> {
 
 fn generation(data: &Path) -> Result<PathBuf> {
     Ok(fs::read_dir(data.join("history"))?.next().context("no generation")??.path())
+}
+
+fn largest_sstable(data: &Path) -> Result<PathBuf> {
+    let tables = fs::read_dir(data.join("sstables"))?.flatten();
+    let largest = tables.max_by_key(|table| table.metadata().map_or(0, |it| it.len()));
+    Ok(largest.context("no SSTable")?.path())
 }
 
 fn quarantines(data: &Path) -> usize {
