@@ -24,6 +24,7 @@ use everlog_cluster_tests::{
     wait::until,
 };
 use everlog_proto::api::workflowservice::v1::DescribeWorkflowExecutionRequest;
+use futures::future::{join_all, try_join_all};
 use tonic::Code;
 
 const SETTINGS: &[&str] = &["raft.shards=2", "store.segment_bytes=1048576"];
@@ -197,12 +198,15 @@ impl Copies {
 /// Whether no node is ready and each names the recovery command. Those that lost state must also give the reason.
 async fn waits(cluster: &Cluster, conditions: [Condition; NODES]) -> bool {
     let has_data = conditions.iter().any(|condition| ![Empty, Down].contains(condition));
+    let bad_blocks = conditions.iter().filter(|condition| **condition == DamagedTable).count();
     for node in cluster.running() {
         let (is_ready, why) = readiness(cluster, node.id).await;
         let reason = match conditions[node.id - 1] {
             Intact | DamagedTable => "",
             _ if !has_data => "not bootstrapped",
             _ if conditions.contains(&Down) => "waiting for the vote and log position",
+            // The others have lost no state, but neither has all rows.
+            _ if bad_blocks == NODES - 1 => "copy of shard",
             _ => "may have lost state and are a quorum",
         };
         if is_ready || !why.contains(THE_COMMAND) || !why.contains(reason) {
@@ -305,14 +309,14 @@ async fn try_combinations(is_wanted: fn(&[Condition; NODES]) -> bool) -> Result<
     let work = async || {
         let mut cluster = Cluster::stopped(SETTINGS)?;
         while let Some(conditions) = left.lock().ok().and_then(|mut left| left.pop()) {
-            copies
-                .try_conditions(&mut cluster, conditions)
-                .await
-                .with_context(|| format!("{conditions:?}"))?;
+            if let Err(error) = copies.try_conditions(&mut cluster, conditions).await {
+                let answers = join_all((1..=NODES).map(|id| readiness(&cluster, id))).await;
+                return Err(error.context(format!("{conditions:?}, with the readiness {answers:#?}")));
+            }
         }
         cluster.passed()
     };
-    futures::future::try_join_all((0..CLUSTERS).map(|_| work())).await.map(drop)
+    try_join_all((0..CLUSTERS).map(|_| work())).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
