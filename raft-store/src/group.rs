@@ -127,8 +127,23 @@ impl LogStore {
 
     /// The id of the entry at an index, unless it is purged or cannot be read.
     pub fn log_id(&self, index: u64) -> Option<LogIdOf<Types>> {
-        let (first, locations, cached) = self.lock().entries.get(index, index + 1);
-        self.read(first, &locations).ok()?.into_iter().chain(cached).next().map(|entry| entry.log_id)
+        self.get(index..index + 1).ok()?.pop().map(|entry| entry.log_id)
+    }
+
+    /// Reads those entries of a range that are in the log.
+    pub(crate) fn get(&self, range: Range<u64>) -> Result<Vec<EntryOf<Types>>, Error> {
+        loop {
+            let (first, locations, cached) = self.lock().entries.get(range.start, range.end);
+            match self.read(first, &locations) {
+                Ok(mut found) => {
+                    found.extend(cached);
+                    return Ok(found);
+                }
+                // The segment may have been removed by a concurrent purge, which is not damage.
+                Err(_) if self.lock().entries.first() > first => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// The oldest segment that holds an entry of this group, and the total size of its entries in bytes.
@@ -335,19 +350,7 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: R,
     ) -> Result<Vec<EntryOf<Types>>, io::Error> {
-        let Range { start: from, end: to } = half_open(&range);
-        loop {
-            let (first, locations, cached) = self.lock().entries.get(from, to);
-            match self.read(first, &locations) {
-                Ok(mut found) => {
-                    found.extend(cached);
-                    return Ok(found);
-                }
-                // The segment may have been removed by a concurrent purge, which is not damage.
-                Err(_) if self.lock().entries.first() > first => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
+        Ok(self.get(half_open(&range))?)
     }
 
     /// Reads entries for the state machine.

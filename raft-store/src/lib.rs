@@ -43,6 +43,7 @@ mod tests;
 pub mod threads;
 mod transfer;
 mod types;
+mod unapplied;
 mod wal;
 
 use std::sync::Arc;
@@ -66,6 +67,7 @@ pub use state::{SnapshotBuilder, StateMachine};
 pub use store::{ErasedTables, Options, Salvaged, Store, StoreMetrics};
 pub use transfer::{ChunkReader, Export, Inventory, Verifier};
 pub use types::{Member, Payload, Types};
+pub use unapplied::{SeparatedRows, UnappliedRows};
 pub use wal::{WalOptions, record::RECORD_BYTES_MAX};
 
 /// An error that prevents the store from opening or from continuing.

@@ -32,7 +32,7 @@ impl<'a> Restore<'a> {
         let StateMachine { tables, flusher, .. } = &self.groups[0];
         let importer = match self.streams.entry(stream) {
             Entry::Occupied(found) => found.into_mut(),
-            Entry::Vacant(vacant) => vacant.insert(Importer::new(tables, &flusher.table_set)?),
+            Entry::Vacant(vacant) => vacant.insert(Importer::new(tables, &flusher.table_set, None)?),
         };
 
         importer.write(chunk, |group, sequence| {

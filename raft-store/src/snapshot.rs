@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Error, Place,
+    Error, Place, UnappliedRows,
     lsm::{
         Gaps, KeyRange, Tables, View, Watermark, checkpoint::Flusher, sstable::SsTable, table_set::TableSet,
     },
@@ -122,10 +122,11 @@ impl SnapshotWriter {
     pub(crate) fn new(
         tables: &Tables,
         table_set: Arc<TableSet>,
+        unapplied: Option<UnappliedRows>,
         expected_bytes: u64,
     ) -> io::Result<SnapshotWriter> {
         check_space(&table_set, expected_bytes.saturating_add(expected_bytes / HEADROOM_DIVISOR))?;
-        Ok(SnapshotWriter { importer: Importer::new(tables, &table_set)?, table_set, bytes: 0 })
+        Ok(SnapshotWriter { importer: Importer::new(tables, &table_set, unapplied)?, table_set, bytes: 0 })
     }
 
     /// Verifies the next chunk, and writes its rows.
@@ -187,7 +188,7 @@ impl Installation<'_> {
             return Ok(received.clone());
         }
 
-        let mut copy = SnapshotWriter::new(self.tables, table_set.clone(), 0)?;
+        let mut copy = SnapshotWriter::new(self.tables, table_set.clone(), None, 0)?;
         if snapshot.is_metadata_only() {
             return copy.importer.into_files().map(Arc::new);
         }

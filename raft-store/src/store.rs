@@ -47,6 +47,7 @@ use crate::{
     state::StateMachine,
     threads::JoinHandle,
     types::Types,
+    unapplied::{SeparatedRows, UnappliedRows},
     wal::{self, Recovered, Wal, WalMetrics, WalOptions},
 };
 
@@ -64,6 +65,9 @@ pub struct Options {
     /// whose keys differ only in their last eight bytes. The store gathers the rows between them, so that a series
     /// which grew slowly lies in few databases. By default every row is a series of its own.
     pub is_boundary: fn(&[u8], &[u8]) -> bool,
+    /// Derives from the payload of an entry, without any state, the keys and values of the separated rows that it
+    /// writes when it is applied. Repairs use it to find [`UnappliedRows`].
+    pub separated_rows: SeparatedRows,
     /// Returns the *partition* of a key: a range that contains it, and that lies within the ranges of one group. A
     /// block of an SSTable never spans two partitions, so its damage affects one group. By default there is one
     /// partition.
@@ -93,6 +97,7 @@ impl Default for Options {
             checkpoint: CheckpointOptions::default(),
             is_separated: |_| false,
             is_boundary: |_, _| true,
+            separated_rows: |_| Vec::new(),
             partition: |_| KeyRange::all(),
             has_replicas: false,
             first_address: 0,
@@ -141,6 +146,7 @@ struct Inner {
     /// Set by an erasure, and cleared when the checkpointer has retired the log's segments.
     should_retire_log: AtomicBool,
     allow_tail_loss: bool,
+    separated_rows: SeparatedRows,
     key: Option<Key>,
     /// The checkpointer, the compactor and the scrub.
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -258,6 +264,7 @@ impl Store {
             erased_entries: Mutex::default(),
             should_retire_log: AtomicBool::new(false),
             allow_tail_loss: options.allow_tail_loss,
+            separated_rows: options.separated_rows,
             key: options.key,
             threads: Mutex::default(),
             waits,
@@ -411,9 +418,17 @@ impl Store {
         self.inner.wal.is_idle()
     }
 
-    /// Starts receiving a snapshot. Fails with `StorageFull` if the disk lacks the space for `expected_bytes`.
-    pub fn receive_snapshot(&self, expected_bytes: u64) -> io::Result<SnapshotWriter> {
-        SnapshotWriter::new(&self.inner.tables, self.inner.flusher.table_set.clone(), expected_bytes)
+    /// The separated rows in the entries that a group has not applied. `None` if the group is not open.
+    pub fn unapplied_rows(&self, group: u64) -> Option<UnappliedRows> {
+        let log = self.inner.groups().get(&group).cloned()?;
+        Some(UnappliedRows::new(log, self.inner.tables.applied(group), self.inner.separated_rows))
+    }
+
+    /// Starts receiving a snapshot of a group. Fails with `StorageFull` if the disk lacks the space for
+    /// `expected_bytes`.
+    pub fn receive_snapshot(&self, group: u64, expected_bytes: u64) -> io::Result<SnapshotWriter> {
+        let table_set = self.inner.flusher.table_set.clone();
+        SnapshotWriter::new(&self.inner.tables, table_set, self.unapplied_rows(group), expected_bytes)
     }
 
     pub fn metrics(&self) -> StoreMetrics {

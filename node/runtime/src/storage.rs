@@ -11,7 +11,7 @@ use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{
     Error as StoreError, KeyRange, Options, Store, StoreFault, threads::spawn_blocking,
 };
-use everlog_state::{base::rows, cluster, workflow::history_rows};
+use everlog_state::{base::rows, cluster, entity::entry, workflow::history_rows};
 use everlog_types::id::{SLOTS, SLOTS_PER_BLOCK};
 use tokio::time::Instant;
 
@@ -26,6 +26,7 @@ pub async fn options(config: &Config, dir: &DataDir) -> anyhow::Result<Options> 
         key,
         is_separated: rows::is_history,
         is_boundary: history_rows::is_boundary,
+        separated_rows: entry::derive_history,
         partition,
         first_address: random::seed() >> 2,
         ..config.store_options()

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use rangemap::RangeSet;
+use serde::{Deserialize, Serialize};
 
 /// A set of addresses.
 pub(crate) type Addresses = RangeSet<u64>;
@@ -29,11 +30,11 @@ pub(crate) fn count(ranges: impl IntoIterator<Item = Range<u64>>) -> u64 {
 }
 
 /// The location and the checksum of a value in the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Pointer {
     pub(crate) address: u64,
     pub(super) bytes: u32,
-    pub(super) crc: u32,
+    pub(crate) crc: u32,
 }
 
 impl Pointer {

@@ -46,7 +46,7 @@ pub(super) fn chunks(snapshot: &SnapshotData) -> std::io::Result<Vec<bytes::Byte
 
 /// Transfers a snapshot to another store, chunk by chunk.
 fn transfer(snapshot: &Snapshot, to: &Store) -> std::io::Result<SnapshotData> {
-    let mut writer = to.receive_snapshot(snapshot.snapshot.estimated_bytes())?;
+    let mut writer = to.receive_snapshot(3, snapshot.snapshot.estimated_bytes())?;
     snapshot.snapshot.stream(Gaps::Lost, |chunk| writer.write(&chunk))?;
     writer.finish()
 }
@@ -71,7 +71,7 @@ fn the_sender_of_a_snapshot_writes_nothing() {
 fn a_snapshot_that_would_fill_the_disk_is_rejected() {
     let directory = tempfile::tempdir().expect("a directory");
     let store = Store::open(directory.path(), super::support::options()).expect("it opens");
-    let rejected = store.receive_snapshot(1 << 60).err().map(|error| error.kind());
+    let rejected = store.receive_snapshot(3, 1 << 60).err().map(|error| error.kind());
     assert_eq!(rejected, Some(std::io::ErrorKind::StorageFull));
 }
 
@@ -186,7 +186,7 @@ fn damage_in_transit_is_noticed_before_anything_is_installed() {
         let sent = snapshot(&mut from).await;
         let whole = chunks(&sent.snapshot).expect("readable");
         let arrives = |chunks: &[bytes::Bytes]| {
-            let mut writer = store.receive_snapshot(0).expect("a file");
+            let mut writer = store.receive_snapshot(3, 0).expect("a file");
             chunks.iter().try_for_each(|chunk| writer.write(chunk)).and_then(|()| writer.finish()).is_ok()
         };
         assert!(arrives(&whole));

@@ -45,6 +45,7 @@ pub(crate) fn options() -> Options {
         cache_bytes: 1 << 20,
         is_separated: |key| key.windows(6).any(|part| part == b"entry/"),
         is_boundary: |_, _| true,
+        separated_rows: |_| Vec::new(),
         partition: |_| KeyRange::all(),
         has_replicas: false,
         first_address: 0,

@@ -16,9 +16,8 @@ struct Numbered;
 
 impl Machine for Numbered {
     fn apply(&self, _group: u64, _index: u64, _term: u64, payload: &Payload, batch: &mut Batch) -> Bytes {
-        let words: Vec<&str> = std::str::from_utf8(&payload.bytes).unwrap().split(' ').collect();
-        for (key, value) in model(words[1].parse().unwrap()..words[2].parse().unwrap()) {
-            if words[0] == "+" { batch.put_new(key, Value::Bytes(value)) } else { batch.delete(key) }
+        for (key, value) in named_rows(&payload.bytes) {
+            if payload.bytes[0] == b'+' { batch.put_new(key, Value::Bytes(value)) } else { batch.delete(key) }
         }
         Bytes::new()
     }
@@ -26,6 +25,11 @@ impl Machine for Numbered {
     fn ranges(&self, group: u64) -> Vec<KeyRange> {
         vec![KeyRange { from: prefix(group), to: prefix(group + 1) }]
     }
+}
+
+fn named_rows(payload: &[u8]) -> Model {
+    let words: Vec<&str> = std::str::from_utf8(payload).unwrap().split(' ').collect();
+    model(words[1].parse().unwrap()..words[2].parse().unwrap())
 }
 
 /// Keys are hashed, so that their order is not that of the checkpoints.
@@ -158,7 +162,7 @@ fn a_snapshot_that_arrives_during_checkpoints_keeps_its_values() {
         let store = world.open_with(eager()).expect("it opens");
         let mut group = group(&store);
         change(&store, &mut group, '+', 100..101).await;
-        let mut writer = store.receive_snapshot(0).expect("a file");
+        let mut writer = store.receive_snapshot(GROUP, 0).expect("a file");
         sent.snapshot.stream(Gaps::Lost, |chunk| writer.write(&chunk)).expect("it arrives");
         let received = writer.finish().expect("it is complete");
         for number in 101..104 {
@@ -195,7 +199,7 @@ fn an_abandoned_snapshot_leaves_no_generation() {
         let world = World::new(2);
         let store = world.open().expect("it opens");
         for is_finished in [false, true] {
-            let mut writer = store.receive_snapshot(0).expect("a file");
+            let mut writer = store.receive_snapshot(GROUP, 0).expect("a file");
             sent.snapshot.stream(Gaps::Lost, |chunk| writer.write(&chunk)).expect("it arrives");
             assert_eq!(generations(&world).len(), 1);
             if is_finished {
@@ -383,20 +387,25 @@ fn a_snapshot_with_postponed_rows_keeps_the_copies_of_its_receiver() {
         repairing.wanted().keys().for_each(|key| repairing.postpone(key));
         assert_eq!(repairing.wanted().len(), 10);
 
-        // It has half of the rows that the sender lacks.
-        let receiver = World::new(2).open_with(lazy()).expect("it opens");
+        // Of the rows that the sender lacks, it has applied five, and has three more in its log.
+        let separated_rows = |payload: &[u8]| {
+            named_rows(payload).into_iter().map(|(key, value)| (key, value.to_vec())).collect()
+        };
+        let receiver = World::new(2).open_with(Options { separated_rows, ..lazy() }).expect("it opens");
         let mut receiving = group(&receiver);
         change(&receiver, &mut receiving, '+', 0..15).await;
+        receiving.append_durably(1, b"+ 15 17").await;
+        receiving.append_durably(2, b"+ 17 18").await;
 
         let sent =
             group(&store).state.get_current_snapshot().await.expect("a snapshot").expect("there is one");
-        let mut writer = receiver.receive_snapshot(0).expect("there is space");
+        let mut writer = receiver.receive_snapshot(GROUP, 0).expect("there is space");
         sent.snapshot.stream(Gaps::LostOrPostponed, |chunk| writer.write(&chunk)).expect("it does not wait");
         let received = writer.finish().expect("it is complete");
         receiving.state.install_snapshot(&sent.meta, received).await.expect("it is installed");
 
-        assert!(readable(&receiver) == model((0..15).chain(20..40)));
-        assert_eq!(repair(&receiver, &model(0..40)), (5, 0));
+        assert!(readable(&receiver) == model((0..18).chain(20..40)));
+        assert_eq!(repair(&receiver, &model(0..40)), (2, 0));
         receiver.verify().expect("it is intact");
     });
 }

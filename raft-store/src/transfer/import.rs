@@ -14,7 +14,7 @@ use crate::lsm::{
     table_set::{NewFile, TableSet},
     value_log::{Appended, Extent},
 };
-use crate::types::Types;
+use crate::{UnappliedRows, types::Types};
 
 /// A stream with more bytes of separated values is corrupt.
 const VALUE_BYTES_MAX: u64 = 1 << 46;
@@ -22,6 +22,8 @@ const VALUE_BYTES_MAX: u64 = 1 << 46;
 /// A stream that is being received. Its files are synced as they grow.
 pub(crate) struct Importer {
     tables: Tables,
+    /// The rows in the entries that a snapshot skips.
+    unapplied: Option<UnappliedRows>,
     chunks: ChunkReader,
     file: NewFile,
     table: TableBuilder,
@@ -44,11 +46,16 @@ pub(crate) struct Received {
 }
 
 impl Importer {
-    pub(crate) fn new(tables: &Tables, table_set: &TableSet) -> io::Result<Importer> {
+    pub(crate) fn new(
+        tables: &Tables,
+        table_set: &TableSet,
+        unapplied: Option<UnappliedRows>,
+    ) -> io::Result<Importer> {
         let file = table_set.new_file()?;
         let table = TableBuilder::new(&file, tables.value_log());
         Ok(Importer {
             tables: tables.clone(),
+            unapplied,
             chunks: ChunkReader::default(),
             file,
             table,
@@ -134,9 +141,16 @@ impl Importer {
     }
 
     /// This store's value of a row that the stream lacks. It may be the last copy, which the stream would replace.
-    fn own_copy(&self, key: &[u8], pointer: Pointer) -> io::Result<Option<Value>> {
+    fn own_copy(&mut self, key: &[u8], pointer: Pointer) -> io::Result<Option<Value>> {
         if !self.gaps.overlaps(&pointer.addresses()) {
             return Ok(None);
+        }
+
+        // The log comes first, because a row may move from there to the tables at any time.
+        if let Some(unapplied) = &mut self.unapplied
+            && let Some(value) = unapplied.get(key, pointer)?
+        {
+            return Ok(Some(Value::Bytes(value)));
         }
 
         match self.tables.get_for_repair(key) {

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use everlog_cluster_tests::{
     api::{NAMESPACE, execution, history},
-    cluster::{Cluster, NODES, admin, metrics},
+    cluster::{Cluster, NODES, Node, admin, metrics},
     load,
     program::Program,
     record::Recorder,
@@ -97,6 +97,12 @@ fn logged(cluster: &Cluster, text: &str) -> Result<usize> {
     cluster.nodes.iter().map(|node| Ok(fs::read_to_string(node.log_file())?.matches(text).count())).sum()
 }
 
+/// The sum of a node's samples of a metric.
+async fn metric(node: &Node, name: &str) -> Result<f64> {
+    let metrics = metrics::read(&node.addresses.metrics).await?;
+    Ok(metrics.all(name).map(|(_, value)| value).sum())
+}
+
 /// Damages one file of a random generation, or all of them.
 fn damage_sled(data: &Path, random: &mut Rng) -> Result<()> {
     let mut choose = |dir: &Path| {
@@ -127,14 +133,10 @@ fn damage_sled(data: &Path, random: &mut Rng) -> Result<()> {
 /// Waits until a pass of the scrub that began after the call has ended on each node, and all damage is repaired.
 async fn wait_intact(cluster: &Cluster) -> Result<()> {
     for node in cluster.running() {
-        let read = async |name| {
-            let metrics = metrics::read(&node.addresses.metrics).await?;
-            anyhow::Ok(metrics.all(name).map(|(_, value)| value).sum::<f64>())
-        };
-        let passes = read("everlog_store_scrub_passes_total").await?;
+        let passes = metric(node, "everlog_store_scrub_passes_total").await?;
         until("the node is scrubbed and intact", async || {
-            Ok(read("everlog_store_scrub_passes_total").await? >= passes + 2.0
-                && read("everlog_store_damaged").await? == 0.0)
+            Ok(metric(node, "everlog_store_scrub_passes_total").await? >= passes + 2.0
+                && metric(node, "everlog_store_damaged").await? == 0.0)
         })
         .await?;
     }
@@ -213,11 +215,9 @@ async fn history_that_no_replica_has_is_listed_and_affects_only_its_run() -> Res
     cluster.passed()
 }
 
-/// A refill skips entries, from which its receiver might still have built the last copy of a row. So it must not bring
-/// a gap for a row that is not known to be lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `cargo x cluster`"]
-async fn a_refill_waits_until_an_absent_replica_is_back_or_removed() -> Result<()> {
+async fn a_refill_does_not_wait_for_the_absent_replica_with_the_last_copy() -> Result<()> {
     for is_removed in [false, true] {
         let mut cluster = Cluster::start_with(&["raft.shards=1", "store.scrub_seconds=2"]).await?;
         let (api, recorder) = (cluster.api()?, Recorder::new());
@@ -232,21 +232,67 @@ async fn a_refill_waits_until_an_absent_replica_is_back_or_removed() -> Result<(
             fs::remove_dir_all(cluster.node(id).data_dir().join("history"))?;
             cluster.node(id).start()?;
         }
-        until("a refill has been tried", async || {
-            Ok(logged(&cluster, "the snapshot cannot be read")? + logged(&cluster, REFILLED)? > 0)
-        })
-        .await?;
-        ensure!(logged(&cluster, REFILLED)? == 0, "the refill did not wait");
+        until("the replica is refilled", async || Ok(logged(&cluster, REFILLED)? > 0)).await?;
 
         if is_removed {
             admin::run(&cluster, &["remove", "3", "--allow-fewer-replicas"]).await?;
         } else {
             cluster.node(3).start()?;
         }
-        until("the replica is refilled", async || Ok(logged(&cluster, REFILLED)? > 0)).await?;
         let expected = is_removed.then_some(Code::DataLoss);
         let answer = async || history(api.node(1), "rare", "").await.err().map(|status| status.code());
         until("the run is served or lost", async || Ok(answer().await == expected)).await?;
+        cluster.passed()?;
+    }
+    Ok(())
+}
+
+/// A voter that was killed does not know that its last entries are committed, and the snapshot that catches it up
+/// replaces them. If it is the first to start, the others ask it for the row; otherwise the snapshot has a gap.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn the_last_copy_of_a_row_survives_in_an_unapplied_entry() -> Result<()> {
+    for is_first in [true, false] {
+        let settings = ["raft.shards=1", "raft.snapshot_entries=60", "raft.snapshot_keep_entries=0"];
+        let mut cluster = Cluster::start_with(&settings).await?;
+        let (api, recorder) = (cluster.api()?, Recorder::new());
+        let run_id = load::start_unattended(&api, &recorder, 0, "rare", TIMEOUT).await.context("no start")?;
+        admin::compare_replicas(&cluster).await?;
+        let acknowledged = metric(cluster.node(3), "everlog_raft_applied_index").await?;
+        cluster.node(3).kill();
+
+        until("the log is purged", async || {
+            load::start_unattended(&api, &recorder, 0, &unique("later"), TIMEOUT).await;
+            let purged = |id: usize| metric(&cluster.nodes[id - 1], "everlog_raft_purged_index");
+            Ok(purged(1).await?.min(purged(2).await?) > acknowledged + 20.0)
+        })
+        .await?;
+        for id in [1, 2] {
+            cluster.node(id).terminate(TIMEOUT)?;
+            fs::remove_dir_all(cluster.node(id).data_dir().join("history"))?;
+        }
+
+        if is_first {
+            cluster.node(3).start()?;
+        }
+        for id in [1, 2] {
+            cluster.node(id).start()?;
+        }
+        if !is_first {
+            until("the repair waits", async || {
+                let status = admin::run(&cluster, &["status"]).await;
+                Ok(status.is_err_and(|error| format!("{error:#}").contains(&run_id)))
+            })
+            .await?;
+            cluster.node(3).start()?;
+        }
+
+        until("the voter has a snapshot", async || Ok(logged(&cluster, "snapshot received")? > 0)).await?;
+        for node in 0..NODES {
+            until("the run is served", async || Ok(history(api.node(node), "rare", "").await.is_ok()))
+                .await?;
+        }
+        ensure!(logged(&cluster, &run_id)? == 0, "the run was reported as lost");
         cluster.passed()?;
     }
     Ok(())

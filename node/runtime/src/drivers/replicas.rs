@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use everlog_raft_store::{Pointer, Tables};
+use everlog_raft_store::{Pointer, Tables, UnappliedRows};
 use everlog_state::base::reject::Reject;
 use everlog_types::{
     id::{NamespaceId, NodeId, ShardId},
@@ -29,12 +29,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Debug, Serialize, Deserialize)]
 struct ReadCopies {
     shard: ShardId,
-    keys: Vec<Bytes>,
+    rows: Vec<(Bytes, Pointer)>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 struct Copies {
-    /// In the order of the keys.
+    /// In the order of the request.
     rows: Vec<Stored>,
     /// The replica's applied index before the read. `None` if the node has no rows of the shard.
     applied: Option<u64>,
@@ -60,24 +60,34 @@ pub enum Fetched {
 }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(context, async |context, ReadCopies { shard, keys }| {
+    handlers.add(context, async |context, ReadCopies { shard, rows }| {
         let has_rows = context.group(shard)?.has_rows();
         let applied = context.tables.applied(shard.group()).filter(|_| has_rows);
+        let mut unapplied = context.groups.store().unapplied_rows(shard.group()).expect("the group is open");
         let reading = context.readers.run(Class::Urgent, NamespaceId::none(), move |tables, caller| {
-            let wanted = keys.iter().take_while(|_| !caller.has_gone());
-            wanted.map(|key| read_copy(tables, key)).collect::<Result<Vec<_>, Reject>>()
+            let wanted = rows.iter().take_while(|_| !caller.has_gone());
+            wanted
+                .map(|(key, pointer)| read_copy(tables, &mut unapplied, key, *pointer))
+                .collect::<Result<Vec<_>, Reject>>()
         });
         Ok(Copies { rows: reading.await??, applied })
     });
 }
 
-fn read_copy(tables: &Tables, key: &[u8]) -> Result<Stored, Reject> {
-    match tables.get_for_repair(key) {
-        Ok(Some(value)) => Ok(Stored::Readable(value.to_bytes())),
-        Ok(None) => Ok(Stored::Absent),
-        Err(error) if error.is_damage() => Ok(Stored::Unreadable),
-        Err(error) => Err(Reject::Unavailable(error.to_string())),
-    }
+fn read_copy(
+    tables: &Tables,
+    unapplied: &mut UnappliedRows,
+    key: &[u8],
+    pointer: Pointer,
+) -> Result<Stored, Reject> {
+    let unavailable = |error: everlog_raft_store::Error| Reject::Unavailable(error.to_string());
+    let in_tables = match tables.get_for_repair(key).map(|row| row.map(|value| value.to_bytes())) {
+        Ok(Some(value)) if pointer.matches(&value) => return Ok(Stored::Readable(value)),
+        Ok(None) => Stored::Absent,
+        Err(error) if !error.is_damage() => return Err(unavailable(error)),
+        Ok(Some(_)) | Err(_) => Stored::Unreadable,
+    };
+    Ok(unapplied.get(key, pointer).map_err(unavailable)?.map_or(in_tables, Stored::Readable))
 }
 
 /// Searches the other members of a shard for some of its rows, given by key. The result has each of the keys.
@@ -102,8 +112,9 @@ pub async fn fetch(
         let mut left = &mut missing[..];
         while !left.is_empty() {
             let count = request_rows(left.iter().map(|(key, _)| wanted[*key].value_bytes()));
-            let keys = left[..count].iter().map(|(key, _)| Bytes::copy_from_slice(key)).collect();
-            let reply = context.rpc.call_within(node, ReadCopies { shard, keys }, REQUEST_TIMEOUT).await;
+            let rows =
+                left[..count].iter().map(|(key, _)| (Bytes::copy_from_slice(key), wanted[*key])).collect();
+            let reply = context.rpc.call_within(node, ReadCopies { shard, rows }, REQUEST_TIMEOUT).await;
             let Some(Copies { rows, applied }) = reply.ok().filter(|copies| copies.rows.len() == count)
             else {
                 break;

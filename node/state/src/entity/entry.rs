@@ -9,13 +9,18 @@ use everlog_types::time::Time;
 use crate::{
     activity::ActivityRecord,
     base::{
-        audit::AuditEvent,
+        audit::{AuditEvent, Envelope},
         codec::{self, CodecError},
+        rows::Row,
         token::{TaskToken, TokenTask},
     },
     entity::Entity,
     standalone::record::StandaloneRecord,
-    workflow::record::{Change, InternalRecord, Record},
+    workflow::{
+        draft::DraftCommand,
+        history_rows,
+        record::{Change, InternalRecord, Record},
+    },
 };
 
 pub use super::Part;
@@ -26,7 +31,7 @@ pub struct Entry {
     /// When it was proposed.
     pub at: Time,
     pub parts: Vec<Part>,
-    /// Not part of [`Entry::encode`]: they are stored in an [`Envelope`](crate::base::audit::Envelope) that wraps it.
+    /// Not part of [`Entry::encode`]: they are stored in an [`Envelope`] that wraps it.
     pub audit_events: Vec<AuditEvent>,
 }
 
@@ -74,6 +79,24 @@ impl Entry {
     pub fn of_runs(&self) -> impl Iterator<Item = &Change> {
         self.parts.iter().flat_map(|part| if let Part::Workflow(changes) = part { &changes[..] } else { &[] })
     }
+}
+
+/// The history rows that any entry of a shard's log writes if it applies. Skips what cannot be decoded.
+pub fn derive_history(payload: &[u8]) -> Vec<Row> {
+    let entry = Envelope::open(payload).map_or(payload, |(_, entry)| entry);
+    let mut rows = Vec::new();
+    let mut add = |key, value| rows.push((key, value));
+
+    if let Ok(DraftCommand::Extend { run, records, .. }) = DraftCommand::decode(entry) {
+        history_rows::for_each_row(&run, &records, &mut add);
+    }
+    for frame in Entry::frames(entry).into_iter().flat_map(|(_, frames)| frames) {
+        let Ok(Part::Workflow(changes)) = Part::decode(frame.body) else { continue };
+        for change in changes {
+            history_rows::for_each_row(&change.run, &change.records, &mut add);
+        }
+    }
+    rows
 }
 
 impl Part {

@@ -266,7 +266,7 @@ impl RaftNetworkV2<Types> for Connection {
             read.await.map_err(|died| lost(died.to_string()))?.map_err(|error| lost(error.to_string()))?;
         let install = move |raft: Raft, store: Arc<Store>| async move {
             let receive = move || {
-                let mut file = store.receive_snapshot(0).ok()?;
+                let mut file = store.receive_snapshot(super::GROUP, 0).ok()?;
                 chunks.iter().try_for_each(|chunk| file.write(chunk)).ok()?;
                 file.finish().ok()
             };

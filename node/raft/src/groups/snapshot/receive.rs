@@ -156,7 +156,7 @@ async fn accept(
     let permit =
         ReceivePermit::take(&groups.transfers, group.id()).ok_or("it is receiving other snapshots")?;
     let store = groups.store.clone();
-    let writer = spawn_blocking(move || store.receive_snapshot(offer.bytes)).await;
+    let writer = spawn_blocking(move || store.receive_snapshot(offer.group, offer.bytes)).await;
     let writer = writer.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
 
     // The rows must not pass the snapshot, which the sender takes after this reply.

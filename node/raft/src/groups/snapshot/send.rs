@@ -123,10 +123,13 @@ async fn send_refill(
     let (mut transfer, reply) =
         timeout(OFFER_TIMEOUT, Transfer::offer(group.id(), target, peers, transfers, offer)).await??;
     ensure!(reply.rejection.is_empty(), "{}", reply.rejection);
+    transfer.run(group.vote()).await.map(drop)
+}
 
-    // The member may have the last copy of a row in an entry that it cannot apply until the refill has ended. It votes
-    // meanwhile, so the refill can wait for a repair.
-    transfer.run(group.vote(), Gaps::Lost).await.map(drop)
+/// The quorum may need a voter, also to remove the absent replica for which a repair waits. A learner must wait: it
+/// could take the place of that replica, whose copy would then be deleted.
+fn allowed_gaps(group: &Group, receiver: NodeId) -> Gaps {
+    if group.voters().contains(&receiver) { Gaps::LostOrPostponed } else { Gaps::Lost }
 }
 
 struct CatchUp<'a> {
@@ -179,10 +182,9 @@ impl CatchUp<'_> {
 
         // A separate task is not cancelled when the leadership is lost.
         let vote = self.vote;
-        let gaps = self.gaps();
         let sending = tokio::spawn(async move {
             let _permit = permit;
-            (transfer.run(vote, gaps).await, transfer.bytes)
+            (transfer.run(vote).await, transfer.bytes)
         });
         let (outcome, bytes) = sending.await?;
         // With the real size, a member whose disk is too small rejects the next offer.
@@ -205,14 +207,6 @@ impl CatchUp<'_> {
         sleep(self.failed).await;
         self.failed = (4 * self.failed).min(BACKOFF_FAILED_MAX);
         Ok(None)
-    }
-
-    /// The quorum may need a voter, also to remove the absent replica for which a repair waits. A learner must wait: it
-    /// could take the place of that replica, whose copy would then be deleted.
-    fn gaps(&self) -> Gaps {
-        let group = self.transfers.group(self.connection.group);
-        let is_voter = group.is_some_and(|group| group.voters().contains(&self.connection.target));
-        if is_voter { Gaps::LostOrPostponed } else { Gaps::Lost }
     }
 
     /// Reads the group's whole snapshot, for the mutant that does so before it makes an offer.
@@ -294,10 +288,11 @@ impl Transfer {
     }
 
     /// Streams the group's current rows, and waits until they are installed.
-    async fn run(&mut self, vote: VoteOf<C>, gaps: Gaps) -> anyhow::Result<SnapshotReply> {
+    async fn run(&mut self, vote: VoteOf<C>) -> anyhow::Result<SnapshotReply> {
         let group = self.transfers.group(self.group).context("the group has stopped")?;
         let snapshot = group.raft().get_snapshot().await?.context("the group has no rows")?;
         let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
+        let gaps = allowed_gaps(&group, self.target);
 
         tokio::select! {
             biased;

@@ -1,5 +1,7 @@
 //! Runs that carry much: their overflow rows, and the drafts of their resets.
 
+use std::collections::BTreeMap;
+
 use everlog_proto::api::{
     common::v1::{Header, Memo, Payload, Payloads, RetryPolicy},
     sdk::v1::UserMetadata,
@@ -9,9 +11,11 @@ use everlog_proto::api::{
 };
 use everlog_state::{
     base::{
+        audit::Envelope,
         reject::Reject,
         rows::{self, Kind},
     },
+    entity::entry::{Entry, derive_history},
     workflow::draft::DraftCommand,
 };
 use everlog_types::key::WorkflowKey;
@@ -20,7 +24,7 @@ use crate::{
     base::limits::Limits,
     entity::EntityRequest,
     shard::StateReader as _,
-    testing::Scenario,
+    testing::{MemoryTables, Scenario},
     workflow::{
         reply::Reply,
         request::{Request, ResetTo},
@@ -106,6 +110,32 @@ fn a_repeated_signal_is_found_in_one_overflow_row_of_an_earlier_run() {
 
     let partial = scenario.tables.execution_for_request(old[0].key(), "7").unwrap();
     assert_eq!(partial.requests.signal_ids.len(), 1);
+}
+
+#[test]
+fn the_history_rows_of_an_entry_follow_from_its_bytes() {
+    let history = |tables: &MemoryTables| {
+        let all = tables.rows().iter().filter(|(key, _)| rows::is_history(key));
+        BTreeMap::from_iter(all.map(|(key, value)| (key.clone(), value.clone())))
+    };
+    let mut scenario = Scenario::new(Limits::default());
+    scenario.steps("start order; take order");
+    for number in 0..10 {
+        signal(&mut scenario, &number.to_string(), input());
+    }
+    scenario.steps("finish order; take order; finish order again");
+
+    let plain = scenario.log.iter().flat_map(|entry| derive_history(entry));
+    assert!(BTreeMap::from_iter(plain) == history(&scenario.tables));
+    let wrapped = scenario.log.iter().flat_map(|entry| derive_history(&Envelope::default().wrap(entry)));
+    assert!(BTreeMap::from_iter(wrapped) == history(&scenario.tables));
+
+    let start = Entry::decode(&scenario.log[0]).unwrap().of_runs().next().unwrap().clone();
+    let command = DraftCommand::Extend { run: start.run, step: 0, records: start.records };
+    let mut tables = MemoryTables::default();
+    command.apply(&mut tables).unwrap();
+    assert!(!history(&tables).is_empty());
+    assert!(BTreeMap::from_iter(derive_history(&command.encode())) == history(&tables));
 }
 
 /// A workflow with ten large signals after its first task, and the request of a reset whose draft is stored.
