@@ -27,6 +27,8 @@ jobs:
           - repair
           - client
           - chaos
+          - kit-seeds
+          - bugs
           - fuzz
           - fuzz-readers
           - upgrade

@@ -32,9 +32,10 @@ def test_untested_block(block):
     pytest.skip(block.untested)
 
 
-def test_the_guide_quotes_the_test_of_the_kit():
-    with blocks_of("docs/testing.md", "test_the_guide_quotes_the_test_of_the_kit") as take:
-        assert take("env.skip") in (ROOT / "node/testing/tests/scenarios/guide/subscription.rs").read_text()
+def test_the_guides_quote_the_tests_of_the_kit():
+    for document in ("docs/testing.md", "docs/chaos.md"):
+        with blocks_of(document, "test_the_guides_quote_the_tests_of_the_kit") as take:
+            assert take("env.") in (ROOT / "node/testing/tests/scenarios/guide/subscription.rs").read_text()
 
 
 def test_the_site_has_every_page():

@@ -37,6 +37,43 @@ def test_quick_start(terminal):
         assert "Hello, world!" in terminal.run(run_python)
 
 
+def test_chaos_tutorial(terminal, everlog):
+    terminal.install(everlog, "everlog")
+    with blocks_of("docs/tutorials/chaos.md", "test_chaos_tutorial") as take:
+        terminal.run(take("cd shop"))
+        # The SDK's threads can abort the interpreter while it finalizes, with or without faults.
+        program = take("import") + "    os._exit(0)\n"
+        terminal.save("pay.py", program)
+        terminal.isolate()
+
+        for command in (take("chaos -- python"), take("--faults")):
+            report = terminal.run(f"{command.strip()} || test $? = 1")
+            assert "the customer paid 1000" in report and "`charge` runs twice" in report, report
+
+        terminal.start(re.search("^inspect +(.*)", report, re.MULTILINE)[1], until=READY)
+        assert "attempt 2  (injected fault: the completion was lost)" in terminal.run(take("workflow show"))
+        terminal.run("kill %%; wait")
+
+        terminal.save("pay.py", re.sub(r"    key = .*\n", take("key ="), program))
+        assert "chaos: all 3 runs passed" in terminal.run(take("--runs"))
+
+
+def test_chaos_guide(terminal, everlog):
+    terminal.install(everlog, "everlog")
+    terminal.run(f"export PYTHONPATH={ROOT}/tests/conformance PYTHONDONTWRITEBYTECODE=1")
+    start = "import asyncio\nfrom chaos.bugs import main\n"
+    terminal.save("worker.py", f"{start}asyncio.run(main('worker'))")
+    terminal.save("test_it.py", f"{start}def test_it(): asyncio.run(main('worker_memory', 'fixed', 'client'))")
+    terminal.save("bin/pytest", "#!/bin/sh\nexec python -m pytest")
+    terminal.run("chmod +x bin/pytest")
+    terminal.isolate()
+
+    with blocks_of("docs/chaos.md", "test_chaos_guide") as take:
+        assert "kill-worker" in terminal.run(take("--worker"))
+        terminal.start(take("dev --chaos"), until=READY)
+        terminal.run("TEMPORAL_ADDRESS=127.0.0.1:7233 python -m chaos.bugs no_key fixed", until="`charge` runs twice")
+
+
 def web_ui(document: str) -> str:
     return re.search("Web UI at <(.*?)>", (ROOT / document).read_text())[1]
 

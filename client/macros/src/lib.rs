@@ -44,10 +44,23 @@ pub fn activity(options: TokenStream, item: TokenStream) -> TokenStream {
 
 /// Defines a test from an `async fn(env: &Env)` that runs against its own embedded server; see `everlog-testing`.
 ///
-/// Options: `nodes = 3` (or 5) runs a cluster whose leader is killed during the test; `seed = 7` determines when.
+/// With the option `nodes = 3` (or 5), the server is a cluster.
 #[proc_macro_attribute]
 pub fn test(options: TokenStream, item: TokenStream) -> TokenStream {
     finish(test::test(options.into(), item.into()))
+}
+
+/// Like `test`, but runs the test under many seeds with injected faults, and shrinks a failure to the fewest faults.
+///
+/// Options:
+/// - `seeds = 100`: the number of seeds.
+/// - `nodes = 3` (or 5): a cluster, whose leader is killed. By default, the only node is killed and restarted.
+/// - `faults(repeat_activity, drop_cache)`: only these kinds of faults.
+/// - `cancel`: also cancels the workflow at each await.
+/// - `activity_timeout`: also loses every attempt of an activity, so that it times out although it had an effect.
+#[proc_macro_attribute]
+pub fn chaos(options: TokenStream, item: TokenStream) -> TokenStream {
+    finish(test::chaos(options.into(), item.into()))
 }
 
 /// Derives `AppError`, so that an error keeps its type across the wire. `#[retryable(false)]` on the type or on a

@@ -197,6 +197,7 @@ async fn report(
             let request = RespondActivityTaskCompletedRequest {
                 task_token,
                 result: Some(result),
+                resource_id: resource_id(polled),
                 identity,
                 namespace,
                 ..Default::default()
@@ -231,6 +232,14 @@ async fn report(
     let message = format!("the outcome of the activity is too large to report: {error}");
     let failure = Box::new(failure::plain(message, "TooLarge", false));
     Box::pin(report(shared, polled, Outcome::Failed(failure), None)).await
+}
+
+/// The entity that a report is about, by which a proxy may route it.
+fn resource_id(polled: &PollActivityTaskQueueResponse) -> String {
+    match polled.workflow_execution.as_ref().filter(|run| !run.workflow_id.is_empty()) {
+        Some(run) => format!("workflow:{}", run.workflow_id),
+        None => format!("activity:{}", polled.activity_id),
+    }
 }
 
 fn to_task(polled: &PollActivityTaskQueueResponse) -> Task {

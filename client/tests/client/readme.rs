@@ -24,10 +24,11 @@ fn the_readme_quotes_the_example() {
 }
 
 #[test]
-fn the_readme_quotes_the_test_that_kills_leaders() {
+fn the_readme_quotes_the_bug_that_the_kit_finds() {
     let source =
-        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../node/testing/tests/scenarios/cluster.rs"));
-    let test = &source[source.find("#[everlog_testing::test").expect("a test")..];
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../node/testing/tests/scenarios/readme.rs"));
+    let lines = source[source.find("#[activity").expect("an activity")..].split_inclusive('\n');
+    let test: String = lines.filter(|line| !line.starts_with("#[should_panic")).collect();
     assert!(
         FRONT_PAGE.contains(&format!("```rust\n{test}```\n")),
         "the README has another test than\n{test}"

@@ -392,23 +392,36 @@ async fn transfer(address: &str, output: Output, shard: u64, to: Option<u64>) ->
     Ok(())
 }
 
-async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
-    let reports = fetch_statuses(address).await?;
-    // By shard: node, applied index and hash.
-    let mut found: BTreeMap<u64, Vec<(u64, u64, String)>> = BTreeMap::new();
-    for report in &reports {
+/// The node, the applied index and the hash of each replica of a shard.
+pub(super) type Replicas = Vec<(u64, u64, String)>;
+
+/// Fetches the hashes of all replicas, by shard.
+pub(super) async fn fetch_hashes(address: &str) -> anyhow::Result<BTreeMap<u64, Replicas>> {
+    let mut found: BTreeMap<u64, Replicas> = BTreeMap::new();
+    for report in fetch_statuses(address).await? {
         let mut client = connect(&report.address).await?;
         let reply = client.hashes(proto::HashesRequest {}).await.map_err(to_anyhow)?.into_inner();
         for group in reply.groups {
             found.entry(group.group).or_default().push((report.node, group.applied_index, hex(&group.hash)));
         }
     }
+    Ok(found)
+}
 
-    let differ = |views: &[(u64, u64, String)]| {
-        views
-            .iter()
-            .any(|(_, index, hash)| views.iter().any(|(_, other, theirs)| index == other && hash != theirs))
-    };
+/// Whether two replicas have different hashes at the same index.
+pub(super) fn differ(replicas: &Replicas) -> bool {
+    replicas
+        .iter()
+        .any(|(_, index, hash)| replicas.iter().any(|(_, other, theirs)| index == other && hash != theirs))
+}
+
+/// Whether all replicas were hashed at the same index.
+pub(super) fn are_comparable(replicas: &Replicas) -> bool {
+    replicas.windows(2).all(|pair| pair[0].1 == pair[1].1)
+}
+
+async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
+    let found = fetch_hashes(address).await?;
     let different: Vec<u64> =
         found.iter().filter(|(_, views)| differ(views)).map(|(shard, _)| *shard).collect();
 
@@ -432,9 +445,7 @@ async fn hashes(address: &str, as_json: bool) -> anyhow::Result<()> {
         });
         outln!("{}", table(&["SHARD", "NODE", "APPLIED", "HASH"], rows).trim_end());
 
-        let is_compared =
-            |views: &&Vec<(u64, u64, String)>| views.windows(2).all(|pair| pair[0].1 == pair[1].1);
-        let compared = found.values().filter(is_compared).count();
+        let compared = found.values().filter(|views| are_comparable(views)).count();
         match found.len() - compared {
             _ if !different.is_empty() => {}
             0 => outln!("all shards are the same on all nodes"),
@@ -461,7 +472,17 @@ pub(super) async fn fetch_statuses(address: &str) -> anyhow::Result<Vec<NodeRepo
 
     let mut known: BTreeMap<u64, String> =
         first.members.iter().map(|member| (member.node_id, member.peer_address.clone())).collect();
-    known.insert(first.node_id, address.to_owned());
+    // The address may be that of a load balancer, as with `everlog dev`, and lead to another node the next time.
+    let host =
+        |address: &str| address.rsplit_once(':').map(|(host, _)| host.replace("localhost", "127.0.0.1"));
+    let has_own_address = first.peer_address != address
+        && host(&first.peer_address) == host(address)
+        && fetch_status(&first.peer_address)
+            .await
+            .is_ok_and(|own| (own.node_id, &own.cluster_id) == (first.node_id, &first.cluster_id));
+    known
+        .insert(first.node_id, if has_own_address { first.peer_address.clone() } else { address.to_owned() });
+
     let reports = known.into_iter().map(|(node, address)| async move {
         let status = fetch_status(&address).await.map_err(|error| error.to_string());
         NodeReport { node, address, status, member: members.iter().find(|it| it.node_id == node).cloned() }

@@ -2,8 +2,7 @@
 
 use everlog_demo::{Options, WorkerOptions};
 
-use super::dev::{DataDir, stopped};
-use super::{runtime, signalled, start_log};
+use super::{local::DataDir, runtime, signalled, start_log, stopped};
 use everlog_common::config::{Log, LogFormat};
 
 pub(super) fn run(options: &Options) -> anyhow::Result<()> {

@@ -1,32 +1,38 @@
 //! `everlog dev`: a development server with one node, or a small local cluster.
 //!
 //! A single node runs in this process. Several nodes run as child processes of the same binary, as they would on
-//! separate machines, so that one can be killed to test failover; this process only supervises them.
+//! separate machines, so that one can be killed to test failover. This process then supervises them, and serves the
+//! addresses of a single node as their load balancer. With `--chaos`, the gRPC address is a fault injector.
 //!
 //! Without `--data-dir`, the data is in a temporary directory that is deleted on exit.
 
 use std::{
-    cell::RefCell,
+    convert::Infallible,
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener},
-    path::{Path, PathBuf},
+    path::PathBuf,
+    sync::Arc,
 };
 
+use anyhow::{Context as _, Result};
 use clap::Args;
-use everlog_api::backend::DEFAULT_NAMESPACE;
-use everlog_common::{
-    config::{self, Config, LogFormat, Member},
-    time_skipping::Skips,
-};
+use everlog_chaos::{Injected, Plan};
+use everlog_common::{config::Config, time_skipping::Skips};
 use everlog_proto::api::enums::v1::IndexedValueType;
-use everlog_runtime::drivers::{cluster::Bootstrap, time_skipping::TestClock};
-use everlog_types::id::NodeId;
+use everlog_runtime::drivers::time_skipping::TestClock;
+use futures::future::{FutureExt as _, select_all};
 
-use crate::{reload::Hangups, run_node, runtime, signalled, start_log, stdin_closed};
-
-mod children;
-mod data_dir;
-
-pub(crate) use data_dir::DataDir;
+use crate::{
+    format::printable,
+    local::{
+        DataDir, NODES_MAX,
+        balancer::{self, Port},
+        cluster::{self, LocalCluster, Supervision},
+        setup::Setup,
+        target::{Faults, Processes},
+    },
+    reload::Hangups,
+    run_node, runtime, start_log, stopped,
+};
 
 /// The default ports of the API and the Web UI, as in Temporal.
 const API_PORT: u16 = 7233;
@@ -35,6 +41,7 @@ const UI_PORT: u16 = 8233;
 const PORT_STEP: u16 = 100;
 /// Offset from the API port to the HTTP port, as in Temporal.
 const HTTP_PORT_STEP: u16 = 10;
+const CHAOS_NODES_DEFAULT: u16 = 3;
 /// The search attributes that Temporal's test server has from the start.
 const TEST_SERVER_ATTRIBUTES: [(&str, IndexedValueType); 7] = [
     ("CustomBoolField", IndexedValueType::Bool),
@@ -47,8 +54,10 @@ const TEST_SERVER_ATTRIBUTES: [(&str, IndexedValueType); 7] = [
 ];
 
 #[derive(Debug, Args)]
+#[command(mut_arg("seed", |it| it.requires("chaos")), mut_arg("faults", |it| it.requires("chaos")))]
 pub(super) struct Options {
-    /// Port of the gRPC API. Additional nodes use consecutive ports.
+    /// Port of the gRPC API. With several nodes it leads to any that is up, and node N also listens on this port + N.
+    /// So do the peer port and the HTTP port.
     #[arg(long, default_value_t = API_PORT)]
     port: u16,
     /// IP address to bind all ports to.
@@ -57,7 +66,7 @@ pub(super) struct Options {
     /// Port for traffic between nodes. Defaults to --port + 100.
     #[arg(long)]
     peer_port: Option<u16>,
-    /// Port of `/metrics`, `/livez` and `/readyz`. Defaults to --port + 200.
+    /// Port of `/metrics`, `/livez` and `/readyz`. Defaults to --port + 200. Additional nodes use consecutive ports.
     #[arg(long)]
     metrics_port: Option<u16>,
     /// Port of the HTTP API. Defaults to --port + 10.
@@ -76,196 +85,231 @@ pub(super) struct Options {
     /// Data directory. Defaults to a temporary directory that is deleted on exit.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Number of nodes.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=7))]
-    nodes: u16,
+    /// Number of nodes. Defaults to the number that the data directory has, or else to 1, or to 3 with --chaos.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
+    nodes: Option<u16>,
     /// Enable time skipping for tests. Clients lock and unlock it through the `TestService` API.
-    #[arg(long, conflicts_with_all = ["nodes", "data_dir"])]
+    #[arg(long, conflicts_with_all = ["nodes", "data_dir", "chaos"])]
     time_skipping: bool,
     /// Start with time skipping unlocked.
     #[arg(long, requires = "time_skipping")]
     unlocked: bool,
-    /// Create this namespace at startup, in addition to `default`. Can be repeated. With --nodes, use `temporal
-    /// operator namespace create` instead.
-    #[arg(long, conflicts_with = "nodes")]
-    namespace: Vec<String>,
-    /// Register a search attribute in these namespaces, such as `Customer=Keyword`. Can be repeated. With --nodes,
-    /// use `temporal operator search-attribute create` instead.
-    #[arg(long, value_name = "NAME=TYPE", value_parser = search_attribute, conflicts_with = "nodes")]
-    search_attribute: Vec<(String, i32)>,
+    /// Inject the faults of `everlog chaos` into the work that passes through --port, and print each.
+    #[arg(long, conflicts_with = "no_restart")]
+    chaos: bool,
+    #[command(flatten)]
+    faults: Faults,
     /// Do not restart nodes that exit.
     #[arg(long)]
     no_restart: bool,
-    /// Set a Temporal dynamic configuration value, such as `limit.blobSize.error=1000000`. Can be repeated.
-    #[arg(long, value_name = "KEY=VALUE")]
-    dynamic_config_value: Vec<String>,
-    /// Log level (off, error, warn, info, debug, trace), or filter directives as in RUST_LOG.
-    #[arg(long, default_value = "warn")]
-    log_level: String,
-    /// Log format.
-    #[arg(long, value_parser = ["text", "json"], default_value = "text")]
-    log_format: String,
-    /// Set a configuration key. Can be repeated.
-    #[arg(long = "set", value_name = "KEY=VALUE")]
-    set: Vec<String>,
+    #[command(flatten)]
+    setup: Setup,
     /// Exit when standard input is closed, so that no node outlives its parent process.
     #[arg(long, hide = true)]
     stop_on_stdin_end: bool,
 }
 
-impl Options {
-    fn bootstrap(&self) -> Bootstrap {
-        let mut bootstrap = Bootstrap::default();
-        if self.time_skipping {
-            bootstrap
-                .search_attributes
-                .extend(TEST_SERVER_ATTRIBUTES.map(|(name, kind)| (name.to_owned(), kind as i32)));
-        }
-        bootstrap.search_attributes.extend(self.search_attribute.iter().cloned());
-        let others = self.namespace.iter().filter(|name| *name != DEFAULT_NAMESPACE);
-        bootstrap.namespaces.extend(others.cloned());
-        bootstrap
-    }
-}
-
-fn search_attribute(text: &str) -> Result<(String, i32), String> {
-    let (name, kind) = text.split_once('=').ok_or("must be NAME=TYPE, as in Customer=Keyword")?;
-    let kinds = [
-        IndexedValueType::Text,
-        IndexedValueType::Keyword,
-        IndexedValueType::Int,
-        IndexedValueType::Double,
-        IndexedValueType::Bool,
-        IndexedValueType::Datetime,
-        IndexedValueType::KeywordList,
-    ];
-
-    let is_match = |known: &IndexedValueType| {
-        let known = known.as_str_name().trim_start_matches("INDEXED_VALUE_TYPE_").replace('_', "");
-        known.eq_ignore_ascii_case(kind)
-    };
-    let kind = kinds.into_iter().find(is_match);
-    let kind = kind.ok_or("the type must be Text, Keyword, Int, Double, Bool, Datetime or KeywordList")?;
-    Ok((name.to_owned(), kind as i32))
-}
-
-pub(crate) fn run(options: Options) -> anyhow::Result<()> {
+pub(crate) fn run(options: Options) -> Result<()> {
     let data = DataDir::choose(options.data_dir.as_deref(), &format!("dev-{}", options.port))?;
+    let nodes = data.nodes(options.nodes, if options.chaos { CHAOS_NODES_DEFAULT } else { 1 })?;
     let runtime = runtime()?;
     let hangups = Hangups::catch(&runtime)?;
-    let configs = configs(&options, data.path())?;
+
+    let is_supervisor = nodes > 1 || options.chaos;
+    let mut ports = Ports { options: &options, nodes, reserved: Vec::new() };
+    let front = ports.front()?;
+    let configs = options.setup.configs(&data, nodes, |node, config| {
+        ports.assign(config, &front, if is_supervisor { node } else { 0 })
+    })?;
+    drop(ports);
     start_log(&configs[0].log)?;
 
     // There is no configuration file to reload.
     let unchanged = configs[0].clone();
     hangups.reload(&runtime, configs[0].clone(), move || Ok(unchanged.clone()));
 
-    if let [config] = configs.as_slice() {
-        let mut application = everlog_server::application().with_bootstrap(options.bootstrap());
-        if options.time_skipping {
-            let skips = if options.unlocked { Skips::Always } else { Skips::Unlocked };
-            application = application.with_time_skipping(TestClock::new(skips));
-        }
-
-        outln!("node 1 pid {} {} data {}", std::process::id(), ports(config), config.data_dir.display());
-        return runtime.block_on(async {
-            let watch = children::announce_ready(&configs);
-            tokio::select! {
-                ran = run_node(config.clone(), application, stopped(options.stop_on_stdin_end)) => ran,
-                never = watch => never,
-            }
-        });
+    if is_supervisor {
+        runtime.block_on(run_cluster(&options, &data, configs, &front))
+    } else {
+        runtime.block_on(run_single(&options, &configs[0]))
     }
-
-    runtime.block_on(children::run(&configs, !options.no_restart, stopped(options.stop_on_stdin_end)))
 }
 
-/// Resolves on SIGTERM or SIGINT, or when standard input is closed if `on_stdin_end` is set.
-pub(super) async fn stopped(on_stdin_end: bool) {
+async fn run_single(options: &Options, config: &Config) -> Result<()> {
+    let mut bootstrap = options.setup.contents.bootstrap();
+    let mut application = everlog_server::application();
+    if options.time_skipping {
+        for (name, kind) in TEST_SERVER_ATTRIBUTES {
+            bootstrap.search_attributes.entry(name.to_owned()).or_insert(kind as i32);
+        }
+        let skips = if options.unlocked { Skips::Always } else { Skips::Unlocked };
+        application = application.with_time_skipping(TestClock::new(skips));
+    }
+
+    outln!("node 1 pid {} {} data {}", std::process::id(), cluster::ports(config), config.data_dir.display());
+    let announce = async {
+        cluster::ready(config).await;
+        announce_ready(config, config.ui.listen).await
+    };
+    let application = application.with_bootstrap(bootstrap);
     tokio::select! {
-        () = signalled() => {}
-        () = stdin_closed(), if on_stdin_end => {}
+        ran = run_node(config.clone(), application, stopped(options.stop_on_stdin_end)) => ran,
+        never = announce => match never {},
     }
 }
 
-/// Formats a node's addresses. Programs that start a dev server parse this.
-fn ports(config: &Config) -> String {
-    let mut ports =
-        format!("api {} peer {} metrics {}", config.api.listen, config.peer.listen, config.metrics.listen);
-    for (name, listen) in [("http", config.api.http_listen), ("ui", config.ui.listen)] {
-        if let Some(listen) = listen {
-            ports.push_str(&format!(" {name} {listen}"));
-        }
+async fn run_cluster(options: &Options, data: &DataDir, configs: Vec<Config>, front: &Front) -> Result<()> {
+    let kinds = if options.chaos { options.faults.kinds(configs.len(), false)? } else { Vec::new() };
+    let api = listen(front.api, "--port").await?;
+    let mut others: Vec<(_, Port)> = vec![
+        (listen(front.peer, "--peer-port").await?, |config| Some(config.peer.listen)),
+        (listen(front.http, "--http-port").await?, |config| config.api.http_listen),
+    ];
+    if let Some(ui) = front.ui {
+        others.push((listen(ui, "--ui-port").await?, |config| config.ui.listen));
     }
-    ports
+
+    data.remember(u16::try_from(configs.len())?)?;
+    let supervision = if options.no_restart { Supervision::NoRestart } else { Supervision::Restart };
+    let cluster = LocalCluster::prepare(configs, &options.setup.contents, supervision)?;
+
+    let mut tasks: Vec<_> = others
+        .iter()
+        .map(|(listener, port)| balancer::balance(listener, &cluster, *port).boxed_local())
+        .collect();
+    tasks.push(if options.chaos {
+        let seed = options.faults.seed();
+        outln!("chaos   seed {seed}");
+        let (_, injector) =
+            Processes::inject(&cluster, front.api, &[], Plan::dense(seed, &kinds), print_fault)?;
+        balancer::accept(&api, move |connection| injector.serve(connection)).boxed_local()
+    } else {
+        balancer::balance(&api, &cluster, |config| Some(config.api.listen)).boxed_local()
+    });
+    tasks.push(announce_cluster(&cluster, front).boxed_local());
+
+    let serve = async {
+        tokio::select! {
+            () = stopped(options.stop_on_stdin_end) => Ok(()),
+            (never, ..) = select_all(tasks) => match never {},
+        }
+    };
+    cluster.run(serve).await
 }
 
-/// Builds the configuration of each node.
-fn configs(options: &Options, data: &Path) -> anyhow::Result<Vec<Config>> {
-    let port = |first: Option<u16>, step: u16, node: u16| {
-        first.or_else(|| options.port.checked_add(step)).and_then(|first| first.checked_add(node)).ok_or_else(
-            || anyhow::anyhow!("port {} is too high: the derived ports would exceed 65535", options.port),
-        )
-    };
-    let address = |port: u16| SocketAddr::new(options.ip, port);
+async fn listen(address: SocketAddr, flag: &str) -> Result<tokio::net::TcpListener> {
+    tokio::net::TcpListener::bind(address)
+        .await
+        .with_context(|| format!("cannot listen on {address}; see {flag}"))
+}
 
-    // Port 0 is resolved now, since the address is needed before the node listens.
-    // The listeners stay open until all ports are chosen, so that none is chosen twice.
-    let reserved = RefCell::new(Vec::new());
-    let free = |port: u16| {
-        let listener = TcpListener::bind(address(port))?;
-        listener.local_addr().inspect(|_| reserved.borrow_mut().push(listener))
-    };
-    let chosen = |port: u16| if port == 0 { free(0) } else { Ok(address(port)) };
+fn print_fault(Injected { fault, workflow_id, .. }: Injected) {
+    outln!("{}", printable(&format!("fault   {} in {workflow_id:?}: {fault}", fault.kind.name())));
+}
 
-    let mut members = Vec::new();
-    for node in 0..options.nodes {
-        members.push(Member {
-            id: NodeId::new(u64::from(node) + 1),
-            peer: address(port(options.peer_port, PORT_STEP, node)?).to_string(),
-            api: address(port(None, 0, node)?).to_string(),
-        });
+async fn announce_cluster(cluster: &Arc<LocalCluster>, front: &Front) -> Infallible {
+    cluster.ready().await;
+    outln!("cluster api {} peer {} http {}", front.api, front.peer, front.http);
+    announce_ready(&cluster.nodes[0].config, front.ui).await
+}
+
+/// Prints the URLs of the Web UI and the console, and `ready`. Never returns.
+async fn announce_ready(config: &Config, ui: Option<SocketAddr>) -> Infallible {
+    if let Some(mut address) = ui {
+        if address.ip().is_unspecified() {
+            address.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        let scheme = if config.api.tls.is_some() { "https" } else { "http" };
+        if everlog_server::ui::is_available(&config.ui.assets) {
+            outln!("web ui  {scheme}://{address}");
+        }
+        outln!("console {scheme}://{address}{}", everlog_server::ui::CONSOLE);
     }
 
-    let mut assignments: Vec<String> =
-        options.dynamic_config_value.iter().map(|value| format!("dynamic.{value}")).collect();
-    assignments.extend(options.set.iter().cloned());
+    outln!("ready");
+    std::future::pending().await
+}
 
-    let mut configs = Vec::new();
-    for node in 0..options.nodes {
-        let mut config = everlog_server::config::load(None, std::env::vars(), &assignments)?;
-        config.node_id = NodeId::new(u64::from(node) + 1);
-        config.data_dir =
-            if options.nodes == 1 { data.to_owned() } else { data.join(format!("node-{}", node + 1)) };
+/// The addresses that users connect to: those of a single node, or of the load balancer.
+struct Front {
+    api: SocketAddr,
+    peer: SocketAddr,
+    http: SocketAddr,
+    ui: Option<SocketAddr>,
+}
 
-        config.api.listen = address(port(None, 0, node)?);
-        config.api.http_listen = Some(chosen(port(options.http_port, HTTP_PORT_STEP, node)?)?);
+/// Chooses ports. Port 0 is resolved now, since an address is needed before its node listens.
+struct Ports<'a> {
+    options: &'a Options,
+    nodes: u16,
+    /// Open until all ports are chosen, so that none is chosen twice.
+    reserved: Vec<TcpListener>,
+}
 
-        if let Some(ui_port) = options.ui_port {
-            config.ui.listen = Some(chosen(if ui_port == 0 { 0 } else { port(Some(ui_port), 0, node)? })?);
-        } else if !options.headless && config.ui.listen.is_none() {
-            // A port that nobody asked for must not keep this server or another from starting.
-            let ports = [options.peer_port, options.metrics_port, options.http_port];
-            let is_asked_for = ports.iter().flatten().any(|first| first.abs_diff(UI_PORT) < options.nodes);
-            let preferred = if options.port == API_PORT && !is_asked_for { UI_PORT + node } else { 0 };
-            config.ui.listen = Some(free(preferred).or_else(|_| free(0))?);
-        }
+impl Ports<'_> {
+    fn front(&mut self) -> Result<Front> {
+        let options = self.options;
+        let ui = match options.ui_port {
+            Some(port) => Some(self.derived(Some(port), 0, 0)?),
+            None if options.headless => None,
+            None => {
+                // A port that nobody asked for must not keep this server or another from starting.
+                let ports = [options.peer_port, options.metrics_port, options.http_port];
+                let is_asked_for = ports.iter().flatten().any(|first| first.abs_diff(UI_PORT) <= self.nodes);
+                let preferred = if options.port == API_PORT && !is_asked_for { UI_PORT } else { 0 };
+                Some(self.free(preferred).or_else(|_| self.free(0))?)
+            }
+        };
+
+        Ok(Front {
+            api: self.derived(None, 0, 0)?,
+            peer: self.derived(options.peer_port, PORT_STEP, 0)?,
+            http: self.derived(options.http_port, HTTP_PORT_STEP, 0)?,
+            ui,
+        })
+    }
+
+    /// Sets the addresses of a node behind the load balancer, from 1, or with 0 those of a single node.
+    fn assign(&mut self, config: &mut Config, front: &Front, node: u16) -> Result<()> {
+        let options = self.options;
+        config.metrics.listen = self.derived(options.metrics_port, 2 * PORT_STEP, node.saturating_sub(1))?;
         if let Some(assets) = &options.ui_assets {
             config.ui.assets = std::path::absolute(assets)?;
         }
 
-        config.peer.listen = chosen(port(options.peer_port, PORT_STEP, node)?)?;
-        config.metrics.listen = chosen(port(options.metrics_port, 2 * PORT_STEP, node)?)?;
+        if node == 0 {
+            config.api.listen = front.api;
+            config.peer.listen = front.peer;
+            config.api.http_listen = Some(front.http);
+            if options.ui_port.is_some() || config.ui.listen.is_none() {
+                config.ui.listen = front.ui;
+            }
+        } else {
+            config.api.listen = self.derived(None, 0, node)?;
+            config.peer.listen = self.derived(options.peer_port, PORT_STEP, node)?;
+            config.api.http_listen = Some(self.derived(options.http_port, HTTP_PORT_STEP, node)?);
+            config.ui.listen = front.ui.map(|_| self.free(0)).transpose()?;
+        }
+        Ok(())
+    }
 
-        let format = if options.log_format == "json" { LogFormat::Json } else { LogFormat::Text };
-        config.log = config::Log { format, level: options.log_level.clone() };
-        config.bootstrap_expect = usize::from(options.nodes);
-        if options.nodes > 1 {
-            config.peers = members.clone();
+    /// The port `offset` after `first`, which defaults to --port + `step`. After port 0, any port is free to use.
+    fn derived(&mut self, first: Option<u16>, step: u16, offset: u16) -> Result<SocketAddr> {
+        let base = self.options.port;
+        if first.unwrap_or(base) == 0 {
+            return self.free(0);
         }
 
-        config.validate()?;
-        configs.push(config);
+        let port = first.or(base.checked_add(step)).and_then(|first| first.checked_add(offset));
+        let port =
+            port.with_context(|| format!("port {base} is too high: the derived ports would exceed 65535"))?;
+        Ok(SocketAddr::new(self.options.ip, port))
     }
-    Ok(configs)
+
+    fn free(&mut self, port: u16) -> Result<SocketAddr> {
+        let listener = TcpListener::bind((self.options.ip, port))?;
+        let address = listener.local_addr()?;
+        self.reserved.push(listener);
+        Ok(address)
+    }
 }

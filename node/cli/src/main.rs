@@ -20,6 +20,7 @@ macro_rules! outln {
 mod audit;
 mod backup;
 mod cert;
+mod chaos;
 mod client;
 mod cluster;
 mod cursor_file;
@@ -32,6 +33,7 @@ mod format;
 mod init;
 mod inspect;
 mod key;
+mod local;
 mod log;
 mod manual;
 mod migrate;
@@ -47,10 +49,12 @@ mod temporal_compat;
 #[cfg(test)]
 mod tests;
 mod ui;
+mod user_process;
 mod version;
+mod workflow;
 
 pub(crate) use log::start_log;
-pub(crate) use server::{run_node, runtime, signalled, stdin_closed};
+pub(crate) use server::{run_node, runtime, signalled, stopped};
 
 /// With the system allocator, allocation took an eighth of a busy node's CPU time. jemalloc is configured in
 /// `.cargo/config.toml`; the environment variable `_RJEM_MALLOC_CONF` overrides that.
@@ -70,6 +74,12 @@ struct Cli {
 enum Command {
     /// Run a development server: one node, or a small local cluster.
     Dev(dev::Options),
+    /// Run one node of a local cluster. Started by `everlog dev` and `everlog chaos`.
+    #[command(hide = true)]
+    DevNode(local::node::Options),
+    /// Run your tests or your program, in any SDK, on three nodes while faults are injected.
+    #[command(after_help = chaos::EXIT_CODES)]
+    Chaos(chaos::Options),
     /// Run a fault-tolerance demo: three nodes, two workers, a hundred workflows, and kill -9.
     #[cfg(feature = "demo")]
     Demo(everlog_demo::Options),
@@ -81,6 +91,8 @@ enum Command {
     Init(init::Options),
     /// Run one node of a cluster.
     Server(server::Options),
+    /// List workflows, and show their histories.
+    Workflow(workflow::Options),
     /// Explain what a workflow waits for, since when, and what would help.
     Why(inspect::waits::Why),
     /// List everything that is stuck, grouped by cause, with the filter that selects each group.
@@ -185,12 +197,15 @@ fn main() -> ExitCode {
 
     let outcome = match cli.command {
         Command::Dev(options) => dev::run(options),
+        Command::DevNode(options) => local::node::run(options),
+        Command::Chaos(options) => return chaos::run(&options),
         #[cfg(feature = "demo")]
         Command::Demo(options) => demo::run(&options),
         #[cfg(feature = "demo")]
         Command::DemoWorker(options) => demo::work(options),
         Command::Init(options) => init::run(options),
         Command::Server(options) => server::run(options),
+        Command::Workflow(options) => workflow::run(options),
         Command::Why(options) => inspect::waits::why(options),
         Command::Problems(options) => inspect::waits::problems(options),
         Command::Usage(options) => inspect::usage::run(options),
@@ -224,7 +239,7 @@ fn main() -> ExitCode {
 }
 
 /// Joins an error and its causes. Some libraries quote the cause in each layer; it is included once.
-fn describe(error: &anyhow::Error) -> String {
+pub(crate) fn describe(error: &anyhow::Error) -> String {
     let causes = error.chain().skip(1).map(ToString::to_string);
     causes.fold(
         error.to_string(),

@@ -15,11 +15,10 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use everlog_proto::api::history::v1::History;
-use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
 use tokio::{net::TcpListener, process::Command};
 
-use super::output::Output;
+use super::{output::Output, user_process::UserProcess};
 use everlog_api::proto::message_of_json;
 use server::ReplayServer;
 
@@ -110,18 +109,6 @@ fn read(file: &Path) -> anyhow::Result<History> {
     message_of_json(&fs::read_to_string(file)?).map_err(|why| anyhow!("not a history: {why}"))
 }
 
-/// Kills the worker's process group on drop, including wrappers such as `cargo run` or `npm start`.
-struct ProcessGroup(Option<Pid>);
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        if let Some(group) = self.0 {
-            // It may already have exited.
-            let _ = kill_process_group(group, Signal::KILL);
-        }
-    }
-}
-
 /// Runs the worker. Returns an error when it exits.
 async fn work(command: &[OsString], address: SocketAddr, output: Output) -> anyhow::Result<()> {
     let Some((program, arguments)) = command.split_first() else {
@@ -129,11 +116,7 @@ async fn work(command: &[OsString], address: SocketAddr, output: Output) -> anyh
         return std::future::pending().await;
     };
 
-    let mut worker = Command::new(program);
-    worker.args(arguments).env("TEMPORAL_ADDRESS", address.to_string()).process_group(0);
-    worker.stdin(std::process::Stdio::null()).stdout(std::io::stderr());
-
-    let mut worker = worker.spawn().with_context(|| format!("cannot start {}", program.display()))?;
-    let _group = ProcessGroup(worker.id().and_then(|id| Pid::from_raw(id.cast_signed())));
+    let mut worker =
+        UserProcess::spawn(Command::new(program).args(arguments).stdout(std::io::stderr()), address)?;
     bail!("the worker exited before it had replayed all histories ({})", worker.wait().await?)
 }

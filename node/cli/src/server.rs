@@ -97,7 +97,15 @@ impl NodeOptions {
 }
 
 pub(super) fn run(options: Options) -> anyhow::Result<()> {
-    let Options { node, stop_on_stdin_end } = options;
+    serve(options.node, everlog_server::application(), stopped(options.stop_on_stdin_end))
+}
+
+/// Runs a node as this process, until `stop` resolves.
+pub(super) fn serve(
+    node: NodeOptions,
+    application: Everlog,
+    stop: impl Future<Output = ()> + Send,
+) -> anyhow::Result<()> {
     let runtime = runtime()?;
     let hangups = Hangups::catch(&runtime)?;
     let config = node.load()?;
@@ -110,12 +118,6 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
     hangups.reload(&runtime, config.clone(), move || node.load());
 
     let outcome = runtime.block_on(async move {
-        let stop = async move {
-            tokio::select! {
-                () = signalled() => {}
-                () = stdin_closed(), if stop_on_stdin_end => {}
-            }
-        };
         let stop = async {
             stop.await;
             notify_systemd(NotifyState::Stopping);
@@ -133,7 +135,7 @@ pub(super) fn run(options: Options) -> anyhow::Result<()> {
             joined = join::join(&config, Arc::new(OsNetwork)) => joined?,
             () = &mut stop => return Ok(()),
         }
-        run_node(join::with_assigned_id(config)?, everlog_server::application(), stop).await
+        run_node(join::with_assigned_id(config)?, application, stop).await
     });
 
     // Do not wait for tasks that are blocked on a hung disk.
@@ -240,9 +242,17 @@ pub(crate) async fn signalled() {
     }
 }
 
+/// Resolves on SIGTERM or SIGINT, or when standard input is closed if `on_stdin_end` is set.
+pub(crate) async fn stopped(on_stdin_end: bool) {
+    tokio::select! {
+        () = signalled() => {}
+        () = stdin_closed(), if on_stdin_end => {}
+    }
+}
+
 /// Resolves when standard input is closed. Uses a dedicated thread, since a blocking task would delay the runtime's
 /// shutdown.
-pub(crate) async fn stdin_closed() {
+async fn stdin_closed() {
     let (closed, end) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || {
         let _ = std::io::copy(&mut std::io::stdin().lock(), &mut std::io::sink());

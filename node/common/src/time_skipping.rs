@@ -50,8 +50,6 @@ struct SkippingState {
     next_sleeper: u64,
     /// Activity attempts that will complete asynchronously: run id, activity id, attempt.
     async_attempts: BTreeSet<(String, String, i32)>,
-    /// Number of jumps left before the clock [halts](TimeSkipping::halt_after).
-    jumps_left: Option<u64>,
     is_halted: bool,
 }
 
@@ -234,37 +232,18 @@ impl TimeSkipping {
         self.state().sleepers.values().min().copied()
     }
 
-    /// Allows this many more jumps; `None` is unlimited. After them the clock halts until this is called again.
-    pub fn halt_after(&self, jumps: Option<u64>) {
-        let mut state = self.state();
-        state.jumps_left = jumps;
-        state.is_halted = false;
-        drop(state);
-        self.changes.send_replace(());
+    /// Stops skipping permanently, so that the state of a failed test can be read.
+    pub fn halt(&self) {
+        self.state().is_halted = true;
     }
 
-    /// Resolves when the clock has halted instead of jumping, which implies that no worker is busy.
-    pub async fn halted(&self) {
-        let mut changes = self.changes.subscribe();
-        while !self.state().is_halted {
-            // The sender lives in `self`.
-            let _ = changes.changed().await;
-        }
-    }
-
-    /// Jumps to `at`, unless a lock is held or the clock halts. Returns whether it jumped.
+    /// Jumps to `at`, unless a lock is held or the clock has halted. Returns whether it jumped.
     pub fn skip_to(&self, at: Time) -> bool {
-        let mut state = self.state();
+        let state = self.state();
         if self.is_held(&state) || state.is_halted {
             return false;
         }
-        if state.jumps_left == Some(0) {
-            state.is_halted = true;
-            self.changes.send_replace(());
-            return false;
-        }
 
-        state.jumps_left = state.jumps_left.map(|jumps| jumps - 1);
         // A sleeper may have arrived since `at` was chosen.
         self.clock.skip_to(state.sleepers.values().copied().fold(at, Time::min));
         drop(state);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use everlog_client::Random;
+use everlog_chaos::{Kind, Plan};
 use tokio::time::Instant;
 
 use super::leaders::Watch;
@@ -107,13 +107,13 @@ async fn wait_healthy(processes: &mut Processes, watch: &Watch, shard: u64) -> a
 
 /// Spreads the rounds evenly: each starts a third of the way into its share of the time.
 fn plan(seed: u64, rounds: u32, time: Duration, shards: usize, workers: usize) -> Vec<Round> {
-    let mut random = Random::from_seed(seed);
+    let plan = Plan::dense(seed, &[Kind::KillNode, Kind::KillWorker]);
     let part = time / rounds.max(1);
     (0..rounds)
         .map(|round| Round {
             after: part * round + part / 3,
-            shard: random.below(shards as u64) as usize,
-            worker: random.below(workers as u64) as usize,
+            shard: plan.choose(&format!("shard of round {round}"), shards),
+            worker: plan.choose(&format!("worker of round {round}"), workers),
         })
         .collect()
 }

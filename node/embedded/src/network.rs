@@ -13,6 +13,7 @@ use everlog_common::net::{
 };
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use tonic::transport::{Channel, Endpoint};
 
 /// The address of every client and node in a [`MemoryNetwork`].
 pub(crate) const IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -23,20 +24,28 @@ pub(crate) fn connect(
     ports: &[u16],
     why_down: impl Fn() -> String + Send + Sync + 'static,
 ) -> Connect {
-    let shared = Arc::new((network.host(IP), why_down));
+    let network = network.clone();
+    let why_down = Arc::new(why_down);
     let addresses: Vec<_> = ports.iter().map(|port| format!("embedded:{port}")).collect();
-    Client::connect(addresses).transport(move |endpoint| {
+    Client::connect(addresses).transport(move |endpoint| channel(&network, endpoint, why_down.clone()))
+}
+
+/// A channel to the in-memory port of `endpoint`, which connects on its first call.
+pub(crate) fn channel(
+    network: &MemoryNetwork,
+    endpoint: &Endpoint,
+    why_down: Arc<dyn Fn() -> String + Send + Sync>,
+) -> Channel {
+    let shared = Arc::new((network.host(IP), why_down));
+    let port = endpoint.uri().port_u16().unwrap_or_default();
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
         let shared = shared.clone();
-        let port = endpoint.uri().port_u16().unwrap_or_default();
-        endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
-            let shared = shared.clone();
-            async move {
-                let (host, why_down) = &*shared;
-                let socket = host.connect(&IP.to_string(), port).await;
-                socket.map(TokioIo::new).map_err(|error| io::Error::new(error.kind(), why_down()))
-            }
-        }))
-    })
+        async move {
+            let (host, why_down) = &*shared;
+            let socket = host.connect(&IP.to_string(), port).await;
+            socket.map(TokioIo::new).map_err(|error| io::Error::new(error.kind(), why_down()))
+        }
+    }))
 }
 
 /// An in-memory host whose port `api` also accepts the connections of a TCP listener.

@@ -1,7 +1,8 @@
 //! Nodes with a time-skipping clock. For `everlog-testing` only.
 
-use std::{net::SocketAddr, path::Path, sync::Arc};
+use std::{collections::BTreeMap, net::SocketAddr, path::Path, sync::Arc};
 
+use everlog_api::checks::dynamic_config::DynamicConfig;
 use everlog_client::client::Connect;
 use everlog_common::{
     config::{Config, Member},
@@ -11,7 +12,8 @@ use everlog_common::{
 use everlog_runtime::{drivers::time_skipping::TestClock, lifecycle::application::Everlog};
 use everlog_types::id::NodeId;
 use futures_util::future::select_all;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
+use tonic::transport::{Channel, Endpoint};
 
 use crate::{
     error::Error,
@@ -27,6 +29,14 @@ pub struct TestCluster {
     ports: Vec<u16>,
     clock: TestClock,
     nodes: Mutex<Vec<Node>>,
+    suggestion: watch::Sender<Suggestion>,
+}
+
+/// The history length from which continue-as-new is suggested, and the settings of the nodes that follow it.
+#[derive(Default)]
+struct Suggestion {
+    events: Option<i64>,
+    nodes: BTreeMap<NodeId, Arc<DynamicConfig>>,
 }
 
 impl TestCluster {
@@ -45,6 +55,7 @@ impl TestCluster {
             ports: ids.clone().collect(),
             clock: TestClock::new(Skips::ForResults),
             nodes: Mutex::default(),
+            suggestion: watch::Sender::default(),
         };
 
         let mut nodes = Vec::new();
@@ -73,7 +84,18 @@ impl TestCluster {
 
     /// Begins a client of all nodes.
     pub fn connect(&self) -> Connect {
-        network::connect(&self.network, &self.ports, || "the test server is not running".to_owned())
+        network::connect(&self.network, &self.ports, why_down)
+    }
+
+    /// A channel to the API of each node.
+    pub fn channels(&self) -> Result<Vec<Channel>, Error> {
+        let channel = |port| {
+            let endpoint = Endpoint::from_shared(format!("http://embedded:{port}")).map_err(Error::of)?;
+            // Each late response to a cancelled poll counts as a reset.
+            let endpoint = endpoint.http2_max_local_error_reset_streams(None);
+            Ok(network::channel(&self.network, &endpoint, Arc::new(why_down)))
+        };
+        self.ports.iter().map(channel).collect()
     }
 
     /// The clock that the nodes share.
@@ -81,20 +103,42 @@ impl TestCluster {
         self.clock.time()
     }
 
-    /// Crashes the leader, and restarts it once another node is leader.
+    /// Makes all nodes suggest continue-as-new from this history length on. `None` restores their setting.
+    pub fn suggest_continue_as_new(&self, events: Option<i64>) {
+        self.suggestion.send_modify(|suggestion| {
+            suggestion.events = events;
+            for node in suggestion.nodes.values() {
+                node.suggest_continue_as_new(events);
+            }
+        });
+    }
+
+    /// Crashes the leader, and restarts it once another node, if there is one, is leader.
     pub async fn restart_leader(&self) -> Result<(), Error> {
         let mut nodes = self.nodes.lock().await;
         let (leader, config) = leader(&nodes).await?;
-        nodes.swap_remove(leader);
-        ready(&nodes).await?;
+        let leader = nodes.swap_remove(leader);
+        tokio::task::spawn_blocking(|| drop(leader)).await.map_err(Error::of)?;
+
+        if !nodes.is_empty() {
+            ready(&nodes).await?;
+        }
         nodes.push(self.spawn(config)?);
         ready(&nodes).await
     }
 
     fn spawn(&self, config: Config) -> Result<Node, Error> {
         let application = Everlog::default().with_time_skipping(self.clock.clone());
+        self.suggestion.send_modify(|suggestion| {
+            application.dynamic().suggest_continue_as_new(suggestion.events);
+            suggestion.nodes.insert(config.node_id, application.dynamic());
+        });
         Node::spawn(config, application.with_network(Arc::new(self.network.host(IP))))
     }
+}
+
+fn why_down() -> String {
+    "the test server is not running".to_owned()
 }
 
 /// Waits for a leader, and returns its position and configuration.

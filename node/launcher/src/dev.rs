@@ -37,8 +37,8 @@ impl DevServer {
         let mut command = Command::new(program);
         command.args(["dev", "--stop-on-stdin-end", "--no-restart", &format!("--nodes={nodes}")]);
         for flag in ["--port", "--peer-port", "--metrics-port", "--http-port"] {
-            // Further nodes use consecutive ports.
-            let first = ports::reserve(nodes.into())?[0];
+            // The first port of a cluster is its load balancer, and the nodes use the next ones.
+            let first = ports::reserve(usize::from(nodes) + 1)?[0];
             command.arg(format!("{flag}={first}"));
         }
         command.args(arguments);

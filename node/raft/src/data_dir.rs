@@ -29,7 +29,7 @@ pub use incarnation::Incarnation;
 pub use loss::{Loss, LossKind, Timeline, Waiver, position};
 
 /// The file that holds the [`Identity`].
-const IDENTITY_FILE: &str = "identity.json";
+pub const IDENTITY_FILE: &str = "identity.json";
 /// The samples from which `everlog usage` computes growth.
 const USAGE_FILE: &str = "usage.bin";
 /// The time of the last erasure, as a decimal number.

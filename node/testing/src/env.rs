@@ -1,81 +1,80 @@
 //! The test environment.
 
 use std::{
-    any::type_name,
-    collections::{HashMap, HashSet},
     convert::Infallible,
     future::ready,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering},
+    io,
+    sync::{Arc, Mutex, OnceLock},
     time::{Duration, SystemTime},
 };
 
+use everlog_chaos::{Injector, Kind, Plan, Target as _};
 use everlog_client::{
-    Acx, Client, Replayer, Worker,
+    Acx, Client, Replayer,
     activity::Activity,
     client::{Connect, Start},
-    codec::{Argument, Payloads},
-    worker::Registry,
+    codec::Argument,
     workflow::Workflow,
 };
-use tokio::sync::oneshot;
+use everlog_embedded::testing::TimeSkipping;
+use hyper_util::rt::TokioIo;
 
-use crate::{diagnosis, server::Server, watchdog::Watchdog};
+use crate::{
+    calls::attempt_of,
+    diagnosis,
+    server::Server,
+    target::{Embedded, TIMING},
+    watchdog::Watchdog,
+    workers::Workers,
+};
 
-/// One workflow thread, so that thread scheduling cannot affect a test.
-const WORKFLOW_THREADS: usize = 1;
+const QUEUE: &str = "test";
+/// The deadline of a call, which outlasts an election on a busy machine.
+const DEADLINE: Duration = Duration::from_secs(30);
+const CONNECTION_BUFFER_BYTES: usize = 64 << 10;
 
-/// A test environment: an embedded server with time skipping, and a worker.
+/// A test environment: an embedded server with time skipping, a worker, and a fault injector between them.
 ///
 /// Time passes normally until the test [skips](Env::skip) some, or waits for the result of a workflow.
 pub struct Env {
-    /// Dropped before the server, so that the worker stops without reporting failed polls.
-    worker: Mutex<Option<oneshot::Sender<()>>>,
-    pub(crate) server: Server,
-    registry: Registry,
-    calls: Arc<Calls>,
+    pub(crate) workers: Arc<Workers>,
+    pub(crate) injector: Injector,
+    pub(crate) target: Arc<Embedded>,
+    /// A client that meets no faults, for the kit's own calls.
+    direct: Client,
+    time: Arc<TimeSkipping>,
     watchdog: Arc<Watchdog>,
-    /// The functions that have been registered under each workflow type name.
-    versions: Mutex<HashMap<&'static str, HashSet<&'static str>>>,
-}
-
-/// The arguments of each attempt, by activity type.
-#[derive(Default)]
-struct Calls(Mutex<HashMap<&'static str, Vec<Payloads>>>);
-
-impl Calls {
-    fn all(&self) -> MutexGuard<'_, HashMap<&'static str, Vec<Payloads>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn add<A: Activity>(&self, input: &A::Input) {
-        if let Ok(payloads) = A::encode(input) {
-            self.all().entry(A::NAME).or_default().push(payloads);
-        }
-    }
 }
 
 impl Env {
-    pub(crate) async fn new(nodes: usize) -> Env {
-        let server = Server::start(nodes).await;
-        Env {
-            watchdog: Arc::new(Watchdog::new(server.client.clone(), Arc::clone(&server.time))),
-            server,
-            registry: Registry::new(),
-            calls: Arc::default(),
-            worker: Mutex::default(),
-            versions: Mutex::default(),
-        }
+    pub(crate) async fn new(server: &Arc<Server>, plan: Plan, is_quiet: bool) -> Env {
+        let time = Arc::clone(server.cluster.time());
+        let target = Arc::new(Embedded {
+            server: Arc::downgrade(server),
+            time: Arc::clone(&time),
+            workers: OnceLock::new(),
+            faults: Mutex::default(),
+        });
+        let nodes = server.cluster.channels().expect("the addresses of the test server");
+        let injector = Injector::new(nodes, target.clone(), plan, TIMING);
+
+        let finish = async |it: Connect| it.queue(QUEUE).deadline(DEADLINE).lazy().await.expect("a client");
+        let direct = finish(server.cluster.connect()).await;
+        let watchdog = Arc::new(Watchdog::new(direct.clone(), Arc::clone(&time), is_quiet));
+        let workers = Arc::new(Workers::new(finish(connect(&injector)).await, Arc::clone(&watchdog)));
+        target.workers.get_or_init(|| Arc::downgrade(&workers));
+        Env { workers, injector, target, direct, time, watchdog }
     }
 
     /// A client of the embedded server, for operations that `Env` does not wrap.
     pub fn client(&self) -> &Client {
-        &self.server.client
+        &self.workers.client
     }
 
     /// A builder for another client, for example one with a codec. Workflows on other task queues need their own
     /// workers, and are not replayed at the end of the test.
     pub fn connect(&self) -> Connect {
-        self.server.connect()
+        connect(&self.injector)
     }
 
     /// Registers a workflow and starts it. See [`Start`] for the options; `.await` sends the request.
@@ -91,26 +90,29 @@ impl Env {
 
     /// Registers a workflow, such as a child or one that a schedule starts.
     pub fn workflow<W: Workflow>(&self, workflow: impl FnOnce() -> W) {
-        let mut versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
-        versions.entry(W::NAME).or_default().insert(type_name::<W>());
-        self.registry.workflow(workflow);
-        self.run_worker();
+        self.workers.add_workflow(workflow());
+        self.workers.start();
+    }
+
+    /// Names the next release of a workflow. A [`chaos`](crate::chaos) test then also runs once for each step, with
+    /// this code deployed at that step. Register the new activities as usual.
+    pub fn next_release<W: Workflow + Send>(&self, workflow: impl FnOnce() -> W) {
+        self.workers.add_to_next_release(workflow());
     }
 
     /// Registers an activity with its real implementation.
     pub fn activity<A: Activity>(&self, activity: impl FnOnce() -> A) {
-        let calls = Arc::clone(&self.calls);
-        let time = Arc::clone(&self.server.time);
-        self.run_worker();
+        let calls = Arc::clone(&self.workers.calls);
+        let time = Arc::clone(&self.time);
+        self.workers.start();
 
-        self.registry.mock(activity, move |acx: Acx, input| {
-            calls.add::<A>(&input);
+        self.workers.registry.mock(activity, move |acx: Acx, input| {
+            calls.add::<A>(&acx, &input);
             let running = A::run(acx.clone(), input);
             let time = Arc::clone(&time);
             let left = async move {
                 acx.completes_async().await;
-                let attempt = i32::try_from(acx.attempt()).unwrap_or(i32::MAX);
-                time.mark_async_completion(acx.run_id(), acx.activity_id(), attempt);
+                time.mark_async_completion(acx.run_id(), acx.activity_id(), attempt_of(&acx).attempt);
                 std::future::pending::<Infallible>().await
             };
             async move {
@@ -133,32 +135,41 @@ impl Env {
         A::Output: Send,
         A::Error: Send,
     {
-        let calls = Arc::clone(&self.calls);
-        self.run_worker();
-        self.registry.mock(activity, move |_, input| {
-            calls.add::<A>(&input);
+        let calls = Arc::clone(&self.workers.calls);
+        self.workers.start();
+        self.workers.registry.mock(activity, move |acx: Acx, input| {
+            calls.add::<A>(&acx, &input);
             ready(body(input))
         });
     }
 
-    /// Registers a dependency of activities, as [`Worker::dep`] does.
+    /// Registers a dependency of activities, as [`Worker::dep`](everlog_client::Worker::dep) does. It survives the
+    /// death of the worker, like a database.
     pub fn dep<T: Send + Sync + 'static>(&self, value: T) {
-        self.registry.dep(value);
+        self.workers.registry.dep(value);
+    }
+
+    /// Registers a dependency that dies with the worker, like a cache in its memory. Each new worker calls `create`.
+    pub fn dep_in_memory<T: Send + Sync + 'static>(&self, create: impl Fn() -> T + Send + 'static) {
+        self.workers.add_memory(Box::new(move |registry| registry.dep(create())));
     }
 
     /// The arguments of each attempt of an activity, in start order.
     ///
+    /// An attempt that a fault has made run again counts once, so that the same assertions hold under faults. To check
+    /// that an activity is idempotent, check its effects.
+    ///
     /// # Panics
     /// If the arguments cannot be decoded.
     pub fn calls<A: Activity>(&self, _: impl FnOnce() -> A) -> Vec<A::Input> {
-        let calls = self.calls.all().get(A::NAME).cloned().unwrap_or_default();
+        let calls = self.workers.calls.inputs(A::NAME);
         let decode = |input| A::decode(Some(input)).unwrap_or_else(|error| panic!("{}: {error}", A::NAME));
         calls.iter().map(decode).collect()
     }
 
     /// Skips time. Timers fire in order, and the clock waits for the resulting tasks to finish.
     pub async fn skip(&self, time: Duration) {
-        let clock = &self.server.time;
+        let clock = &self.time;
         clock.sleep_unlocked_until(clock.now() + time).await;
     }
 
@@ -169,13 +180,47 @@ impl Env {
 
     /// A function that reads the server's clock, for use in mocks and other concurrent code.
     pub fn clock(&self) -> impl Fn() -> SystemTime + Send + Sync + 'static {
-        let time = Arc::clone(&self.server.time);
-        move || SystemTime::UNIX_EPOCH + time.now().since(Default::default())
+        let target = Arc::clone(&self.target);
+        move || target.now()
     }
 
-    /// The number of leaders killed so far in a multi-node test.
-    pub fn leaders_killed(&self) -> usize {
-        self.server.leaders_killed.load(Ordering::Relaxed)
+    /// Kills the leader, or the only node, and waits until it has restarted from its disk. An election takes a second
+    /// or two of real time.
+    pub async fn kill_node(&self) {
+        self.injector.kill_node().await;
+    }
+
+    /// Kills the worker, and waits until a new one polls. Running activities are dropped and lose an attempt,
+    /// workflows are replayed, and each [`dep_in_memory`](Env::dep_in_memory) is created anew.
+    pub async fn kill_worker(&self) {
+        self.injector.kill_workers().await;
+    }
+
+    /// Loses the next completion of an activity that has an attempt left, so that it runs again.
+    ///
+    /// This and the next four methods request one fault. The test fails if it ends without having met it.
+    pub fn repeat<A: Activity>(&self, _: impl FnOnce() -> A) {
+        self.injector.arm(Kind::RepeatActivity, Some(A::NAME));
+    }
+
+    /// Delays the next completion of an activity until those that run concurrently with it have ended.
+    pub fn delay<A: Activity>(&self, _: impl FnOnce() -> A) {
+        self.injector.arm(Kind::Delay, Some(A::NAME));
+    }
+
+    /// Evicts the next workflow that completes a task from the worker's cache, so that it is replayed.
+    pub fn drop_cache(&self) {
+        self.injector.arm(Kind::DropCache, None);
+    }
+
+    /// Loses the response to the next start, signal or update, so that the client sends it again.
+    pub fn lose_response(&self) {
+        self.injector.arm(Kind::LoseResponse, None);
+    }
+
+    /// Suggests continue-as-new to the next workflow that completes a task, from its following task on.
+    pub fn suggest_continue_as_new(&self) {
+        self.injector.arm(Kind::ContinueAsNew, None);
     }
 
     /// Sets the number of attempts that an activity may make while the test waits for a result, if no retry limit,
@@ -195,49 +240,25 @@ impl Env {
         self.watchdog.real_time.send_replace(time);
     }
 
-    fn run_worker(&self) {
-        let mut running = self.worker.lock().unwrap_or_else(PoisonError::into_inner);
-        if running.is_some() {
-            return;
-        }
-
-        let (stop, stopped) = oneshot::channel();
-        let watchdog = Arc::clone(&self.watchdog);
-        let worker = Worker::new(self.client(), self.client().queue())
-            .registry(&self.registry)
-            .threads(WORKFLOW_THREADS)
-            // The test harness captures this macro, and shows its output if the test fails.
-            .on_error(|problem| eprintln!("{problem}"))
-            .under_test(watchdog.clone());
-
-        tokio::spawn(async move {
-            if let Err(error) = worker.run_until(async { drop(stopped.await) }).await {
-                watchdog.fail(&error.to_string());
-            }
-        });
-        *running = Some(stop);
-    }
-
     /// Resolves with the reason when the worker reports an error or the test cannot end.
     pub(crate) async fn fails(&self) -> String {
         self.watchdog.fails().await
     }
 
-    /// Replays every workflow of the test, and stops the server.
+    /// Replays every workflow of the test.
     ///
     /// # Panics
-    /// If a replay detects non-determinism, or the worker has reported an error.
-    pub(crate) async fn end(self) {
-        let versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let mut runs = diagnosis::runs(self.client(), "").await.expect("the list of the test's workflows");
-        runs.retain(|run| run.queue == self.client().queue());
+    /// If a replay detects non-determinism, the worker has reported an error, or a requested fault is still pending.
+    pub(crate) async fn end(&self) {
+        let mut runs = diagnosis::runs(&self.direct, "").await.expect("the list of the test's workflows");
+        runs.retain(|run| run.queue == QUEUE);
 
         for run in runs {
-            let history = self.client().handle_untyped(&run.id).run(&run.run_id).history().await;
+            let history = self.direct.handle_untyped(&run.id).run(&run.run_id).history().await;
             let history = history.expect("the history of a workflow");
-            let mut replayer = Replayer::new().registry(&self.registry);
-            if versions.get(run.workflow_type.as_str()).is_some_and(|versions| versions.len() == 1) {
-                replayer = replayer.unchanged(self.client().namespace());
+            let mut replayer = Replayer::new().registry(&self.workers.registry);
+            if self.workers.is_unchanged(&run.workflow_type) {
+                replayer = replayer.unchanged(self.direct.namespace());
             }
             if let Err(error) = replayer.check_prefixes(&history) {
                 panic!("{} {:?} is not deterministic: {error}", run.workflow_type, run.id);
@@ -247,5 +268,26 @@ impl Env {
         if let Some(error) = self.watchdog.error() {
             panic!("{error}");
         }
+        if let Some((kind, activity)) = self.injector.still_armed().pop() {
+            let subject = activity.map(|name| format!(" of `{name}`")).unwrap_or_default();
+            panic!(
+                "the requested fault `{}`{subject} was not injected: no later step allowed it without using up a last \
+                 attempt or a deadline",
+                kind.name()
+            );
+        }
     }
+}
+
+/// Begins a client whose calls pass through the injector.
+fn connect(injector: &Injector) -> Connect {
+    let injector = injector.clone();
+    Client::connect("embedded:1").transport(move |endpoint| {
+        let injector = injector.clone();
+        endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
+            let (client, server) = tokio::io::duplex(CONNECTION_BUFFER_BYTES);
+            injector.serve(server);
+            ready(Ok::<_, io::Error>(TokioIo::new(client)))
+        }))
+    })
 }

@@ -11,18 +11,24 @@
 //! duration or a result differs, as those from the system clock, randomness or hash map order do. A panic in a mock, a
 //! failed workflow task and a wait that cannot end fail it too, with the cause.
 //!
-//! `#[everlog_testing::test(nodes = 3, seed = 7)]` runs the same test on a cluster whose leader is killed up to three
-//! times. The seed selects the clock jumps before which that happens.
+//! With [`#[everlog_testing::chaos]`](chaos) instead of `test`, the test runs under a hundred seeds, each with other
+//! faults that production can have: an activity runs twice, a worker or a node dies, a workflow is replayed. A failure
+//! is shrunk to the fewest faults that cause it. `EVERLOG_SEED=7` runs one seed, and `EVERLOG_SEEDS=1000` more.
 
+mod calls;
 mod diagnosis;
 mod env;
+mod run;
+mod seeds;
 mod server;
+mod target;
 mod watchdog;
+mod workers;
 
 use std::{fmt, time::Duration};
 
 pub use env::Env;
-pub use everlog_client_macros::test;
+pub use everlog_client_macros::{chaos, test};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -56,39 +62,9 @@ impl<T, E: fmt::Debug> Outcome for Result<T, E> {
 
 #[doc(hidden)]
 pub mod __private {
-    //! For the expansion of `#[test]` only.
+    //! For the expansion of `#[test]` and `#[chaos]` only.
 
-    use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+    pub use everlog_chaos::Kind;
 
-    use super::{Env, Outcome};
-
-    /// Runs a test with its own server.
-    pub fn run<T: Outcome>(nodes: usize, seed: u64, test: impl AsyncFnOnce(&Env) -> T) {
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-        let runtime = runtime.expect("threads for a test");
-
-        let supervised = async {
-            let env = Env::new(nodes).await;
-            let faults = async {
-                if nodes > 1 {
-                    env.server.kill_leaders(seed).await;
-                }
-                std::future::pending().await
-            };
-            tokio::select! {
-                // Schedule the faults before the test starts.
-                biased;
-                () = faults => {}
-                why = env.fails() => panic!("{why}"),
-                outcome = test(&env) => outcome.check(),
-            }
-            env.end().await;
-        };
-
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| runtime.block_on(supervised))) {
-            // Dropping the runtime would wait for an activity that blocks its thread.
-            runtime.shutdown_background();
-            resume_unwind(panic);
-        }
-    }
+    pub use crate::{run::test, seeds::chaos};
 }

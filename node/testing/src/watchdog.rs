@@ -6,6 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use everlog_chaos::INJECTED_FAULT;
 use everlog_client::{Client, Severity, worker::TestHooks};
 use everlog_embedded::testing::TimeSkipping;
 use futures_util::future::BoxFuture;
@@ -32,6 +33,8 @@ pub(crate) struct Watchdog {
     pub(crate) real_time: watch::Sender<Duration>,
     client: Client,
     time: Arc<TimeSkipping>,
+    /// Set under seeds, whose faults cause many harmless warnings.
+    is_quiet: bool,
     seen: Mutex<Seen>,
     /// The first error of the worker.
     error: watch::Sender<Option<String>>,
@@ -49,15 +52,23 @@ struct Seen {
 }
 
 impl Watchdog {
-    pub(crate) fn new(client: Client, time: Arc<TimeSkipping>) -> Self {
+    pub(crate) fn new(client: Client, time: Arc<TimeSkipping>, is_quiet: bool) -> Self {
         Self {
             limits: watch::Sender::new(LIMITS_DEFAULT),
             real_time: watch::Sender::new(REAL_TIME_DEFAULT),
             client,
             time,
+            is_quiet,
             seen: Mutex::default(),
             error: watch::Sender::default(),
             endless: watch::Sender::default(),
+        }
+    }
+
+    /// Prints a problem of the worker. The test harness captures it, and shows it if the test fails.
+    pub(crate) fn print(&self, problem: &str) {
+        if !self.is_quiet {
+            eprintln!("{problem}");
         }
     }
 
@@ -83,7 +94,7 @@ impl Watchdog {
             }
         };
 
-        self.time.halt_after(Some(0));
+        self.time.halt();
         if let Some(warning) = &self.seen().last_warning {
             report.extend(["\n  last warning: ", warning.as_str()]);
         }
@@ -140,6 +151,7 @@ impl Watchdog {
 impl TestHooks for Watchdog {
     fn problem(&self, severity: Severity, message: &str) {
         match severity {
+            Severity::Warning if message.contains(INJECTED_FAULT) => {}
             Severity::Warning => self.seen().last_warning = Some(message.to_owned()),
             Severity::Error => self.fail(message),
         }

@@ -4,7 +4,7 @@
 
 use anyhow::{Result, bail};
 
-use crate::{tally::Tally, tasks::cluster::campaign, workspace::Workspace};
+use crate::{tally::Tally, tasks::cluster::campaign, tools::CI_BUILD, workspace::Workspace};
 
 const DEFAULT_SECONDS: &str = "300";
 
@@ -15,4 +15,10 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         _ => bail!("usage: cargo x chaos [--seconds N]"),
     };
     Tally::of("chaos", campaign(workspace, "chaos::").env("EVERLOG_CHAOS_SECONDS", seconds))
+}
+
+/// The tests of the kit, each `chaos` test with the default number of seeds. `cargo test` runs fewer.
+pub fn kit(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    let mut test = workspace.cargo(["test", "--test=scenarios"]);
+    Tally::of("kit", test.args(CI_BUILD).env("EVERLOG_SEEDS", "100"))
 }

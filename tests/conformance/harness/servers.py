@@ -110,7 +110,9 @@ def temporal(name, switched_on, with_ui=False):
 @contextlib.contextmanager
 def everlog(binary, nodes, switched_on, with_ui):
     """`everlog dev`. The leaders of several nodes are spread before the first case, and do not change afterwards."""
-    port, http, ui, peer_port = (free_ports(nodes) for _ in range(4))
+    # The first port of a cluster is its load balancer. The cases call the nodes, which have the next ones.
+    first = 0 if nodes == 1 else 1
+    port, http, ui, peer_port = (free_ports(first + nodes) for _ in range(4))
     peer = f"--peer=127.0.0.1:{peer_port}"
     flags = [f"--port={port}", f"--http-port={http}", f"--peer-port={peer_port}", "--data-dir=data"]
     # Frequent checkpoints, so that the cases read histories from sled.
@@ -120,7 +122,8 @@ def everlog(binary, nodes, switched_on, with_ui):
     if nodes > 1:
         flags += [f"--nodes={nodes}", *(f"--set={it}" for it in STABLE_LEADERS)]
 
-    with Server("everlog", local_addresses(port, nodes), local_addresses(http, nodes), f"127.0.0.1:{ui}") as server:
+    addresses = [local_addresses(it + first, nodes) for it in (port, http)]
+    with Server("everlog", *addresses, f"127.0.0.1:{ui}") as server:
         server.import_command = [str(binary), "import", "--address", server.addresses[0], peer]
         server.start(binary, "dev", *flags)
         if nodes > 1:

@@ -38,6 +38,8 @@ pub use self::{
 pub struct DynamicConfig {
     current: watch::Sender<Parsed>,
     loaded: SetOnce<()>,
+    /// See [`DynamicConfig::suggest_continue_as_new`].
+    suggested_events: watch::Sender<Option<i64>>,
 }
 
 #[derive(Debug, Default)]
@@ -129,8 +131,24 @@ impl DynamicConfig {
         settings.api.arc()
     }
 
+    /// Overrides the history length from which this node suggests continue-as-new, for chaos tests. Unlike a setting,
+    /// it is not stored, and no request can change it.
+    pub fn suggest_continue_as_new(&self, events: Option<i64>) {
+        self.suggested_events.send_replace(events);
+    }
+
     /// Returns the engine's limits for a namespace, including its retention.
     pub fn limits(&self, namespace: &Namespace) -> Arc<Limits> {
+        let mut limits = self.configured_limits(namespace);
+        if let Some(events) = *self.suggested_events.borrow()
+            && events < limits.suggest_continue_as_new_events
+        {
+            Arc::make_mut(&mut limits).suggest_continue_as_new_events = events;
+        }
+        limits
+    }
+
+    fn configured_limits(&self, namespace: &Namespace) -> Arc<Limits> {
         let current = self.current.borrow();
         let mut cached = current.limits.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(limits) = cached.get(&namespace.name)

@@ -9,6 +9,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use everlog_chaos::{Kind, Plan};
 use everlog_cluster_tests::{
     api::Api,
     cluster::{Cluster, admin},
@@ -16,6 +17,8 @@ use everlog_cluster_tests::{
     mix::{Mix, SETTINGS},
 };
 
+/// Chooses the shard whose leader is killed in each round.
+const SEED: u64 = 1;
 const LENGTH_SECONDS: u64 = 30;
 const KILL_EVERY: Duration = Duration::from_secs(3);
 /// Downtime of a killed node.
@@ -35,10 +38,13 @@ async fn a_leader_dies_every_three_seconds() -> Result<()> {
     let consumers = Consumers::start(&cluster).await?;
     let mix = Mix::start(&cluster.api()?);
     let (until, mut kills) = (Instant::now() + length()?, 0);
+    let plan = Plan::dense(SEED, &[Kind::KillNode]);
     while Instant::now() < until {
         tokio::time::sleep(KILL_EVERY - DOWNTIME).await;
         // During elections there may be no leader; then this round kills no node.
-        if let Ok((leader, _)) = cluster.busiest_leader().await {
+        let leaders: Vec<usize> = cluster.leaders().await.into_values().collect();
+        if !leaders.is_empty() {
+            let leader = leaders[plan.choose(&format!("shard of round {kills}"), leaders.len())];
             cluster.node(leader).kill();
             tokio::time::sleep(DOWNTIME).await;
             cluster.node(leader).start()?;

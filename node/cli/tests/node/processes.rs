@@ -174,15 +174,16 @@ fn a_dev_cluster_exits_if_a_node_cannot_listen() {
 
 /// Returns the base port of a three-node cluster whose ports are all free, except the second node's metrics port.
 fn ports_with_one_taken() -> (u16, TcpListener) {
-    const KINDS: [u16; 3] = [0, 100, 200];
-    const NODES: u16 = 3;
+    const KINDS: [u16; 4] = [0, 10, 100, 200];
+    /// The load balancer and three nodes. The metrics have no load balancer.
+    const PORTS: u16 = 4;
     let bind = |port: u16| TcpListener::bind(("127.0.0.1", port)).ok();
     let from = 20_000 + (std::process::id() % 50) as u16 * 10;
     for first in (from..from + 600).step_by(3) {
         let all: Option<Vec<TcpListener>> =
-            KINDS.iter().flat_map(|kind| (0..NODES).map(move |node| bind(first + kind + node))).collect();
+            KINDS.iter().flat_map(|kind| (0..PORTS).map(move |node| bind(first + kind + node))).collect();
         if let Some(mut all) = all {
-            return (first, all.swap_remove(KINDS.len() * NODES as usize - 2));
+            return (first, all.swap_remove((KINDS.len() - 1) * PORTS as usize + 1));
         }
     }
     panic!("no free ports");

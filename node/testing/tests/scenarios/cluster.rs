@@ -18,12 +18,16 @@ async fn rent(cx: &Cx, months: u32) -> Result<u32> {
     Ok(paid)
 }
 
-#[everlog_testing::test(nodes = 3, seed = 7)]
+#[everlog_testing::test(nodes = 3)]
 async fn two_years_outlive_three_leaders(env: &Env) -> Result<()> {
     env.activity(pay);
     let began = env.now();
-    assert_eq!(env.start(rent, 24_u32).await?.result().await?, 300);
-    assert_eq!(env.leaders_killed(), 3);
+    let rent = env.start(rent, 24_u32).await?;
+    for _ in 0..3 {
+        env.skip(days(200)).await;
+        env.kill_node().await;
+    }
+    assert_eq!(rent.result().await?, 300);
     assert!((days(720)..days(721)).contains(&env.now().duration_since(began)?));
     Ok(())
 }

@@ -1,4 +1,6 @@
 //! The programs of the guide, `docs/rust.md`, as tests.
+//!
+//! They have few seeds, to keep `cargo test` short. `cargo x ci kit-seeds` runs a hundred.
 
 mod agent;
 mod approval;

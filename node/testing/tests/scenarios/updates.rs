@@ -112,14 +112,16 @@ async fn office(cx: &Cx, before: u32, visit: Updates<(), u32>, served: State<u32
     match cx.continue_as_new(office, before + 1).await {}
 }
 
-#[everlog_testing::test(nodes = 3, seed = 1)]
+#[everlog_testing::test(nodes = 3)]
 async fn started_updates_and_a_watch_survive_continue_as_new_and_leader_changes(env: &Env) -> Result<()> {
     let handle = env.start(office, 0).await?;
     let mut served = handle.watch(office::served);
     assert_eq!(served.next().await?, Some(0));
     let first = handle.update(office::visit, ()).start().await?;
     let second = handle.update(office::visit, ()).start().await?;
+    env.kill_node().await;
     env.skip(days(1) + days(1) / 2).await;
+    env.kill_node().await;
     // The watch comes first, because the clock may skip ahead during the wait for a result.
     assert_eq!((served.next().await?, first.result().await?), (Some(1), 1));
     let second = handle.clone().run(second.run_id()).update_handle(office::visit, second.id());

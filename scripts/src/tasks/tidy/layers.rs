@@ -45,15 +45,25 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     (
         "everlog-embedded",
-        &["everlog-client", "everlog-common", "everlog-raft", "everlog-runtime", "everlog-types"],
+        &[
+            "everlog-api",
+            "everlog-client",
+            "everlog-common",
+            "everlog-raft",
+            "everlog-runtime",
+            "everlog-types",
+        ],
     ),
-    ("everlog-testing", &["everlog-client", "everlog-client-macros", "everlog-embedded"]),
+    // It is a proxy, which no server links.
+    ("everlog-chaos", &["everlog-proto"]),
+    ("everlog-testing", &["everlog-chaos", "everlog-client", "everlog-client-macros", "everlog-embedded"]),
     // It runs nodes as processes, and links none of their code.
-    ("everlog-demo", &["everlog-client", "everlog-launcher", "everlog-proto"]),
+    ("everlog-demo", &["everlog-chaos", "everlog-client", "everlog-launcher", "everlog-proto"]),
     (
         "everlog-cli",
         &[
             "everlog-api",
+            "everlog-chaos",
             "everlog-client",
             "everlog-common",
             "everlog-demo",

@@ -38,7 +38,7 @@ async fn agent(cx: &Cx, question: String) -> Result<String> {
     Err(Error::permanent("no answer after 20 steps"))
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 3)]
 async fn a_tool_that_fails_is_not_the_end(env: &Env) -> Result<()> {
     env.mock(think, |transcript| match transcript.as_slice() {
         [question] => Ok(Step::Search(question.clone())),

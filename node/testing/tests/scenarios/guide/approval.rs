@@ -36,7 +36,7 @@ async fn approval(cx: &Cx, approver: String, decide: Updates<Decision, String>) 
     Ok(None)
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 3)]
 async fn only_the_approver_decides(env: &Env) -> Result<()> {
     env.activity(remind);
     let asked = env.start(approval, "ada").await?;

@@ -22,7 +22,7 @@ async fn batch(cx: &Cx, from: u64, to: u64, sum: u64) -> Result<u64> {
     match cx.continue_as_new(batch, (end, to, sum)).await {}
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 1)]
 async fn all_items_are_processed(env: &Env) -> Result<()> {
     env.activity(process);
     assert_eq!(env.start(batch, (0_u64, 1_200_u64, 0_u64)).await?.result().await?, 5_400);

@@ -34,7 +34,7 @@ async fn invoice(cx: &Cx, cents: u64) -> Result<()> {
     Ok(cx.call(charge, cents).await?)
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 3)]
 async fn old_runs_keep_to_the_old_path(env: &Env) -> Result<()> {
     env.activity(charge);
     let old = env.start(yesterday::invoice, 500_u64).await?;
@@ -44,7 +44,7 @@ async fn old_runs_keep_to_the_old_path(env: &Env) -> Result<()> {
     Ok(())
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 3)]
 async fn new_runs_are_checked(env: &Env) -> Result<()> {
     env.activity(charge);
     env.activity(check);

@@ -14,7 +14,7 @@ async fn pay(cx: &Cx, card: String) -> Result<String> {
     Ok(cx.call(charge, card).await?)
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 3)]
 async fn no_value_and_no_error_is_readable(env: &Env) -> Result<()> {
     let client =
         env.connect().codec(Compression).codec(Encryption::new("2026", &[7; 32])).queue("secret").await?;

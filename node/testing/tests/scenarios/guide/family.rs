@@ -33,7 +33,7 @@ async fn order(cx: &Cx, parcels: u32) -> Result<usize> {
     Ok(lost)
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 1)]
 async fn one_lost_parcel_does_not_stop_the_others(env: &Env) -> Result<()> {
     env.mock(send, |parcel| if parcel == 7 { Err(Error::permanent("lost")) } else { Ok(()) });
     env.workflow(ship);

@@ -21,7 +21,7 @@ async fn track(cx: &Cx, parcel: String, polls: u32) -> Result<u32> {
     Ok(polls)
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 1)]
 async fn a_parcel_may_take_its_time(env: &Env) -> Result<()> {
     let there = env.now() + days(40);
     let clock = env.clock();

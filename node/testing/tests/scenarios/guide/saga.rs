@@ -35,7 +35,7 @@ async fn trip(cx: &Cx, parts: Vec<Part>) -> Result<()> {
     .await
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 3)]
 async fn every_attempted_part_is_cancelled_in_reverse(env: &Env) -> Result<()> {
     env.mock(book, |part| match part {
         Part::Car => Err(Error::permanent("no car is left")),

@@ -14,7 +14,7 @@ async fn report(cx: &Cx, region: String) -> Result<()> {
     Ok(cx.call(write, region).await?)
 }
 
-#[everlog_testing::test]
+#[everlog_testing::chaos(seeds = 3)]
 async fn a_week_has_five_reports(env: &Env) -> Result<()> {
     env.activity(write);
     env.workflow(report);

@@ -27,3 +27,11 @@ async fn a_year_is_paid(env: &Env) -> Result<()> {
     assert_eq!(year.result().await?, 6_000);
     Ok(())
 }
+
+#[everlog_testing::chaos(seeds = 3)]
+async fn a_year_is_paid_whatever_fails(env: &Env) -> Result<()> {
+    env.mock(charge, Ok);
+    assert_eq!(env.start(subscription, 500_u64).await?.result().await?, 6_000);
+    assert_eq!(env.calls(charge), [500; 12]);
+    Ok(())
+}

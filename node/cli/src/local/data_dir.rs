@@ -1,4 +1,4 @@
-//! The data directory of `everlog dev` and `everlog demo`.
+//! The data directory of `everlog dev`, `everlog chaos` and `everlog demo`.
 
 use std::{
     fs::{self, File},
@@ -7,7 +7,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use anyhow::{Context as _, ensure};
+use everlog_raft::data_dir::IDENTITY_FILE;
+
+use crate::cursor_file;
+
+pub(crate) const NODES_MAX: u16 = 7;
 const PREFIX: &str = "everlog-";
+const NODE_PREFIX: &str = "node-";
+/// Holds the number of nodes, if there are several.
+const NODES_FILE: &str = "nodes";
 /// Locked while the command runs.
 const LOCK_FILE: &str = "command.lock";
 
@@ -16,7 +25,6 @@ pub(crate) struct DataDir {
     path: PathBuf,
     kept: bool,
     /// Released when this is dropped.
-    #[cfg_attr(not(feature = "demo"), expect(dead_code, reason = "holding it is its use"))]
     lock: Option<File>,
 }
 
@@ -49,8 +57,58 @@ impl DataDir {
         &self.path
     }
 
+    /// The directory of a node, from 1. A single node has the whole directory.
+    pub(crate) fn of_node(&self, node: u16, nodes: u16) -> PathBuf {
+        if nodes == 1 { self.path.clone() } else { self.path.join(format!("{NODE_PREFIX}{node}")) }
+    }
+
+    /// Returns the number of nodes that the directory has, or else `requested`, or else `default`.
+    ///
+    /// Fails if it has another number than `requested`: those nodes would start an empty cluster beside its data.
+    pub(crate) fn nodes(&self, requested: Option<u16>, default: u16) -> anyhow::Result<u16> {
+        let existing =
+            self.existing_nodes().with_context(|| format!("cannot read {}", self.path.display()))?;
+        if let Some((existing, requested)) = existing.zip(requested) {
+            ensure!(
+                existing == requested,
+                "cannot use --nodes {requested}: {} has the data of {}; omit --nodes, or choose another --data-dir",
+                self.path.display(),
+                if existing == 1 { "a single node".to_owned() } else { format!("{existing} nodes") },
+            );
+        }
+        Ok(existing.or(requested).unwrap_or(default))
+    }
+
+    /// Records the number of nodes, so that it is known even after the directory of a node has been deleted.
+    pub(crate) fn remember(&self, nodes: u16) -> anyhow::Result<()> {
+        let file = self.path.join(NODES_FILE);
+        if nodes > 1 && !file.exists() {
+            fs::create_dir_all(&self.path)?;
+            cursor_file::replace(&file, format!("{nodes}\n").as_bytes())?;
+        }
+        Ok(())
+    }
+
+    fn existing_nodes(&self) -> anyhow::Result<Option<u16>> {
+        match fs::read_to_string(self.path.join(NODES_FILE)) {
+            Ok(text) => {
+                let nodes = text.trim().parse().ok().filter(|nodes| (2..=NODES_MAX).contains(nodes));
+                return nodes
+                    .map(Some)
+                    .with_context(|| format!("its file `{NODES_FILE}` has no number of nodes"));
+            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error.into()),
+        }
+
+        if self.path.join(IDENTITY_FILE).exists() {
+            return Ok(Some(1));
+        }
+        // The directory of a demo has no such file.
+        Ok((2..=NODES_MAX).rev().find(|node| self.of_node(*node, NODES_MAX).exists()))
+    }
+
     /// Keeps the directory, even if it is temporary.
-    #[cfg(feature = "demo")]
     pub(crate) fn keep(&mut self) {
         self.kept = true;
         // An unlocked lock file would mark the directory as an orphan for the next command.
@@ -115,7 +173,22 @@ mod tests {
         assert_eq!([&orphan, &used, &other].map(|dir| dir.exists()), [false, true, true]);
     }
 
-    #[cfg(feature = "demo")]
+    #[test]
+    fn a_directory_keeps_its_number_of_nodes() -> anyhow::Result<()> {
+        let [cluster, single] = [tempfile::tempdir()?, tempfile::tempdir()?];
+        let dir = DataDir::choose(Some(cluster.path()), "")?;
+        assert_eq!((dir.nodes(None, 1)?, dir.nodes(Some(3), 1)?), (1, 3));
+        dir.remember(3)?;
+        assert_eq!((dir.nodes(None, 1)?, dir.nodes(Some(3), 1)?), (3, 3));
+        assert!(dir.nodes(Some(1), 1).is_err() && dir.nodes(Some(5), 1).is_err());
+
+        File::create(single.path().join(IDENTITY_FILE))?;
+        let dir = DataDir::choose(Some(single.path()), "")?;
+        assert_eq!(dir.nodes(None, 3)?, 1);
+        assert!(dir.nodes(Some(3), 1).is_err());
+        Ok(())
+    }
+
     #[test]
     fn a_kept_directory_is_not_an_orphan() {
         let mut dir = DataDir::choose(None, "test").expect("a directory");

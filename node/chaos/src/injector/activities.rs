@@ -1,0 +1,308 @@
+//! The faults at the start and at the end of an activity.
+//!
+//! In production, an attempt whose completion is lost times out, and is retried after a backoff. Here it is failed at
+//! once with a retry delay of its own, which has the same outcome without the wait.
+
+use std::time::Duration;
+
+use everlog_proto::api::{
+    failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo},
+    workflowservice::v1::*,
+};
+use tokio::time::sleep;
+use tonic::Code;
+
+use super::{Injector, SLACK_DIVISOR, State, empty, injected_message, outages::Trigger};
+use crate::{
+    fault::{Fault, Kind, Site, Step, stamp},
+    upstream::{Call, Response},
+    work::{Activity, Attempt, WorkflowKey},
+};
+
+/// The error type of a lost attempt, which the history shows as the last failure.
+const LOST_ATTEMPT: &str = "InjectedFault";
+/// With a delay of zero, there would be no retry.
+const RETRY_DELAY: prost_types::Duration = prost_types::Duration { seconds: 0, nanos: 1_000 };
+/// A completion waits at most this long for those of the activities that were scheduled before it.
+const ORDER_WAIT_MAX: Duration = Duration::from_millis(100);
+const ORDER_RACE_MAX: Duration = Duration::from_millis(500);
+/// An activity with more retries than this is not made to time out.
+const TIMEOUT_RETRIES_MAX: i32 = 10;
+
+/// An attempt that a worker has.
+#[derive(Clone)]
+pub(super) struct Running {
+    key: WorkflowKey,
+    attempt: Attempt,
+    /// The poll that received it, for its credentials.
+    poll: Call,
+}
+
+impl Running {
+    /// The activity, while this is its current attempt.
+    fn activity<'a>(&self, state: &'a mut State) -> Option<&'a mut Activity> {
+        let activity = state.work.activity(&self.key, &self.attempt.id.activity_id)?;
+        activity.attempt.as_ref().is_some_and(|it| it.token == self.attempt.token).then_some(activity)
+    }
+
+    fn site(&self, state: &mut State, step: fn(String) -> Step) -> Option<Site> {
+        let Activity { name, occurrence, .. } = self.activity(state)?.clone();
+        Some(state.work.get(&self.key)?.site(step(name), occurrence))
+    }
+
+    fn trigger<'a>(&'a self, site: &'a Site, may_kill_workers: bool) -> Trigger<'a> {
+        Trigger { key: &self.key, site, attempt: Some(&self.attempt.token), may_kill_workers }
+    }
+
+    fn siblings<'a>(&self, state: &'a State) -> impl Iterator<Item = (&'a Activity, bool)> + use<'a> {
+        state.work.siblings(&self.key, &self.attempt.id.activity_id)
+    }
+}
+
+impl Injector {
+    /// Handles a task that a poll of `generation` has received. Returns whether its worker gets it.
+    pub(super) async fn start_activity(
+        &self,
+        poll: &Call,
+        namespace: &str,
+        task: &PollActivityTaskQueueResponse,
+        generation: u64,
+    ) -> bool {
+        let now = self.now();
+        let started = self.update(|state| {
+            let key = state.work.attempt_started(namespace, task, now);
+            let attempt = state.work.activity(&key, &task.activity_id)?.attempt.clone()?;
+            let running = Running { key, attempt, poll: poll.clone() };
+            state.attempts.retain(|_, other| !other.attempt.has_expired(now));
+            state.attempts.insert(task.task_token.to_vec(), running.clone());
+            Some((running.site(state, Step::ActivityStart)?, running))
+        });
+        let Some((site, running)) = started else { return true };
+
+        if running.siblings(&self.state()).any(|(_, is_earlier)| !is_earlier) {
+            self.delay(&running, &site).await;
+        }
+
+        // The activity's own failures may need every attempt of a limited policy.
+        let may_kill_workers = running.attempt.retries_left.is_none() && self.can_repeat(&running);
+        if let Some(kind) = self.begin_outage(running.trigger(&site, may_kill_workers)).await {
+            self.note(&running, kind);
+        }
+
+        if self.state().polls.generation == generation {
+            return true;
+        }
+        self.lose(&running, "the worker died").await;
+        false
+    }
+
+    /// Whether the plan may have a fault for the start of a scheduled activity.
+    pub(super) fn disturbs_start(&self, key: &WorkflowKey, activity_id: &str) -> bool {
+        let mut state = self.state();
+        let Some(workflow) = state.work.get(key) else { return false };
+        let Some(activity) = workflow.run.activities.get(activity_id) else { return false };
+        let site = workflow.site(Step::ActivityStart(activity.name.clone()), activity.occurrence);
+
+        let kinds = [Kind::Delay, Kind::KillWorker, Kind::KillNode, Kind::PauseNode];
+        kinds.into_iter().any(|kind| self.0.plan.wants(&Fault { kind, site: site.clone() }, 0))
+    }
+
+    pub(super) async fn complete_activity(&self, call: &Call) -> Response {
+        let Some(mut request) = call.decode::<RespondActivityTaskCompletedRequest>() else {
+            return self.forward(call).await;
+        };
+        let Some(running) = self.state().attempts.get(&request.task_token).cloned() else {
+            return self.forward(call).await;
+        };
+
+        let site = running.site(&mut self.state(), Step::ActivityEnd);
+        if let Some(site) = site
+            && is_from_worker(&request)
+            && self.loses_completion(&running, &site).await
+        {
+            return empty();
+        }
+
+        if let Some(activity) = running.activity(&mut self.state()) {
+            stamp(&mut request.identity, &activity.faults);
+        }
+        let response = self.forward(&call.with(&request)).await;
+        if has_ended(&response) {
+            self.update(|state| {
+                state.attempts.remove(&request.task_token);
+                state.work.activity_ended(&running.key, &running.attempt);
+            });
+            self.made_progress();
+        }
+        response
+    }
+
+    pub(super) async fn fail_activity(&self, call: &Call) -> Response {
+        let Some(mut request) = call.decode::<RespondActivityTaskFailedRequest>() else {
+            return self.forward(call).await;
+        };
+        let Some(running) = self.state().attempts.remove(&request.task_token) else {
+            return self.forward(call).await;
+        };
+
+        let failure = request.failure.clone().unwrap_or_default();
+        let is_permanent = match &failure.failure_info {
+            Some(FailureInfo::ApplicationFailureInfo(info)) => info.non_retryable,
+            _ => false,
+        };
+        self.update(|state| {
+            let Some(activity) = running.activity(state) else { return };
+            stamp(&mut request.identity, &activity.faults);
+            if activity.is_retryable() && !is_permanent {
+                activity.attempt = None;
+                activity.failure = Some(failure.message);
+            }
+        });
+
+        let response = self.forward(&call.with(&request)).await;
+        self.update(|state| state.work.activity_ended(&running.key, &running.attempt));
+        response
+    }
+
+    /// Injects the faults at the end of an attempt. Returns whether one of them has discarded its completion.
+    async fn loses_completion(&self, running: &Running, site: &Site) -> bool {
+        let key = &running.key;
+        if self.0.plan.orders_completions() {
+            // One that has been running for long is in no race with this one.
+            let now = self.now();
+            let goes_first = |(it, is_earlier): (&Activity, bool)| {
+                is_earlier && !it.is_held && it.age(now) < ORDER_RACE_MAX
+            };
+            let is_next = |state: &mut State| !running.siblings(state).any(goes_first);
+            self.wait_until(ORDER_WAIT_MAX.min(self.attempt_allowance(running)), is_next).await;
+        }
+        self.delay(running, site).await;
+
+        let has_few_retries = running.attempt.retries_left.is_some_and(|left| left <= TIMEOUT_RETRIES_MAX);
+        if has_few_retries && self.injects(Kind::ActivityTimeout, key, site, Duration::ZERO) {
+            self.note(running, Kind::ActivityTimeout);
+        }
+        if running.activity(&mut self.state()).is_some_and(|it| it.faults.contains(&Kind::ActivityTimeout)) {
+            self.lose(running, "the completion was lost").await;
+            return true;
+        }
+
+        if self.can_repeat(running) && self.injects(Kind::RepeatActivity, key, site, Duration::ZERO) {
+            self.note(running, Kind::RepeatActivity);
+            self.lose(running, "the completion was lost").await;
+            return true;
+        }
+
+        if let Some(kind) = self.begin_outage(running.trigger(site, self.can_repeat(running))).await {
+            self.note(running, kind);
+            // The outage takes the attempt back, once the workers are dead.
+            return kind == Kind::KillWorker;
+        }
+        // An outage that a test has forced may have taken it back meanwhile.
+        !self.state().attempts.contains_key(&running.attempt.token)
+            && !running.attempt.has_expired(self.now())
+    }
+
+    /// Lets the other activities of the run overtake this one, if the plan asks for it.
+    async fn delay(&self, running: &Running, site: &Site) {
+        let allowance = self.attempt_allowance(running);
+        let pause = self.0.timing.delay;
+        // Two activities that wait for each other would keep their order.
+        let is_alone = running.siblings(&self.state()).all(|(sibling, _)| !sibling.is_held);
+        if !is_alone
+            || allowance < 2 * pause
+            || !self.injects(Kind::Delay, &running.key, site, Duration::ZERO)
+        {
+            return;
+        }
+
+        let hold = |is_held| self.update(|state| running.activity(state).map(|it| it.is_held = is_held));
+        self.note(running, Kind::Delay);
+        hold(true);
+        self.wait_until(self.0.timing.overtake.min(allowance - pause), |state| {
+            running.siblings(state).next().is_none()
+        })
+        .await;
+        sleep(pause).await;
+        hold(false);
+    }
+
+    /// The time for which an attempt may be held back.
+    fn attempt_allowance(&self, running: &Running) -> Duration {
+        self.allowance(&running.key).min(running.attempt.slack(self.now()) / SLACK_DIVISOR)
+    }
+
+    /// Whether the activity has another attempt, and the time for one that is as long as this one.
+    fn can_repeat(&self, running: &Running) -> bool {
+        let ran = self.now().duration_since(running.attempt.started).unwrap_or_default();
+        let is_retryable =
+            running.activity(&mut self.state()).is_some_and(|activity| activity.is_retryable());
+        is_retryable && ran + self.0.timing.retry <= self.allowance(&running.key)
+    }
+
+    /// Remembers a fault for the event that ends the activity.
+    fn note(&self, running: &Running, kind: Kind) {
+        if let Some(activity) = running.activity(&mut self.state()) {
+            activity.faults.push(kind);
+        }
+    }
+
+    pub(super) async fn take_back_attempts(&self) {
+        let all: Vec<Running> = self.state().attempts.values().cloned().collect();
+        for running in all.iter().filter(|it| !self.0.target.completes_async(&it.attempt.id)) {
+            self.lose(running, "the worker died").await;
+        }
+    }
+
+    /// Discards an attempt, once. The next one starts at once, and a last one is left to time out.
+    async fn lose(&self, running: &Running, why: &str) {
+        let is_retried = self.update(|state| {
+            state.attempts.remove(&running.attempt.token)?;
+            let activity = running.activity(state)?;
+            let is_retried = activity.is_retryable();
+            activity.attempt.take_if(|_| is_retried);
+            Some(is_retried)
+        });
+        let Some(is_retried) = is_retried else { return };
+
+        self.0.target.attempt_lost(&running.attempt.id, is_retried);
+        if !is_retried {
+            return;
+        }
+
+        let info = ApplicationFailureInfo {
+            r#type: LOST_ATTEMPT.to_owned(),
+            next_retry_delay: Some(RETRY_DELAY),
+            ..Default::default()
+        };
+        let request = RespondActivityTaskFailedRequest {
+            namespace: running.key.namespace.clone(),
+            task_token: running.attempt.token.clone(),
+            failure: Some(Failure {
+                message: injected_message(why),
+                failure_info: Some(FailureInfo::ApplicationFailureInfo(info)),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        // It fails if the attempt has ended otherwise, and then nothing is left to do.
+        let _ = self.0.upstream.call(&running.poll, "RespondActivityTaskFailed", &request).await;
+    }
+}
+
+/// Whether a worker sent this, and not a client that completes an activity asynchronously. Such a client retries until
+/// it gets a response, so production never loses its completion. It has only the token, and sets none of these fields.
+#[allow(deprecated, reason = "workers without a deployment set the older fields")]
+fn is_from_worker(request: &RespondActivityTaskCompletedRequest) -> bool {
+    request.worker_version.is_some()
+        || request.deployment_options.is_some()
+        || !request.resource_id.is_empty()
+}
+
+/// Whether a report has ended its task, or found it ended. Otherwise the worker may send it again.
+pub(super) fn has_ended(response: &Response) -> bool {
+    response
+        .as_ref()
+        .err()
+        .is_none_or(|status| !matches!(status.code(), Code::Unavailable | Code::ResourceExhausted))
+}

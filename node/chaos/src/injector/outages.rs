@@ -1,0 +1,187 @@
+//! The faults of processes: a node dies or pauses, or the workers die.
+//!
+//! An outage can lose an activity task on its way to a worker. That costs an attempt, which may be the last, and a
+//! timeout, which may be long. So an outage begins only when no task is on its way, and until it is over, the calls
+//! that could create one wait. Activities and workflow tasks keep running while a node fails.
+
+use std::time::{Duration, SystemTime};
+
+use tokio::time::{Instant, sleep};
+
+use super::{Injector, SLACK_DIVISOR, State, polls::Queue};
+use crate::{
+    fault::{Kind, Site},
+    upstream::{Call, Response},
+    work::{Activity, WorkflowKey},
+};
+
+/// An outage is withheld if the work in flight has not drained within this time.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// A client's call waits at most this long for an outage, which leaves most of the SDKs' usual deadline of 10 s.
+pub(super) const CALL_WAIT_MAX: Duration = Duration::from_secs(4);
+/// Only catches a cluster or workers that do not come back.
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const HEALTH_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The step that may trigger an outage.
+pub(super) struct Trigger<'a> {
+    pub(super) key: &'a WorkflowKey,
+    pub(super) site: &'a Site,
+    /// The token of the activity task that is at this step, if one is.
+    pub(super) attempt: Option<&'a [u8]>,
+    /// Whether the step allows the workers to die.
+    pub(super) may_kill_workers: bool,
+}
+
+impl Injector {
+    /// Kills a node now, whatever is in flight. Resolves when the cluster is healthy again.
+    pub async fn kill_node(&self) {
+        let outage = self.force_outage(Kind::KillNode).await;
+        self.0.target.fail_node(Kind::KillNode, &self.0.plan, "").await;
+        drop(outage);
+        self.wait_healthy().await;
+    }
+
+    /// Kills the workers now. Their activities lose an attempt. Resolves when new workers poll.
+    pub async fn kill_workers(&self) {
+        let _outage = self.force_outage(Kind::KillWorker).await;
+        self.replace_workers(self.suspend_polls()).await;
+    }
+
+    async fn force_outage(&self, kind: Kind) -> impl Send + use<> {
+        self.wait_until(RECOVERY_TIMEOUT, |state| !std::mem::replace(&mut state.is_outage, true)).await;
+        let outage = self.on_drop(|state| state.is_outage = false);
+        if kind == Kind::KillNode {
+            self.wait_healthy().await;
+        }
+
+        let now = self.now();
+        self.wait_until(DRAIN_TIMEOUT, |state| is_drained(state, Kind::KillNode, None, now)).await;
+        outage
+    }
+
+    async fn wait_healthy(&self) {
+        let began = Instant::now();
+        while !self.0.target.is_healthy().await && began.elapsed() < RECOVERY_TIMEOUT {
+            sleep(HEALTH_INTERVAL).await;
+        }
+    }
+
+    /// Begins an outage if the plan has one here and the work allows it. The outage then continues in the background,
+    /// so that the trigger's own call is in flight during it.
+    pub(super) async fn begin_outage(&self, trigger: Trigger<'_>) -> Option<Kind> {
+        let Trigger { key, site, attempt, may_kill_workers } = trigger;
+        let kinds = [Kind::KillWorker, Kind::KillNode, Kind::PauseNode];
+        let mut kinds = kinds.into_iter().filter(|kind| may_kill_workers || *kind != Kind::KillWorker);
+        let kind = kinds.find(|kind| self.wants(*kind, key, site) && self.tolerates(*kind, attempt))?;
+
+        if kind != Kind::KillWorker && !self.0.target.is_healthy().await {
+            return None;
+        }
+        if std::mem::replace(&mut self.state().is_outage, true) {
+            return None;
+        }
+        let outage = self.on_drop(|state| state.is_outage = false);
+
+        let now = self.now();
+        let is_ready = self.wait_until(DRAIN_TIMEOUT, |state| is_drained(state, kind, attempt, now)).await;
+        if !is_ready || !self.tolerates(kind, attempt) {
+            return None;
+        }
+        self.record(kind, key, site);
+
+        // The caller must see the new generation of workers, so their polls end here.
+        let polled = (kind == Kind::KillWorker).then(|| self.suspend_polls());
+        let occasion = format!("{} {site} {}", site.path, site.occurrence);
+        let injector = self.clone();
+        tokio::spawn(async move {
+            match polled {
+                Some(polled) => injector.replace_workers(polled).await,
+                None => injector.0.target.fail_node(kind, &injector.0.plan, &occasion).await,
+            }
+            drop(outage);
+        });
+        Some(kind)
+    }
+
+    /// Whether no deadline is near, and no activity is unlikely to drain.
+    fn tolerates(&self, kind: Kind, own: Option<&[u8]>) -> bool {
+        let cost =
+            if kind == Kind::KillWorker { self.0.timing.worker_restart } else { self.0.timing.failover };
+        let now = self.now();
+        let state = self.state();
+        let is_old = |activity: &Activity| activity.age(now) > 2 * DRAIN_TIMEOUT;
+        cost <= state.work.slack_of_all(now) / SLACK_DIVISOR && !obstacles(&state, kind, own, now).any(is_old)
+    }
+
+    /// Kills and restarts the workers, and takes back their tasks, as their timeouts would do later.
+    async fn replace_workers(&self, polled: Vec<(Queue, Call)>) {
+        self.0.target.kill_workers().await;
+
+        let (sticky, normal): (Vec<_>, Vec<_>) = polled.into_iter().partition(|(queue, _)| queue.is_sticky);
+        for (queue, poll) in &sticky {
+            self.abandon_sticky_queue(queue, poll).await;
+        }
+        self.take_back_workflow_tasks().await;
+        self.take_back_attempts().await;
+
+        self.resume_polls();
+        self.0.target.start_workers();
+        // A deadline that begins after this is not spent on the startup.
+        self.wait_until(RECOVERY_TIMEOUT, |state| normal.iter().all(|(queue, _)| state.polls.is_open(queue)))
+            .await;
+        self.made_progress();
+    }
+
+    /// Waits until no outage is in progress, for at most `limit`, and then counts a write as in flight.
+    pub(super) async fn begin_write(&self, limit: Duration) -> impl Send + use<> {
+        let admit = |state: &mut State| {
+            state.writes += usize::from(!state.is_outage);
+            !state.is_outage
+        };
+        if !self.wait_until(limit, admit).await {
+            self.state().writes += 1;
+        }
+        self.on_drop(|state| state.writes -= 1)
+    }
+
+    /// Forwards a write that may not be idempotent, outside any outage.
+    pub(super) async fn write(&self, call: &Call) -> Response {
+        let _write = self.begin_write(CALL_WAIT_MAX).await;
+        self.forward(call).await
+    }
+
+    /// Waits until no outage is in progress, for at most `limit`.
+    pub(super) async fn await_recovery(&self, limit: Duration) {
+        self.wait_until(limit, |state| !state.is_outage).await;
+    }
+
+    /// Forwards a call that waits for a workflow task, and that an outage therefore cannot wait for.
+    pub(super) async fn forward_after_outage(&self, call: &Call) -> Response {
+        self.await_recovery(CALL_WAIT_MAX).await;
+        self.forward(call).await
+    }
+}
+
+fn is_drained(state: &State, kind: Kind, own: Option<&[u8]>, now: SystemTime) -> bool {
+    // A query is not retried if its worker dies.
+    let loses_query = kind == Kind::KillWorker && state.queries > 0;
+    state.writes == 0 && !loses_query && obstacles(state, kind, own, now).next().is_none()
+}
+
+/// The activities that an outage could harm, other than the trigger's `own` attempt.
+///
+/// For the death of the workers, that includes all that run. One of them may have been left for a client to complete,
+/// which no call shows, and taking it back would invalidate the client's token.
+fn obstacles<'a>(
+    state: &'a State,
+    kind: Kind,
+    own: Option<&'a [u8]>,
+    now: SystemTime,
+) -> impl Iterator<Item = &'a Activity> {
+    let is_obstacle = move |(key, activity): &(&WorkflowKey, &Activity)| match &activity.attempt {
+        Some(attempt) if !attempt.has_expired(now) => kind == Kind::KillWorker && own != Some(&attempt.token),
+        _ => state.polls.awaits_activity(&key.namespace, &activity.queue),
+    };
+    state.work.activities().filter(is_obstacle).map(|(_, activity)| activity)
+}

@@ -1,0 +1,223 @@
+//! Task polls, and their end when the workers are killed.
+//!
+//! A task that is on its way to a dead worker would have to time out. So the polls are ended before the kill. An
+//! activity poll is cancelled, since no activity is waiting then. A workflow task may arrive at any time, so its poll
+//! stays open, and its task is parked for the next worker.
+
+use std::collections::{HashMap, VecDeque};
+
+use bytes::Bytes;
+use everlog_proto::api::{
+    deployment::v1::WorkerDeploymentOptions,
+    enums::v1::{TaskQueueKind, TaskQueueType},
+    taskqueue::v1::TaskQueue,
+    workflowservice::v1::*,
+};
+use futures::future::BoxFuture;
+use prost::Message as _;
+use tonic::Code;
+
+use super::{Injector, State, empty};
+use crate::upstream::{Call, Response};
+
+#[derive(Default)]
+pub(super) struct Polls {
+    /// Counts the deaths of the workers.
+    pub(super) generation: u64,
+    /// Whether the workers are being killed, so that no poll is forwarded.
+    is_suspended: bool,
+    /// The number of open polls of each queue, and the latest of them.
+    open: HashMap<Queue, (usize, Call)>,
+    parked: HashMap<Queue, VecDeque<Bytes>>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(super) struct Queue {
+    namespace: String,
+    name: String,
+    kind: TaskQueueType,
+    pub(super) is_sticky: bool,
+    build_id: String,
+}
+
+impl Queue {
+    fn new(
+        namespace: &str,
+        queue: Option<TaskQueue>,
+        kind: TaskQueueType,
+        deployment: Option<WorkerDeploymentOptions>,
+    ) -> Queue {
+        let queue = queue.unwrap_or_default();
+        let is_sticky = queue.kind() == TaskQueueKind::Sticky;
+        let build_id = deployment.unwrap_or_default().build_id;
+        Queue { namespace: namespace.to_owned(), name: queue.name, kind, is_sticky, build_id }
+    }
+}
+
+impl Polls {
+    pub(super) fn is_open(&self, queue: &Queue) -> bool {
+        self.open.contains_key(queue)
+    }
+
+    /// Whether a worker polls for the activities of a queue. An empty `name` stands for any.
+    pub(super) fn awaits_activity(&self, namespace: &str, name: &str) -> bool {
+        self.open.keys().any(|queue| {
+            queue.kind == TaskQueueType::Activity
+                && queue.namespace == namespace
+                && (name.is_empty() || queue.name == name)
+        })
+    }
+}
+
+impl Injector {
+    pub(super) async fn poll_workflow_task(&self, call: &Call) -> Response {
+        let Some(poll) = call.decode::<PollWorkflowTaskQueueRequest>() else {
+            return self.forward(call).await;
+        };
+        let queue =
+            Queue::new(&poll.namespace, poll.task_queue, TaskQueueType::Workflow, poll.deployment_options);
+        let (generation, _open) = self.begin_poll(&queue, call).await;
+
+        let mut task = self.take_parked(&queue);
+        if task.is_none() {
+            let mut forwarded = self.forward_poll(call);
+            let is_interrupted = |state: &mut State| {
+                state.polls.generation != generation || state.polls.parked.contains_key(&queue)
+            };
+            task = tokio::select! {
+                response = &mut forwarded => Some(response?),
+                () = self.wait_on(&self.0.polls_changed, is_interrupted) => {
+                    tokio::spawn(self.clone().park(queue.clone(), call.clone(), forwarded));
+                    None
+                }
+            };
+        }
+
+        // After an interruption, the worker polls again at once.
+        let Some(task) = task else { return empty() };
+        if let Ok(decoded) = PollWorkflowTaskQueueResponse::decode(task.clone())
+            && !self.workflow_task_started(call, &poll.namespace, &decoded, generation)
+        {
+            self.clone().park(queue, call.clone(), Box::pin(async { Ok(task) })).await;
+            return empty();
+        }
+        Ok(task)
+    }
+
+    pub(super) async fn poll_activity_task(&self, call: &Call) -> Response {
+        let Some(poll) = call.decode::<PollActivityTaskQueueRequest>() else {
+            return self.forward(call).await;
+        };
+        let queue =
+            Queue::new(&poll.namespace, poll.task_queue, TaskQueueType::Activity, poll.deployment_options);
+        let (generation, open) = self.begin_poll(&queue, call).await;
+
+        let response = tokio::select! {
+            response = self.forward_poll(call) => response?,
+            () = self.wait_on(&self.0.polls_changed, |state| state.polls.generation != generation) => return empty(),
+        };
+        let task = PollActivityTaskQueueResponse::decode(response.clone()).unwrap_or_default();
+        if task.task_token.is_empty() {
+            return Ok(response);
+        }
+
+        let injector = self.clone();
+        let call = call.clone();
+        let start = async move {
+            let _open = open;
+            injector.start_activity(&call, &poll.namespace, &task, generation).await
+        };
+        if tokio::spawn(start).await.unwrap_or(true) { Ok(response) } else { empty() }
+    }
+
+    /// Waits while the workers are being killed. Returns their generation, and a guard that counts the poll as open.
+    async fn begin_poll(&self, queue: &Queue, call: &Call) -> (u64, impl Send + use<>) {
+        let mut generation = 0;
+        self.wait_on(&self.0.polls_changed, |State { polls, .. }| {
+            generation = polls.generation;
+            !polls.is_suspended
+        })
+        .await;
+
+        self.update(|state| {
+            state.polls.open.entry(queue.clone()).or_insert_with(|| (0, call.clone())).0 += 1
+        });
+        let queue = queue.clone();
+        let open = self.on_drop(move |state| {
+            let Some((count, _)) = state.polls.open.get_mut(&queue) else { return };
+            *count -= 1;
+            if *count == 0 {
+                state.polls.open.remove(&queue);
+            }
+        });
+        (generation, open)
+    }
+
+    fn forward_poll(&self, call: &Call) -> BoxFuture<'static, Response> {
+        let injector = self.clone();
+        let call = call.clone();
+        Box::pin(async move {
+            match injector.forward(&call).await {
+                // A failover has left too little of the poll's timeout. That is not the worker's mistake.
+                Err(status)
+                    if status.code() == Code::FailedPrecondition
+                        && status.message().contains("too short") =>
+                {
+                    empty()
+                }
+                response => response,
+            }
+        })
+    }
+
+    fn take_parked(&self, queue: &Queue) -> Option<Bytes> {
+        let parked = &mut self.state().polls.parked;
+        let task = parked.get_mut(queue)?.pop_front();
+        parked.retain(|_, tasks| !tasks.is_empty());
+        task
+    }
+
+    /// Keeps the workflow task of a poll whose worker no longer waits for it.
+    async fn park(self, queue: Queue, call: Call, forwarded: BoxFuture<'static, Response>) {
+        let Ok(response) = forwarded.await else { return };
+        let task = PollWorkflowTaskQueueResponse::decode(response.clone()).unwrap_or_default();
+        if task.task_token.is_empty() {
+            return;
+        }
+
+        if queue.is_sticky {
+            // It has only a part of the history, and no other worker polls its queue.
+            self.take_back_workflow_task(&call, &queue.namespace, &task.task_token, "the worker died").await;
+        } else {
+            self.state().polls.parked.entry(queue).or_default().push_back(response);
+            self.0.polls_changed.notify_waiters();
+        }
+    }
+
+    /// Ends all polls, and holds new ones. Returns the queues that were polled, each with one of its polls.
+    pub(super) fn suspend_polls(&self) -> Vec<(Queue, Call)> {
+        let polled = self.update(|State { polls, .. }| {
+            polls.generation += 1;
+            polls.is_suspended = true;
+            polls.open.iter().map(|(queue, (_, call))| (queue.clone(), call.clone())).collect()
+        });
+        self.0.polls_changed.notify_waiters();
+        polled
+    }
+
+    pub(super) fn resume_polls(&self) {
+        self.state().polls.is_suspended = false;
+        self.0.polls_changed.notify_waiters();
+    }
+
+    /// Spares the runs of a dead worker the timeout of its sticky queue.
+    pub(super) async fn abandon_sticky_queue(&self, queue: &Queue, poll: &Call) {
+        let request = ShutdownWorkerRequest {
+            namespace: queue.namespace.clone(),
+            sticky_task_queue: queue.name.clone(),
+            ..Default::default()
+        };
+        // Without it, the runs only wait longer.
+        let _ = self.0.upstream.call(poll, "ShutdownWorker", &request).await;
+    }
+}

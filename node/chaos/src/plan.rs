@@ -1,0 +1,168 @@
+//! The fault plan: a pure function from a seed and a site to a decision.
+//!
+//! Each decision is a hash of the site, and not the next number of a generator. So it does not depend on the order in
+//! which concurrent work arrives, and removing one fault does not move the others.
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::fault::{Fault, Kind, Step};
+
+/// The probability of a fault in a dense plan falls with the rank of the site, but not below this.
+const DENSE_MIN: f64 = 0.05;
+/// The probability of a fault in a sparse plan at a site of rank 1, if the seed has enabled its kind.
+const SPARSE_MAX: f64 = 0.3;
+/// A restart takes time, so it becomes rare after this many of its kind.
+const WORKER_KILLS_FREQUENT: usize = 6;
+const NODE_FAULTS_FREQUENT: usize = 1;
+const RARE: f64 = 0.02;
+
+/// Decides which faults are injected.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    seed: u64,
+    rule: Rule,
+}
+
+#[derive(Clone, Debug, Default)]
+enum Rule {
+    #[default]
+    Never,
+    Dense(Vec<Kind>),
+    Sparse(Vec<Kind>),
+    Exactly(Vec<Fault>),
+}
+
+impl Plan {
+    /// For a test that runs once: each step meets most faults the first time that it occurs, and fewer later.
+    pub fn dense(seed: u64, kinds: &[Kind]) -> Plan {
+        Plan { seed, rule: Rule::Dense(kinds.to_vec()) }
+    }
+
+    /// For a test that runs under many seeds: each enables some of the kinds, so that no fault hides the effect of
+    /// another in all of them (swarm testing).
+    pub fn sparse(seed: u64, kinds: &[Kind]) -> Plan {
+        let plan = Plan { seed, rule: Rule::Never };
+        let is_enabled =
+            |kind: &Kind| plan.chance(kind.name(), if *kind == Kind::KillNode { 0.1 } else { 0.5 });
+        let mut enabled: Vec<Kind> = kinds.iter().copied().filter(is_enabled).collect();
+        if enabled.is_empty() && !kinds.is_empty() {
+            enabled.push(kinds[plan.choose("kind", kinds.len())]);
+        }
+        Plan { seed, rule: Rule::Sparse(enabled) }
+    }
+
+    /// These faults and no others, for shrinking.
+    pub fn exactly(seed: u64, faults: &[Fault]) -> Plan {
+        Plan { seed, rule: Rule::Exactly(faults.to_vec()) }
+    }
+
+    /// One of `count` victims for the named occasion, such as the shard whose leader is killed in a round.
+    ///
+    /// # Panics
+    /// If `count` is 0.
+    pub fn choose(&self, occasion: &str, count: usize) -> usize {
+        (xxh3_64_with_seed(occasion.as_bytes(), self.seed) % count as u64) as usize
+    }
+
+    /// Whether concurrent activities complete in the order in which they were scheduled, unless a fault delays one.
+    /// Without that order, the outcome of a race would not depend on the seed.
+    pub(crate) fn orders_completions(&self) -> bool {
+        match &self.rule {
+            Rule::Never => false,
+            Rule::Dense(kinds) => kinds.contains(&Kind::Delay),
+            Rule::Sparse(_) | Rule::Exactly(_) => true,
+        }
+    }
+
+    /// Whether to inject a fault, after `earlier` others of its kind.
+    pub(crate) fn wants(&self, fault: &Fault, earlier: usize) -> bool {
+        let novelty = 1.0 / f64::from(fault.site.rank).sqrt();
+        let probability = match &self.rule {
+            Rule::Dense(kinds) if kinds.contains(&fault.kind) => weight(fault) * novelty.max(DENSE_MIN),
+            Rule::Sparse(kinds) if kinds.contains(&fault.kind) => SPARSE_MAX * novelty,
+            Rule::Exactly(faults) => return faults.contains(fault),
+            _ => return false,
+        };
+
+        let frequent = match fault.kind {
+            Kind::KillWorker => WORKER_KILLS_FREQUENT,
+            Kind::KillNode | Kind::PauseNode => NODE_FAULTS_FREQUENT,
+            _ => usize::MAX,
+        };
+        let site = &fault.site;
+        let occasion = format!("{} {} {:?} {}", fault.kind.name(), site.path, site.step, site.occurrence);
+        self.chance(&occasion, if earlier < frequent { probability } else { probability.min(RARE) })
+    }
+
+    fn chance(&self, occasion: &str, probability: f64) -> bool {
+        const RESOLUTION: usize = 1 << 30;
+        (self.choose(occasion, RESOLUTION) as f64) < probability * RESOLUTION as f64
+    }
+}
+
+/// The probability of a fault in a dense plan at a site of rank 1.
+fn weight(fault: &Fault) -> f64 {
+    match (fault.kind, &fault.site.step) {
+        // Between two steps, a worker's death costs no attempt, and shows a dependence on its memory.
+        (Kind::KillWorker, Step::Task(_)) => 1.0,
+        (Kind::KillWorker, _) => 0.2,
+        // A late start could undo the reordering by a late completion.
+        (Kind::Delay, Step::ActivityStart(_)) => 0.1,
+        (Kind::KillNode, Step::ActivityEnd(_)) => 1.0,
+        (Kind::KillNode, Step::Call(_)) => 0.2,
+        (Kind::KillNode | Kind::PauseNode, _) => 0.6,
+        (Kind::ActivityTimeout, _) => 0.3,
+        _ => 1.0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fault::Site;
+
+    fn charge(kind: Kind, occurrence: u32) -> Fault {
+        let step = Step::ActivityEnd("charge".into());
+        let site = Site {
+            path: "order#1".into(),
+            workflow_type: "order".into(),
+            step,
+            occurrence,
+            rank: occurrence,
+        };
+        Fault { kind, site }
+    }
+
+    fn repeated(plan: &Plan) -> Vec<u32> {
+        (1..=1_000).filter(|at| plan.wants(&charge(Kind::RepeatActivity, *at), 0)).collect()
+    }
+
+    #[test]
+    fn a_dense_plan_meets_the_first_occurrence_and_thins_out() {
+        for seed in 0..20 {
+            let repeated = repeated(&Plan::dense(seed, &Kind::DEFAULT));
+            assert!(repeated[0] == 1 && (30..120).contains(&repeated.len()), "{repeated:?}");
+        }
+    }
+
+    #[test]
+    fn the_seed_and_the_kinds_decide() {
+        let of = |seed| repeated(&Plan::dense(seed, &Kind::DEFAULT));
+        assert_eq!(of(7), of(7));
+        assert_ne!(of(7), of(8));
+        assert_eq!(of(7), repeated(&Plan::dense(7, &[Kind::RepeatActivity])));
+        assert_eq!(repeated(&Plan::dense(7, &[Kind::Delay])), [0; 0]);
+        assert_eq!(repeated(&Plan::exactly(7, &[charge(Kind::RepeatActivity, 5)])), [5]);
+    }
+
+    #[test]
+    fn a_hundred_sparse_plans_reach_every_kind() {
+        for kind in Kind::DEFAULT {
+            let wants = |seed: &u64| {
+                (1..=5).any(|at| Plan::sparse(*seed, &Kind::DEFAULT).wants(&charge(kind, at), 0))
+            };
+            let seeds = (1..=100).filter(wants).count();
+            assert!((2..60).contains(&seeds), "{kind:?} in {seeds} seeds");
+        }
+    }
+}

@@ -1,0 +1,325 @@
+//! The open workflows, as far as their calls show them. No I/O.
+//!
+//! This names the sites, and answers the question that precedes each fault: which deadline or attempt would it use up?
+
+mod activity;
+mod commands;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{HashMap, HashSet},
+    time::{Duration, SystemTime},
+};
+
+use everlog_proto::api::{history::v1::history_event::Attributes, workflowservice::v1::*};
+
+pub(crate) use self::{
+    activity::{Activity, Attempt},
+    commands::{Ending, ending, local_activities, task_step},
+};
+use crate::fault::{Fault, Kind, Site, Step};
+
+/// A workflow that waits for a timer this near is not stalled.
+const TIMER_AWAITED_MAX: Duration = Duration::from_mins(10);
+/// Workflow ids can be reused, so the links to parents can form a cycle.
+const ANCESTORS_MAX: usize = 100;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct WorkflowKey {
+    pub(crate) namespace: String,
+    pub(crate) id: String,
+}
+
+impl WorkflowKey {
+    pub(crate) fn new(namespace: &str, id: &str) -> WorkflowKey {
+        WorkflowKey { namespace: namespace.to_owned(), id: id.to_owned() }
+    }
+}
+
+/// The number of times that each step has occurred in a workflow.
+pub(crate) type Occurrences = HashMap<Step, u32>;
+
+/// A chain of runs, or a standalone activity.
+#[derive(Debug, Default)]
+pub(crate) struct Workflow {
+    path: String,
+    workflow_type: String,
+    rank: u32,
+    parent: Option<WorkflowKey>,
+    /// The number of children of each type.
+    children: HashMap<String, u32>,
+    pub(crate) occurrences: Occurrences,
+    pub(crate) is_cancelled: bool,
+    pub(crate) run: Run,
+}
+
+/// The current run of a workflow.
+#[derive(Debug, Default)]
+pub(crate) struct Run {
+    pub(crate) id: String,
+    last_event_id: i64,
+    /// By activity id.
+    pub(crate) activities: HashMap<String, Activity>,
+    /// The number of activities that it has scheduled.
+    scheduled: u64,
+    /// By timer id. A timer may race with something else, so each counts as a deadline.
+    timers: HashMap<String, SystemTime>,
+    /// The timeouts of the run, and of its Nexus operations.
+    timeouts: Vec<SystemTime>,
+    /// A site that is reached again, by a retry, does not get the same fault again.
+    pub(crate) injected: HashSet<Fault>,
+    /// The faults of a workflow task that did not complete, for the event of the next one.
+    pub(crate) unstamped: Vec<Kind>,
+    /// The error of its last workflow task, if that has failed.
+    pub(crate) task_failure: Option<String>,
+}
+
+impl Workflow {
+    pub(crate) fn site(&self, step: Step, occurrence: u32) -> Site {
+        let rank = self.rank.saturating_mul(occurrence);
+        Site { path: self.path.clone(), workflow_type: self.workflow_type.clone(), step, occurrence, rank }
+    }
+
+    /// Counts a step, and returns its site.
+    pub(crate) fn reach(&mut self, step: Step) -> Site {
+        let occurrence = increment(self.occurrences.entry(step.clone()).or_default());
+        self.site(step, occurrence)
+    }
+
+    /// Forgets the previous run, if `run_id` is another one.
+    fn enter_run(&mut self, run_id: &str) {
+        if self.run.id.is_empty() {
+            run_id.clone_into(&mut self.run.id);
+        } else if self.run.id != run_id {
+            self.run = Run { id: run_id.to_owned(), ..Run::default() };
+        }
+    }
+
+    fn slack(&self, now: SystemTime) -> Duration {
+        let own = self.run.timers.values().chain(&self.run.timeouts).map(|at| time_until(Some(*at), now));
+        let of_activities = self.run.activities.values().map(|activity| activity.slack(now));
+        own.chain(of_activities).min().unwrap_or(Duration::MAX)
+    }
+
+    /// Whether the run will make progress without a client, and without a retry of what has failed.
+    fn is_busy(&self, now: SystemTime) -> bool {
+        self.run.timers.values().any(|at| time_until(Some(*at), now) < TIMER_AWAITED_MAX)
+            || self.run.activities.values().any(|activity| activity.is_busy(now))
+    }
+
+    fn failure(&self) -> Option<String> {
+        if let Some(failure) = &self.run.task_failure {
+            return Some(format!("its workflow task keeps failing: {failure}"));
+        }
+        self.run.activities.values().find_map(|activity| {
+            Some(format!("its activity `{}` keeps failing: {}", activity.name, activity.failure.as_ref()?))
+        })
+    }
+}
+
+/// All open workflows.
+#[derive(Debug, Default)]
+pub(crate) struct Work {
+    workflows: HashMap<WorkflowKey, Workflow>,
+    /// The number of workflows without a parent, by type.
+    roots: HashMap<String, u32>,
+}
+
+impl Work {
+    pub(crate) fn get(&mut self, key: &WorkflowKey) -> Option<&mut Workflow> {
+        self.workflows.get_mut(key)
+    }
+
+    /// Returns a workflow, and names it if it is new.
+    pub(crate) fn open(
+        &mut self,
+        key: &WorkflowKey,
+        workflow_type: &str,
+        parent: Option<&WorkflowKey>,
+    ) -> &mut Workflow {
+        let mut new = Workflow::default();
+        if !self.workflows.contains_key(key) {
+            let (prefix, rank, siblings) = match parent.and_then(|parent| self.workflows.get_mut(parent)) {
+                Some(parent) => (format!("{}/", parent.path), parent.rank, &mut parent.children),
+                None => (String::new(), 1, &mut self.roots),
+            };
+            let ordinal = increment(siblings.entry(workflow_type.to_owned()).or_default());
+            new.path = format!("{prefix}{workflow_type}#{ordinal}");
+            new.rank = rank.saturating_mul(ordinal);
+            new.workflow_type = workflow_type.to_owned();
+            new.parent = parent.cloned();
+        }
+        self.workflows.entry(key.clone()).or_insert(new)
+    }
+
+    /// Ends a run, unless the next one has begun. An empty `run_id` is the current run.
+    pub(crate) fn end(&mut self, key: &WorkflowKey, run_id: &str, ending: Ending) {
+        let Some(workflow) = self.get(key).filter(|it| run_id.is_empty() || it.run.id == run_id) else {
+            return;
+        };
+        match ending {
+            Ending::ContinueAsNew => workflow.run = Run::default(),
+            Ending::Close => drop(self.workflows.remove(key)),
+        }
+    }
+
+    /// Learns from the history in a workflow task what no call shows: timeouts, and the end of activities.
+    pub(crate) fn task_started(&mut self, key: &WorkflowKey, task: &PollWorkflowTaskQueueResponse) {
+        let workflow = self.open(key, task.workflow_type.as_ref().map_or("", |it| &it.name), None);
+        workflow.enter_run(task.workflow_execution.as_ref().map_or("", |it| &it.run_id));
+
+        let run = &mut workflow.run;
+        for event in task.history.iter().flat_map(|history| &history.events) {
+            if event.event_id <= run.last_event_id {
+                continue;
+            }
+            run.last_event_id = event.event_id;
+
+            let scheduled_event_id = match &event.attributes {
+                Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => {
+                    let time = event.event_time.and_then(|time| SystemTime::try_from(time).ok());
+                    let timeouts = [started.workflow_run_timeout, started.workflow_execution_timeout];
+                    run.timeouts.extend(timeouts.into_iter().filter_map(|timeout| after(time?, timeout)));
+                    continue;
+                }
+                Some(Attributes::ActivityTaskScheduledEventAttributes(scheduled)) => {
+                    if let Some(activity) = run.activities.get_mut(&scheduled.activity_id) {
+                        activity.scheduled_event_id = event.event_id;
+                    }
+                    continue;
+                }
+                Some(Attributes::TimerFiredEventAttributes(fired)) => {
+                    run.timers.remove(&fired.timer_id);
+                    continue;
+                }
+                Some(Attributes::ActivityTaskCompletedEventAttributes(it)) => it.scheduled_event_id,
+                Some(Attributes::ActivityTaskFailedEventAttributes(it)) => it.scheduled_event_id,
+                Some(Attributes::ActivityTaskTimedOutEventAttributes(it)) => it.scheduled_event_id,
+                Some(Attributes::ActivityTaskCanceledEventAttributes(it)) => it.scheduled_event_id,
+                _ => continue,
+            };
+            run.activities.retain(|_, activity| activity.scheduled_event_id != scheduled_event_id);
+        }
+    }
+
+    /// Records an attempt that a worker receives, and returns the key of its workflow.
+    pub(crate) fn attempt_started(
+        &mut self,
+        namespace: &str,
+        task: &PollActivityTaskQueueResponse,
+        now: SystemTime,
+    ) -> WorkflowKey {
+        let name = task.activity_type.as_ref().map_or("", |it| &it.name);
+        let (id, run_id, workflow_type) = match &task.workflow_execution {
+            Some(run) if !run.workflow_id.is_empty() => {
+                (&run.workflow_id, &run.run_id, task.workflow_type.as_ref().map_or("", |it| &it.name))
+            }
+            _ => (&task.activity_id, &task.activity_run_id, name),
+        };
+
+        let key = WorkflowKey::new(namespace, id);
+        let workflow = self.open(&key, workflow_type, None);
+        workflow.enter_run(run_id);
+        // A standalone activity has no command, and the command of another may precede a reset.
+        if !workflow.run.activities.contains_key(&task.activity_id) {
+            workflow.schedule(&task.activity_id, name, now);
+        }
+        if let Some(activity) = workflow.run.activities.get_mut(&task.activity_id) {
+            activity.start(run_id, task, now);
+        }
+        key
+    }
+
+    pub(crate) fn activity(&mut self, key: &WorkflowKey, activity_id: &str) -> Option<&mut Activity> {
+        self.get(key)?.run.activities.get_mut(activity_id)
+    }
+
+    /// Removes an activity that has its outcome.
+    pub(crate) fn activity_ended(&mut self, key: &WorkflowKey, attempt: &Attempt) {
+        if attempt.is_standalone {
+            self.end(key, &attempt.id.run_id, Ending::Close);
+        } else if let Some(workflow) = self.get(key).filter(|it| it.run.id == attempt.id.run_id) {
+            let is_it =
+                |activity: &Activity| activity.attempt.as_ref().is_some_and(|it| it.token == attempt.token);
+            workflow.run.activities.retain(|_, activity| !is_it(activity));
+        }
+    }
+
+    pub(crate) fn activities(&self) -> impl Iterator<Item = (&WorkflowKey, &Activity)> {
+        self.workflows
+            .iter()
+            .flat_map(|(key, it)| it.run.activities.values().map(move |activity| (key, activity)))
+    }
+
+    /// The other activities of a run, each with whether it was scheduled before `activity_id`.
+    pub(crate) fn siblings<'a>(
+        &'a self,
+        key: &WorkflowKey,
+        activity_id: &str,
+    ) -> impl Iterator<Item = (&'a Activity, bool)> + use<'a> {
+        let activities = self.workflows.get(key).map(|workflow| &workflow.run.activities);
+        let own = activities.and_then(|all| all.get(activity_id)).map(|own| own.order);
+        let all = activities.into_iter().flat_map(HashMap::values);
+        all.filter_map(move |it| Some((it, it.order < own.filter(|own| *own != it.order)?)))
+    }
+
+    /// The workflow and its known ancestors, nearest first.
+    pub(crate) fn lineage<'a>(
+        &'a self,
+        key: &'a WorkflowKey,
+    ) -> impl Iterator<Item = (&'a WorkflowKey, &'a Workflow)> {
+        let parent = |(_, workflow): &(_, &Workflow)| self.workflows.get_key_value(workflow.parent.as_ref()?);
+        std::iter::successors(self.workflows.get_key_value(key), parent).take(ANCESTORS_MAX)
+    }
+
+    /// The time until the next deadline of a workflow or of its ancestors.
+    pub(crate) fn slack(&self, key: &WorkflowKey, now: SystemTime) -> Duration {
+        self.lineage(key).map(|(_, workflow)| workflow.slack(now)).min().unwrap_or(Duration::MAX)
+    }
+
+    /// The time until the next deadline of any workflow.
+    pub(crate) fn slack_of_all(&self, now: SystemTime) -> Duration {
+        self.workflows.values().map(|workflow| workflow.slack(now)).min().unwrap_or(Duration::MAX)
+    }
+
+    /// Explains to a waiting client why nothing happens, unless something is about to. `awaited` are the workflows
+    /// whose results clients wait for.
+    pub(crate) fn stall<'a>(
+        &self,
+        mut awaited: impl Iterator<Item = &'a WorkflowKey>,
+        now: SystemTime,
+    ) -> Option<String> {
+        if self.workflows.values().any(|workflow| workflow.is_busy(now)) {
+            return None;
+        }
+
+        let failing = self.workflows.iter().find_map(|(key, workflow)| Some((key, workflow.failure()?)));
+        if let Some((key, failure)) = failing {
+            return Some(format!("workflow {:?} is stuck: {failure}", key.id));
+        }
+
+        let (key, workflow) = awaited.find_map(|key| self.workflows.get_key_value(key))?;
+        let why = match workflow.run.activities.values().next() {
+            Some(activity) => format!("no worker takes its activity `{}`", activity.name),
+            None if workflow.run.id.is_empty() => "no worker takes its workflow task".to_owned(),
+            None => "it has no activity, and no timer that fires soon. Has it lost a message?".to_owned(),
+        };
+        Some(format!("a client waits for workflow {:?}, but {why}", key.id))
+    }
+}
+
+fn increment(count: &mut u32) -> u32 {
+    *count = count.saturating_add(1);
+    *count
+}
+
+/// The end of a timeout. A timeout of zero is unset.
+fn after(start: SystemTime, timeout: Option<prost_types::Duration>) -> Option<SystemTime> {
+    start.checked_add(Duration::try_from(timeout?).ok().filter(|timeout| !timeout.is_zero())?)
+}
+
+/// The time until a deadline. One that has passed can no longer be used up, and counts as none.
+fn time_until(deadline: Option<SystemTime>, now: SystemTime) -> Duration {
+    deadline.and_then(|at| at.duration_since(now).ok()).unwrap_or(Duration::MAX)
+}

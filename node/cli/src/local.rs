@@ -1,0 +1,10 @@
+//! A cluster on this machine, for `everlog dev` and `everlog chaos`.
+
+pub(crate) mod balancer;
+pub(crate) mod cluster;
+mod data_dir;
+pub(crate) mod node;
+pub(crate) mod setup;
+pub(crate) mod target;
+
+pub(crate) use data_dir::{DataDir, NODES_MAX};

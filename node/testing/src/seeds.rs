@@ -1,0 +1,226 @@
+//! A test under many seeds, and the shrinking of a failure to the fewest faults.
+
+use std::{
+    cell::RefCell,
+    fmt::Write as _,
+    panic,
+    sync::{Arc, Once},
+    thread::{self, JoinHandle},
+};
+
+use everlog_chaos::{Fault, Kind, Plan};
+
+use crate::{Outcome, env::Env, run, server::Server};
+
+/// Runs only this seed.
+const SEED_VARIABLE: &str = "EVERLOG_SEED";
+/// Replaces the number of seeds of every test.
+const SEEDS_VARIABLE: &str = "EVERLOG_SEEDS";
+/// A set of faults counts as harmless after this many runs, since a failure may also need a race in the test.
+const TRIES: usize = 2;
+/// Shrinking stops after this many runs, and reports what it has.
+const SHRINK_RUNS_MAX: usize = 200;
+/// The number of runs that show how reliably a shrunk failure repeats.
+const REPEATS: usize = 3;
+
+thread_local! {
+    /// While a run is in progress on this thread: the message of its panic, which is not printed.
+    static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+}
+
+struct Run {
+    faults: Vec<Fault>,
+    /// The faults that its steps allowed.
+    opportunities: Vec<Fault>,
+    has_next_release: bool,
+    panic: Option<String>,
+}
+
+/// Runs a test once for each plan that it is given, each time on a new server.
+struct Runner<F> {
+    nodes: usize,
+    test: F,
+    runs: usize,
+    /// Stops the previous server and starts the next one, while a run is in progress.
+    next_server: Option<JoinHandle<Arc<Server>>>,
+    used_server: Option<Arc<Server>>,
+}
+
+/// Runs a test without faults, and then under `seeds` seeds.
+///
+/// # Panics
+/// If a run fails, with the fewest faults that make it fail.
+#[track_caller]
+pub fn chaos<T: Outcome>(nodes: usize, seeds: u64, kinds: &[Kind], test: impl AsyncFn(&Env) -> T) {
+    let mut runner = Runner { nodes, test, runs: 0, next_server: None, used_server: None };
+    let baseline = runner.run(Plan::exactly(0, &[]));
+    if let Some(panic) = baseline.panic {
+        panic!("the test fails without any fault\n\n{panic}");
+    }
+
+    let mut kinds = kinds.to_vec();
+    kinds.extend(baseline.has_next_release.then_some(Kind::NextRelease));
+    let mut sweep = baseline.opportunities;
+    sweep.retain(|fault| kinds.contains(&fault.kind));
+    assert!(!sweep.is_empty(), "the test has no step at which a fault can be injected, of {kinds:?}");
+
+    // The seeds after the random ones inject these faults alone, at each step in turn.
+    sweep.retain(|fault| matches!(fault.kind, Kind::Cancel | Kind::NextRelease));
+    let seeds = number(SEEDS_VARIABLE).unwrap_or(seeds);
+    let swept = (1..=sweep.len() as u64).map(|step| seeds + step);
+    let all: Vec<u64> =
+        number(SEED_VARIABLE).map_or_else(|| swept.chain(1..=seeds).collect(), |seed| vec![seed]);
+
+    let mut injected = 0;
+    for &seed in &all {
+        let step = seed.checked_sub(seeds + 1).and_then(|step| sweep.get(usize::try_from(step).ok()?));
+        let plan = match step {
+            Some(fault) => Plan::exactly(seed, std::slice::from_ref(fault)),
+            None => Plan::sparse(seed, &kinds),
+        };
+
+        let run = runner.run(plan);
+        injected += run.faults.len();
+        if run.panic.is_some() {
+            panic!("{}", runner.explain(seed, run));
+        }
+    }
+    println!("{} seeds passed, with {injected} faults", all.len());
+}
+
+fn number(variable: &str) -> Option<u64> {
+    let text = std::env::var(variable).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not {text:?}")))
+}
+
+impl<T: Outcome, F: AsyncFn(&Env) -> T> Runner<F> {
+    fn run(&mut self, plan: Plan) -> Run {
+        let nodes = self.nodes;
+        let used = self.used_server.take();
+        let replace = move || {
+            drop(used);
+            Server::start(nodes)
+        };
+        let server = match self.next_server.replace(thread::spawn(replace)) {
+            Some(started) => started.join().unwrap_or_else(|panic| panic::resume_unwind(panic)),
+            None => Server::start(nodes),
+        };
+
+        let runtime = run::runtime();
+        let env = runtime.block_on(Env::new(&server, plan, true));
+        if self.runs == 0 {
+            env.injector.record_opportunities();
+        }
+        self.runs += 1;
+
+        let panic = capture_panic(|| run::supervise(runtime, &env, &self.test).is_err());
+        self.used_server = Some(server);
+        Run {
+            faults: env.target.faults(),
+            opportunities: env.injector.opportunities(),
+            has_next_release: env.workers.has_next_release(),
+            panic,
+        }
+    }
+
+    /// A failed run with no other faults than these, if one of a few fails.
+    fn failure(&mut self, seed: u64, faults: &[Fault]) -> Option<Run> {
+        (0..TRIES).map(|_| self.run(Plan::exactly(seed, faults))).find(|run| run.panic.is_some())
+    }
+
+    fn explain(&mut self, seed: u64, failed: Run) -> String {
+        if let Some(Run { panic, .. }) = self.failure(seed, &[]) {
+            return format!(
+                "the test passed once without any fault, but not again. Does it keep state in a `static` or a file, or \
+                 depend on a race?\n\n{}",
+                panic.unwrap_or_default()
+            );
+        }
+
+        let found = failed.faults.len();
+        let Run { faults, panic, .. } = self.shrink(seed, failed);
+        let repeats = (0..REPEATS).filter(|_| self.run(Plan::exactly(seed, &faults)).panic.is_some()).count();
+
+        let causes: Vec<String> = faults.iter().map(Fault::to_string).collect();
+        let mut report = match causes.as_slice() {
+            [] => "fails without any fault, but not every time".to_owned(),
+            causes => format!("fails when {}", causes.join(",\n  and ")),
+        };
+        let _ = write!(report, "\n\n{}\n\n", panic.unwrap_or_default());
+        let _ = write!(report, "Shrunk from {found} to {} of the faults of seed {seed}. ", faults.len());
+        if repeats < REPEATS {
+            let _ = write!(report, "Only {repeats} of {REPEATS} repeats failed, so it also needs a race. ");
+        }
+
+        let name = thread::current().name().filter(|name| *name != "main").unwrap_or_default().to_owned();
+        let _ = write!(report, "To repeat it:\n    {SEED_VARIABLE}={seed} cargo test {name}");
+        report
+    }
+
+    /// Removes faults for as long as the test still fails: first halves, and at last single ones (delta debugging).
+    /// Then it replaces each by a milder one, if that suffices.
+    fn shrink(&mut self, seed: u64, mut smallest: Run) -> Run {
+        let last_run = self.runs + SHRINK_RUNS_MAX;
+        // The faults that are hardest to understand go first.
+        let sorted = |mut faults: Vec<Fault>| {
+            faults.sort_by_key(|fault| std::cmp::Reverse(fault.kind));
+            faults
+        };
+
+        let mut size = smallest.faults.len();
+        while size > 1 {
+            size = size.div_ceil(2);
+            let mut at = 0;
+            while at < smallest.faults.len() && self.runs < last_run {
+                let mut rest = sorted(smallest.faults.clone());
+                rest.drain(at..rest.len().min(at + size));
+                match (!rest.is_empty()).then(|| self.failure(seed, &rest)).flatten() {
+                    // The faults that the test requests itself cannot be removed.
+                    Some(run) if run.faults.len() < smallest.faults.len() => smallest = run,
+                    _ => at += size,
+                }
+            }
+        }
+
+        for fault in smallest.faults.clone() {
+            let Some(milder) = fault.milder().filter(|_| self.runs < last_run) else { continue };
+            let replace = |other: &Fault| if *other == fault { milder.clone() } else { other.clone() };
+            let faults: Vec<Fault> = smallest.faults.iter().map(replace).collect();
+            smallest = self.failure(seed, &faults).unwrap_or(smallest);
+        }
+        smallest
+    }
+}
+
+impl<F> Drop for Runner<F> {
+    /// Deletes the directory of the server that no run has used, before the process can exit.
+    fn drop(&mut self) {
+        drop(self.next_server.take().map(JoinHandle::join));
+    }
+}
+
+/// Calls `fails`, and returns the message and the location of its panic instead of printing them.
+fn capture_panic(fails: impl FnOnce() -> bool) -> Option<String> {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(|| {
+        let previous = panic::take_hook();
+        panic::set_hook(Box::new(move |panic| {
+            let mut message = panic.payload_as_str().unwrap_or("the test panicked").to_owned();
+            // A location in the kit would not help.
+            let own_dir = file!().trim_end_matches("seeds.rs");
+            if let Some(location) = panic.location().filter(|location| !location.file().starts_with(own_dir))
+            {
+                message = format!("{location}: {message}");
+            }
+
+            let captured = PANIC.try_with(|slot| slot.borrow_mut().as_mut().map(|slot| *slot = message));
+            if !matches!(captured, Ok(Some(()))) {
+                previous(panic);
+            }
+        }));
+    });
+
+    PANIC.set(Some(String::new()));
+    let has_failed = fails();
+    PANIC.take().filter(|_| has_failed)
+}

@@ -1,0 +1,103 @@
+//! The embedded nodes and the worker, as a target of faults.
+
+use std::{
+    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
+    time::{Duration, SystemTime},
+};
+
+use everlog_chaos::{AttemptId, Fault, Injected, Kind, Plan, Target, Timing};
+use everlog_embedded::testing::TimeSkipping;
+use futures_util::future::BoxFuture;
+
+use crate::{server::Server, workers::Workers};
+
+/// Deadlines pass in real time too, while a task is pending.
+pub(crate) const TIMING: Timing = Timing {
+    retry: Duration::from_millis(50),
+    delay: Duration::from_millis(10),
+    overtake: Duration::from_millis(500),
+    worker_restart: Duration::from_millis(200),
+    failover: Duration::from_secs(3),
+};
+
+/// Holds weak references, since the worker's client leads back here, and the nodes must stop with the test.
+pub(crate) struct Embedded {
+    pub(crate) server: Weak<Server>,
+    pub(crate) time: Arc<TimeSkipping>,
+    pub(crate) workers: OnceLock<Weak<Workers>>,
+    pub(crate) faults: Mutex<Vec<Fault>>,
+}
+
+impl Embedded {
+    pub(crate) fn faults(&self) -> Vec<Fault> {
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    fn workers(&self) -> Option<Arc<Workers>> {
+        self.workers.get()?.upgrade()
+    }
+}
+
+impl Target for Embedded {
+    fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + self.time.now().since(Default::default())
+    }
+
+    fn report(&self, injected: Injected) {
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner).push(injected.fault);
+    }
+
+    fn suggest_continue_as_new(&self, events: Option<i64>) {
+        if let Some(server) = self.server.upgrade() {
+            server.cluster.suggest_continue_as_new(events);
+        }
+    }
+
+    /// A failover ends only when the node is back.
+    fn is_healthy(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
+    fn fail_node<'a>(&'a self, kind: Kind, _: &'a Plan, _: &'a str) -> BoxFuture<'a, ()> {
+        assert_eq!(kind, Kind::KillNode, "threads cannot be paused");
+        Box::pin(async move {
+            let Some((server, workers)) = self.server.upgrade().zip(self.workers()) else { return };
+            if let Err(error) = server.cluster.restart_leader().await {
+                workers.watchdog.fail(&format!("the test server has not recovered: {error}"));
+            }
+        })
+    }
+
+    fn kill_workers(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {
+            if let Some(workers) = self.workers() {
+                workers.kill().await;
+            }
+        })
+    }
+
+    fn start_workers(&self) {
+        if let Some(workers) = self.workers() {
+            workers.restart();
+        }
+    }
+
+    fn deploy_next_release(&self) {
+        if let Some(workers) = self.workers() {
+            workers.deploy_next_release();
+        }
+    }
+
+    fn attempt_lost(&self, attempt: &AttemptId, is_retried: bool) {
+        if !is_retried {
+            // No worker is busy with it, so the clock may skip to its timeout.
+            self.time.mark_async_completion(&attempt.run_id, &attempt.activity_id, attempt.attempt);
+        } else if let Some(workers) = self.workers() {
+            workers.calls.discard(attempt);
+        }
+    }
+
+    fn completes_async(&self, attempt: &AttemptId) -> bool {
+        self.time.completes_async((&attempt.run_id, &attempt.activity_id, attempt.attempt))
+    }
+}

@@ -1,0 +1,141 @@
+//! The worker of a test, and the code that it runs, which outlives its deaths.
+
+use std::{
+    any::type_name,
+    collections::{HashMap, HashSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use everlog_client::{Client, Worker, worker::Registry, workflow::Workflow};
+use tokio::task::JoinHandle;
+
+use crate::{calls::Calls, watchdog::Watchdog};
+
+/// One workflow thread, so that thread scheduling cannot affect a test.
+const WORKFLOW_THREADS: usize = 1;
+/// Each poller costs a call whenever a worker starts, which under seeds is as often as a task completes.
+const POLLERS: usize = 2;
+
+type Registration = Box<dyn Fn(&Registry) -> bool + Send>;
+
+pub(crate) struct Workers {
+    pub(crate) client: Client,
+    pub(crate) registry: Registry,
+    pub(crate) calls: Arc<Calls>,
+    pub(crate) watchdog: Arc<Watchdog>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    running: Option<JoinHandle<()>>,
+    is_killed: bool,
+    /// Creates the dependencies that die with the worker.
+    memory: Vec<Registration>,
+    /// The functions that have been registered under each workflow type name.
+    versions: HashMap<&'static str, HashSet<&'static str>>,
+    /// By workflow type name.
+    next_release: HashMap<&'static str, Registration>,
+    is_released: bool,
+}
+
+impl Workers {
+    pub(crate) fn new(client: Client, watchdog: Arc<Watchdog>) -> Workers {
+        Workers {
+            client,
+            registry: Registry::new(),
+            calls: Arc::default(),
+            watchdog,
+            state: Mutex::default(),
+        }
+    }
+
+    /// Registers a workflow, unless that would roll back the next release.
+    pub(crate) fn add_workflow<W: Workflow>(&self, workflow: W) {
+        let mut state = self.state();
+        state.versions.entry(W::NAME).or_default().insert(type_name::<W>());
+        if !(state.is_released && state.next_release.contains_key(W::NAME)) {
+            self.registry.workflow(|| workflow);
+        }
+    }
+
+    pub(crate) fn add_to_next_release<W: Workflow + Send>(&self, workflow: W) {
+        let register = move |registry: &Registry| registry.workflow(|| workflow);
+        self.state().next_release.insert(W::NAME, Box::new(register));
+    }
+
+    pub(crate) fn has_next_release(&self) -> bool {
+        !self.state().next_release.is_empty()
+    }
+
+    pub(crate) fn deploy_next_release(&self) {
+        let mut state = self.state();
+        state.is_released = true;
+        for register in state.next_release.values() {
+            register(&self.registry);
+        }
+    }
+
+    /// Whether one function has run all workflows of this type.
+    pub(crate) fn is_unchanged(&self, workflow_type: &str) -> bool {
+        let state = self.state();
+        let is_replaced = state.is_released && state.next_release.contains_key(workflow_type);
+        !is_replaced && state.versions.get(workflow_type).is_some_and(|versions| versions.len() == 1)
+    }
+
+    pub(crate) fn add_memory(&self, create: Registration) {
+        create(&self.registry);
+        self.state().memory.push(create);
+    }
+
+    /// Starts the worker, unless it runs, or a fault is about to restart it.
+    pub(crate) fn start(&self) {
+        let mut state = self.state();
+        if state.running.is_some() || state.is_killed {
+            return;
+        }
+
+        let watchdog = Arc::clone(&self.watchdog);
+        let worker = Worker::new(&self.client, self.client.queue())
+            .registry(&self.registry)
+            .threads(WORKFLOW_THREADS)
+            .pollers(POLLERS, POLLERS)
+            .on_error(move |problem| watchdog.print(problem))
+            .under_test(self.watchdog.clone());
+
+        let watchdog = Arc::clone(&self.watchdog);
+        state.running = Some(tokio::spawn(async move {
+            if let Err(error) = worker.run_until(std::future::pending()).await {
+                watchdog.fail(&error.to_string());
+            }
+        }));
+    }
+
+    /// Drops the worker with its cache and its running activities, as a crash would.
+    pub(crate) async fn kill(&self) {
+        let running = {
+            let mut state = self.state();
+            state.is_killed = true;
+            state.running.take()
+        };
+        if let Some(running) = running {
+            running.abort();
+            // It reports its cancellation.
+            let _ = running.await;
+        }
+    }
+
+    pub(crate) fn restart(&self) {
+        let mut state = self.state();
+        state.is_killed = false;
+        for create in &state.memory {
+            create(&self.registry);
+        }
+        drop(state);
+        self.start();
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

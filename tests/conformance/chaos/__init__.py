@@ -1,0 +1,1 @@
+"""`everlog chaos`, with programs of the official SDKs."""
