@@ -75,12 +75,12 @@ class Case:
         workflow_id = workflow_id or self.id
         if kind == "Order":
             fields.setdefault("input", payloads("pears"))
+        fields.setdefault("task_queue", {"name": self.queue})
         self.call(
             "StartWorkflowExecution",
             workflow_id=workflow_id,
             request_id=workflow_id,
             workflow_type={"name": kind},
-            task_queue={"name": self.queue},
             **fields,
         )
         return workflow_id

@@ -11,7 +11,7 @@ from security.site import Site
 # Temporal has no console.
 pytestmark = pytest.mark.usefixtures("everlog")
 HOSTILE = "<img src=x onerror=alert(1)><b>a</b>/?#&%"
-VIEWS = ("Overview", "Problems", "Top", "Usage", "Limits", "Cluster")
+VIEWS = ("Overview", "Workflows", "Problems", "Top", "Usage", "Limits", "Cluster")
 
 
 def card(t, title):

@@ -11,6 +11,8 @@ const KEPT_MS = 60_000;
 /** The Web UI's entry in `localStorage`, shared so that one login serves both. */
 const USER = "AuthUser";
 const SESSION = "/everlog/session";
+const HISTORY_PAGE_EVENTS = 1000;
+const LIST_PAGE_RUNS = 50;
 
 /** The polled resources by URL, each with its last `data`, the time `at` which that came, and the last `error`. */
 const resources = new Map();
@@ -96,6 +98,31 @@ async function loadNamespaces(url) {
   return names.filter(name => name !== "temporal-system").sort();
 }
 
+/** Returns a function that loads the description of a run, and the events that it has not loaded before. */
+function runLoader(path, runId) {
+  let run = { events: [] };
+  let lastPage;
+  return async () => {
+    const parameters = { "execution.runId": runId, noPayloadShorthand: "true" };
+    const description = await call(path + query(parameters));
+    const { execution, historyLength } = description.workflowExecutionInfo;
+    // The workflow has a later run now, or the run has been replaced.
+    if (execution.runId !== run.id || Number(historyLength) < run.events.length) [run, lastPage] = [{ events: [] }];
+
+    let { events } = run;
+    let page = lastPage;
+    while (events.length < Number(historyLength)) {
+      const more = { "execution.runId": execution.runId, maximumPageSize: HISTORY_PAGE_EVENTS, nextPageToken: page };
+      const { history, nextPageToken } = await call(`${path}/history${query({ ...parameters, ...more })}`);
+      events = events.concat((history?.events ?? []).filter(event => Number(event.eventId) > events.length));
+      if (!nextPageToken) break;
+      page = nextPageToken;
+    }
+    [run, lastPage] = [{ id: execution.runId, events }, page];
+    return { description, events };
+  };
+}
+
 function use(url, seconds, load = call) {
   if (!resources.has(url)) resources.set(url, { load: () => load(url), intervalMs: seconds * 1000, due: 0 });
   used.add(resources.get(url));
@@ -103,6 +130,7 @@ function use(url, seconds, load = call) {
 }
 
 const inspect = (name, seconds, parameters) => use(`/api/v1/inspect/${name}${query(parameters)}`, seconds);
+const workflowsOf = namespace => `/api/v1/namespaces/${encodeURIComponent(namespace)}/workflows`;
 const filtered = (name, seconds) => more => inspect(name, seconds, { namespace: route().namespace, ...more });
 
 /** The inspection calls return protobuf JSON: a field with its default value is absent, and an int64 is a string. */
@@ -111,6 +139,12 @@ export const sources = {
   namespaces: () => use("/api/v1/namespaces", 60, loadNamespaces),
   cluster: () => use("/everlog/cluster", 2),
   timeSeries: seconds => inspect("time-series", 10, { seconds }),
+  workflows: (namespace, filter, page) =>
+    use(workflowsOf(namespace) + query({ query: filter, pageSize: LIST_PAGE_RUNS, nextPageToken: page }), 3),
+  run: (namespace, id, runId) => {
+    const path = `${workflowsOf(namespace)}/${encodeURIComponent(id)}`;
+    return use(path + query({ runId }), 2, runLoader(path, runId));
+  },
   why: filtered("why", 3),
   problems: filtered("problems", 5),
   limits: filtered("limits", 5),

@@ -10,13 +10,15 @@ import { Limits } from "./views/limits.js";
 import { Login } from "./views/login.js";
 import { Overview } from "./views/overview.js";
 import { Problems, worstTone } from "./views/problems.js";
+import { Timeline } from "./views/timeline.js";
 import { Top } from "./views/top.js";
 import { Usage } from "./views/usage.js";
 import { Why } from "./views/why.js";
+import { Workflows } from "./views/workflows.js";
 import { badge, empty, html, loaded, onSubmit, webUiButton } from "./widgets.js";
 
 const POLL_MS = 500;
-const VIEWS = Object.entries({ Overview, Problems, Top, Usage, Limits, Cluster, Why })
+const VIEWS = Object.entries({ Overview, Workflows, Problems, Top, Usage, Limits, Cluster, Why, Timeline })
   .map(([title, View]) => ({ id: title.toLowerCase(), title, View }));
 
 function state() {
@@ -36,7 +38,7 @@ function header(views, problems, { tone, verdict }) {
   return html`
     <header class="top">
       <a class="brand" href=${link("overview")}><img src="/everlog/icon.svg" alt="" />Everlog</a>
-      <nav>${views.filter(it => it.View !== Why).map(tab)}</nav>
+      <nav>${views.filter(it => ![Why, Timeline].includes(it.View)).map(tab)}</nav>
       <form role="search" onSubmit=${onSubmit(({ id }) => location.assign(link("why", { id })))}>
         <input id="search" name="id" required aria-label="Workflow id" placeholder="Why does it wait? Workflow id"
           autocomplete="off" aria-keyshortcuts="/" />

@@ -50,12 +50,19 @@ export const advice = text => text && html`<p class="advice"><b>Action</b> ${pro
 
 export const workflow = (ns, id, run) => html`<a href=${link("why", { ns, id, run })}>${name(id)}</a>`;
 
+export const timeline = (ns, id, run, text = name(id)) => html`<a href=${link("timeline", { ns, id, run })}>${text}</a>`;
+
 export const webUiButton = (href, text) => session().hasWebUi && html`<a class="button" href=${href}>${text} ↗</a>`;
 
 const FAULTS = /QUARANTINED|FAILING|NO_POLLERS|WITHOUT_WORKERS/;
 const DELAYS = /PAUSED|LIMIT|BACKLOG/;
 export const causeTone = cause => (FAULTS.test(cause) ? "bad" : DELAYS.test(cause) ? "warn" : "quiet");
 export const causeBadge = cause => badge(causeTone(cause), label(String(cause), "CAUSE_"));
+
+/** The tone of a status or of the type of an event. */
+export const outcomeTone = outcome =>
+  /FAILED|TIMED_OUT|TERMINATED/.test(outcome) ? "bad" : /COMPLETED|FIRED/.test(outcome) ? "good" : "quiet";
+export const statusBadge = status => badge(outcomeTone(status), label(String(status), "WORKFLOW_EXECUTION_STATUS_"));
 
 /** A value beside a bar that is filled to `share`, from 0 to 1. */
 export const bar = (share, text, tone = "") => html`

@@ -1,8 +1,8 @@
 // The reasons for which one workflow waits, as in `everlog why`.
 
-import { session, sources } from "../api.js";
+import { sources } from "../api.js";
 import { count, label, plural, printable } from "../format.js";
-import { changed, route, webUi } from "../route.js";
+import { changed, link, route, webUi } from "../route.js";
 import {
   advice, badge, card, causeBadge, causeTone, empty, html, loaded, moment, name, note, properties, sentence,
   webUiButton, workflow,
@@ -47,13 +47,15 @@ const waits = (namespace, run, shown) => html`
 function explanation(namespace, run) {
   const { workflowId, runId, status } = run;
   const page = webUi(namespace, "workflows", workflowId, ...(runId ? [runId, "history"] : []));
-  const install = html`<small>For its history in the Web UI, run <code>everlog ui install</code></small>`;
   return html`
     <div class="stack">
       <section class="card entry" aria-label="Workflow">
         <h2>
           ${name(workflowId)}${status && badge("quiet", label(status, "WORKFLOW_EXECUTION_STATUS_"))}
-          <span class="aside">${session().hasWebUi ? webUiButton(page, "Open in Web UI") : install}</span>
+          <span class="aside">
+            <a class="button" href=${link("timeline", { ns: namespace, id: workflowId, run: runId })}>Timeline</a>
+            ${webUiButton(page, "Open in Web UI")}
+          </span>
         </h2>
         <p class="verdict ${causeTone(run.cause)}">${sentence(run.summary)}</p>
         ${advice(run.advice)}
