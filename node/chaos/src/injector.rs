@@ -17,14 +17,22 @@ use std::{
 };
 
 use bytes::Bytes;
-use everlog_proto::Raw;
+use everlog_proto::{
+    Raw,
+    api::{
+        common::v1::WorkflowExecution,
+        workflowservice::v1::{DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse},
+    },
+};
+use futures::future::join_all;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message as _;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::{Notify, SetOnce},
     time::{Instant, timeout},
 };
-use tonic::{Status, body::Body, codec::CompressionEncoding, server::Grpc, transport::Channel};
+use tonic::{Code, Status, body::Body, codec::CompressionEncoding, server::Grpc, transport::Channel};
 use tower::ServiceExt as _;
 
 use crate::{
@@ -32,11 +40,12 @@ use crate::{
     plan::Plan,
     target::{Target, Timing},
     upstream::{Call, MESSAGE_BYTES_MAX, Response, Upstream},
-    work::{Work, WorkflowKey},
+    work::{Ending, Work, WorkflowKey},
 };
 
-/// A fault may take at most this fraction of the time until a deadline.
-const SLACK_DIVISOR: u32 = 3;
+/// A workflow without a call for this long is described, to learn whether the server has closed it.
+const QUIET_INTERVAL: Duration = Duration::from_secs(1);
+const DESCRIBED_AT_ONCE_MAX: usize = 16;
 /// A client that reads a workflow at least this often counts as waiting.
 const READ_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The connections of SDKs carry all their long polls.
@@ -64,6 +73,10 @@ struct State {
     work: Work,
     /// The number of faults of each kind so far.
     injected: HashMap<Kind, usize>,
+    /// The kinds of faults that each step of each workflow type has met.
+    covered: HashSet<(Kind, String, Step)>,
+    /// The number of outages that the plan wanted, and the work did not allow.
+    withheld: usize,
     /// Faults that a test has requested, each with the activity type that it is for.
     armed: Vec<(Kind, Option<String>)>,
     /// All faults that were possible, if [`Injector::record_opportunities`] was called.
@@ -159,14 +172,55 @@ impl Injector {
     }
 
     /// Explains why the work is stuck, if a client waits, nothing has completed for `timeout`, and nothing is about to.
-    pub fn stall(&self, timeout: Duration) -> Option<String> {
-        let state = self.state();
-        let is_awaited =
-            !state.awaited.is_empty() || state.last_read.is_some_and(|at| at.elapsed() < READ_INTERVAL_MAX);
-        if !is_awaited || state.last_progress?.elapsed() < timeout {
+    pub async fn stall(&self, timeout: Duration) -> Option<String> {
+        // The second half of the timeout is the time to describe all workflows.
+        if self.state().last_progress?.elapsed() < timeout / 2 {
             return None;
         }
-        state.work.stall(state.awaited.keys(), self.now())
+        self.describe_quiet_workflows().await;
+        // Otherwise the moment at which a long timer fires would count as a stall.
+        if self.state().work.is_busy(self.now()) {
+            self.made_progress();
+        }
+
+        let state = self.state();
+        let is_read = state.last_read.is_some_and(|at| at.elapsed() < READ_INTERVAL_MAX);
+        let is_stalled = (is_read || !state.awaited.is_empty()) && state.last_progress?.elapsed() >= timeout;
+        state.work.stall(state.awaited.keys()).filter(|_| is_stalled)
+    }
+
+    /// The number of times that a node or the workers were spared because of a deadline or a running activity.
+    pub fn withheld_outages(&self) -> usize {
+        self.state().withheld
+    }
+
+    /// Learns what no call shows: that the server has closed a workflow, or that it waits for its start.
+    async fn describe_quiet_workflows(&self) {
+        let now = self.now();
+        let quiet = self.state().work.take_quiet(QUIET_INTERVAL, DESCRIBED_AT_ONCE_MAX, now);
+        let describe = async |key: &WorkflowKey| {
+            // A poll has credentials for the namespace.
+            let poll = self.state().polls.any_of(&key.namespace)?;
+            let execution = Some(WorkflowExecution { workflow_id: key.id.clone(), run_id: String::new() });
+            let request = DescribeWorkflowExecutionRequest { namespace: key.namespace.clone(), execution };
+            let run_id = self.state().work.get(key)?.run.id.clone();
+
+            let info = match self.0.upstream.call(&poll, "DescribeWorkflowExecution", &request).await {
+                Ok(response) => {
+                    DescribeWorkflowExecutionResponse::decode(response).ok()?.workflow_execution_info
+                }
+                Err(status) if status.code() == Code::NotFound => None,
+                Err(_) => return None,
+            };
+            match info.filter(|info| info.close_time.is_none()) {
+                Some(open) => {
+                    self.state().work.get(key)?.wait_for_start(open.execution_time?.try_into().ok()?, now)
+                }
+                None => self.end_run(key, &run_id, Ending::Close),
+            }
+            Some(())
+        };
+        join_all(quiet.iter().map(describe)).await;
     }
 
     async fn respond(self, request: http::Request<Body>) -> http::Response<Body> {
@@ -221,6 +275,7 @@ impl Injector {
                 "RespondQueryTaskCompleted" => self.complete_query_task(&call).await,
                 "RespondActivityTaskCompleted" => self.complete_activity(&call).await,
                 "RespondActivityTaskFailed" => self.fail_activity(&call).await,
+                "RespondActivityTaskCanceled" => self.cancel_activity(&call).await,
                 "StartWorkflowExecution" => self.start_workflow(&call).await,
                 "SignalWorkflowExecution" => self.signal_workflow(&call).await,
                 "SignalWithStartWorkflowExecution" => self.signal_with_start(&call).await,
@@ -274,7 +329,7 @@ impl Injector {
 
     /// The time that a fault in this workflow may take.
     fn allowance(&self, key: &WorkflowKey) -> Duration {
-        self.state().work.slack(key, self.now()) / SLACK_DIVISOR
+        self.state().work.allowance(key, self.now())
     }
 
     /// Whether the plan or the test asks for a fault that this site has not had yet.
@@ -285,19 +340,24 @@ impl Injector {
             return false;
         }
 
-        let earlier = state.injected.get(&kind).copied().unwrap_or_default();
         let is_wanted =
-            state.armed.iter().any(|armed| is_for(armed, &fault)) || self.0.plan.wants(&fault, earlier);
+            state.armed.iter().any(|armed| is_for(armed, &fault)) || self.is_planned(&state, &fault);
         if let Some(opportunities) = &mut state.opportunities {
             opportunities.push(fault);
         }
         is_wanted
     }
 
+    fn is_planned(&self, state: &State, fault: &Fault) -> bool {
+        let earlier = state.injected.get(&fault.kind).copied().unwrap_or_default();
+        self.0.plan.wants(fault, earlier, !state.covered.contains(&coverage(fault)))
+    }
+
     fn record(&self, kind: Kind, key: &WorkflowKey, site: &Site) {
         let fault = Fault { kind, site: site.clone() };
         let mut state = self.state();
         *state.injected.entry(kind).or_default() += 1;
+        state.covered.insert(coverage(&fault));
         if let Some(at) = state.armed.iter().position(|armed| is_for(armed, &fault)) {
             state.armed.remove(at);
         }
@@ -318,6 +378,7 @@ impl Injector {
         let is_injected = cost <= self.allowance(key) && self.wants(kind, key, site);
         if is_injected {
             self.record(kind, key, site);
+            self.state().work.spend(key, cost);
         }
         is_injected
     }
@@ -325,6 +386,10 @@ impl Injector {
     fn made_progress(&self) {
         self.state().last_progress = Some(Instant::now());
     }
+}
+
+fn coverage(Fault { kind, site }: &Fault) -> (Kind, String, Step) {
+    (*kind, site.workflow_type.clone(), site.step.clone())
 }
 
 fn is_for((kind, activity): &(Kind, Option<String>), fault: &Fault) -> bool {

@@ -13,6 +13,7 @@ const DENSE_MIN: f64 = 0.05;
 const SPARSE_MAX: f64 = 0.3;
 /// A restart takes time, so it becomes rare after this many of its kind.
 const WORKER_KILLS_FREQUENT: usize = 6;
+const WORKER_KILLS_AT_NEW_STEPS: usize = 24;
 const NODE_FAULTS_FREQUENT: usize = 1;
 const RARE: f64 = 0.02;
 
@@ -74,10 +75,12 @@ impl Plan {
         }
     }
 
-    /// Whether to inject a fault, after `earlier` others of its kind.
-    pub(crate) fn wants(&self, fault: &Fault, earlier: usize) -> bool {
+    /// Whether to inject a fault, after `earlier` others of its kind. `is_new` if none of them was at this step of
+    /// this workflow type.
+    pub(crate) fn wants(&self, fault: &Fault, earlier: usize, is_new: bool) -> bool {
         let novelty = 1.0 / f64::from(fault.site.rank).sqrt();
         let probability = match &self.rule {
+            Rule::Dense(kinds) if kinds.contains(&fault.kind) && is_new => weight(fault),
             Rule::Dense(kinds) if kinds.contains(&fault.kind) => weight(fault) * novelty.max(DENSE_MIN),
             Rule::Sparse(kinds) if kinds.contains(&fault.kind) => SPARSE_MAX * novelty,
             Rule::Exactly(faults) => return faults.contains(fault),
@@ -85,6 +88,9 @@ impl Plan {
         };
 
         let frequent = match fault.kind {
+            Kind::KillWorker if is_new && matches!(fault.site.step, Step::Task(_)) => {
+                WORKER_KILLS_AT_NEW_STEPS
+            }
             Kind::KillWorker => WORKER_KILLS_FREQUENT,
             Kind::KillNode | Kind::PauseNode => NODE_FAULTS_FREQUENT,
             _ => usize::MAX,
@@ -134,7 +140,7 @@ mod tests {
     }
 
     fn repeated(plan: &Plan) -> Vec<u32> {
-        (1..=1_000).filter(|at| plan.wants(&charge(Kind::RepeatActivity, *at), 0)).collect()
+        (1..=1_000).filter(|at| plan.wants(&charge(Kind::RepeatActivity, *at), 0, false)).collect()
     }
 
     #[test]
@@ -143,6 +149,12 @@ mod tests {
             let repeated = repeated(&Plan::dense(seed, &Kind::DEFAULT));
             assert!(repeated[0] == 1 && (30..120).contains(&repeated.len()), "{repeated:?}");
         }
+    }
+
+    #[test]
+    fn a_dense_plan_meets_a_step_however_late_a_test_reaches_it() {
+        let late = charge(Kind::RepeatActivity, 500);
+        assert!((0..20).all(|seed| Plan::dense(seed, &Kind::DEFAULT).wants(&late, 100, true)));
     }
 
     #[test]
@@ -159,7 +171,7 @@ mod tests {
     fn a_hundred_sparse_plans_reach_every_kind() {
         for kind in Kind::DEFAULT {
             let wants = |seed: &u64| {
-                (1..=5).any(|at| Plan::sparse(*seed, &Kind::DEFAULT).wants(&charge(kind, at), 0))
+                (1..=5).any(|at| Plan::sparse(*seed, &Kind::DEFAULT).wants(&charge(kind, at), 0, false))
             };
             let seeds = (1..=100).filter(wants).count();
             assert!((2..60).contains(&seeds), "{kind:?} in {seeds} seeds");

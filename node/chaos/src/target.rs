@@ -52,7 +52,7 @@ pub struct AttemptId {
     pub attempt: i32,
 }
 
-/// The real time that faults take on a [`Target`]. A fault is withheld if a deadline is less than three times as far.
+/// The real time that faults take on a [`Target`]. A fault is withheld if a deadline is too near.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// From a lost completion to the start of the next attempt.

@@ -4,6 +4,7 @@
 
 mod activity;
 mod commands;
+mod deadline;
 #[cfg(test)]
 mod tests;
 
@@ -14,9 +15,10 @@ use std::{
 
 use everlog_proto::api::{history::v1::history_event::Attributes, workflowservice::v1::*};
 
+use self::deadline::{Deadline, allowance};
 pub(crate) use self::{
     activity::{Activity, Attempt},
-    commands::{Ending, ending, local_activities, task_step},
+    commands::{Ending, activity_queues, ending, local_activities, task_step},
 };
 use crate::fault::{Fault, Kind, Site, Step};
 
@@ -47,6 +49,10 @@ pub(crate) struct Workflow {
     workflow_type: String,
     rank: u32,
     parent: Option<WorkflowKey>,
+    /// The children that the server terminates when the run ends.
+    dependents: Vec<WorkflowKey>,
+    /// The last time at which a call or a description has shown it to be open.
+    seen: Option<SystemTime>,
     /// The number of children of each type.
     children: HashMap<String, u32>,
     pub(crate) occurrences: Occurrences,
@@ -61,12 +67,14 @@ pub(crate) struct Run {
     last_event_id: i64,
     /// By activity id.
     pub(crate) activities: HashMap<String, Activity>,
+    /// The task queues of all its activities so far.
+    pub(crate) queues: HashSet<String>,
     /// The number of activities that it has scheduled.
     scheduled: u64,
     /// By timer id. A timer may race with something else, so each counts as a deadline.
-    timers: HashMap<String, SystemTime>,
+    timers: HashMap<String, Deadline>,
     /// The timeouts of the run, and of its Nexus operations.
-    timeouts: Vec<SystemTime>,
+    timeouts: Vec<Deadline>,
     /// A site that is reached again, by a retry, does not get the same fault again.
     pub(crate) injected: HashSet<Fault>,
     /// The faults of a workflow task that did not complete, for the event of the next one.
@@ -96,15 +104,23 @@ impl Workflow {
         }
     }
 
-    fn slack(&self, now: SystemTime) -> Duration {
-        let own = self.run.timers.values().chain(&self.run.timeouts).map(|at| time_until(Some(*at), now));
-        let of_activities = self.run.activities.values().map(|activity| activity.slack(now));
-        own.chain(of_activities).min().unwrap_or(Duration::MAX)
+    fn allowance(&self, now: SystemTime) -> Duration {
+        let own = allowance(self.run.timers.values().chain(&self.run.timeouts), now);
+        self.run.activities.values().map(|activity| activity.allowance(now)).fold(own, Duration::min)
+    }
+
+    fn spend(&mut self, time: Duration) {
+        let Run { timers, timeouts, activities, .. } = &mut self.run;
+        let of_activities =
+            activities.values_mut().flat_map(|it| it.start_by.iter_mut().chain(&mut it.close_by));
+        for deadline in timers.values_mut().chain(timeouts).chain(of_activities) {
+            deadline.spend(time);
+        }
     }
 
     /// Whether the run will make progress without a client, and without a retry of what has failed.
     fn is_busy(&self, now: SystemTime) -> bool {
-        self.run.timers.values().any(|at| time_until(Some(*at), now) < TIMER_AWAITED_MAX)
+        self.run.timers.values().any(|timer| timer.left(now).is_some_and(|left| left < TIMER_AWAITED_MAX))
             || self.run.activities.values().any(|activity| activity.is_busy(now))
     }
 
@@ -158,16 +174,48 @@ impl Work {
         let Some(workflow) = self.get(key).filter(|it| run_id.is_empty() || it.run.id == run_id) else {
             return;
         };
+        let mut closed = std::mem::take(&mut workflow.dependents);
         match ending {
             Ending::ContinueAsNew => workflow.run = Run::default(),
-            Ending::Close => drop(self.workflows.remove(key)),
+            Ending::Close => closed.push(key.clone()),
+        }
+
+        while let Some(key) = closed.pop() {
+            closed.extend(self.workflows.remove(&key).into_iter().flat_map(|workflow| workflow.dependents));
         }
     }
 
+    /// Returns some workflows that have been quiet for `interval`, and so may have been closed by the server. They
+    /// count as seen now.
+    pub(crate) fn take_quiet(
+        &mut self,
+        interval: Duration,
+        count: usize,
+        now: SystemTime,
+    ) -> Vec<WorkflowKey> {
+        let is_quiet = |seen: SystemTime| now.duration_since(seen).is_ok_and(|age| age >= interval);
+        let mut quiet: Vec<_> =
+            self.workflows.iter_mut().filter(|(_, it)| it.seen.is_some_and(is_quiet)).collect();
+        quiet.sort_by_key(|(_, workflow)| workflow.seen);
+
+        let take = |(key, workflow): (&WorkflowKey, &mut Workflow)| {
+            workflow.seen = Some(now);
+            key.clone()
+        };
+        quiet.into_iter().take(count).map(take).collect()
+    }
+
     /// Learns from the history in a workflow task what no call shows: timeouts, and the end of activities.
-    pub(crate) fn task_started(&mut self, key: &WorkflowKey, task: &PollWorkflowTaskQueueResponse) {
+    pub(crate) fn task_started(
+        &mut self,
+        key: &WorkflowKey,
+        task: &PollWorkflowTaskQueueResponse,
+        now: SystemTime,
+    ) {
         let workflow = self.open(key, task.workflow_type.as_ref().map_or("", |it| &it.name), None);
         workflow.enter_run(task.workflow_execution.as_ref().map_or("", |it| &it.run_id));
+
+        workflow.seen = Some(now);
 
         let run = &mut workflow.run;
         for event in task.history.iter().flat_map(|history| &history.events) {
@@ -180,7 +228,8 @@ impl Work {
                 Some(Attributes::WorkflowExecutionStartedEventAttributes(started)) => {
                     let time = event.event_time.and_then(|time| SystemTime::try_from(time).ok());
                     let timeouts = [started.workflow_run_timeout, started.workflow_execution_timeout];
-                    run.timeouts.extend(timeouts.into_iter().filter_map(|timeout| after(time?, timeout)));
+                    run.timeouts
+                        .extend(timeouts.into_iter().filter_map(|timeout| Deadline::after(time?, timeout)));
                     continue;
                 }
                 Some(Attributes::ActivityTaskScheduledEventAttributes(scheduled)) => {
@@ -221,6 +270,9 @@ impl Work {
         let key = WorkflowKey::new(namespace, id);
         let workflow = self.open(&key, workflow_type, None);
         workflow.enter_run(run_id);
+        // A standalone activity cannot be described as a workflow.
+        workflow.seen = task.activity_run_id.is_empty().then_some(now);
+
         // A standalone activity has no command, and the command of another may precede a reset.
         if !workflow.run.activities.contains_key(&task.activity_id) {
             workflow.schedule(&task.activity_id, name, now);
@@ -273,27 +325,42 @@ impl Work {
         std::iter::successors(self.workflows.get_key_value(key), parent).take(ANCESTORS_MAX)
     }
 
-    /// The time until the next deadline of a workflow or of its ancestors.
-    pub(crate) fn slack(&self, key: &WorkflowKey, now: SystemTime) -> Duration {
-        self.lineage(key).map(|(_, workflow)| workflow.slack(now)).min().unwrap_or(Duration::MAX)
+    /// The time that a fault may take, by the deadlines of a workflow and of its ancestors.
+    pub(crate) fn allowance(&self, key: &WorkflowKey, now: SystemTime) -> Duration {
+        self.lineage(key).map(|(_, workflow)| workflow.allowance(now)).min().unwrap_or(Duration::MAX)
     }
 
-    /// The time until the next deadline of any workflow.
-    pub(crate) fn slack_of_all(&self, now: SystemTime) -> Duration {
-        self.workflows.values().map(|workflow| workflow.slack(now)).min().unwrap_or(Duration::MAX)
+    /// The time that a fault may take, by the deadlines of all workflows.
+    pub(crate) fn allowance_of_all(&self, now: SystemTime) -> Duration {
+        self.workflows.values().map(|workflow| workflow.allowance(now)).min().unwrap_or(Duration::MAX)
     }
 
-    /// Explains to a waiting client why nothing happens, unless something is about to. `awaited` are the workflows
-    /// whose results clients wait for.
-    pub(crate) fn stall<'a>(
-        &self,
-        mut awaited: impl Iterator<Item = &'a WorkflowKey>,
-        now: SystemTime,
-    ) -> Option<String> {
-        if self.workflows.values().any(|workflow| workflow.is_busy(now)) {
-            return None;
+    /// Counts the time of a fault against the deadlines of a workflow and of its ancestors.
+    pub(crate) fn spend(&mut self, key: &WorkflowKey, time: Duration) {
+        let lineage: Vec<WorkflowKey> = self.lineage(key).map(|(key, _)| key.clone()).collect();
+        for key in lineage {
+            self.workflows.entry(key).and_modify(|workflow| workflow.spend(time));
         }
+    }
 
+    pub(crate) fn spend_of_all(&mut self, time: Duration) {
+        for workflow in self.workflows.values_mut() {
+            workflow.spend(time);
+        }
+    }
+
+    /// The task queues that the open runs have used for activities.
+    pub(crate) fn queues(&self) -> impl Iterator<Item = &String> {
+        self.workflows.values().flat_map(|workflow| &workflow.run.queues)
+    }
+
+    /// Whether any workflow will make progress without a client.
+    pub(crate) fn is_busy(&self, now: SystemTime) -> bool {
+        self.workflows.values().any(|workflow| workflow.is_busy(now))
+    }
+
+    /// Explains why nothing happens. `awaited` are the workflows whose results clients wait for.
+    pub(crate) fn stall<'a>(&self, mut awaited: impl Iterator<Item = &'a WorkflowKey>) -> Option<String> {
         let failing = self.workflows.iter().find_map(|(key, workflow)| Some((key, workflow.failure()?)));
         if let Some((key, failure)) = failing {
             return Some(format!("workflow {:?} is stuck: {failure}", key.id));
@@ -312,14 +379,4 @@ impl Work {
 fn increment(count: &mut u32) -> u32 {
     *count = count.saturating_add(1);
     *count
-}
-
-/// The end of a timeout. A timeout of zero is unset.
-fn after(start: SystemTime, timeout: Option<prost_types::Duration>) -> Option<SystemTime> {
-    start.checked_add(Duration::try_from(timeout?).ok().filter(|timeout| !timeout.is_zero())?)
-}
-
-/// The time until a deadline. One that has passed can no longer be used up, and counts as none.
-fn time_until(deadline: Option<SystemTime>, now: SystemTime) -> Duration {
-    deadline.and_then(|at| at.duration_since(now).ok()).unwrap_or(Duration::MAX)
 }

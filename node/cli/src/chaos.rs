@@ -178,7 +178,7 @@ impl Trial<'_> {
             processes.stop_workers();
             injector.close();
 
-            run.conclude(faults.try_iter().collect(), problem);
+            run.conclude(faults.try_iter().collect(), injector.withheld_outages(), problem);
             if run.outcome == Outcome::Failed {
                 run.save(&self.options.output_dir, &cluster).await;
             }
@@ -237,12 +237,15 @@ impl Trial<'_> {
         }
 
         processes.start_workers();
-        let mut command = UserProcess::spawn(command.args(arguments), address)?;
+        let mut command = UserProcess::spawn(command.args(arguments), address).map_err(|error| {
+            let is_quoted = program.as_encoded_bytes().contains(&b' ');
+            if is_quoted { error.context("the command after `--` must not be in quotes") } else { error }
+        })?;
         let stall_timeout = Duration::from_secs(self.options.stall_timeout.into());
         let is_stuck = async {
             loop {
                 sleep(CHECK_INTERVAL).await;
-                if let Some(problem) = processes.worker_failure().or_else(|| injector.stall(stall_timeout)) {
+                if let Some(problem) = processes.worker_failure().or(injector.stall(stall_timeout).await) {
                     return problem;
                 }
             }

@@ -23,7 +23,10 @@ pub(super) fn table(headers: &[&str], rows: impl IntoIterator<Item = Vec<String>
 
 /// Escapes control characters, so that a name that a tenant chose cannot control the operator's terminal.
 pub(super) fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.into() }).collect()
+    // Those that change the direction of the text could make it read as another.
+    let is_control =
+        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.chars().map(|c| if is_control(c) { c.escape_default().to_string() } else { c.into() }).collect()
 }
 
 /// A size in decimal units, such as `1.5 GB`.

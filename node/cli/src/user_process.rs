@@ -14,6 +14,8 @@ use tokio::process::{Child, Command};
 pub(super) struct UserProcess {
     child: Child,
     group: Option<Pid>,
+    /// A member of the group that kills it when its standard input closes, so even after `kill -9` of this process.
+    _watcher: Option<Child>,
 }
 
 impl UserProcess {
@@ -24,7 +26,16 @@ impl UserProcess {
         let child =
             spawned.with_context(|| format!("cannot start {}", command.as_std().get_program().display()))?;
         let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        Ok(UserProcess { child, group })
+
+        let mut watcher = Command::new("sh");
+        watcher
+            .args(["-c", "read line; kill -9 0"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        // It cannot join a group that has ended already.
+        let watcher = group.and_then(|group| watcher.process_group(group.as_raw_pid()).spawn().ok());
+        Ok(UserProcess { child, group, _watcher: watcher })
     }
 
     pub(super) async fn wait(&mut self) -> io::Result<ExitStatus> {

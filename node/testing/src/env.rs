@@ -44,10 +44,11 @@ pub struct Env {
     direct: Client,
     time: Arc<TimeSkipping>,
     watchdog: Arc<Watchdog>,
+    has_seeds: bool,
 }
 
 impl Env {
-    pub(crate) async fn new(server: &Arc<Server>, plan: Plan, is_quiet: bool) -> Env {
+    pub(crate) async fn new(server: &Arc<Server>, plan: Plan, has_seeds: bool) -> Env {
         let time = Arc::clone(server.cluster.time());
         let target = Arc::new(Embedded {
             server: Arc::downgrade(server),
@@ -60,10 +61,10 @@ impl Env {
 
         let finish = async |it: Connect| it.queue(QUEUE).deadline(DEADLINE).lazy().await.expect("a client");
         let direct = finish(server.cluster.connect()).await;
-        let watchdog = Arc::new(Watchdog::new(direct.clone(), Arc::clone(&time), is_quiet));
+        let watchdog = Arc::new(Watchdog::new(direct.clone(), Arc::clone(&time), has_seeds));
         let workers = Arc::new(Workers::new(finish(connect(&injector)).await, Arc::clone(&watchdog)));
         target.workers.get_or_init(|| Arc::downgrade(&workers));
-        Env { workers, injector, target, direct, time, watchdog }
+        Env { workers, injector, target, direct, time, watchdog, has_seeds }
     }
 
     /// A client of the embedded server, for operations that `Env` does not wrap.
@@ -95,8 +96,14 @@ impl Env {
     }
 
     /// Names the next release of a workflow. A [`chaos`](crate::chaos) test then also runs once for each step, with
-    /// this code deployed at that step. Register the new activities as usual.
+    /// this code deployed at that step. It must have the workflow type name of the old code, from a module of its own
+    /// or from `#[workflow(name = "order")]`. Register the new activities as usual.
+    ///
+    /// # Panics
+    /// In a test without seeds, where nothing would deploy it.
+    #[track_caller]
     pub fn next_release<W: Workflow + Send>(&self, workflow: impl FnOnce() -> W) {
+        assert!(self.has_seeds, "`next_release` needs `#[everlog_testing::chaos]`");
         self.workers.add_to_next_release(workflow());
     }
 
@@ -268,13 +275,19 @@ impl Env {
         if let Some(error) = self.watchdog.error() {
             panic!("{error}");
         }
-        if let Some((kind, activity)) = self.injector.still_armed().pop() {
-            let subject = activity.map(|name| format!(" of `{name}`")).unwrap_or_default();
+        if let Some(name) = self.workers.unknown_in_next_release() {
             panic!(
-                "the requested fault `{}`{subject} was not injected: no later step allowed it without using up a last \
-                 attempt or a deadline",
-                kind.name()
+                "the next release `{name}` replaces no workflow of the test; give it the name of the old code with \
+                 `#[workflow(name = \"..\")]`"
             );
+        }
+        if let Some((kind, activity)) = self.injector.still_armed().pop() {
+            let why = match &activity {
+                Some(name) if self.workers.calls.inputs(name).is_empty() => "it never ran",
+                _ => "no later step allowed it without using up a last attempt or a deadline",
+            };
+            let subject = activity.map(|name| format!(" of `{name}`")).unwrap_or_default();
+            panic!("the requested fault `{}`{subject} was not injected: {why}", kind.name());
         }
     }
 }

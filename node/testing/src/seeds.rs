@@ -16,6 +16,8 @@ use crate::{Outcome, env::Env, run, server::Server};
 const SEED_VARIABLE: &str = "EVERLOG_SEED";
 /// Replaces the number of seeds of every test.
 const SEEDS_VARIABLE: &str = "EVERLOG_SEEDS";
+/// The seeds from here on inject a cancellation or the next release alone, at each step in turn.
+const SWEEP_FIRST_SEED: u64 = 1_000_001;
 /// A set of faults counts as harmless after this many runs, since a failure may also need a race in the test.
 const TRIES: usize = 2;
 /// Shrinking stops after this many runs, and reports what it has.
@@ -62,18 +64,19 @@ pub fn chaos<T: Outcome>(nodes: usize, seeds: u64, kinds: &[Kind], test: impl As
     kinds.extend(baseline.has_next_release.then_some(Kind::NextRelease));
     let mut sweep = baseline.opportunities;
     sweep.retain(|fault| kinds.contains(&fault.kind));
-    assert!(!sweep.is_empty(), "the test has no step at which a fault can be injected, of {kinds:?}");
+    let names: Vec<&str> = kinds.iter().map(|kind| kind.name()).collect();
+    assert!(!sweep.is_empty(), "the test has no step at which a fault can be injected: {}", names.join(", "));
 
-    // The seeds after the random ones inject these faults alone, at each step in turn.
     sweep.retain(|fault| matches!(fault.kind, Kind::Cancel | Kind::NextRelease));
     let seeds = number(SEEDS_VARIABLE).unwrap_or(seeds);
-    let swept = (1..=sweep.len() as u64).map(|step| seeds + step);
+    assert!((1..SWEEP_FIRST_SEED).contains(&seeds), "the number of seeds must be from 1 to a million");
+    let swept = (SWEEP_FIRST_SEED..).take(sweep.len());
     let all: Vec<u64> =
         number(SEED_VARIABLE).map_or_else(|| swept.chain(1..=seeds).collect(), |seed| vec![seed]);
 
     let mut injected = 0;
     for &seed in &all {
-        let step = seed.checked_sub(seeds + 1).and_then(|step| sweep.get(usize::try_from(step).ok()?));
+        let step = seed.checked_sub(SWEEP_FIRST_SEED).and_then(|step| sweep.get(usize::try_from(step).ok()?));
         let plan = match step {
             Some(fault) => Plan::exactly(seed, std::slice::from_ref(fault)),
             None => Plan::sparse(seed, &kinds),
@@ -85,7 +88,7 @@ pub fn chaos<T: Outcome>(nodes: usize, seeds: u64, kinds: &[Kind], test: impl As
             panic!("{}", runner.explain(seed, run));
         }
     }
-    println!("{} seeds passed, with {injected} faults", all.len());
+    println!("passed; seeds: {}, faults: {injected}", all.len());
 }
 
 fn number(variable: &str) -> Option<u64> {
@@ -147,7 +150,15 @@ impl<T: Outcome, F: AsyncFn(&Env) -> T> Runner<F> {
             causes => format!("fails when {}", causes.join(",\n  and ")),
         };
         let _ = write!(report, "\n\n{}\n\n", panic.unwrap_or_default());
-        let _ = write!(report, "Shrunk from {found} to {} of the faults of seed {seed}. ", faults.len());
+        if faults.iter().any(|fault| fault.kind == Kind::NextRelease) {
+            report.push_str("Runs of the old code must keep their path; guard a change with `cx.patched`.\n");
+        }
+        if faults.iter().any(|fault| fault.kind == Kind::Cancel) {
+            report.push_str("With `cancel`, a test must accept `ResultError::Cancelled`.\n");
+        }
+        if found > faults.len() {
+            let _ = write!(report, "Shrunk from the {found} faults of seed {seed}. ");
+        }
         if repeats < REPEATS {
             let _ = write!(report, "Only {repeats} of {REPEATS} repeats failed, so it also needs a race. ");
         }

@@ -68,6 +68,12 @@ impl Workers {
         !self.state().next_release.is_empty()
     }
 
+    /// A workflow type of the next release that the test has not registered, so that its new code would never run.
+    pub(crate) fn unknown_in_next_release(&self) -> Option<&'static str> {
+        let state = self.state();
+        state.next_release.keys().copied().find(|name| !state.versions.contains_key(name))
+    }
+
     pub(crate) fn deploy_next_release(&self) {
         let mut state = self.state();
         state.is_released = true;

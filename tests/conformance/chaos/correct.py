@@ -17,6 +17,8 @@ from temporalio.exceptions import ActivityError, ApplicationError, CancelledErro
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 QUEUE = "correct"
+# Only this process polls it.
+OWN_QUEUE = f"correct-{os.getpid()}"
 HOUR = {"start_to_close_timeout": timedelta(hours=1)}
 
 
@@ -39,6 +41,18 @@ async def until_cancelled() -> None:
     while True:
         activity.heartbeat()
         await asyncio.sleep(0.1)
+
+
+@activity.defn
+async def beats() -> None:
+    for _ in range(10):
+        activity.heartbeat()
+        await asyncio.sleep(0.1)
+
+
+@activity.defn
+async def own_queue() -> str:
+    return OWN_QUEUE
 
 
 @activity.defn
@@ -97,6 +111,16 @@ class Case:
         except ActivityError as error:
             return isinstance(error.cause, CancelledError)
 
+    async def heartbeats(self):
+        """A heartbeat timeout would be followed by a long backoff."""
+        policy = RetryPolicy(initial_interval=timedelta(hours=1))
+        await workflow.execute_activity(beats, heartbeat_timeout=timedelta(seconds=2), retry_policy=policy, **HOUR)
+        return True
+
+    async def same_worker(self):
+        queue = await workflow.execute_activity(own_queue, **HOUR)
+        return all([await workflow.execute_activity(attempt, 0, task_queue=queue, **HOUR) for _ in range(2)])
+
     async def token(self):
         return await workflow.execute_activity(ask, **HOUR) == 7
 
@@ -139,8 +163,9 @@ async def check(client, name):
 
 
 async def check_all(client):
-    for name in ("single_attempt", "last_attempt", "cancelled", "token", "family", "short", "entity"):
+    for name in ("heartbeats", "single_attempt", "last_attempt", "cancelled", "token", "family", "short", "entity"):
         await check(client, name)
+    await check(client, "same_worker")
     await asyncio.gather(check(client, "deadline"), check(client, "timer"))
 
 
@@ -149,9 +174,10 @@ async def main(role=None):
     if role == "client":
         return await check_all(client)
 
-    activities = [attempt, third_time, until_cancelled, ask]
+    activities = [attempt, third_time, until_cancelled, beats, own_queue, ask]
     runner = UnsandboxedWorkflowRunner()
-    async with Worker(client, task_queue=QUEUE, workflows=[Case], activities=activities, workflow_runner=runner):
+    shared = Worker(client, task_queue=QUEUE, workflows=[Case], activities=activities, workflow_runner=runner)
+    async with shared, Worker(client, task_queue=OWN_QUEUE, activities=[attempt]):
         await (asyncio.Future() if role == "worker" else check_all(client))
 
 

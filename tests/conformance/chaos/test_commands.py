@@ -81,7 +81,7 @@ def test_a_run_that_proves_nothing_does_not_pass(chaos, everlog, tmp_path):
 
 
 @pytest.mark.skipif(not pathlib.Path("/proc/self/environ").exists(), reason="it reads /proc")
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP], ids=["interrupt", "hangup"])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP, signal.SIGKILL], ids=lambda it: it.name)
 def test_a_signal_leaves_no_process(everlog, tmp_path, number):
     """The signal arrives while a node is paused, and the command and the worker have children."""
 
@@ -99,9 +99,9 @@ def test_a_signal_leaves_no_process(everlog, tmp_path, number):
     with subprocess.Popen(command, env=dict(os.environ, TMPDIR=tmp_path), stderr=subprocess.DEVNULL) as process:
         until(lambda: "T" in states(), True, "a paused node")
         process.send_signal(number)
-    assert process.returncode == 130
     until(states, [], "all processes to exit")
-    assert not list(tmp_path.glob("everlog-*")), "a data directory is left"
+    if number != signal.SIGKILL:
+        assert process.returncode == 130 and not list(tmp_path.glob("everlog-*")), "a data directory is left"
 
 
 def test_the_addresses_of_a_cluster_survive_its_nodes(everlog):

@@ -9,10 +9,10 @@ use everlog_proto::api::{
     failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo},
     workflowservice::v1::*,
 };
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::{Injector, SLACK_DIVISOR, State, empty, injected_message, outages::Trigger};
+use super::{Injector, State, empty, injected_message, outages::Trigger};
 use crate::{
     fault::{Fault, Kind, Site, Step, stamp},
     upstream::{Call, Response},
@@ -104,7 +104,7 @@ impl Injector {
         let site = workflow.site(Step::ActivityStart(activity.name.clone()), activity.occurrence);
 
         let kinds = [Kind::Delay, Kind::KillWorker, Kind::KillNode, Kind::PauseNode];
-        kinds.into_iter().any(|kind| self.0.plan.wants(&Fault { kind, site: site.clone() }, 0))
+        kinds.into_iter().any(|kind| self.is_planned(&state, &Fault { kind, site: site.clone() }))
     }
 
     pub(super) async fn complete_activity(&self, call: &Call) -> Response {
@@ -127,13 +127,7 @@ impl Injector {
             stamp(&mut request.identity, &activity.faults);
         }
         let response = self.forward(&call.with(&request)).await;
-        if has_ended(&response) {
-            self.update(|state| {
-                state.attempts.remove(&request.task_token);
-                state.work.activity_ended(&running.key, &running.attempt);
-            });
-            self.made_progress();
-        }
+        self.end_attempt(&request.task_token, &response);
         response
     }
 
@@ -159,9 +153,29 @@ impl Injector {
             }
         });
 
+        self.await_dispatch().await;
         let response = self.forward(&call.with(&request)).await;
         self.update(|state| state.work.activity_ended(&running.key, &running.attempt));
         response
+    }
+
+    pub(super) async fn cancel_activity(&self, call: &Call) -> Response {
+        let response = self.forward(call).await;
+        if let Some(request) = call.decode::<RespondActivityTaskCanceledRequest>() {
+            self.end_attempt(&request.task_token, &response);
+        }
+        response
+    }
+
+    fn end_attempt(&self, token: &[u8], response: &Response) {
+        if has_ended(response) {
+            self.update(|state| {
+                if let Some(running) = state.attempts.remove(token) {
+                    state.work.activity_ended(&running.key, &running.attempt);
+                }
+            });
+            self.made_progress();
+        }
     }
 
     /// Injects the faults at the end of an attempt. Returns whether one of them has discarded its completion.
@@ -187,7 +201,9 @@ impl Injector {
             return true;
         }
 
-        if self.can_repeat(running) && self.injects(Kind::RepeatActivity, key, site, Duration::ZERO) {
+        if self.can_repeat(running)
+            && self.injects(Kind::RepeatActivity, key, site, self.repeat_time(running))
+        {
             self.note(running, Kind::RepeatActivity);
             self.lose(running, "the completion was lost").await;
             return true;
@@ -218,6 +234,7 @@ impl Injector {
 
         let hold = |is_held| self.update(|state| running.activity(state).map(|it| it.is_held = is_held));
         self.note(running, Kind::Delay);
+        let began = Instant::now();
         hold(true);
         self.wait_until(self.0.timing.overtake.min(allowance - pause), |state| {
             running.siblings(state).next().is_none()
@@ -225,19 +242,23 @@ impl Injector {
         .await;
         sleep(pause).await;
         hold(false);
+        self.state().work.spend(&running.key, began.elapsed());
     }
 
     /// The time for which an attempt may be held back.
     fn attempt_allowance(&self, running: &Running) -> Duration {
-        self.allowance(&running.key).min(running.attempt.slack(self.now()) / SLACK_DIVISOR)
+        self.allowance(&running.key).min(running.attempt.allowance(self.now()))
     }
 
     /// Whether the activity has another attempt, and the time for one that is as long as this one.
     fn can_repeat(&self, running: &Running) -> bool {
-        let ran = self.now().duration_since(running.attempt.started).unwrap_or_default();
         let is_retryable =
             running.activity(&mut self.state()).is_some_and(|activity| activity.is_retryable());
-        is_retryable && ran + self.0.timing.retry <= self.allowance(&running.key)
+        is_retryable && self.repeat_time(running) <= self.allowance(&running.key)
+    }
+
+    fn repeat_time(&self, running: &Running) -> Duration {
+        self.now().duration_since(running.attempt.started).unwrap_or_default() + self.0.timing.retry
     }
 
     /// Remembers a fault for the event that ends the activity.
@@ -270,6 +291,7 @@ impl Injector {
             return;
         }
 
+        self.await_dispatch().await;
         let info = ApplicationFailureInfo {
             r#type: LOST_ATTEMPT.to_owned(),
             next_retry_delay: Some(RETRY_DELAY),

@@ -38,7 +38,7 @@ impl Injector {
         let key = WorkflowKey::new(&request.namespace, &request.workflow_id);
         let timeouts = [request.workflow_run_timeout, request.workflow_execution_timeout];
         let workflow_type = request.workflow_type.as_ref().map_or("", |it| &it.name);
-        self.open(&key, workflow_type, &request.request_id, timeouts, request.workflow_start_delay);
+        self.open(&key, workflow_type, &request.request_id, timeouts);
 
         let request_id = request.request_id.clone();
         let start = ClientCall { key, action: "starts".to_owned(), request_id, is_long: false };
@@ -53,7 +53,7 @@ impl Injector {
         let key = WorkflowKey::new(&request.namespace, &request.workflow_id);
         let timeouts = [request.workflow_run_timeout, request.workflow_execution_timeout];
         let workflow_type = request.workflow_type.as_ref().map_or("", |it| &it.name);
-        self.open(&key, workflow_type, &request.request_id, timeouts, request.workflow_start_delay);
+        self.open(&key, workflow_type, &request.request_id, timeouts);
 
         let action = format!("sends `{}` to", request.signal_name);
         let signal = ClientCall { key, action, request_id: request.request_id.clone(), is_long: false };
@@ -120,14 +120,11 @@ impl Injector {
         workflow_type: &str,
         request_id: &str,
         timeouts: [Option<prost_types::Duration>; 2],
-        delay: Option<prost_types::Duration>,
     ) {
         let now = self.now();
         let mut state = self.state();
         if !state.lost_responses.contains(request_id) {
-            let workflow = state.work.open(key, workflow_type, None);
-            workflow.limit(now, timeouts);
-            workflow.delay_start(now, delay);
+            state.work.open(key, workflow_type, None).limit(now, timeouts);
         }
     }
 
@@ -166,6 +163,7 @@ impl Injector {
         match site {
             Some(site) if faults.contains(&Kind::LoseResponse) => {
                 self.record(Kind::LoseResponse, &key, &site);
+                self.state().work.spend(&key, self.0.timing.delay);
                 self.state().lost_responses.insert(request_id);
                 Err(Status::unavailable(injected_message("the response was lost")))
             }

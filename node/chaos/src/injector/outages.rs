@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::{Instant, sleep};
 
-use super::{Injector, SLACK_DIVISOR, State, polls::Queue};
+use super::{Injector, State, polls::Queue};
 use crate::{
     fault::{Kind, Site},
     upstream::{Call, Response},
@@ -50,13 +50,14 @@ impl Injector {
 
     async fn force_outage(&self, kind: Kind) -> impl Send + use<> {
         self.wait_until(RECOVERY_TIMEOUT, |state| !std::mem::replace(&mut state.is_outage, true)).await;
-        let outage = self.on_drop(|state| state.is_outage = false);
+        let outage = self.on_drop(end_outage);
         if kind == Kind::KillNode {
             self.wait_healthy().await;
         }
 
-        let now = self.now();
-        self.wait_until(DRAIN_TIMEOUT, |state| is_drained(state, Kind::KillNode, None, now)).await;
+        // The activities that run are the point of this outage, so only the dispatch of others is waited for.
+        self.drain(Kind::KillNode, None).await;
+        self.update(|state| state.polls.holds_activities = kind == Kind::KillNode);
         outage
     }
 
@@ -72,21 +73,31 @@ impl Injector {
     pub(super) async fn begin_outage(&self, trigger: Trigger<'_>) -> Option<Kind> {
         let Trigger { key, site, attempt, may_kill_workers } = trigger;
         let kinds = [Kind::KillWorker, Kind::KillNode, Kind::PauseNode];
-        let mut kinds = kinds.into_iter().filter(|kind| may_kill_workers || *kind != Kind::KillWorker);
-        let kind = kinds.find(|kind| self.wants(*kind, key, site) && self.tolerates(*kind, attempt))?;
+        let is_wanted =
+            |kind: &Kind| (may_kill_workers || *kind != Kind::KillWorker) && self.wants(*kind, key, site);
+        let wanted: Vec<Kind> = kinds.into_iter().filter(is_wanted).collect();
+        if wanted.is_empty() {
+            return None;
+        }
 
+        self.describe_quiet_workflows().await;
+        let withhold = || {
+            self.state().withheld += 1;
+            None
+        };
+        let Some(kind) = wanted.into_iter().find(|kind| self.tolerates(*kind, attempt)) else {
+            return withhold();
+        };
         if kind != Kind::KillWorker && !self.0.target.is_healthy().await {
             return None;
         }
         if std::mem::replace(&mut self.state().is_outage, true) {
             return None;
         }
-        let outage = self.on_drop(|state| state.is_outage = false);
+        let outage = self.on_drop(end_outage);
 
-        let now = self.now();
-        let is_ready = self.wait_until(DRAIN_TIMEOUT, |state| is_drained(state, kind, attempt, now)).await;
-        if !is_ready || !self.tolerates(kind, attempt) {
-            return None;
+        if !self.drain(kind, attempt).await || !self.tolerates(kind, attempt) {
+            return withhold();
         }
         self.record(kind, key, site);
 
@@ -95,23 +106,50 @@ impl Injector {
         let occasion = format!("{} {site} {}", site.path, site.occurrence);
         let injector = self.clone();
         tokio::spawn(async move {
+            let began = Instant::now();
             match polled {
                 Some(polled) => injector.replace_workers(polled).await,
                 None => injector.0.target.fail_node(kind, &injector.0.plan, &occasion).await,
             }
+            injector.state().work.spend_of_all(began.elapsed());
             drop(outage);
         });
         Some(kind)
     }
 
+    /// Waits until an outage would lose no task, and keeps it so. Returns false after [`DRAIN_TIMEOUT`].
+    async fn drain(&self, kind: Kind, own: Option<&[u8]>) -> bool {
+        let now = self.now();
+        let close = |state: &mut State| {
+            // A query is not retried if its worker dies.
+            let loses_query = kind == Kind::KillWorker && state.queries > 0;
+            let is_drained =
+                state.writes == 0 && !loses_query && obstacles(state, kind, own, now).next().is_none();
+            state.polls.holds_activities = is_drained && kind != Kind::KillWorker;
+            is_drained
+        };
+        self.wait_until(DRAIN_TIMEOUT, close).await
+    }
+
     /// Whether no deadline is near, and no activity is unlikely to drain.
     fn tolerates(&self, kind: Kind, own: Option<&[u8]>) -> bool {
-        let cost =
-            if kind == Kind::KillWorker { self.0.timing.worker_restart } else { self.0.timing.failover };
         let now = self.now();
         let state = self.state();
-        let is_old = |activity: &Activity| activity.age(now) > 2 * DRAIN_TIMEOUT;
-        cost <= state.work.slack_of_all(now) / SLACK_DIVISOR && !obstacles(&state, kind, own, now).any(is_old)
+        if obstacles(&state, kind, own, now).any(|activity| activity.age(now) > 2 * DRAIN_TIMEOUT) {
+            return false;
+        }
+
+        let allowance = state.work.allowance_of_all(now);
+        if kind == Kind::KillWorker {
+            // The tasks for a queue of one process would have to time out.
+            return self.0.timing.worker_restart <= allowance
+                && !state.work.queues().any(|name| state.polls.is_transient(name));
+        }
+
+        // An attempt that times out meanwhile would be retried only after its backoff.
+        let attempts = state.work.activities().flat_map(|(_, activity)| &activity.attempt);
+        self.0.timing.failover
+            <= attempts.map(|attempt| attempt.allowance(now)).fold(allowance, Duration::min)
     }
 
     /// Kills and restarts the workers, and takes back their tasks, as their timeouts would do later.
@@ -127,9 +165,12 @@ impl Injector {
 
         self.resume_polls();
         self.0.target.start_workers();
-        // A deadline that begins after this is not spent on the startup.
-        self.wait_until(RECOVERY_TIMEOUT, |state| normal.iter().all(|(queue, _)| state.polls.is_open(queue)))
-            .await;
+        // A deadline that begins after this is not spent on the startup. The names of the queues may be new.
+        if self.wait_until(RECOVERY_TIMEOUT, |state| state.polls.normal_queues() >= normal.len().min(1)).await
+        {
+            let are_all_back = |state: &mut State| state.polls.normal_queues() >= normal.len();
+            self.wait_until(self.0.timing.worker_restart, are_all_back).await;
+        }
         self.made_progress();
     }
 
@@ -156,6 +197,11 @@ impl Injector {
         self.wait_until(limit, |state| !state.is_outage).await;
     }
 
+    /// Waits while a node fails, before a call that could dispatch an activity.
+    pub(super) async fn await_dispatch(&self) {
+        self.wait_until(RECOVERY_TIMEOUT, |state| !state.polls.holds_activities).await;
+    }
+
     /// Forwards a call that waits for a workflow task, and that an outage therefore cannot wait for.
     pub(super) async fn forward_after_outage(&self, call: &Call) -> Response {
         self.await_recovery(CALL_WAIT_MAX).await;
@@ -163,10 +209,9 @@ impl Injector {
     }
 }
 
-fn is_drained(state: &State, kind: Kind, own: Option<&[u8]>, now: SystemTime) -> bool {
-    // A query is not retried if its worker dies.
-    let loses_query = kind == Kind::KillWorker && state.queries > 0;
-    state.writes == 0 && !loses_query && obstacles(state, kind, own, now).next().is_none()
+fn end_outage(state: &mut State) {
+    state.is_outage = false;
+    state.polls.holds_activities = false;
 }
 
 /// The activities that an outage could harm, other than the trigger's `own` attempt.

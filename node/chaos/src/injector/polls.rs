@@ -4,7 +4,7 @@
 //! activity poll is cancelled, since no activity is waiting then. A workflow task may arrive at any time, so its poll
 //! stays open, and its task is parked for the next worker.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 use everlog_proto::api::{
@@ -26,7 +26,11 @@ pub(super) struct Polls {
     pub(super) generation: u64,
     /// Whether the workers are being killed, so that no poll is forwarded.
     is_suspended: bool,
-    /// The number of open polls of each queue, and the latest of them.
+    /// Whether a node is failing, so that no activity may be dispatched.
+    pub(super) holds_activities: bool,
+    /// The names of the queues that the previous workers have polled.
+    earlier_queues: HashSet<String>,
+    /// The number of open polls of each queue, and one of them.
     open: HashMap<Queue, (usize, Call)>,
     parked: HashMap<Queue, VecDeque<Bytes>>,
 }
@@ -55,8 +59,20 @@ impl Queue {
 }
 
 impl Polls {
-    pub(super) fn is_open(&self, queue: &Queue) -> bool {
-        self.open.contains_key(queue)
+    /// The number of polled queues that are not sticky.
+    pub(super) fn normal_queues(&self) -> usize {
+        self.open.keys().filter(|queue| !queue.is_sticky).count()
+    }
+
+    /// Whether a queue has appeared with the current workers. Then it belongs to one process, and ends with it.
+    pub(super) fn is_transient(&self, name: &str) -> bool {
+        self.generation > 0
+            && !self.earlier_queues.contains(name)
+            && self.open.keys().any(|queue| queue.name == name)
+    }
+
+    pub(super) fn any_of(&self, namespace: &str) -> Option<Call> {
+        self.open.iter().find(|(queue, _)| queue.namespace == namespace).map(|(_, (_, poll))| poll.clone())
     }
 
     /// Whether a worker polls for the activities of a queue. An empty `name` stands for any.
@@ -110,6 +126,7 @@ impl Injector {
         };
         let queue =
             Queue::new(&poll.namespace, poll.task_queue, TaskQueueType::Activity, poll.deployment_options);
+        self.await_dispatch().await;
         let (generation, open) = self.begin_poll(&queue, call).await;
 
         let response = tokio::select! {
@@ -199,6 +216,7 @@ impl Injector {
         let polled = self.update(|State { polls, .. }| {
             polls.generation += 1;
             polls.is_suspended = true;
+            polls.earlier_queues.extend(polls.open.keys().map(|queue| queue.name.clone()));
             polls.open.iter().map(|(queue, (_, call))| (queue.clone(), call.clone())).collect()
         });
         self.0.polls_changed.notify_waiters();

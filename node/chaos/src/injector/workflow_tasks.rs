@@ -19,7 +19,7 @@ use super::{
 use crate::{
     fault::{Kind, Site, Step, stamp},
     upstream::{Call, Response},
-    work::{Ending, WorkflowKey, ending, local_activities, task_step},
+    work::{Ending, WorkflowKey, activity_queues, ending, local_activities, task_step},
 };
 
 /// The code with which the official SDKs mark a nondeterminism error.
@@ -66,7 +66,7 @@ impl Injector {
             }
             if task.query.is_none() {
                 let key = WorkflowKey::new(namespace, &run.workflow_id);
-                state.work.task_started(&key, task);
+                state.work.task_started(&key, task, self.now());
                 // A workflow has one task at a time, so an earlier one has timed out.
                 state.workflow_tasks.retain(|_, earlier| earlier.key != key);
 
@@ -229,9 +229,10 @@ impl Injector {
             self.suggest(|it| it.thresholds.extend([(key.clone(), task.started_event_id + 1)]));
         }
 
-        faults.extend(
-            self.begin_outage(Trigger { key, site, attempt: None, may_kill_workers: is_idle(request) }).await,
-        );
+        let needs_this_worker =
+            activity_queues(&request.commands).any(|name| self.state().polls.is_transient(name));
+        let may_kill_workers = is_idle(request) && !needs_this_worker;
+        faults.extend(self.begin_outage(Trigger { key, site, attempt: None, may_kill_workers }).await);
         faults
     }
 

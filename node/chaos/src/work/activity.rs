@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use everlog_proto::api::{common::v1::RetryPolicy, workflowservice::v1::PollActivityTaskQueueResponse};
 
-use super::{after, time_until};
+use super::deadline::{Deadline, allowance, share};
 use crate::{fault::Kind, target::AttemptId};
 
 /// A retry that runs longer than this may be succeeding.
@@ -23,8 +23,8 @@ pub(crate) struct Activity {
     pub(super) scheduled_event_id: i64,
     pub(crate) queue: String,
     scheduled: SystemTime,
-    pub(super) start_by: Option<SystemTime>,
-    pub(super) close_by: Option<SystemTime>,
+    pub(super) start_by: Option<Deadline>,
+    pub(super) close_by: Option<Deadline>,
     /// After a request to cancel it, the server does not retry it.
     pub(super) is_cancelled: bool,
     /// The attempt that a worker has.
@@ -45,7 +45,7 @@ pub(crate) struct Attempt {
     /// `None` if they are unlimited.
     pub(crate) retries_left: Option<i32>,
     pub(crate) started: SystemTime,
-    ends_by: Option<SystemTime>,
+    ends_by: Option<Deadline>,
     heartbeat_timeout: Option<Duration>,
 }
 
@@ -70,7 +70,8 @@ impl Activity {
 
     pub(super) fn start(&mut self, run_id: &str, task: &PollActivityTaskQueueResponse, now: SystemTime) {
         let scheduled = task.scheduled_time.and_then(|time| SystemTime::try_from(time).ok());
-        self.close_by = after(scheduled.unwrap_or(now), task.schedule_to_close_timeout);
+        self.close_by =
+            self.close_by.or(Deadline::after(scheduled.unwrap_or(now), task.schedule_to_close_timeout));
         self.start_by = None;
 
         // In production a lost attempt times out, so it is the last one if the policy does not retry timeouts.
@@ -90,7 +91,7 @@ impl Activity {
             is_standalone: !task.activity_run_id.is_empty(),
             retries_left: (attempts_max > 0).then(|| attempts_max.saturating_sub(task.attempt)),
             started: now,
-            ends_by: after(now, task.start_to_close_timeout),
+            ends_by: Deadline::after(now, task.start_to_close_timeout),
             heartbeat_timeout: heartbeat_timeout.filter(|timeout| !timeout.is_zero()),
         });
     }
@@ -103,7 +104,8 @@ impl Activity {
 
     /// Whether an attempt runs, and is not just another one that fails at once.
     pub(super) fn is_busy(&self, now: SystemTime) -> bool {
-        self.attempt.is_some() && (self.failure.is_none() || self.age(now) > FAILING_ATTEMPT_MAX)
+        self.attempt.as_ref().is_some_and(|attempt| !attempt.has_expired(now))
+            && (self.failure.is_none() || self.age(now) > FAILING_ATTEMPT_MAX)
     }
 
     /// Whether the server would retry the current attempt.
@@ -112,23 +114,26 @@ impl Activity {
         !self.is_cancelled && self.attempt.as_ref().is_some_and(has_retry)
     }
 
-    /// The time until the activity fails permanently. The timeouts of an attempt count only if it is the last.
-    pub(super) fn slack(&self, now: SystemTime) -> Duration {
-        let slack = time_until(self.start_by, now).min(time_until(self.close_by, now));
+    /// The time that a fault may take before the activity fails. The timeouts of an attempt count if it is the last.
+    pub(super) fn allowance(&self, now: SystemTime) -> Duration {
+        let own = allowance(self.start_by.iter().chain(&self.close_by), now);
         match &self.attempt {
-            Some(attempt) if !self.is_retryable() => slack.min(attempt.slack(now)),
-            _ => slack,
+            Some(attempt) if !self.is_retryable() => own.min(attempt.allowance(now)),
+            _ => own,
         }
     }
 }
 
 impl Attempt {
-    /// The time until it times out. Half of the heartbeat timeout may have passed since its last heartbeat.
-    pub(crate) fn slack(&self, now: SystemTime) -> Duration {
-        time_until(self.ends_by, now).min(self.heartbeat_timeout.map_or(Duration::MAX, |timeout| timeout / 2))
+    /// The time that a fault may take before it times out. Its last heartbeat may be half a timeout ago.
+    pub(crate) fn allowance(&self, now: SystemTime) -> Duration {
+        match self.heartbeat_timeout.filter(|_| !self.has_expired(now)) {
+            Some(timeout) => allowance(&self.ends_by, now).min(share(timeout / 2)),
+            None => allowance(&self.ends_by, now),
+        }
     }
 
     pub(crate) fn has_expired(&self, now: SystemTime) -> bool {
-        self.ends_by.is_some_and(|at| at < now)
+        self.ends_by.is_some_and(|deadline| deadline.left(now).is_none())
     }
 }

@@ -2,10 +2,13 @@
 
 use std::time::SystemTime;
 
-use everlog_proto::api::command::v1::{Command, RecordMarkerCommandAttributes, command::Attributes};
+use everlog_proto::api::{
+    command::v1::{Command, RecordMarkerCommandAttributes, command::Attributes},
+    enums::v1::ParentClosePolicy,
+};
 use serde_json::Value;
 
-use super::{Activity, Work, Workflow, WorkflowKey, after, increment};
+use super::{Activity, Work, Workflow, WorkflowKey, deadline::Deadline, increment};
 use crate::fault::Step;
 
 /// The markers of local activities: of the SDKs on Temporal's core and ours, and of Go and Java.
@@ -16,6 +19,14 @@ const LOCAL_ACTIVITY_MARKERS: [&str; 2] = ["core_local_activity", "LocalActivity
 pub(crate) enum Ending {
     Close,
     ContinueAsNew,
+}
+
+/// The task queues of the activities that these commands schedule.
+pub(crate) fn activity_queues(commands: &[Command]) -> impl Iterator<Item = &String> {
+    commands.iter().filter_map(|command| match command.attributes.as_ref()? {
+        Attributes::ScheduleActivityTaskCommandAttributes(it) => Some(&it.task_queue.as_ref()?.name),
+        _ => None,
+    })
 }
 
 pub(crate) fn ending(commands: &[Command]) -> Option<Ending> {
@@ -92,10 +103,13 @@ impl Work {
             match attributes {
                 Attributes::ScheduleActivityTaskCommandAttributes(it) => {
                     let name = it.activity_type.as_ref().map_or("", |it| &it.name);
+                    let queue = it.task_queue.as_ref().map(|it| it.name.clone()).unwrap_or_default();
+                    workflow.run.queues.insert(queue.clone());
+
                     let activity = workflow.schedule(&it.activity_id, name, now);
-                    activity.queue = it.task_queue.as_ref().map(|it| it.name.clone()).unwrap_or_default();
-                    activity.start_by = after(now, it.schedule_to_start_timeout);
-                    activity.close_by = after(now, it.schedule_to_close_timeout);
+                    activity.queue = queue;
+                    activity.start_by = Deadline::after(now, it.schedule_to_start_timeout);
+                    activity.close_by = Deadline::after(now, it.schedule_to_close_timeout);
                 }
                 Attributes::RequestCancelActivityTaskCommandAttributes(it) => {
                     for activity in workflow.run.activities.values_mut() {
@@ -104,18 +118,24 @@ impl Work {
                     }
                 }
                 Attributes::StartTimerCommandAttributes(it) => {
-                    let fires = after(now, it.start_to_fire_timeout);
+                    let fires = Deadline::after(now, it.start_to_fire_timeout);
                     workflow.run.timers.extend(fires.map(|at| (it.timer_id.clone(), at)));
                 }
                 Attributes::CancelTimerCommandAttributes(it) => {
                     workflow.run.timers.remove(&it.timer_id);
                 }
                 Attributes::ScheduleNexusOperationCommandAttributes(it) => {
-                    workflow.run.timeouts.retain(|at| *at > now);
-                    workflow.run.timeouts.extend(after(now, it.schedule_to_close_timeout));
+                    workflow.run.timeouts.retain(|timeout| timeout.left(now).is_some());
+                    workflow.run.timeouts.extend(Deadline::after(now, it.schedule_to_close_timeout));
                 }
                 Attributes::StartChildWorkflowExecutionCommandAttributes(it) => {
                     let child = WorkflowKey::new(&key.namespace, &it.workflow_id);
+                    if [ParentClosePolicy::Unspecified, ParentClosePolicy::Terminate]
+                        .contains(&it.parent_close_policy())
+                    {
+                        workflow.dependents.push(child.clone());
+                    }
+
                     let child =
                         self.open(&child, it.workflow_type.as_ref().map_or("", |it| &it.name), Some(key));
                     child.limit(now, [it.workflow_run_timeout, it.workflow_execution_timeout]);
@@ -145,15 +165,16 @@ impl Work {
 impl Workflow {
     /// Records the timeouts of a run that is about to start.
     pub(crate) fn limit(&mut self, now: SystemTime, timeouts: [Option<prost_types::Duration>; 2]) {
+        self.seen = Some(now);
         if self.run.id.is_empty() {
-            self.run.timeouts = timeouts.into_iter().filter_map(|timeout| after(now, timeout)).collect();
+            self.run.timeouts =
+                timeouts.into_iter().filter_map(|timeout| Deadline::after(now, timeout)).collect();
         }
     }
 
-    /// Records that a run which is about to start waits first.
-    pub(crate) fn delay_start(&mut self, now: SystemTime, delay: Option<prost_types::Duration>) {
-        if self.run.id.is_empty() {
-            self.run.timers.extend(after(now, delay).map(|at| (String::new(), at)));
-        }
+    /// Records that the run waits for its start, as after a backoff or for a cron schedule.
+    pub(crate) fn wait_for_start(&mut self, start: SystemTime, now: SystemTime) {
+        let delay = start.duration_since(now).ok().and_then(|delay| delay.try_into().ok());
+        self.run.timers.extend(Deadline::after(now, delay).map(|deadline| (String::new(), deadline)));
     }
 }

@@ -3,7 +3,7 @@
 use everlog_proto::api::{
     command::v1::{
         Command, RequestCancelActivityTaskCommandAttributes, ScheduleActivityTaskCommandAttributes,
-        StartTimerCommandAttributes, command::Attributes,
+        StartChildWorkflowExecutionCommandAttributes, StartTimerCommandAttributes, command::Attributes,
     },
     common::v1::{ActivityType, RetryPolicy, WorkflowExecution},
 };
@@ -25,7 +25,7 @@ fn timer(after: i64) -> [Command; 1] {
     command(Attributes::StartTimerCommandAttributes(timer))
 }
 
-/// An order whose activity `charge` runs in the given attempt of three, which may take 10 seconds.
+/// An order whose activity `charge` runs in the given attempt of three, which may take 9 seconds.
 fn charging(attempt: i32) -> (Work, WorkflowKey) {
     let mut work = Work::default();
     let key = WorkflowKey::new("default", "order");
@@ -44,7 +44,7 @@ fn charging(attempt: i32) -> (Work, WorkflowKey) {
         activity_id: "1".into(),
         attempt,
         retry_policy: Some(RetryPolicy { maximum_attempts: 3, ..Default::default() }),
-        start_to_close_timeout: seconds(10),
+        start_to_close_timeout: seconds(9),
         ..Default::default()
     };
     assert_eq!(work.attempt_started("default", &task, NOW), key);
@@ -53,13 +53,13 @@ fn charging(attempt: i32) -> (Work, WorkflowKey) {
 
 #[test]
 fn only_the_timeout_of_the_last_attempt_is_a_deadline() {
-    assert_eq!(charging(2).0.slack_of_all(NOW), Duration::MAX);
-    assert_eq!(charging(3).0.slack_of_all(NOW), Duration::from_secs(10));
+    assert_eq!(charging(2).0.allowance_of_all(NOW), Duration::MAX);
+    assert_eq!(charging(3).0.allowance_of_all(NOW), Duration::from_secs(3));
 
     let (mut work, key) = charging(1);
     let cancel = RequestCancelActivityTaskCommandAttributes { scheduled_event_id: 5 };
     work.apply(&key, &command(Attributes::RequestCancelActivityTaskCommandAttributes(cancel)), NOW);
-    assert_eq!(work.slack_of_all(NOW), Duration::from_secs(10), "a cancelled activity is not retried");
+    assert_eq!(work.allowance_of_all(NOW), Duration::from_secs(3), "a cancelled activity is not retried");
 }
 
 #[test]
@@ -71,22 +71,54 @@ fn a_child_has_the_deadlines_of_its_parent_and_a_name_without_ids() {
     assert_eq!((site.path.as_str(), site.rank), ("order#1/ship#2", 2));
 
     work.open(&other, "order", None);
-    work.apply(&order, &timer(5), NOW);
-    assert_eq!(work.slack(&second, NOW), Duration::from_secs(5));
-    assert_eq!(work.slack(&other, NOW), Duration::MAX);
-    work.revert(&order, &timer(5));
-    assert_eq!(work.slack(&second, NOW), Duration::MAX);
+    work.apply(&order, &timer(15), NOW);
+    assert_eq!(work.allowance(&second, NOW), Duration::from_secs(5));
+    assert_eq!(work.allowance(&other, NOW), Duration::MAX);
+    work.revert(&order, &timer(15));
+    assert_eq!(work.allowance(&second, NOW), Duration::MAX);
 }
 
 #[test]
 fn a_running_activity_or_a_near_timer_is_no_stall() {
     let (mut work, key) = charging(1);
-    assert_eq!(work.stall([&key].into_iter(), NOW), None);
+    assert!(work.is_busy(NOW));
+    assert!(!work.is_busy(NOW + Duration::from_secs(10)), "the attempt has timed out");
 
     work.activity(&key, "1").unwrap().failure = Some("no card".into());
-    let stall = work.stall([].into_iter(), NOW).unwrap();
+    assert!(!work.is_busy(NOW));
+    let stall = work.stall([].into_iter()).unwrap();
     assert_eq!(stall, "workflow \"order\" is stuck: its activity `charge` keeps failing: no card");
 
     work.apply(&key, &timer(60), NOW);
-    assert_eq!(work.stall([&key].into_iter(), NOW), None);
+    assert!(work.is_busy(NOW));
+}
+
+#[test]
+fn faults_together_take_at_most_a_third_of_a_timeout() {
+    let (mut work, key) = charging(1);
+    work.apply(&key, &timer(60), NOW);
+    work.spend(&key, Duration::from_secs(15));
+    work.spend_of_all(Duration::from_secs(4));
+    assert_eq!(work.allowance(&key, NOW + Duration::from_secs(19)), Duration::from_secs(1));
+}
+
+#[test]
+fn a_child_is_forgotten_with_its_parent_unless_it_is_abandoned() {
+    let (mut work, order) = charging(1);
+    for (id, parent_close_policy) in [("terminated", 1), ("abandoned", 2)] {
+        let start = StartChildWorkflowExecutionCommandAttributes {
+            workflow_id: id.into(),
+            parent_close_policy,
+            ..Default::default()
+        };
+        work.apply(&order, &command(Attributes::StartChildWorkflowExecutionCommandAttributes(start)), NOW);
+    }
+
+    work.end(&order, "r", Ending::Close);
+    let later = NOW + Duration::from_secs(5);
+    assert_eq!(
+        work.take_quiet(Duration::from_secs(1), 10, later),
+        [WorkflowKey::new("default", "abandoned")]
+    );
+    assert_eq!(work.take_quiet(Duration::from_secs(1), 10, later), []);
 }

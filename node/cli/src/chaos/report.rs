@@ -23,7 +23,7 @@ const FAULTS_SHOWN_MAX: usize = 20;
 const PROBLEM_BYTES_MAX: usize = 2_000;
 const SEED_CAVEAT: &str = "\
 A seed chooses the same faults for the same steps, but real processes do not repeat their timing: a failure
-that needs a race may take several runs. To find the cause, try one kind at a time with --faults.";
+that needs a race may take several runs.";
 const REPORT_FILE: &str = "report.json";
 const HISTORIES_DIR: &str = "histories";
 
@@ -65,6 +65,8 @@ pub(super) struct Run {
     pub(super) outcome: Outcome,
     problems: Vec<String>,
     faults: Vec<Injected>,
+    /// The number of faults of nodes and workers that a deadline or a running activity has prevented.
+    withheld: usize,
     /// The number of shards whose replicas agree.
     shards: Option<usize>,
     /// The directory of the report, and the number of histories in it.
@@ -86,6 +88,7 @@ impl Run {
             outcome: Outcome::Passed,
             problems: Vec::new(),
             faults: Vec::new(),
+            withheld: 0,
             shards: None,
             saved: None,
             data: None,
@@ -94,13 +97,14 @@ impl Run {
     }
 
     /// Sets the outcome of the command. Without a fault, neither a pass nor a failure says anything.
-    pub(super) fn conclude(&mut self, faults: Vec<Injected>, problem: Option<String>) {
+    pub(super) fn conclude(&mut self, faults: Vec<Injected>, withheld: usize, problem: Option<String>) {
         self.outcome = match &problem {
             _ if faults.is_empty() => Outcome::NothingInjected,
             Some(_) => Outcome::Failed,
             None => Outcome::Passed,
         };
         self.faults = faults;
+        self.withheld = withheld;
         self.problems.extend(problem);
     }
 
@@ -172,6 +176,7 @@ impl Run {
             "seconds": self.took.as_secs_f64(),
             "injected": BTreeMap::from_iter(self.counts().into_iter().map(|(kind, count)| (kind.name(), count))),
             "faults": self.faults.iter().map(fault).collect::<Vec<_>>(),
+            "withheld": self.withheld,
             "shards_compared": self.shards,
             "histories": self.saved.as_ref().map(|(dir, _)| dir.join(HISTORIES_DIR).to_string_lossy().into_owned()),
             "data_dir": self.data.as_ref().map(|dir| dir.to_string_lossy()),
@@ -191,11 +196,14 @@ impl Run {
             _ = writeln!(text, "  {}", printable(&truncated(problem, PROBLEM_BYTES_MAX)));
         }
 
+        if self.outcome == Outcome::NothingInjected && !self.problems.is_empty() {
+            text.push_str("  no fault was injected, so none is the cause\n");
+        }
         if self.outcome == Outcome::NothingInjected {
             _ = writeln!(
                 text,
-                "  no fault was injected, so nothing was tested. Does the command run a workflow at TEMPORAL_ADDRESS \
-                 ({}), and not on a server that it starts itself?",
+                "  nothing was tested: no workflow met a fault. The command must run its workflows at \
+                 TEMPORAL_ADDRESS ({}), and not on a server that it starts itself",
                 self.address
             );
             return text;
@@ -204,6 +212,10 @@ impl Run {
         let counts: Vec<String> =
             self.counts().iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
         _ = writeln!(text, "  injected {}", counts.join(", "));
+        if self.withheld > 0 {
+            let why = "to spare a deadline or a running activity";
+            _ = writeln!(text, "  withheld {} of the faults of nodes and workers, {why}", self.withheld);
+        }
         if let Some(shards) = self.shards {
             _ = writeln!(text, "  the replicas of all {shards} shards agree");
         }
@@ -250,10 +262,18 @@ impl Run {
             _ = writeln!(text, "histories  {} ({count})", dir.join(HISTORIES_DIR).display());
         }
         if let Some(data) = &self.data {
-            _ = writeln!(text, "inspect    everlog dev --data-dir {}", shell_word(&data.to_string_lossy()));
+            let data = shell_word(&data.to_string_lossy());
+            _ = writeln!(
+                text,
+                "inspect    everlog dev --data-dir {data}
+clean up   rm -r {data}"
+            );
         }
         _ = writeln!(text, "repeat     {}", repeat_command(self.seed));
         _ = writeln!(text, "\n{SEED_CAVEAT}");
+        if self.counts().len() > 1 {
+            text.push_str("To find the cause, try one kind at a time with --faults.\n");
+        }
     }
 }
 

@@ -357,6 +357,16 @@ fn a_release_without_a_patch_is_found() {
     assert_cause(&report, "the next release is deployed after `trial` starts a timer");
 }
 
+#[test]
+fn a_release_that_would_never_run_is_rejected() {
+    let report = report(&[], async |env| -> Result<u32> {
+        env.activity(step);
+        env.next_release(pages);
+        Ok(env.start(trial, ()).await?.result().await?)
+    });
+    assert!(report.contains("the next release `pages` replaces no workflow"), "{report}");
+}
+
 #[everlog_testing::chaos(seeds = 3)]
 async fn a_patched_release_passes(env: &Env) -> Result<u32> {
     env.activity(step);

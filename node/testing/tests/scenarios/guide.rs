@@ -8,6 +8,7 @@ mod batch;
 mod change;
 mod encryption;
 mod family;
+mod payment;
 mod polling;
 mod saga;
 mod schedule;

@@ -69,7 +69,7 @@ class Step extends Component {
             ${attempt > 1 && badge("quiet", `attempt ${count(attempt)}`)}
             ${step.faults.map(fault => badge("warn", fault))}
           </span>
-          <span class="spans ${tone}">
+          <span class="spans ${tone}" title="Pale: before the last attempt began">
             ${span(axis, step.begin, started, "waiting")}${span(axis, started, end, "")}
           </span>
           <span class="number quiet">${end > step.begin && duration((end - step.begin) / 1000)}</span>

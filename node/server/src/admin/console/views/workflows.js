@@ -46,7 +46,7 @@ export function Workflows() {
   const fields = route();
   return loaded(sources.namespaces(), all => {
     const namespace = fields.namespace ?? (all.includes("default") ? "default" : all[0] ?? "default");
-    return card("Workflows", html`Namespace ${name(namespace)}`, html`
+    return card("Workflows", html`Namespace ${name(namespace)}${all.length > 1 && "; choose another above"}`, html`
       ${form(fields)}
       ${loaded(sources.workflows(namespace, filter(fields), fields.page), page => list(namespace, page))}`);
   });
