@@ -2,6 +2,7 @@
 
 use std::{
     cell::RefCell,
+    collections::VecDeque,
     fmt::Write as _,
     panic,
     sync::{Arc, Once},
@@ -18,6 +19,8 @@ const SEED_VARIABLE: &str = "EVERLOG_SEED";
 const SEEDS_VARIABLE: &str = "EVERLOG_SEEDS";
 /// The seeds from here on inject a cancellation or the next release alone, at each step in turn.
 const SWEEP_FIRST_SEED: u64 = 1_000_001;
+/// A server mostly waits while it starts, and for longer than a short test runs.
+const SERVERS_AHEAD: usize = 4;
 /// A set of faults counts as harmless after this many runs, since a failure may also need a race in the test.
 const TRIES: usize = 2;
 /// Shrinking stops after this many runs, and reports what it has.
@@ -43,9 +46,8 @@ struct Runner<F> {
     nodes: usize,
     test: F,
     runs: usize,
-    /// Stops the previous server and starts the next one, while a run is in progress.
-    next_server: Option<JoinHandle<Arc<Server>>>,
-    used_server: Option<Arc<Server>>,
+    /// Each thread stops a used server and starts a new one, while other runs are in progress.
+    next_servers: VecDeque<JoinHandle<Arc<Server>>>,
 }
 
 /// Runs a test without faults, and then under `seeds` seeds.
@@ -54,7 +56,7 @@ struct Runner<F> {
 /// If a run fails, with the fewest faults that make it fail.
 #[track_caller]
 pub fn chaos<T: Outcome>(nodes: usize, seeds: u64, kinds: &[Kind], test: impl AsyncFn(&Env) -> T) {
-    let mut runner = Runner { nodes, test, runs: 0, next_server: None, used_server: None };
+    let mut runner = Runner { nodes, test, runs: 0, next_servers: VecDeque::new() };
     let baseline = runner.run(Plan::exactly(0, &[]));
     if let Some(panic) = baseline.panic {
         panic!("the test fails without any fault\n\n{panic}");
@@ -98,16 +100,11 @@ fn number(variable: &str) -> Option<u64> {
 
 impl<T: Outcome, F: AsyncFn(&Env) -> T> Runner<F> {
     fn run(&mut self, plan: Plan) -> Run {
-        let nodes = self.nodes;
-        let used = self.used_server.take();
-        let replace = move || {
-            drop(used);
-            Server::start(nodes)
-        };
-        let server = match self.next_server.replace(thread::spawn(replace)) {
-            Some(started) => started.join().unwrap_or_else(|panic| panic::resume_unwind(panic)),
-            None => Server::start(nodes),
-        };
+        while self.next_servers.len() < SERVERS_AHEAD {
+            self.replace(None);
+        }
+        let started = self.next_servers.pop_front().expect("servers have been started").join();
+        let server = started.unwrap_or_else(|panic| panic::resume_unwind(panic));
 
         let runtime = run::runtime();
         let env = runtime.block_on(Env::new(&server, plan, true));
@@ -117,13 +114,21 @@ impl<T: Outcome, F: AsyncFn(&Env) -> T> Runner<F> {
         self.runs += 1;
 
         let panic = capture_panic(|| run::supervise(runtime, &env, &self.test).is_err());
-        self.used_server = Some(server);
+        self.replace(Some(server));
         Run {
             faults: env.target.faults(),
             opportunities: env.injector.opportunities(),
             has_next_release: env.workers.has_next_release(),
             panic,
         }
+    }
+
+    fn replace(&mut self, used: Option<Arc<Server>>) {
+        let nodes = self.nodes;
+        self.next_servers.push_back(thread::spawn(move || {
+            drop(used);
+            Server::start(nodes)
+        }));
     }
 
     /// A failed run with no other faults than these, if one of a few fails.
@@ -204,9 +209,11 @@ impl<T: Outcome, F: AsyncFn(&Env) -> T> Runner<F> {
 }
 
 impl<F> Drop for Runner<F> {
-    /// Deletes the directory of the server that no run has used, before the process can exit.
+    /// Deletes the directories of the servers that no run has used, before the process can exit.
     fn drop(&mut self) {
-        drop(self.next_server.take().map(JoinHandle::join));
+        for started in self.next_servers.drain(..) {
+            drop(started.join());
+        }
     }
 }
 
