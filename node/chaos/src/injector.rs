@@ -90,9 +90,13 @@ struct State {
     lost_responses: HashSet<String>,
     /// Whether a node or the workers are about to fail, or have not recovered yet. New writes wait meanwhile.
     is_outage: bool,
+    /// Whether a node is about to fail. The completions of activities wait meanwhile, since they cause workflow tasks.
+    holds_completions: bool,
     /// The calls in flight that an outage waits for.
     writes: usize,
     queries: usize,
+    /// The end of the last write, or the start of the last workflow task. Another task may be on its way then.
+    last_dispatch: Option<Instant>,
     /// The number of clients that wait for each workflow.
     awaited: HashMap<WorkflowKey, usize>,
     last_progress: Option<Instant>,

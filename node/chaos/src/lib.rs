@@ -18,4 +18,4 @@ mod work;
 pub use fault::{Fault, INJECTED_FAULT, Injected, Kind, Site, Step, faults_in};
 pub use injector::Injector;
 pub use plan::Plan;
-pub use target::{AttemptId, Target, Timing};
+pub use target::{AttemptId, Failover, NodeFailure, Target, Timing};

@@ -23,9 +23,9 @@ pub trait Target: Send + Sync + 'static {
     /// Whether every node is ready, so that the cluster tolerates the loss of one.
     fn is_healthy(&self) -> BoxFuture<'_, bool>;
 
-    /// Injects [`Kind::KillNode`] or [`Kind::PauseNode`] into the node that `plan` chooses for `occasion`. Resolves
-    /// when the cluster serves again.
-    fn fail_node<'a>(&'a self, kind: Kind, plan: &'a Plan, occasion: &'a str) -> BoxFuture<'a, ()>;
+    /// Kills or pauses a node. Resolves once it is down, with the rest of the fault, which ends when the cluster serves
+    /// again.
+    fn fail_node<'a>(&'a self, failure: NodeFailure<'a>) -> BoxFuture<'a, Failover>;
 
     /// Resolves when the workers are dead.
     fn kill_workers(&self) -> BoxFuture<'_, ()>;
@@ -42,6 +42,21 @@ pub trait Target: Send + Sync + 'static {
     fn completes_async(&self, _attempt: &AttemptId) -> bool {
         false
     }
+}
+
+/// Resolves when a cluster serves again after [`Target::fail_node`].
+pub type Failover = BoxFuture<'static, ()>;
+
+/// The order to fail a node.
+pub struct NodeFailure<'a> {
+    /// [`Kind::KillNode`] or [`Kind::PauseNode`].
+    pub kind: Kind,
+    /// Chooses the victim, for the `occasion`.
+    pub plan: &'a Plan,
+    pub occasion: &'a str,
+    /// The index of the node that has the polls. A task in its hands would have to time out, unless the task's leader
+    /// fails with it.
+    pub polled: usize,
 }
 
 /// One attempt of an activity.

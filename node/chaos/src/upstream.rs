@@ -75,7 +75,8 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     unit.checked_mul(count.parse().ok().filter(|count| *count < 100_000_000)?)
 }
 
-/// The nodes. All calls go to one of them until it fails.
+/// The nodes. All calls go to one of them until it fails: at first the last, since a new cluster's leaders are on the
+/// first, which faults should hit.
 pub(crate) struct Upstream {
     nodes: Vec<Channel>,
     preferred: AtomicUsize,
@@ -85,7 +86,7 @@ pub(crate) struct Upstream {
 impl Upstream {
     pub(crate) fn new(nodes: Vec<Channel>) -> Upstream {
         assert!(!nodes.is_empty(), "a cluster has a node");
-        Upstream { nodes, preferred: AtomicUsize::new(0), is_closed: AtomicBool::new(false) }
+        Upstream { preferred: AtomicUsize::new(nodes.len() - 1), nodes, is_closed: AtomicBool::new(false) }
     }
 
     pub(crate) fn close(&self) {
@@ -96,6 +97,10 @@ impl Upstream {
     pub(crate) fn node(&self) -> (usize, Channel) {
         let preferred = self.preferred.load(Ordering::Relaxed);
         (preferred, self.nodes[preferred % self.nodes.len()].clone())
+    }
+
+    pub(crate) fn preferred_index(&self) -> usize {
+        self.preferred.load(Ordering::Relaxed) % self.nodes.len()
     }
 
     pub(crate) fn fail_over(&self, from: usize) {

@@ -29,6 +29,9 @@ const LIST_PAGE_MAX: usize = 1_000;
 /// The events that every step has. They are shown only with a fault.
 const ROUTINE: [EventType; 3] =
     [EventType::WorkflowTaskScheduled, EventType::WorkflowTaskStarted, EventType::WorkflowTaskCompleted];
+/// These may have the identity of a workflow task's completion, and so name its faults again.
+const BORROW_IDENTITY: [EventType; 3] =
+    [EventType::WorkflowTaskStarted, EventType::ActivityTaskStarted, EventType::TimerCanceled];
 /// The places, within the attributes of an event, of its name, of its payloads, and of the event that it continues.
 const NAMES: [&str; 7] = [
     "activityType.name",
@@ -196,7 +199,9 @@ fn event_rows(events: &[HistoryEvent]) -> Vec<Vec<String>> {
         let first = |places: &[&str]| places.iter().find_map(|place| field(attributes?, place));
         let text = |places: &[&str]| first(places)?.as_str();
 
-        let faults = text(&IDENTITIES).and_then(everlog_chaos::faults_in);
+        let faults = text(&IDENTITIES)
+            .filter(|_| !BORROW_IDENTITY.contains(&event.event_type()))
+            .and_then(everlog_chaos::faults_in);
         if ROUTINE.contains(&event.event_type()) && faults.is_none() {
             continue;
         }

@@ -5,9 +5,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use everlog_chaos::{AttemptId, Fault, Injected, Kind, Plan, Target, Timing};
+use everlog_chaos::{AttemptId, Failover, Fault, Injected, Kind, NodeFailure, Target, Timing};
 use everlog_embedded::testing::TimeSkipping;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _, ready};
 
 use crate::{server::Server, workers::Workers};
 
@@ -58,13 +58,15 @@ impl Target for Embedded {
         Box::pin(async { true })
     }
 
-    fn fail_node<'a>(&'a self, kind: Kind, _: &'a Plan, _: &'a str) -> BoxFuture<'a, ()> {
-        assert_eq!(kind, Kind::KillNode, "threads cannot be paused");
+    fn fail_node<'a>(&'a self, failure: NodeFailure<'a>) -> BoxFuture<'a, Failover> {
+        assert_eq!(failure.kind, Kind::KillNode, "threads cannot be paused");
         Box::pin(async move {
-            let Some((server, workers)) = self.server.upgrade().zip(self.workers()) else { return };
-            if let Err(error) = server.cluster.restart_leader().await {
+            if let Some((server, workers)) = self.server.upgrade().zip(self.workers())
+                && let Err(error) = server.cluster.restart_leader().await
+            {
                 workers.watchdog.fail(&format!("the test server has not recovered: {error}"));
             }
+            ready(()).boxed()
         })
     }
 

@@ -64,8 +64,9 @@ async def ask() -> int:
 
 @workflow.defn
 class Case:
-    def __init__(self):
-        self.received = []
+    @workflow.init
+    def __init__(self, name: str, state: list[str] = []):
+        self.received = list(state)
 
     @workflow.signal
     def receive(self, text: str) -> None:
@@ -78,12 +79,13 @@ class Case:
     @workflow.update
     async def add(self, text: str) -> int:
         await workflow.execute_local_activity(attempt, 0, **HOUR)
-        self.received.append(text)
+        # An update whose response is lost is sent again, and the next run does not know its id.
+        if text not in self.received:
+            self.received.append(text)
         return len(self.received)
 
     @workflow.run
     async def run(self, name: str, state: list[str] = []) -> bool:
-        self.received[:0] = state
         return await getattr(self, name)()
 
     async def single_attempt(self):
@@ -153,8 +155,10 @@ async def check(client, name):
         await handle.signal(Case.receive, "end")
     assert await handle.result(), name
 
+    events = (await handle.fetch_history()).events
+    assert not any(it.HasField("workflow_task_timed_out_event_attributes") for it in events), f"{name} has waited"
+
     if name == "short":
-        events = (await handle.fetch_history()).events
         task = next(it.event_id for it in events if it.HasField("workflow_task_completed_event_attributes"))
         reset = {"workflow_execution": {"workflow_id": handle.id}, "workflow_task_finish_event_id": task}
         request = ResetWorkflowExecutionRequest(namespace="default", request_id=str(uuid.uuid4()), **reset)

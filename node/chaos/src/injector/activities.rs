@@ -126,6 +126,7 @@ impl Injector {
         if let Some(activity) = running.activity(&mut self.state()) {
             stamp(&mut request.identity, &activity.faults);
         }
+        let _write = self.begin_completion().await;
         let response = self.forward(&call.with(&request)).await;
         self.end_attempt(&request.task_token, &response);
         response
@@ -154,6 +155,7 @@ impl Injector {
         });
 
         self.await_dispatch().await;
+        let _write = self.begin_completion().await;
         let response = self.forward(&call.with(&request)).await;
         self.update(|state| state.work.activity_ended(&running.key, &running.attempt));
         response

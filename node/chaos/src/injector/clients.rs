@@ -3,12 +3,15 @@
 //! Only calls with a request id or an update id lose their responses. The SDKs repeat those, and the server recognizes
 //! the repetition.
 
+use std::time::Duration;
+
 use everlog_proto::api::{common::v1::WorkflowExecution, workflowservice::v1::*};
 use prost::Message;
+use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::{
-    Injector, injected_message,
+    Injector, empty, injected_message,
     outages::{CALL_WAIT_MAX, Trigger},
 };
 use crate::{
@@ -16,6 +19,9 @@ use crate::{
     upstream::{Call, Response},
     work::{Ending, WorkflowKey},
 };
+
+/// Some SDKs retry a call only within 10 s of its first attempt.
+const LOSS_AFTER_MAX: Duration = Duration::from_secs(5);
 
 /// An idempotent call to a workflow.
 struct ClientCall {
@@ -135,6 +141,7 @@ impl Injector {
         mut request: M,
         identity: fn(&mut M) -> &mut String,
     ) -> Response {
+        let arrived = Instant::now();
         let step = Step::Call(action);
         self.await_recovery(CALL_WAIT_MAX).await;
 
@@ -154,21 +161,24 @@ impl Injector {
 
         let call = call.with(&request);
         let has_outage = faults.iter().any(|kind| *kind != Kind::LoseResponse);
-        let response =
-            if is_long || has_outage { self.forward(&call).await? } else { self.write(&call).await? };
-        if !is_long {
-            self.made_progress();
-        }
-
-        match site {
-            Some(site) if faults.contains(&Kind::LoseResponse) => {
-                self.record(Kind::LoseResponse, &key, &site);
-                self.state().work.spend(&key, self.0.timing.delay);
-                self.state().lost_responses.insert(request_id);
-                Err(Status::unavailable(injected_message("the response was lost")))
+        let send = async {
+            let response =
+                if is_long || has_outage { self.forward(&call).await? } else { self.write(&call).await? };
+            if !is_long {
+                self.made_progress();
             }
-            _ => Ok(response),
-        }
+            Ok(response)
+        };
+        let Some(site) = site.filter(|_| faults.contains(&Kind::LoseResponse)) else { return send.await };
+
+        // A slow call is cut off instead, as by a broken connection, while its SDK is still willing to retry.
+        timeout_at(arrived + LOSS_AFTER_MAX, send).await.unwrap_or_else(|_| empty())?;
+        self.record(Kind::LoseResponse, &key, &site);
+        self.update(|state| {
+            state.work.spend(&key, self.0.timing.delay);
+            state.lost_responses.insert(request_id);
+        });
+        Err(Status::unavailable(injected_message("the response was lost")))
     }
 
     /// Counts a client as waiting for a workflow, until the result is dropped.

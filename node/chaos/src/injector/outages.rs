@@ -2,15 +2,20 @@
 //!
 //! An outage can lose an activity task on its way to a worker. That costs an attempt, which may be the last, and a
 //! timeout, which may be long. So an outage begins only when no task is on its way, and until it is over, the calls
-//! that could create one wait. Activities and workflow tasks keep running while a node fails.
+//! that could create one wait. A workflow task can be lost too, with a node that relays it. No call shows when one is
+//! on its way, so a node fails only after a quiet moment. Activities and workflow tasks keep running while a node fails.
 
 use std::time::{Duration, SystemTime};
 
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep, sleep_until, timeout},
+};
 
 use super::{Injector, State, polls::Queue};
 use crate::{
     fault::{Kind, Site},
+    target::{Failover, NodeFailure},
     upstream::{Call, Response},
     work::{Activity, WorkflowKey},
 };
@@ -37,7 +42,7 @@ impl Injector {
     /// Kills a node now, whatever is in flight. Resolves when the cluster is healthy again.
     pub async fn kill_node(&self) {
         let outage = self.force_outage(Kind::KillNode).await;
-        self.0.target.fail_node(Kind::KillNode, &self.0.plan, "").await;
+        self.fail_node(Kind::KillNode, "").await.await;
         drop(outage);
         self.wait_healthy().await;
     }
@@ -57,8 +62,19 @@ impl Injector {
 
         // The activities that run are the point of this outage, so only the dispatch of others is waited for.
         self.drain(Kind::KillNode, None).await;
-        self.update(|state| state.polls.holds_activities = kind == Kind::KillNode);
+        self.update(|state| {
+            state.polls.holds_activities = kind == Kind::KillNode;
+            state.holds_completions = kind == Kind::KillNode;
+        });
         outage
+    }
+
+    async fn fail_node(&self, kind: Kind, occasion: &str) -> Failover {
+        let polled = self.0.upstream.preferred_index();
+        let failover =
+            self.0.target.fail_node(NodeFailure { kind, plan: &self.0.plan, occasion, polled }).await;
+        self.update(|state| state.holds_completions = false);
+        failover
     }
 
     async fn wait_healthy(&self) {
@@ -101,19 +117,26 @@ impl Injector {
         }
         self.record(kind, key, site);
 
-        // The caller must see the new generation of workers, so their polls end here.
-        let polled = (kind == Kind::KillWorker).then(|| self.suspend_polls());
-        let occasion = format!("{} {site} {}", site.path, site.occurrence);
+        // The trigger continues only once the node is down, or the polls of the workers have ended.
+        let began = Instant::now();
         let injector = self.clone();
+        let (has_begun, begun) = oneshot::channel::<()>();
+        let occasion = format!("{} {site} {}", site.path, site.occurrence);
         tokio::spawn(async move {
-            let began = Instant::now();
-            match polled {
-                Some(polled) => injector.replace_workers(polled).await,
-                None => injector.0.target.fail_node(kind, &injector.0.plan, &occasion).await,
+            if kind == Kind::KillWorker {
+                let polled = injector.suspend_polls();
+                drop(has_begun);
+                injector.replace_workers(polled).await;
+            } else {
+                let failover = injector.fail_node(kind, &occasion).await;
+                drop(has_begun);
+                failover.await;
             }
             injector.state().work.spend_of_all(began.elapsed());
             drop(outage);
         });
+        // Nothing is ever sent.
+        let _ = begun.await;
         Some(kind)
     }
 
@@ -128,7 +151,22 @@ impl Injector {
             state.polls.holds_activities = is_drained && kind != Kind::KillWorker;
             is_drained
         };
-        self.wait_until(DRAIN_TIMEOUT, close).await
+
+        self.state().holds_completions = kind != Kind::KillWorker;
+        let is_drained = self.wait_until(DRAIN_TIMEOUT, close).await;
+        if !is_drained || kind == Kind::KillWorker {
+            return is_drained;
+        }
+
+        let quiet_at = || {
+            self.state().last_dispatch.map(|at| at + self.0.timing.delay).filter(|at| *at > Instant::now())
+        };
+        let quiet = async {
+            while let Some(at) = quiet_at() {
+                sleep_until(at).await;
+            }
+        };
+        timeout(DRAIN_TIMEOUT, quiet).await.is_ok()
     }
 
     /// Whether no deadline is near, and no activity is unlikely to drain.
@@ -176,14 +214,27 @@ impl Injector {
 
     /// Waits until no outage is in progress, for at most `limit`, and then counts a write as in flight.
     pub(super) async fn begin_write(&self, limit: Duration) -> impl Send + use<> {
-        let admit = |state: &mut State| {
-            state.writes += usize::from(!state.is_outage);
-            !state.is_outage
+        self.admit(limit, |state| !state.is_outage).await
+    }
+
+    /// Like [`Injector::begin_write`], but waits only while a node is about to fail.
+    pub(super) async fn begin_completion(&self) -> impl Send + use<> {
+        self.admit(RECOVERY_TIMEOUT, |state| !state.holds_completions).await
+    }
+
+    async fn admit(&self, limit: Duration, is_open: fn(&State) -> bool) -> impl Send + use<> {
+        let enter = |state: &mut State| {
+            state.writes += usize::from(is_open(state));
+            is_open(state)
         };
-        if !self.wait_until(limit, admit).await {
+        if !self.wait_until(limit, enter).await {
             self.state().writes += 1;
         }
-        self.on_drop(|state| state.writes -= 1)
+
+        self.on_drop(|state| {
+            state.writes -= 1;
+            state.last_dispatch = Some(Instant::now());
+        })
     }
 
     /// Forwards a write that may not be idempotent, outside any outage.
@@ -211,6 +262,7 @@ impl Injector {
 
 fn end_outage(state: &mut State) {
     state.is_outage = false;
+    state.holds_completions = false;
     state.polls.holds_activities = false;
 }
 

@@ -7,7 +7,7 @@ use everlog_proto::api::{
     failure::v1::Failure, workflowservice::v1::*,
 };
 use prost::Message as _;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{
@@ -65,6 +65,7 @@ impl Injector {
                 return false;
             }
             if task.query.is_none() {
+                state.last_dispatch = Some(Instant::now());
                 let key = WorkflowKey::new(namespace, &run.workflow_id);
                 state.work.task_started(&key, task, self.now());
                 // A workflow has one task at a time, so an earlier one has timed out.

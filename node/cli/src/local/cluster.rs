@@ -138,6 +138,10 @@ impl LocalCluster {
         futures::future::join_all(self.nodes.iter().map(|node| status(node.config.peer.listen))).await
     }
 
+    pub(super) async fn is_healthy(&self) -> bool {
+        self.statuses().await.iter().all(|status| status.as_ref().is_some_and(|status| status.ready))
+    }
+
     /// Resolves once each node has been ready.
     pub(crate) async fn ready(&self) {
         for node in &self.nodes {

@@ -8,9 +8,9 @@ use std::{
 
 use anyhow::{Result, ensure};
 use clap::Args;
-use everlog_chaos::{Injected, Injector, Kind, Plan, Target, Timing};
+use everlog_chaos::{Failover, Injected, Injector, Kind, NodeFailure, Plan, Target, Timing};
 use everlog_proto::cluster::StatusReply;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, FutureExt as _, join_all};
 use rustix::process::Signal;
 use tokio::process::Command;
 use tonic::transport::{Channel, Endpoint};
@@ -123,23 +123,23 @@ impl Processes {
     fn workers(&self) -> MutexGuard<'_, Workers> {
         self.workers.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
 
-    /// Waits until the nodes other than `failed` serve all `shards`.
-    async fn failover(&self, failed: usize, shards: usize) {
-        let began = Instant::now();
-        let others = || self.cluster.nodes.iter().enumerate().filter(|(index, _)| *index != failed);
-        while began.elapsed() < FAILOVER_TIMEOUT {
-            let statuses = join_all(others().map(|(_, node)| status(node.config.peer.listen))).await;
-            if leaders(&statuses).len() >= shards {
-                return;
-            }
-            // A killed node may be back in time to be elected again.
-            if began.elapsed() > TIMING.failover / 2 && self.is_healthy().await {
-                return;
-            }
-            tokio::time::sleep(FAILOVER_POLL_INTERVAL).await;
+/// Waits until the nodes other than `failed` serve all `shards`, and then resumes that node.
+async fn failover(cluster: Arc<LocalCluster>, failed: usize, shards: usize) {
+    let began = Instant::now();
+    let others = || cluster.nodes.iter().enumerate().filter(|(index, _)| *index != failed);
+    while began.elapsed() < FAILOVER_TIMEOUT {
+        let statuses = join_all(others().map(|(_, node)| status(node.config.peer.listen))).await;
+        // A killed node may be back in time to be elected again.
+        if leaders(&statuses).len() >= shards
+            || began.elapsed() > TIMING.failover / 2 && cluster.is_healthy().await
+        {
+            break;
         }
+        tokio::time::sleep(FAILOVER_POLL_INTERVAL).await;
     }
+    cluster.nodes[failed].signal(Signal::CONT);
 }
 
 /// A channel to the API of a node, which connects on its first call.
@@ -174,26 +174,25 @@ impl Target for Processes {
     }
 
     fn is_healthy(&self) -> BoxFuture<'_, bool> {
-        Box::pin(async {
-            self.cluster
-                .statuses()
-                .await
-                .iter()
-                .all(|status| status.as_ref().is_some_and(|status| status.ready))
-        })
+        Box::pin(self.cluster.is_healthy())
     }
 
-    fn fail_node<'a>(&'a self, kind: Kind, plan: &'a Plan, occasion: &'a str) -> BoxFuture<'a, ()> {
+    fn fail_node<'a>(
+        &'a self,
+        NodeFailure { kind, plan, occasion, polled }: NodeFailure<'a>,
+    ) -> BoxFuture<'a, Failover> {
         Box::pin(async move {
             let leaders = leaders(&self.cluster.statuses().await);
-            let victim =
-                leaders.get(plan.choose(occasion, leaders.len().max(1))).copied().unwrap_or_default();
+            let mut victims: Vec<usize> = leaders.iter().copied().filter(|node| *node != polled).collect();
+            if victims.is_empty() {
+                victims.push((polled + 1) % self.cluster.nodes.len());
+            }
+            let victim = victims[plan.choose(occasion, victims.len())];
             let node = &self.cluster.nodes[victim];
 
             // The supervisor restarts a killed node.
             node.signal(if kind == Kind::PauseNode { Signal::STOP } else { Signal::KILL });
-            self.failover(victim, leaders.len()).await;
-            node.signal(Signal::CONT);
+            failover(self.cluster.clone(), victim, leaders.len()).boxed()
         })
     }
 

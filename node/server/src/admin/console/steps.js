@@ -2,6 +2,8 @@
 
 /** The end of the identity of a request at which `everlog chaos` has injected faults. */
 const INJECTED = / \(injected: ([a-z, -]{1,200})\)$/;
+/** These events may have the identity of a workflow task's completion, and so name its faults again. */
+const BORROWS_IDENTITY = /TASK_STARTED|TIMER_CANCELED/;
 /** The kinds of steps, by the type of their first event. Any other step is named after that type. */
 const KINDS = Object.entries({
   ACTIVITY_TASK: "Activity",
@@ -39,7 +41,8 @@ function group(events) {
     step.end = Date.parse(event.eventTime);
     if (step.outcome.endsWith("_STARTED")) step.started = step.end;
     step.attempt = Math.max(step.attempt, it.attempt ?? 1);
-    step.faults.push(...((it.identity ?? it.acceptedRequest?.meta?.identity)?.match(INJECTED)?.[1].split(", ") ?? []));
+    const identity = BORROWS_IDENTITY.test(step.outcome) ? "" : it.identity ?? it.acceptedRequest?.meta?.identity;
+    step.faults.push(...(identity?.match(INJECTED)?.[1].split(", ") ?? []));
   }
 
   // Every step has a workflow task, which is of interest only if something went wrong.
