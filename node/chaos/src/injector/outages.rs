@@ -12,7 +12,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until, timeout},
 };
 
-use super::{Injector, State, polls::Queue};
+use super::{Injector, State};
 use crate::{
     fault::{Kind, Site},
     target::{Failover, NodeFailure},
@@ -190,23 +190,22 @@ impl Injector {
             <= attempts.map(|attempt| attempt.allowance(now)).fold(allowance, Duration::min)
     }
 
-    /// Kills and restarts the workers, and takes back their tasks, as their timeouts would do later.
-    async fn replace_workers(&self, polled: Vec<(Queue, Call)>) {
+    /// Kills and restarts the workers, and takes back their tasks, as their timeouts would do later. They have
+    /// `polled` this many queues.
+    async fn replace_workers(&self, polled: usize) {
+        // A poll that ended with its connection would cancel its task instead of parking it.
+        self.wait_until(DRAIN_TIMEOUT, |state| state.polls.have_ended()).await;
         self.0.target.kill_workers().await;
 
-        let (sticky, normal): (Vec<_>, Vec<_>) = polled.into_iter().partition(|(queue, _)| queue.is_sticky);
-        for (queue, poll) in &sticky {
-            self.abandon_sticky_queue(queue, poll).await;
-        }
+        self.abandon_sticky_queues().await;
         self.take_back_workflow_tasks().await;
         self.take_back_attempts().await;
 
         self.resume_polls();
         self.0.target.start_workers();
         // A deadline that begins after this is not spent on the startup. The names of the queues may be new.
-        if self.wait_until(RECOVERY_TIMEOUT, |state| state.polls.normal_queues() >= normal.len().min(1)).await
-        {
-            let are_all_back = |state: &mut State| state.polls.normal_queues() >= normal.len();
+        if self.wait_until(RECOVERY_TIMEOUT, |state| state.polls.normal_queues() >= polled.min(1)).await {
+            let are_all_back = |state: &mut State| state.polls.normal_queues() >= polled;
             self.wait_until(self.0.timing.worker_restart, are_all_back).await;
         }
         self.made_progress();

@@ -32,15 +32,17 @@ pub(super) struct Polls {
     earlier_queues: HashSet<String>,
     /// The number of open polls of each queue, and one of them.
     open: HashMap<Queue, (usize, Call)>,
+    /// The sticky queues of the current workers, each with one of its polls. A busy worker has none open.
+    sticky: HashMap<Queue, Call>,
     parked: HashMap<Queue, VecDeque<Bytes>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(super) struct Queue {
+struct Queue {
     namespace: String,
     name: String,
     kind: TaskQueueType,
-    pub(super) is_sticky: bool,
+    is_sticky: bool,
     build_id: String,
 }
 
@@ -59,6 +61,10 @@ impl Queue {
 }
 
 impl Polls {
+    pub(super) fn have_ended(&self) -> bool {
+        self.open.is_empty()
+    }
+
     /// The number of polled queues that are not sticky.
     pub(super) fn normal_queues(&self) -> usize {
         self.open.keys().filter(|queue| !queue.is_sticky).count()
@@ -156,9 +162,13 @@ impl Injector {
         })
         .await;
 
-        self.update(|state| {
-            state.polls.open.entry(queue.clone()).or_insert_with(|| (0, call.clone())).0 += 1
+        self.update(|State { polls, .. }| {
+            polls.open.entry(queue.clone()).or_insert_with(|| (0, call.clone())).0 += 1;
+            if queue.is_sticky {
+                polls.sticky.entry(queue.clone()).or_insert_with(|| call.clone());
+            }
         });
+
         let queue = queue.clone();
         let open = self.on_drop(move |state| {
             let Some((count, _)) = state.polls.open.get_mut(&queue) else { return };
@@ -211,13 +221,13 @@ impl Injector {
         }
     }
 
-    /// Ends all polls, and holds new ones. Returns the queues that were polled, each with one of its polls.
-    pub(super) fn suspend_polls(&self) -> Vec<(Queue, Call)> {
+    /// Ends all polls, and holds new ones. Returns the number of polled queues that are not sticky.
+    pub(super) fn suspend_polls(&self) -> usize {
         let polled = self.update(|State { polls, .. }| {
             polls.generation += 1;
             polls.is_suspended = true;
             polls.earlier_queues.extend(polls.open.keys().map(|queue| queue.name.clone()));
-            polls.open.iter().map(|(queue, (_, call))| (queue.clone(), call.clone())).collect()
+            polls.normal_queues()
         });
         self.0.polls_changed.notify_waiters();
         polled
@@ -228,14 +238,13 @@ impl Injector {
         self.0.polls_changed.notify_waiters();
     }
 
-    /// Spares the runs of a dead worker the timeout of its sticky queue.
-    pub(super) async fn abandon_sticky_queue(&self, queue: &Queue, poll: &Call) {
-        let request = ShutdownWorkerRequest {
-            namespace: queue.namespace.clone(),
-            sticky_task_queue: queue.name.clone(),
-            ..Default::default()
-        };
-        // Without it, the runs only wait longer.
-        let _ = self.0.upstream.call(poll, "ShutdownWorker", &request).await;
+    /// Spares the runs of dead workers the timeout of their sticky queues.
+    pub(super) async fn abandon_sticky_queues(&self) {
+        let sticky = std::mem::take(&mut self.state().polls.sticky);
+        for (Queue { namespace, name, .. }, poll) in sticky {
+            let request = ShutdownWorkerRequest { namespace, sticky_task_queue: name, ..Default::default() };
+            // Without it, the runs only wait longer.
+            let _ = self.0.upstream.call(&poll, "ShutdownWorker", &request).await;
+        }
     }
 }

@@ -176,3 +176,28 @@ async fn seeds_spare_a_token_and_a_single_attempt(env: &Env) -> Result<()> {
     assert_eq!(handle.result().await?, 13);
     Ok(())
 }
+
+#[workflow]
+async fn crowd(cx: &Cx) -> Result<()> {
+    let children = (0..10).map(|number| cx.child(counter, false).id(format!("child-{number}")));
+    cx.join_all(children).await.into_iter().try_for_each(|counted| counted.map(drop))?;
+    Ok(())
+}
+
+#[everlog_testing::chaos(seeds = 5, faults(kill_worker))]
+async fn no_task_of_a_busy_worker_has_to_time_out(env: &Env) -> Result<()> {
+    env.dep(Effects::default());
+    env.activity(count);
+    env.workflow(counter);
+    env.start(crowd, ()).id("crowd").await?.result().await?;
+
+    for id in (0..10).map(|number| format!("child-{number}")).chain(["crowd".to_owned()]) {
+        for event in env.client().handle_untyped(&id).history().await?.events {
+            assert!(
+                !matches!(event.attributes, Some(Attributes::WorkflowTaskTimedOutEventAttributes(_))),
+                "{id}"
+            );
+        }
+    }
+    Ok(())
+}
