@@ -62,4 +62,5 @@ runs:
           sleep 0.1
         done
         cat "$log"
-        sed -n 's/^node 1 pid [0-9]* api \([^ ]*\).*/address=\1/p' "$log" >> "$GITHUB_OUTPUT"
+        # The address of a cluster follows those of its nodes.
+        sed -nE 's/^(node 1 pid [0-9]+|cluster) api ([^ ]+).*/address=\2/p' "$log" | tail -n 1 >> "$GITHUB_OUTPUT"

@@ -23,8 +23,7 @@ pub trait Target: Send + Sync + 'static {
     /// Whether every node is ready, so that the cluster tolerates the loss of one.
     fn is_healthy(&self) -> BoxFuture<'_, bool>;
 
-    /// Kills or pauses a node. Resolves once it is down, with the rest of the fault, which ends when the cluster serves
-    /// again.
+    /// Kills or pauses a node. Resolves once it is down.
     fn fail_node<'a>(&'a self, failure: NodeFailure<'a>) -> BoxFuture<'a, Failover>;
 
     /// Resolves when the workers are dead.
@@ -44,8 +43,11 @@ pub trait Target: Send + Sync + 'static {
     }
 }
 
-/// Resolves when a cluster serves again after [`Target::fail_node`].
-pub type Failover = BoxFuture<'static, ()>;
+/// The rest of a node's failure.
+pub struct Failover {
+    /// Resolves when the cluster serves again.
+    pub done: BoxFuture<'static, ()>,
+}
 
 /// The order to fail a node.
 pub struct NodeFailure<'a> {

@@ -5,7 +5,7 @@ use clap::{Command, CommandFactory as _};
 use super::{Cli, describe};
 
 /// Commands that run a process, or produce a file in a format of its own.
-const WITHOUT_JSON: [&str; 5] = ["dev", "server", "demo-worker", "completion", "man"];
+const WITHOUT_JSON: [&str; 6] = ["dev", "dev-node", "server", "demo-worker", "completion", "man"];
 
 #[test]
 fn every_command_has_json_and_the_connection_flags() {

@@ -66,7 +66,7 @@ impl Target for Embedded {
             {
                 workers.watchdog.fail(&format!("the test server has not recovered: {error}"));
             }
-            ready(()).boxed()
+            Failover { done: ready(()).boxed() }
         })
     }
 

@@ -3,7 +3,7 @@
 //! An outage can lose an activity task on its way to a worker. That costs an attempt, which may be the last, and a
 //! timeout, which may be long. So an outage begins only when no task is on its way, and until it is over, the calls
 //! that could create one wait. A workflow task can be lost too, with a node that relays it. No call shows when one is
-//! on its way, so a node fails only after a quiet moment. Activities and workflow tasks keep running while a node fails.
+//! on its way, so a node fails only after a quiet moment. The tasks that workers have keep running meanwhile.
 
 use std::time::{Duration, SystemTime};
 
@@ -42,7 +42,8 @@ impl Injector {
     /// Kills a node now, whatever is in flight. Resolves when the cluster is healthy again.
     pub async fn kill_node(&self) {
         let outage = self.force_outage(Kind::KillNode).await;
-        self.fail_node(Kind::KillNode, "").await.await;
+        let failover = self.fail_node(Kind::KillNode, "").await;
+        failover.done.await;
         drop(outage);
         self.wait_healthy().await;
     }
@@ -130,7 +131,7 @@ impl Injector {
             } else {
                 let failover = injector.fail_node(kind, &occasion).await;
                 drop(has_begun);
-                failover.await;
+                failover.done.await;
             }
             injector.state().work.spend_of_all(began.elapsed());
             drop(outage);

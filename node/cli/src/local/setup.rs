@@ -15,7 +15,7 @@ use super::DataDir;
 #[derive(Debug, Args)]
 pub(crate) struct Contents {
     /// Create this namespace at startup, in addition to `default`. Can be repeated.
-    #[arg(long)]
+    #[arg(long, short)]
     namespace: Vec<String>,
     /// Register a search attribute in these namespaces, such as `Customer=Keyword`. Can be repeated.
     #[arg(long, value_name = "NAME=TYPE", value_parser = search_attribute)]

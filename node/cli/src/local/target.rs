@@ -192,7 +192,7 @@ impl Target for Processes {
 
             // The supervisor restarts a killed node.
             node.signal(if kind == Kind::PauseNode { Signal::STOP } else { Signal::KILL });
-            failover(self.cluster.clone(), victim, leaders.len()).boxed()
+            Failover { done: failover(self.cluster.clone(), victim, leaders.len()).boxed() }
         })
     }
 
