@@ -99,6 +99,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.instance }} is skewed, or the node cannot reach a quorum to compare it with."
+      - alert: EverlogNodeSlow
+        expr: everlog_node_unhealthy{kind="slow"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is much slower than its peers, and has given up its shards. `everlog cluster status` names the resource."
+      - alert: EverlogOverloaded
+        expr: min_over_time(everlog_admission_waiting{kind="new"}[10m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "New work keeps waiting for admission on {{ $labels.instance }}. `everlog top` shows who sends it."
       - alert: EverlogHighFileDescriptorUsage
         expr: process_open_fds{job="everlog"} / process_max_fds > 0.7
         for: 5m
@@ -117,6 +129,19 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "More than 5 % of calls fail with server-side errors."
+      - alert: EverlogWorkflowTasksFailing
+        expr: sum by (namespace, name) (everlog_problems{cause="WORKFLOW_TASK_FAILING"}) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Workflows of type {{ $labels.name }} in namespace {{ $labels.namespace }} cannot continue, often because of a release. `everlog problems` shows the error."
+      - alert: EverlogActivitiesFailing
+        # A single workflow that keeps failing is rarely an outage.
+        expr: sum by (namespace, name) (everlog_problems{cause=~"(ACTIVITY|LOCAL_ACTIVITY|NEXUS_OPERATION|WORKFLOW)_FAILING"}) >= 5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.name }} in namespace {{ $labels.namespace }} keeps failing for {{ $value }} workflows. `everlog problems` shows the error."
       - alert: EverlogQueueWithoutWorkers
         expr: sum by (namespace_name, taskqueue_name) (everlog_backlog_without_workers) > 0
         for: 5m

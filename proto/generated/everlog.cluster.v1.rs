@@ -34,9 +34,9 @@ pub mod raft_message {
         /// The request failed, with this error message.
         #[prost(string, tag = "9")]
         Rejected(::prost::alloc::string::String),
-        /// A liveness probe, which the receiver echoes.
-        #[prost(bool, tag = "10")]
-        Probe(bool),
+        /// A liveness probe. The request is empty, and the reply is the receiver's latest report.
+        #[prost(message, tag = "10")]
+        Probe(super::NodeReport),
         /// A short internal RPC request, or its reply.
         #[prost(bytes, tag = "11")]
         Internal(::prost::bytes::Bytes),
@@ -44,6 +44,32 @@ pub mod raft_message {
         #[prost(message, tag = "12")]
         Notice(super::Notice),
     }
+}
+/// The speed and the load of a node, as it has measured them in the last seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct NodeReport {
+    /// False while the node is starting, and while it is not eligible for leadership.
+    #[prost(bool, tag = "1")]
+    pub is_healthy: bool,
+    /// The mean wait of a task for a thread, the duration of a sync, and the round trip to the nearest peer.
+    #[prost(uint64, tag = "2")]
+    pub cpu_micros: u64,
+    #[prost(uint64, tag = "3")]
+    pub disk_micros: u64,
+    #[prost(uint64, tag = "4")]
+    pub network_micros: u64,
+    /// The round trip to the farthest peer, without queueing.
+    #[prost(uint64, tag = "5")]
+    pub round_trip_micros: u64,
+    /// The node has served more than one namespace.
+    #[prost(bool, tag = "6")]
+    pub is_shared: bool,
+    /// It has dispatched tasks from a backlog.
+    #[prost(bool, tag = "7")]
+    pub has_backlog: bool,
+    /// Work has waited in its admission queue.
+    #[prost(bool, tag = "8")]
+    pub is_overloaded: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {

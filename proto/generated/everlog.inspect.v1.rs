@@ -576,6 +576,8 @@ pub struct ExplainWorkflowRequest {
     pub workflow_id: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub run_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub schedule_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for ExplainWorkflowRequest {
     const NAME: &'static str = "ExplainWorkflowRequest";
@@ -629,6 +631,18 @@ pub struct Explanation {
     pub waits: ::prost::alloc::vec::Vec<Wait>,
     #[prost(uint32, tag = "11")]
     pub omitted_waits: u32,
+    #[prost(string, tag = "12")]
+    pub schedule_id: ::prost::alloc::string::String,
+    #[prost(int32, tag = "13")]
+    pub attempt: i32,
+    #[prost(string, tag = "14")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(string, tag = "15")]
+    pub identity: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "16")]
+    pub close_time: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(string, tag = "17")]
+    pub next_run_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Explanation {
     const NAME: &'static str = "Explanation";
@@ -672,6 +686,16 @@ pub struct Wait {
     pub position_is_partial: bool,
     #[prost(message, optional, tag = "15")]
     pub child: ::core::option::Option<Explanation>,
+    #[prost(message, optional, tag = "16")]
+    pub worker: ::core::option::Option<WorkerState>,
+    #[prost(bool, tag = "17")]
+    pub is_cancel_requested: bool,
+    #[prost(message, repeated, tag = "18")]
+    pub signals: ::prost::alloc::vec::Vec<ReceivedSignal>,
+    #[prost(uint64, tag = "19")]
+    pub skipped_actions: u64,
+    #[prost(uint64, tag = "20")]
+    pub buffered_actions: u64,
 }
 impl ::prost::Name for Wait {
     const NAME: &'static str = "Wait";
@@ -681,6 +705,112 @@ impl ::prost::Name for Wait {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/everlog.inspect.v1.Wait".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReceivedSignal {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for ReceivedSignal {
+    const NAME: &'static str = "ReceivedSignal";
+    const PACKAGE: &'static str = "everlog.inspect.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "everlog.inspect.v1.ReceivedSignal".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/everlog.inspect.v1.ReceivedSignal".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WorkerState {
+    #[prost(enumeration = "worker_state::Liveness", tag = "1")]
+    pub liveness: i32,
+    #[prost(string, tag = "2")]
+    pub identity: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub task_queue: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "4")]
+    pub last_seen_time: ::core::option::Option<::prost_types::Timestamp>,
+}
+/// Nested message and enum types in `WorkerState`.
+pub mod worker_state {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Liveness {
+        Unspecified = 0,
+        Polling = 1,
+        Alive = 2,
+        Gone = 3,
+    }
+    impl Liveness {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "LIVENESS_UNSPECIFIED",
+                Self::Polling => "LIVENESS_POLLING",
+                Self::Alive => "LIVENESS_ALIVE",
+                Self::Gone => "LIVENESS_GONE",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "LIVENESS_UNSPECIFIED" => Some(Self::Unspecified),
+                "LIVENESS_POLLING" => Some(Self::Polling),
+                "LIVENESS_ALIVE" => Some(Self::Alive),
+                "LIVENESS_GONE" => Some(Self::Gone),
+                _ => None,
+            }
+        }
+    }
+}
+impl ::prost::Name for WorkerState {
+    const NAME: &'static str = "WorkerState";
+    const PACKAGE: &'static str = "everlog.inspect.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "everlog.inspect.v1.WorkerState".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/everlog.inspect.v1.WorkerState".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SlotHolder {
+    #[prost(message, optional, tag = "1")]
+    pub worker: ::core::option::Option<WorkerState>,
+    #[prost(uint64, tag = "2")]
+    pub count: u64,
+    #[prost(string, tag = "3")]
+    pub workflow_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub activity_type: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "5")]
+    pub since: ::core::option::Option<::prost_types::Timestamp>,
+}
+impl ::prost::Name for SlotHolder {
+    const NAME: &'static str = "SlotHolder";
+    const PACKAGE: &'static str = "everlog.inspect.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "everlog.inspect.v1.SlotHolder".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/everlog.inspect.v1.SlotHolder".into()
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -708,6 +838,8 @@ pub struct QueueState {
     pub rate_limit_is_from_worker: bool,
     #[prost(string, repeated, tag = "10")]
     pub other_polled_versions: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "11")]
+    pub holders: ::prost::alloc::vec::Vec<SlotHolder>,
 }
 impl ::prost::Name for QueueState {
     const NAME: &'static str = "QueueState";
@@ -777,6 +909,8 @@ pub struct Problem {
     pub run_id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "10")]
     pub wait: ::core::option::Option<Wait>,
+    #[prost(string, tag = "11")]
+    pub schedule_id: ::prost::alloc::string::String,
 }
 impl ::prost::Name for Problem {
     const NAME: &'static str = "Problem";
@@ -884,15 +1018,23 @@ pub enum Cause {
     Unspecified = 0,
     Quarantined = 1,
     Paused = 2,
-    WorkflowTaskFailing = 3,
-    ActivityFailing = 4,
-    NexusOperationFailing = 5,
-    NoPollers = 6,
-    VersionWithoutWorkers = 7,
-    ActivityPaused = 8,
-    ConcurrencyLimit = 9,
-    RateLimit = 10,
-    Backlog = 11,
+    CallRejected = 3,
+    WorkflowTaskFailing = 4,
+    ActivityFailing = 5,
+    LocalActivityFailing = 6,
+    NexusOperationFailing = 7,
+    WorkflowFailing = 8,
+    WorkerGone = 9,
+    NoPollers = 10,
+    VersionWithoutWorkers = 11,
+    WorkerSilent = 12,
+    ActivityPaused = 13,
+    ConcurrencyLimit = 14,
+    RateLimit = 15,
+    Backlog = 16,
+    CancellationPending = 17,
+    UpdateUnfinished = 18,
+    ScheduleBlocked = 19,
     WorkflowTaskRunning = 20,
     ActivityRunning = 21,
     ActivityDelayed = 22,
@@ -902,6 +1044,8 @@ pub enum Cause {
     StartDelay = 26,
     Timer = 27,
     Signal = 28,
+    ScheduleStarting = 29,
+    ScheduleIdle = 30,
 }
 impl Cause {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -913,15 +1057,23 @@ impl Cause {
             Self::Unspecified => "CAUSE_UNSPECIFIED",
             Self::Quarantined => "CAUSE_QUARANTINED",
             Self::Paused => "CAUSE_PAUSED",
+            Self::CallRejected => "CAUSE_CALL_REJECTED",
             Self::WorkflowTaskFailing => "CAUSE_WORKFLOW_TASK_FAILING",
             Self::ActivityFailing => "CAUSE_ACTIVITY_FAILING",
+            Self::LocalActivityFailing => "CAUSE_LOCAL_ACTIVITY_FAILING",
             Self::NexusOperationFailing => "CAUSE_NEXUS_OPERATION_FAILING",
+            Self::WorkflowFailing => "CAUSE_WORKFLOW_FAILING",
+            Self::WorkerGone => "CAUSE_WORKER_GONE",
             Self::NoPollers => "CAUSE_NO_POLLERS",
             Self::VersionWithoutWorkers => "CAUSE_VERSION_WITHOUT_WORKERS",
+            Self::WorkerSilent => "CAUSE_WORKER_SILENT",
             Self::ActivityPaused => "CAUSE_ACTIVITY_PAUSED",
             Self::ConcurrencyLimit => "CAUSE_CONCURRENCY_LIMIT",
             Self::RateLimit => "CAUSE_RATE_LIMIT",
             Self::Backlog => "CAUSE_BACKLOG",
+            Self::CancellationPending => "CAUSE_CANCELLATION_PENDING",
+            Self::UpdateUnfinished => "CAUSE_UPDATE_UNFINISHED",
+            Self::ScheduleBlocked => "CAUSE_SCHEDULE_BLOCKED",
             Self::WorkflowTaskRunning => "CAUSE_WORKFLOW_TASK_RUNNING",
             Self::ActivityRunning => "CAUSE_ACTIVITY_RUNNING",
             Self::ActivityDelayed => "CAUSE_ACTIVITY_DELAYED",
@@ -931,6 +1083,8 @@ impl Cause {
             Self::StartDelay => "CAUSE_START_DELAY",
             Self::Timer => "CAUSE_TIMER",
             Self::Signal => "CAUSE_SIGNAL",
+            Self::ScheduleStarting => "CAUSE_SCHEDULE_STARTING",
+            Self::ScheduleIdle => "CAUSE_SCHEDULE_IDLE",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -939,15 +1093,23 @@ impl Cause {
             "CAUSE_UNSPECIFIED" => Some(Self::Unspecified),
             "CAUSE_QUARANTINED" => Some(Self::Quarantined),
             "CAUSE_PAUSED" => Some(Self::Paused),
+            "CAUSE_CALL_REJECTED" => Some(Self::CallRejected),
             "CAUSE_WORKFLOW_TASK_FAILING" => Some(Self::WorkflowTaskFailing),
             "CAUSE_ACTIVITY_FAILING" => Some(Self::ActivityFailing),
+            "CAUSE_LOCAL_ACTIVITY_FAILING" => Some(Self::LocalActivityFailing),
             "CAUSE_NEXUS_OPERATION_FAILING" => Some(Self::NexusOperationFailing),
+            "CAUSE_WORKFLOW_FAILING" => Some(Self::WorkflowFailing),
+            "CAUSE_WORKER_GONE" => Some(Self::WorkerGone),
             "CAUSE_NO_POLLERS" => Some(Self::NoPollers),
             "CAUSE_VERSION_WITHOUT_WORKERS" => Some(Self::VersionWithoutWorkers),
+            "CAUSE_WORKER_SILENT" => Some(Self::WorkerSilent),
             "CAUSE_ACTIVITY_PAUSED" => Some(Self::ActivityPaused),
             "CAUSE_CONCURRENCY_LIMIT" => Some(Self::ConcurrencyLimit),
             "CAUSE_RATE_LIMIT" => Some(Self::RateLimit),
             "CAUSE_BACKLOG" => Some(Self::Backlog),
+            "CAUSE_CANCELLATION_PENDING" => Some(Self::CancellationPending),
+            "CAUSE_UPDATE_UNFINISHED" => Some(Self::UpdateUnfinished),
+            "CAUSE_SCHEDULE_BLOCKED" => Some(Self::ScheduleBlocked),
             "CAUSE_WORKFLOW_TASK_RUNNING" => Some(Self::WorkflowTaskRunning),
             "CAUSE_ACTIVITY_RUNNING" => Some(Self::ActivityRunning),
             "CAUSE_ACTIVITY_DELAYED" => Some(Self::ActivityDelayed),
@@ -957,6 +1119,8 @@ impl Cause {
             "CAUSE_START_DELAY" => Some(Self::StartDelay),
             "CAUSE_TIMER" => Some(Self::Timer),
             "CAUSE_SIGNAL" => Some(Self::Signal),
+            "CAUSE_SCHEDULE_STARTING" => Some(Self::ScheduleStarting),
+            "CAUSE_SCHEDULE_IDLE" => Some(Self::ScheduleIdle),
             _ => None,
         }
     }

@@ -17,7 +17,7 @@ use std::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, AtomicU64},
     },
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
@@ -52,6 +52,8 @@ use crate::{
 };
 
 const LOCK_FILE: &str = "lock";
+/// Exists only during a [`Store::sync_probe`].
+const PROBE_FILE: &str = "probe";
 
 /// The configuration of a [`Store`].
 #[derive(Clone, Copy, Debug)]
@@ -126,6 +128,7 @@ pub struct Store {
 }
 
 struct Inner {
+    disk: Arc<dyn Disk>,
     wal: Wal,
     tables: Tables,
     flusher: Arc<Flusher>,
@@ -161,7 +164,9 @@ pub struct StoreMetrics {
     pub log_records: u64,
     /// Group commits: writes that are each followed by one sync.
     pub log_batches: u64,
+    /// The number of finished syncs of the log, and their total duration.
     pub log_syncs: u64,
+    pub log_sync_micros: u64,
     pub log_bytes: u64,
     /// Records that were copied forward so that an old segment could be deleted.
     pub log_moved: u64,
@@ -242,13 +247,14 @@ impl Store {
         // A store without an SSTable has applied nothing.
         let newest = version.sstables.last().map(|newest| newest.properties().clone()).unwrap_or_default();
         let memtable_bytes_max = options.checkpoint.memtable_bytes_max;
-        let (wal, recovered) = wal::open(disk, options.wal, options.allow_tail_loss)?;
+        let (wal, recovered) = wal::open(disk.clone(), options.wal, options.allow_tail_loss)?;
         let tables = Tables::new(value_log, version, newest.watermarks, memtable_bytes_max, damage.clone());
         let barrier = wal.clone();
         let flusher =
             Arc::new(Flusher::new(table_set.clone(), newest.last, Box::new(move || barrier.barrier())));
 
         let inner = Arc::new(Inner {
+            disk,
             wal,
             tables: tables.clone(),
             flusher: flusher.clone(),
@@ -441,6 +447,7 @@ impl Store {
             log_records: read(&wal.records),
             log_batches: read(&wal.batches),
             log_syncs: read(&wal.syncs),
+            log_sync_micros: read(&wal.sync_micros),
             log_bytes: read(&wal.bytes),
             log_moved: read(&wal.moved),
             log_segments: self.inner.wal.extent().count as u64,
@@ -469,6 +476,20 @@ impl Store {
     /// Blocks until all earlier appends are durable.
     pub fn sync_log(&self) -> Result<(), Error> {
         self.inner.wal.barrier()
+    }
+
+    /// Returns a blocking function that times the sync of a small write, for a disk whose log is idle.
+    pub fn sync_probe(&self) -> impl FnOnce() -> io::Result<Duration> + Send + use<> {
+        let disk = self.inner.disk.clone();
+        move || {
+            let file = disk.open(PROBE_FILE)?;
+            let began = Instant::now();
+            let synced = file.write_at(0, &[0]).and_then(|()| file.sync_data());
+            let took = began.elapsed();
+
+            disk.remove(PROBE_FILE)?;
+            synced.map(|()| took)
+        }
     }
 
     /// The fault that currently keeps the store from accepting writes, if any.

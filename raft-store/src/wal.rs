@@ -86,6 +86,7 @@ pub(crate) struct WalMetrics {
     pub(crate) records: AtomicU64,
     pub(crate) batches: AtomicU64,
     pub(crate) syncs: AtomicU64,
+    pub(crate) sync_micros: AtomicU64,
     pub(crate) bytes: AtomicU64,
     pub(crate) moved: AtomicU64,
 }

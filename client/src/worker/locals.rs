@@ -1,6 +1,7 @@
 //! Local activities: run by the worker that runs the workflow, within its workflow task.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 use everlog_proto::api::common::v1::WorkflowExecution;
@@ -21,16 +22,24 @@ const TEST_BACKOFF_MAX: Duration = Duration::from_millis(100);
 pub(super) struct Locals {
     shared: Arc<Shared>,
     running: JoinSet<LocalDone>,
+    /// The retries that were not yet reported to the server.
+    retries: Arc<AtomicU32>,
 }
 
 impl Locals {
     pub(super) fn new(shared: &Arc<Shared>) -> Self {
-        Self { shared: Arc::clone(shared), running: JoinSet::new() }
+        Self { shared: Arc::clone(shared), running: JoinSet::new(), retries: Arc::default() }
     }
 
     pub(super) fn begin(&mut self, execution: &WorkflowExecution, tasks: Vec<LocalTask>, has_timer: bool) {
         for task in tasks {
-            self.running.spawn(run(Arc::clone(&self.shared), execution.clone(), task, has_timer));
+            self.running.spawn(run(
+                Arc::clone(&self.shared),
+                execution.clone(),
+                task,
+                has_timer,
+                Arc::clone(&self.retries),
+            ));
         }
     }
 
@@ -44,6 +53,11 @@ impl Locals {
                 None => std::future::pending().await,
             }
         }
+    }
+
+    /// The number of retries since the last call.
+    pub(super) fn take_retries(&self) -> u32 {
+        self.retries.swap(0, Ordering::Relaxed)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -62,6 +76,7 @@ async fn run(
     execution: WorkflowExecution,
     task: LocalTask,
     has_timer: bool,
+    retries: Arc<AtomicU32>,
 ) -> LocalDone {
     let retry = task.options.retry.clone().unwrap_or_default();
     let began = Instant::now();
@@ -97,6 +112,7 @@ async fn run(
         let Some(delay) = delay else { return LocalDone { seq: task.seq, attempt, result: Err(failed) } };
         tokio::time::sleep(if test.is_some() { delay.min(TEST_BACKOFF_MAX) } else { delay }).await;
         attempt += 1;
+        retries.fetch_add(1, Ordering::Relaxed);
     }
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_proto::api::command::v1::Command as WireCommand;
+use everlog_proto::api::common::v1::MeteringMetadata;
 use everlog_proto::api::common::v1::{Payloads, WorkflowExecution};
 use everlog_proto::api::enums::v1::{QueryResultType, TaskQueueKind, WorkflowTaskFailedCause};
 use everlog_proto::api::history::v1::HistoryEvent;
@@ -124,7 +125,8 @@ async fn handle_one(
                 }
                 notify_interceptors(shared, &task, &execution, received, None);
                 in_flight.expect_results(done.commands.len());
-                return in_flight.complete(complete(shared, handler, &task, &execution, done)).await;
+                let completion = complete(shared, handler, &task, &execution, done, locals.take_retries());
+                return in_flight.complete(completion).await;
             }
             Reply::Late => {
                 let message =
@@ -251,6 +253,7 @@ async fn complete(
     task: &PollWorkflowTaskQueueResponse,
     execution: &WorkflowExecution,
     done: Done,
+    local_retries: u32,
 ) -> Option<PollWorkflowTaskQueueResponse> {
     let stays = !done.closed && !shared.is_stopping();
     let mut messages = done.rejections;
@@ -272,6 +275,10 @@ async fn complete(
         sticky_attributes: sticky_queue.map(|name| to_sticky(shared, name)),
         return_new_workflow_task: !shared.is_stopping() || done.heartbeat,
         force_create_new_workflow_task: done.heartbeat,
+        metering_metadata: (local_retries > 0).then(|| MeteringMetadata {
+            nonfirst_local_activity_execution_attempts: local_retries,
+            ..Default::default()
+        }),
         query_results: to_results(shared, done.answers),
         namespace: shared.client.namespace().to_owned(),
         resource_id: format!("workflow:{}", execution.workflow_id),

@@ -13,7 +13,7 @@
 //! # The checks of one call
 //!
 //! A `StartWorkflowExecution` of 1 MiB for the namespace `orders` passes these checks, in this order. Each runs as soon
-//! as its inputs are known. Only step 5 waits; the others reject, usually with `RESOURCE_EXHAUSTED`.
+//! as its inputs are known. Only step 8 waits; the others reject, usually with `RESOURCE_EXHAUSTED`.
 //!
 //! | | when | check | holds |
 //! | --- | --- | --- | --- |
@@ -21,24 +21,23 @@
 //! | 2 | authenticated | the caller's share of the connections and calls | `ConnectionPermit`, `CallPermits` |
 //! | 3 | receiving | the caller's share of the bytes [`in_flight`] | [`in_flight::RequestPermit`] |
 //! | 4 | received | the call and its bytes, plus its [`decoded_size`], are charged to `orders` instead | the same |
-//! | 5 | | the turn of `orders` among large requests | |
-//! | 6 | decoded, authorized | free memory | |
-//! | 7 | | the limit on [`waiting`] calls, which a start skips | [`waiting::WaitPermit`] |
-//! | 8 | | the [`rate`] limits of `orders` and of the node | |
-//! | 9 | | free disk space | |
-//! | 10 | | each [`quota`]: connections, open workflows, stored bytes | [`quota::StoragePermit`] |
-//! | 11 | routed | the share of `orders` in the shard's mailbox | `Permit` |
-//! | 12 | answered | its share of the unread responses | `ResponsePermit` |
+//! | 5 | decoded, authorized | free memory and disk space | |
+//! | 6 | | the limit on [`waiting`] calls, which a start skips | [`waiting::WaitPermit`] |
+//! | 7 | | the [`rate`] limits of `orders` and of the node | |
+//! | 8 | | its turn in the admission queue, by its `priority` | [`Seats`] |
+//! | 9 | | each [`quota`]: connections, open workflows, stored bytes | [`quota::StoragePermit`] |
+//! | 10 | routed | the share of `orders` in the shard's mailbox | `Permit` |
+//! | 11 | answered | its share of the unread responses | `ResponsePermit` |
 //!
-//! [`crate::grpc::service`] runs steps 2 to 5 while it reads the call, and `Admission::admit` is steps 6 to 10. If the
-//! call is forwarded, the leader checks only the bytes in flight and its free memory again, and then runs step 11.
+//! [`crate::grpc::service`] runs steps 2 to 4 while it reads the call, and `Admission::admit` is steps 5 to 9. If the
+//! call is forwarded, the leader checks only the bytes in flight and its free memory again, and then runs step 10.
 //!
 //! # Parts in other crates
 //!
+//! - [`everlog_common::admission`] is the queue, in which the node's own work waits too.
 //! - [`everlog_common::tenant`] has the tenants, budgets and permits that the ports and drivers use too.
-//! - In `everlog-runtime`, `net` has steps 1 and 12, which belong to a connection. `drivers::shares` has step 11, and
-//!   `drivers::permits` limits work that the node starts itself. `lifecycle::memory` and `storage::disk_space` measure
-//!   for steps 6 and 9.
+//! - In `everlog-runtime`, `net` has steps 1 and 11, which belong to a connection. `drivers::shares` has step 10.
+//!   `lifecycle::memory` and `storage::disk_space` measure for step 5.
 //! - The sans-IO engine has budgets in `shard::pins`, `queue::map` and `deployment::directory`. It has no locks, so it
 //!   releases amounts explicitly instead of holding permits.
 //!
@@ -47,20 +46,27 @@
 pub mod decoded_size;
 pub mod in_flight;
 pub mod pages;
+mod priority;
 pub mod quota;
 pub mod rate;
 pub(crate) mod request;
 pub mod waiting;
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
-use everlog_common::tenant::CallBudgets;
+use everlog_common::{
+    admission::{AdmissionQueue, Overloaded, Seats, Work},
+    tenant::CallBudgets,
+};
 use everlog_engine::cluster::Namespace;
 use everlog_types::access::Role;
 use tonic::Status;
 
 use self::{
-    in_flight::{InFlightBytes, LargeRequestLimiter},
+    in_flight::{InFlightBytes, JsonParser, SMALL_BYTES_MAX},
     pages::PageBuffers,
     quota::{Growth, Quotas, StoragePermit},
     rate::{Class, RateLimiter},
@@ -70,7 +76,10 @@ use self::{
 use crate::{
     auth::Requirement,
     backend::Backend,
-    checks::dynamic_config::{DynamicConfig, RateLimit},
+    checks::{
+        dynamic_config::{DynamicConfig, RateLimit},
+        version::Client,
+    },
     status,
 };
 
@@ -83,7 +92,8 @@ pub struct Admission {
     dynamic: Arc<DynamicConfig>,
     pub(crate) calls: CallBudgets,
     pub in_flight: InFlightBytes,
-    pub large_requests: LargeRequestLimiter,
+    pub json: JsonParser,
+    queue: AdmissionQueue,
     pub waiting: WaitingCalls,
     rates: RateLimiter,
     pub quotas: Arc<Quotas>,
@@ -96,9 +106,18 @@ pub(crate) struct Candidate<'a> {
     pub(crate) request: &'a dyn ApiRequest,
     pub(crate) operation: &'static str,
     pub(crate) requirement: Requirement,
+    pub(crate) client: &'a Client,
+    /// The time until the caller's deadline.
+    pub(crate) remaining: Option<Duration>,
     pub(crate) message_bytes: usize,
     pub(crate) is_forwarded: bool,
     pub(crate) connection: Option<&'a Weak<()>>,
+}
+
+impl Candidate<'_> {
+    fn is_read(&self) -> bool {
+        self.requirement == Requirement::Role(Role::Read)
+    }
 }
 
 /// The permits that a call holds against the limits of its namespace.
@@ -106,17 +125,19 @@ pub(crate) struct Candidate<'a> {
 pub(crate) struct NamespacePermits {
     _wait: Option<WaitPermit>,
     _storage: StoragePermit,
+    pub(crate) seats: Option<Seats>,
 }
 
 impl Admission {
     pub(crate) fn new(backend: Backend, dynamic: Arc<DynamicConfig>, quotas: Arc<Quotas>) -> Admission {
         let memory = backend.node.request_bytes_max();
         Admission {
+            queue: backend.node.admission_queue(),
             backend,
             dynamic,
             calls: CallBudgets::new(memory),
             in_flight: InFlightBytes::new(memory),
-            large_requests: LargeRequestLimiter::default(),
+            json: JsonParser::default(),
             waiting: WaitingCalls::default(),
             rates: RateLimiter::default(),
             quotas,
@@ -125,14 +146,14 @@ impl Admission {
     }
 
     /// Admits a call to its namespace. A call that `validate` rejects counts against the rate limits, but no quota.
-    pub(crate) fn admit(
+    pub(crate) async fn admit(
         &self,
         call: &Candidate<'_>,
         validate: impl FnOnce() -> Result<(), Status>,
     ) -> Result<NamespacePermits, Status> {
         let Candidate { namespace, request, .. } = *call;
-        let is_read = call.requirement == Requirement::Role(Role::Read);
-        let growth = if is_read { Growth::None } else { request.growth() };
+        let (priority, class) = priority::of(call);
+        let growth = if call.is_read() { Growth::None } else { request.growth() };
         let is_new_work = growth == Growth::NewWork;
 
         // Also for forwarded calls, since the work takes memory on the shard's leader.
@@ -141,6 +162,9 @@ impl Admission {
         }
         // The remaining limits apply once, on the node that the client called.
         if call.is_forwarded {
+            if priority.is_some() {
+                self.queue.observe_call(&namespace.id);
+            }
             return Ok(NamespacePermits::default());
         }
 
@@ -153,11 +177,17 @@ impl Admission {
             wait = Some(permit.ok_or_else(status::too_many_polls)?);
         }
 
-        self.check_rates(namespace, request.class())?;
+        self.check_rates(namespace, class)?;
         validate()?;
 
         if is_new_work && self.backend.node.is_low_on_disk() {
             return Err(status::low_disk_space());
+        }
+
+        let mut seats = None;
+        if let Some(priority) = priority {
+            let work = Work { is_long_poll: request.waits(), ..Work::new(&namespace.id, priority) };
+            seats = Some(self.wait_for_turn(work, call.message_bytes, call.remaining).await?);
         }
 
         if let Some(connection) = call.connection {
@@ -170,7 +200,20 @@ impl Admission {
         let stored_bytes = call.message_bytes + request.children() * RUN_BYTES;
         let storage = self.quotas.admit_bytes(namespace, growth, stored_bytes)?;
 
-        Ok(NamespacePermits { _wait: wait, _storage: storage })
+        Ok(NamespacePermits { _wait: wait, _storage: storage, seats })
+    }
+
+    /// Waits in the admission queue, for a request of this size whose caller waits for the `remaining` time.
+    pub async fn wait_for_turn(
+        &self,
+        work: Work,
+        bytes: usize,
+        remaining: Option<Duration>,
+    ) -> Result<Seats, Status> {
+        // A small request must not wait for the log to write all large ones.
+        let priority = if bytes > SMALL_BYTES_MAX { work.priority.lowered() } else { work.priority };
+        let work = Work { priority, ..work }.with_bytes(bytes);
+        self.queue.admit_call(work, remaining).await.map_err(|Overloaded| status::overloaded())
     }
 
     /// Counts a call against the rate limits of its namespace and of the node.
@@ -186,16 +229,15 @@ impl Admission {
             )
         };
 
-        let limit = match class {
-            Class::Execution => &api.rate,
-            Class::Visibility => &api.visibility_rate,
-        };
+        let is_list = class == Class::Visibility;
+        let limit = if is_list { &api.visibility_rate } else { &api.rate };
         if !admits(&namespace.id, class, limit) {
             return Err(status::rate_limited());
         }
 
         // The empty name stands for the whole node.
-        if !admits("", Class::Execution, &self.dynamic.api("").total_rate) {
+        let class = if is_list { Class::Read } else { class };
+        if !admits("", class, &self.dynamic.api("").total_rate) {
             return Err(status::node_rate_limited());
         }
         Ok(())

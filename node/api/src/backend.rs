@@ -28,7 +28,7 @@ mod workers;
 
 use std::sync::Arc;
 
-use everlog_common::time_skipping::TimeSkipping;
+use everlog_common::{admission::AdmissionQueue, time_skipping::TimeSkipping};
 use everlog_engine::{cluster, entity::EntityRequest, typed::Typed, workflow::reply::Reply};
 use everlog_state::base::{audit::AuditEvent, reject::Reject};
 use everlog_types::{id::ShardId, time::Time};
@@ -136,6 +136,9 @@ pub trait LocalNode: Send + Sync {
 
     /// Queues an audit record for a call that reached no shard, such as a denied one.
     fn audit(&self, _act: AuditEvent) {}
+
+    /// The queue in which the calls of this node wait, together with its own work.
+    fn admission_queue(&self) -> AdmissionQueue;
 
     /// Returns whether disk space is so low that new work must be rejected.
     fn is_low_on_disk(&self) -> bool;

@@ -12,7 +12,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use everlog_common::status::{NOT_APPLIED, not_applied};
+use everlog_common::{
+    admission::give_up_seats,
+    status::{NOT_APPLIED, not_applied},
+};
 use everlog_state::base::reject::Reject;
 use everlog_types::{
     id::{NamespaceId, NodeId, ShardId, SlotId},
@@ -116,6 +119,7 @@ async fn retry_loop(call: &Call, slot: SlotId, retry: Retry, here: &Here<'_>) ->
             RouteError::NotHere | RouteError::Lost => {}
         }
 
+        give_up_seats();
         if tried.elapsed() >= BACKOFF_RESET_AFTER {
             // The attempt was at the leader for a while, as a long poll is, so this is a new failure.
             failing_since = Instant::now();

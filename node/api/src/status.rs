@@ -27,8 +27,9 @@ use tonic::{Code, Status};
 const TEXT_BYTES_MAX: usize = 4000;
 const TRUNCATION_MARK: &str = "... <truncated>";
 
-/// The error text while a shard has no leader. A node cannot distinguish an election from an uninitialized cluster.
-pub const NO_LEADER: &str = "a shard has no leader at the moment, try again (a new cluster must be bootstrapped with `everlog cluster init`)";
+/// The error text while a shard has no leader: during an election, without a quorum, or before the bootstrap.
+pub const NO_LEADER: &str = "a shard has no leader at the moment, try again. If this lasts, too many nodes are down \
+                             for a quorum, or the cluster is not bootstrapped; `everlog cluster status` tells which";
 
 /// Converts a rejection from the engine to a status.
 pub fn of_reject(reject: Reject) -> Status {
@@ -227,6 +228,12 @@ pub fn low_memory() -> Status {
     of_reject(Reject::Overloaded(
         "this node is close to its memory limit; new work is rejected, retry later".into(),
     ))
+}
+
+pub fn overloaded() -> Status {
+    let text =
+        "the cluster is overloaded, and this call of the namespace would not be served in time; retry later";
+    of_reject(Reject::Overloaded(text.into()))
 }
 
 pub fn over_quota(resource: &str, cause: ResourceExhaustedCause) -> Status {

@@ -19,6 +19,7 @@ use everlog_engine::{
     queue::{Description, QueueKey},
     standalone::request::StandaloneRequest,
     visibility::Counts,
+    wait::rejections::Subject,
     workflow::{
         leader_state::StartedTask,
         nexus::{Outcome as NexusOutcome, callback::Completion},
@@ -299,6 +300,10 @@ impl LocalNode for Fake {
         Time(1_800_000_000_000_000_000)
     }
 
+    fn admission_queue(&self) -> everlog_common::admission::AdmissionQueue {
+        everlog_common::admission::AdmissionQueue::new(1)
+    }
+
     fn is_low_on_disk(&self) -> bool {
         self.is_low_on_disk
     }
@@ -529,6 +534,12 @@ impl Waits for Fake {
     async fn explain(&self, _: &Namespace, _: &str, _: &str) -> Result<inspect::Explanation, CallError> {
         Err(CallError::Lost)
     }
+
+    async fn explain_schedule(&self, _: &Namespace, _: &str) -> Result<inspect::Explanation, CallError> {
+        Err(CallError::Lost)
+    }
+
+    fn record_rejection(&self, _: WorkflowKey, _: Subject, _: &str, _: &str) {}
 
     async fn problems(&self, _: &[Arc<Namespace>], _: Duration) -> inspect::ListProblemsResponse {
         Default::default()

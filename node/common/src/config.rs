@@ -165,6 +165,8 @@ pub struct Raft {
     pub lag_entries_max: u64,
     /// The interval of leader balancing. 0 disables it.
     pub balance_ms: u64,
+    /// A node is slow if it adds this much latency to a call, and four times as much as its peers. 0 disables that.
+    pub slow_node_ms: u64,
     /// The interval of the consistency check between replicas. 0 disables it.
     pub consistency_check_ms: u64,
 }
@@ -306,6 +308,7 @@ impl Default for Raft {
             snapshot_bytes_per_second: 100 << 20,
             lag_entries_max: 40_000,
             balance_ms: 2_000,
+            slow_node_ms: 100,
             consistency_check_ms: 60_000,
         }
     }

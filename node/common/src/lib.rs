@@ -1,8 +1,9 @@
-//! Shared infrastructure of a node: configuration, metrics, size limits, and the seams for the clock, the network,
-//! randomness, TLS and traces.
+//! Shared infrastructure of a node: configuration, metrics, size limits, the admission queue, and the seams for the
+//! clock, the network, randomness, TLS and traces.
 
 use tokio::sync::watch;
 
+pub mod admission;
 pub mod audit;
 pub mod clock;
 pub mod config;

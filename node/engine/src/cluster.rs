@@ -41,7 +41,7 @@ mod tests;
 
 pub use self::{
     api_keys::ApiKey,
-    attributes::custom_attributes,
+    attributes::{custom_attribute, custom_attributes},
     describe::{Features, describe_namespace, list_search_attributes, namespace_config, updated_namespace},
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeInfo, force_new_cluster},

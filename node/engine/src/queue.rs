@@ -52,7 +52,7 @@ use crate::deployment::WorkerVersion;
 pub use self::{
     config::Config,
     map::{BacklogStats, Description, Queues},
-    poller::{PollId, Poller, RATE_PER_SECOND_DEFAULT},
+    poller::{LastPoll, PollId, Poller, RATE_PER_SECOND_DEFAULT},
     protocol::returned,
     status::Status,
     summary::Summary,
@@ -289,14 +289,14 @@ impl Queue {
             None => self.end_rate_of(now, poller.worker()),
         }
 
-        self.seen(now, &poller);
+        self.seen(now, &poller, false);
         self.waiting.insert(now, poller);
         self.dispatch(now, out);
     }
 
     pub(crate) fn cancel_poll(&mut self, now: Time, id: PollId) {
         if let Some(poller) = self.waiting.remove(id) {
-            self.seen(now, &poller);
+            self.seen(now, &poller, false);
         }
     }
 
@@ -437,7 +437,7 @@ impl Queue {
     fn dispatch(&mut self, now: Time, out: &mut VecDeque<Output>) {
         self.matched.expire(now);
         while let Some(poller) = self.waiting.pop_ended(now) {
-            self.seen(now, &poller);
+            self.seen(now, &poller, false);
             out.push_back(Output::PollerTimedOut { queue: self.key.clone(), poller });
         }
         while let Some(task) = self.backlog.pop_expired(now) {
@@ -467,8 +467,7 @@ impl Queue {
                 return;
             };
 
-            self.seen(now, &poller);
-            self.last_poll_got_task = true;
+            self.seen(now, &poller, true);
             self.matched.insert(now, task.key.clone());
             self.meters.dispatched(now, task.priority());
 
@@ -549,11 +548,11 @@ impl Queue {
         }
     }
 
-    fn seen(&mut self, now: Time, poller: &Poller) {
+    fn seen(&mut self, now: Time, poller: &Poller, got_task: bool) {
         self.used_at = now;
         self.polled_at = Some(now);
-        self.last_poll_got_task = false;
-        self.history.seen(now, poller);
+        self.last_poll_got_task = got_task;
+        self.history.seen(now, poller, got_task);
 
         if poller.max_tasks_per_second.is_some()
             && let Some(rate) = &mut self.worker_rate

@@ -33,6 +33,8 @@ pub use self::scenario::{Scenario, check, check_with};
 /// The applied state of one shard.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryTables {
+    /// The most entities of a namespace that a tick may wake.
+    pub admitted_wakes: Option<usize>,
     rows: BTreeMap<Vec<u8>, Vec<u8>>,
     pub limits: Arc<Limits>,
     pub written: Written,
@@ -196,6 +198,10 @@ impl Rows for MemoryTables {
 }
 
 impl StateReader for MemoryTables {
+    fn admit_wakes(&self, _: Option<rows::Kind>, _: &NamespaceId, due: usize) -> usize {
+        self.admitted_wakes.map_or(due, |admitted| admitted.min(due))
+    }
+
     fn limits(&self, _: &NamespaceId) -> Arc<Limits> {
         self.limits.clone()
     }

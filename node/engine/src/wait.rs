@@ -1,19 +1,30 @@
 //! The reasons for which work waits, for `everlog why`, `problems` and `limits`. Nothing here changes a state.
 //!
-//! [`of_run`] finds what a run's own state says. A task queue, a semaphore or a child may be in another shard, so the
-//! caller completes such a wait through its [`Lookup`]. [`sentence`] then puts it into words.
+//! [`of_run`] finds what a run's own state says. A task queue, a worker, a semaphore or a child may be in another
+//! shard, so the caller completes such a wait through its [`Lookup`]. [`rejections`] adds the calls that never reached
+//! the run, and [`sentence`] puts it all into words.
 
 pub mod limits;
 pub mod problems;
 pub mod queued;
+pub mod rejections;
 #[cfg(test)]
 mod scenarios;
+pub mod schedule;
 pub mod sentence;
+pub mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use everlog_proto::inspect::v1::{Cause, ConcurrencyLimit, Wait};
+use everlog_proto::{
+    api::{
+        enums::v1::{TimeoutType, WorkflowExecutionStatus},
+        history::v1::{HistoryEvent, history_event::Attributes},
+    },
+    inspect::v1::{Cause, ConcurrencyLimit, Explanation, ReceivedSignal, Wait, WorkerState},
+};
 use everlog_state::{
+    activity::all_deadlines,
     base::codec::Proto,
     semaphore::{Claim, Ticket},
     task::Offer,
@@ -24,6 +35,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::text::truncated,
+    derived::problem,
     entity::quarantine::Quarantine,
     workflow::{
         failures::{error_text, is_benign},
@@ -40,6 +52,8 @@ const WAITS_PER_CAUSE_MAX: usize = 8;
 const CHILDREN_MAX: usize = 128;
 /// The `name` of a pause that ends automatically.
 const HISTORY_LIMIT: &str = "history limit";
+/// The `name` of a workflow task that follows a heartbeat of the previous one.
+const HEARTBEATING: &str = "heartbeating";
 const REASON_BYTES_MAX: usize = 1_000;
 
 /// A wait, as far as its run's state describes it.
@@ -56,6 +70,8 @@ pub enum Lookup {
     Queue(Offer),
     Semaphore(Ticket),
     Child(WorkflowKey),
+    /// The worker in [`Wait::worker`].
+    Worker,
 }
 
 /// All that a run waits for, in [`order`]. Empty if it is closed.
@@ -78,16 +94,59 @@ pub fn of_run(state: &StateReply) -> Vec<RunWait> {
         waits.of_operation(operation);
     }
     waits.of_messages();
-    for (id, timer) in run.timers.iter() {
-        let wait = Wait { id: id.clone(), until: waits.time(timer.fire_at), ..Wait::default() };
-        waits.add(Cause::Timer, timer.started_time, wait, None);
-    }
+    waits.of_timers();
 
-    if waits.all.is_empty() && run.has_completed_task() {
-        waits.add(Cause::Signal, run.latest, Wait::default(), None);
+    // A cancellation and an update are not what the code waits for.
+    let is_request =
+        |it: &RunWait| matches!(it.wait.cause(), Cause::CancellationPending | Cause::UpdateUnfinished);
+    if waits.all.iter().all(is_request) && run.has_completed_task() {
+        waits.add(Cause::Signal, run.latest, Wait { signals: waits.last_signals(), ..Wait::default() }, None);
     }
     waits.all.sort_by_key(|it| order(&it.wait));
     waits.all
+}
+
+/// Adds a rejection to the waits of its run, in place of the timeouts that it has caused.
+pub fn add_rejection(waits: &mut Vec<RunWait>, run: &Execution, rejection: &rejections::Rejection) {
+    if let Some(wait) = rejection.wait(run) {
+        waits.retain(|it| !rejection.explains(run, it.wait.cause(), &it.wait.name));
+        waits.push(RunWait { wait: Proto(wait), lookup: None });
+        waits.sort_by_key(|it| order(&it.wait));
+    }
+}
+
+/// Fills in what an explanation says about the run itself.
+pub fn identify(explanation: &mut Explanation, run: &Execution) {
+    explanation.run_id = run.run_id().to_owned();
+    explanation.workflow_type = run.workflow_type().to_owned();
+    explanation.status = run.status;
+    explanation.attempt = run.start.attempt;
+    explanation.close_time = run.close_time.map(|time| run.wall_time(time).proto());
+    explanation.next_run_id =
+        if run.is_ended_by_reset() { run.reset_run_id() } else { &run.new_run_id }.to_owned();
+
+    if run.is_running() {
+        explanation.error = error_text(run.start.continued_failure.as_ref());
+    } else if let Some(cancellation) = run.requests.cancellation.as_deref()
+        && run.status() == WorkflowExecutionStatus::Canceled
+    {
+        explanation.error = cancellation.reason.clone();
+        explanation.identity = cancellation.identity.clone();
+    }
+}
+
+/// Fills in the reason for a close, from the run's last event.
+pub fn add_close_reason(explanation: &mut Explanation, close: &HistoryEvent) {
+    match &close.attributes {
+        Some(Attributes::WorkflowExecutionFailedEventAttributes(failed)) => {
+            explanation.error = error_text(failed.failure.as_ref());
+        }
+        Some(Attributes::WorkflowExecutionTerminatedEventAttributes(terminated)) => {
+            explanation.error = truncated(&terminated.reason, REASON_BYTES_MAX);
+            explanation.identity = terminated.identity.clone();
+        }
+        _ => {}
+    }
 }
 
 /// The sort key of a wait: its cause, and then its age. For a child, the cause is the one at the end of the chain.
@@ -131,7 +190,7 @@ pub fn of_quarantine(quarantine: &Quarantine) -> Wait {
     }
 }
 
-/// The wait behind a problem of the run itself, or of its activity or operation `event_id`.
+/// The wait behind a problem of the run itself, or of its activity, operation or update `event_id`.
 fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
     let mut waits = Waits { run, all: Vec::new() };
     match (run.activities.get(&event_id), run.nexus.operations.get(&event_id)) {
@@ -139,7 +198,10 @@ fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
         (_, Some(operation)) => waits.of_operation(operation),
         _ => waits.of_workflow(),
     }
-    waits.all.into_iter().map(|it| it.wait.0).find(|wait| wait.cause == cause)
+
+    let update = run.updates.accepted.iter().find(|(_, update)| update.event_id == event_id);
+    let is_wanted = |wait: &Wait| wait.cause == cause && update.is_none_or(|(id, _)| wait.id == *id);
+    waits.all.into_iter().map(|it| it.wait.0).find(is_wanted)
 }
 
 struct Waits<'a> {
@@ -185,16 +247,40 @@ impl Waits<'_> {
 
         let tasks = &run.tasks.problems;
         if tasks.is_persistent {
+            let name = tasks.error_type.clone();
             let wait =
-                Wait { attempt: tasks.count as i32 + 1, error: tasks.error.clone(), ..Wait::default() };
+                Wait { name, attempt: tasks.count as i32 + 1, error: tasks.error.clone(), ..Wait::default() };
             self.add(Cause::WorkflowTaskFailing, tasks.since, wait, None);
         }
 
-        if run.is_backing_off() {
-            let until = self.time(run.execution_time);
+        if let Some(local) = run.tasks.failing_local_activity.as_deref() {
+            let wait = Wait {
+                name: local.name.clone(),
+                attempt: local.failed_attempts.saturating_add(1),
+                error: local.error.clone(),
+                until: run.timers.get(&local.timer_id).and_then(|timer| self.time(timer.fire_at)),
+                ..Wait::default()
+            };
+            self.add(Cause::LocalActivityFailing, local.since, wait, None);
+        }
+
+        let keeps_failing = problem::keeps_failing(run);
+        if keeps_failing || run.is_backing_off() {
+            let cause = if keeps_failing { Cause::WorkflowFailing } else { Cause::StartDelay };
+            let until = self.time(run.execution_time).filter(|_| run.is_backing_off());
             let error = error_text(run.start.continued_failure.as_ref());
             let wait = Wait { until, error, attempt: run.start.attempt, ..Wait::default() };
-            self.add(Cause::StartDelay, run.start_time, wait, None);
+            self.add(cause, run.start_time, wait, None);
+        }
+
+        if let Some(cancellation) = run.requests.cancellation.as_deref() {
+            let identity = cancellation.identity.clone();
+            let wait = Wait { identity, error: cancellation.reason.clone(), ..Wait::default() };
+            self.add(Cause::CancellationPending, cancellation.time, wait, None);
+        }
+        for (id, update) in &run.updates.accepted {
+            let wait = Wait { id: id.clone(), name: update.name.clone(), ..Wait::default() };
+            self.add(Cause::UpdateUnfinished, update.time, wait, None);
         }
 
         let needs_slot = !run.is_paused() && (!run.is_backing_off() || !run.updates.admitted.is_empty());
@@ -209,7 +295,13 @@ impl Waits<'_> {
             let identity = task.identity.clone();
             let until = self.time(task.deadline);
             let wait = Wait { identity, until, attempt: task.attempt, ..Wait::default() };
-            self.add(Cause::WorkflowTaskRunning, task.time, wait, None);
+            match state.workflow_task().filter(|task| task.original_scheduled_time < task.scheduled_time) {
+                Some(first) => {
+                    let wait = Wait { name: HEARTBEATING.to_owned(), ..wait };
+                    self.add(Cause::WorkflowTaskRunning, first.original_scheduled_time, wait, None);
+                }
+                None => self.add(Cause::WorkflowTaskRunning, task.time, wait, None),
+            }
         } else if run.can_dispatch()
             && let Some(task) = state.workflow_task()
         {
@@ -240,16 +332,35 @@ impl Waits<'_> {
         }
 
         if let Some(pause) = &activity.pause {
-            self.add_pause(Cause::ActivityPaused, pause, wait);
-        } else if let Some(start) = &activity.started {
-            let identity = start.identity.clone();
-            let until = activity.deadline().and_then(|it| self.time(it));
-            self.add(Cause::ActivityRunning, start.time, Wait { identity, until, ..wait }, None);
-        } else if let Some(claim) = activity.claim().filter(|claim| claim.waits()) {
+            self.add_pause(Cause::ActivityPaused, pause, wait.clone());
+        }
+
+        if let Some(start) = &activity.started {
+            let worker = WorkerState {
+                identity: start.identity.clone(),
+                task_queue: activity.queue().to_owned(),
+                last_seen_time: activity
+                    .heartbeat_time
+                    .filter(|at| *at >= start.time)
+                    .and_then(|at| self.time(at)),
+                ..WorkerState::default()
+            };
+            // Each heartbeat moves its own deadline.
+            let deadlines = all_deadlines(activity).filter(|(kind, _)| *kind != TimeoutType::Heartbeat);
+            let deadline = deadlines.map(|(_, at)| at).min().filter(|_| !activity.is_paused());
+            let wait = Wait {
+                identity: start.identity.clone(),
+                until: deadline.and_then(|it| self.time(it)),
+                worker: Some(worker),
+                is_cancel_requested: activity.cancel_requested(),
+                ..wait
+            };
+            self.add(Cause::ActivityRunning, start.time, wait, Some(Lookup::Worker));
+        } else if let Some(claim) = activity.claim().filter(|claim| claim.waits() && !activity.is_paused()) {
             self.add_claim(claim, wait);
         } else if let Some(offer) = pending::stored_activity_task(self.run, event_id) {
             self.add(Cause::Backlog, activity.scheduled_time, wait, Some(Lookup::Queue(offer)));
-        } else if failure.is_none() && !self.run.is_paused() {
+        } else if failure.is_none() && !activity.is_paused() && !self.run.is_paused() {
             self.add(Cause::ActivityDelayed, activity.first_scheduled_time, Wait { until, ..wait }, None);
         }
     }
@@ -279,6 +390,23 @@ impl Waits<'_> {
             ..Wait::default()
         };
         self.add(cause, operation.scheduled_time, wait, None);
+    }
+
+    fn of_timers(&mut self) {
+        let run = self.run;
+        let backoff = run.tasks.failing_local_activity.as_ref().map(|local| &local.timer_id);
+        for (id, timer) in run.timers.iter().filter(|(id, _)| Some(*id) != backoff) {
+            let until = self.time(timer.fire_at);
+            let wait = Wait { id: id.clone(), until, signals: self.last_signals(), ..Wait::default() };
+            self.add(Cause::Timer, timer.started_time, wait, None);
+        }
+    }
+
+    fn last_signals(&self) -> Vec<ReceivedSignal> {
+        let signals = self.run.requests.last_signals().iter();
+        signals
+            .map(|signal| ReceivedSignal { name: signal.name.clone(), time: self.time(signal.time) })
+            .collect()
     }
 
     fn of_messages(&mut self) {

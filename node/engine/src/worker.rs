@@ -22,6 +22,7 @@ use everlog_proto::api::{enums::v1::WorkerStatus, worker::v1::WorkerHeartbeat};
 use everlog_types::{id::NamespaceId, time::Time};
 use prost::Message;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::query::WorkerQuery;
 
@@ -68,6 +69,7 @@ struct NamespaceWorkers {
 #[derive(Debug)]
 struct Entry {
     received_at: Time,
+    identity_hash: u64,
     /// The encoded heartbeat, or `None` after a shutdown.
     heartbeat: Option<Arc<[u8]>>,
 }
@@ -150,6 +152,25 @@ impl Workers {
         part
     }
 
+    /// The time of the last heartbeat of each of these workers that has sent one.
+    pub fn last_heartbeats(
+        &self,
+        namespace_id: &NamespaceId,
+        identities: &BTreeSet<String>,
+    ) -> BTreeMap<String, Time> {
+        let wanted: BTreeMap<_, _> = identities.iter().map(|it| (xxh3_64(it.as_bytes()), it)).collect();
+        let mut times = BTreeMap::new();
+        for entry in
+            self.namespaces.get(namespace_id).into_iter().flat_map(|workers| workers.entries.values())
+        {
+            if let Some(&identity) = wanted.get(&entry.identity_hash) {
+                let time = times.entry(identity.clone()).or_insert(entry.received_at);
+                *time = entry.received_at.max(*time);
+            }
+        }
+        times
+    }
+
     pub fn len(&self) -> usize {
         self.namespaces.values().map(|workers| workers.entries.len()).sum()
     }
@@ -191,7 +212,12 @@ impl NamespaceWorkers {
         // Keep times strictly increasing per worker, even if the clock stalled or jumped backward.
         let received_at = self.remove(&key).map_or(now, |before| now.max(before + Duration::from_nanos(1)));
         let is_gone = heartbeat.status == WorkerStatus::Shutdown as i32;
-        let entry = Entry { received_at, heartbeat: (!is_gone).then(|| heartbeat.encode_to_vec().into()) };
+        let identity_hash = xxh3_64(heartbeat.worker_identity.as_bytes());
+        let entry = Entry {
+            received_at,
+            identity_hash,
+            heartbeat: (!is_gone).then(|| heartbeat.encode_to_vec().into()),
+        };
 
         self.bytes += entry.bytes(&key);
         self.order.insert((received_at, key.clone()));

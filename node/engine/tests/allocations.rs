@@ -68,7 +68,7 @@ const IDENTITY: &str = "12345@worker";
 #[test]
 fn an_activity_step_on_the_leader() {
     let cost = Cost::of(|leader| count(|| leader.step()));
-    cost.assert_within(Cost { allocations: 248, bytes: 69_000, payload_copies: 6 });
+    cost.assert_within(Cost { allocations: 247, bytes: 69_100, payload_copies: 6 });
 }
 
 #[test]

@@ -46,6 +46,8 @@ pub enum Cause {
     Operator,
     /// No other node can reach it.
     Network,
+    /// It is much slower than its peers.
+    Slow,
 }
 
 impl Cause {
@@ -55,6 +57,7 @@ impl Cause {
             Cause::Disk => "disk",
             Cause::Network => "network",
             Cause::Operator => "operator",
+            Cause::Slow => "slow",
         }
     }
 }
@@ -95,7 +98,7 @@ impl NodeHealth {
 
         let node_health = self.clone();
         metrics.on_scrape(move || {
-            for cause in [Cause::Clock, Cause::Disk, Cause::Operator, Cause::Network] {
+            for cause in [Cause::Clock, Cause::Disk, Cause::Operator, Cause::Network, Cause::Slow] {
                 let label = KindLabel { kind: cause.name() };
                 unhealthy.get_or_create(&label).set(i64::from(node_health.check(cause).is_err()));
             }

@@ -172,6 +172,8 @@ struct Inner {
     table: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     handlers: RwLock<Option<Handlers>>,
     is_cut_off: watch::Sender<bool>,
+    /// This node's reply to probes.
+    report: watch::Sender<proto::NodeReport>,
     /// The voters of each group. While this is empty, all nodes count.
     voters: Mutex<BTreeSet<Vec<NodeId>>>,
 }
@@ -239,6 +241,7 @@ impl Peers {
             table: Mutex::default(),
             handlers: RwLock::default(),
             is_cut_off: watch::Sender::default(),
+            report: watch::Sender::default(),
             voters: Mutex::default(),
         });
         tokio::spawn(Self::watch_quorum(Arc::downgrade(&inner)));
@@ -378,6 +381,20 @@ impl Peers {
             async move { connection::peer_client(channel).internal(request).await }
         });
         Ok(connection::within(timeout, answer).await?.into_inner().payload)
+    }
+
+    /// Sets the report with which this node answers probes.
+    pub fn set_report(&self, report: proto::NodeReport) {
+        self.inner.report.send_replace(report);
+    }
+
+    /// Requests the report of another node, on the stream of the heartbeats. `None` if it does not reply in time.
+    pub async fn probe(&self, node: NodeId) -> Option<proto::NodeReport> {
+        let probe = Body::Probe(proto::NodeReport::default());
+        match self.link(node).ok()?.request(Priority::Control, ShardId::new(0), probe, STATUS_TIMEOUT).await {
+            Ok(Body::Probe(report)) => Some(report),
+            _ => None,
+        }
     }
 
     /// Reads the system clock of another node.

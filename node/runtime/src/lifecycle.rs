@@ -10,6 +10,7 @@ pub mod clocks;
 pub mod expiry;
 pub mod extension;
 pub mod health;
+mod latency;
 pub mod memory;
 mod peer_monitor;
 pub mod ports;
@@ -25,6 +26,7 @@ use std::{
 
 use anyhow::anyhow;
 use everlog_common::{
+    admission::AdmissionQueue,
     clock::Clock,
     config::Config,
     metrics::{HealthChecks, Metrics},
@@ -91,6 +93,7 @@ pub struct Node {
     pub peers: Peers,
     pub disk_space: DiskSpace,
     pub memory: Memory,
+    pub admission: AdmissionQueue,
     /// The `Admin` gRPC service.
     pub admin: Admin,
     /// Becomes true when the shutdown begins.
@@ -248,6 +251,7 @@ fn node_tasks<'a>(
     tasks.add("shard coverage", coverage.compare(groups, peers));
     tasks.add("expiry", node.expiry.watch(metrics));
     tasks.add("memory", node.memory.watch(metrics));
+    tasks.add("latency", latency::monitor(node));
     tasks.add(
         "disk space",
         disk_space::watch(
@@ -275,9 +279,11 @@ fn node_tasks<'a>(
     );
     if config.raft.balance_ms > 0 {
         let every = Duration::from_millis(config.raft.balance_ms);
+        let is_overloaded = || node.admission.is_cluster_overloaded();
+        let stopping = node.stopping.clone();
         tasks.add(
             "leader balancing",
-            groups::balance(config.node_id, groups.clone(), peers.clone(), every, node.stopping.clone()),
+            groups::balance(config.node_id, groups.clone(), peers.clone(), every, is_overloaded, stopping),
         );
     }
     if config.raft.consistency_check_ms > 0 {

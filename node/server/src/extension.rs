@@ -84,7 +84,7 @@ impl Extension for Server {
 
     fn register(&self, handlers: &mut Handlers, node: &Node, context: &NodeContext) -> Box<dyn Operations> {
         let backups = Arc::new(Backups::new(context.clone(), node.config.clone(), handlers));
-        console::register(handlers, context, &backups);
+        console::register(handlers, node, context, &backups);
         import::register(handlers, context);
         quarantine::register(handlers, context);
         Box::new(ServerOperations { node: node.clone(), context: context.clone(), backups })

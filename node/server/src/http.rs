@@ -306,7 +306,7 @@ impl Http {
             let values: Vec<&str> = values.iter().map(String::as_str).collect();
             encoded(route, &values, &query, &body, style)
         };
-        let message = self.shared.admission.large_requests.parse(&tenant, bytes, parse).await?;
+        let message = self.shared.admission.json.parse(&tenant, bytes, parse).await?;
         drop(permit);
 
         if message.len() > FORWARDED_BYTES_MAX {

@@ -28,6 +28,10 @@ use crate::{
 
 pub use self::record::ActivityRecord;
 
+/// An attempt of a workflow's activity, or an update, is *long-running* after this time. Only then is it indexed for
+/// `everlog problems`, so that short ones write no index rows.
+pub const LONG_RUNNING_AFTER: Duration = Duration::from_secs(30);
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Activity {
     pub scheduled: Shared<Proto<ActivityTaskScheduledEventAttributes>>,
@@ -40,6 +44,8 @@ pub struct Activity {
     /// The latest `scheduled_time` that the log shows to have passed.
     pub reached_time: Time,
     pub started: Option<ActivityStart>,
+    /// The started attempt has been running for [`LONG_RUNNING_AFTER`].
+    pub is_long_running: bool,
     pub heartbeat_time: Option<Time>,
     pub heartbeat_details: Option<Proto<Payloads>>,
     pub last_failure: Option<Proto<Failure>>,
@@ -94,11 +100,13 @@ impl Item for Activity {
             + heap::input_overhead(details.map(|details| &details.0), None)
             + payload_bytes
             + 2 * self.last_identity.len()
+            + self.pause.as_ref().map_or(0, |pause| pause.identity.len() + pause.reason.len())
             + self.control_queue().map_or(0, str::len)
             + self.claim.as_ref().map_or(0, |claim| size_of_val(&**claim) + self.queue().len());
 
         let backoff = self.is_backing_off().then_some(self.scheduled_time);
-        let due = if self.is_paused() { None } else { self.deadline().into_iter().chain(backoff).min() };
+        let times = [self.deadline(), backoff, self.long_running_at()];
+        let due = if self.is_paused() { None } else { times.into_iter().flatten().min() };
 
         let stage = self.claim().map(|claim| claim.stage);
         let has_control_queue = self.control_queue().is_some();
@@ -110,6 +118,7 @@ impl Item for Activity {
                 + u8::from(stage == Some(Stage::Requested)) * Activity::REQUESTS_SLOT
                 + u8::from(stage == Some(Stage::Queued)) * Activity::QUEUED_FOR_SLOT
                 + u8::from(self.keeps_failing()) * Activity::KEEPS_FAILING
+                + u8::from(self.is_long_running) * Activity::LONG_RUNNING
                 + u8::from(has_control_queue) * Activity::HAS_CONTROL_QUEUE
                 + u8::from(has_control_queue && self.cancel_requested()) * Activity::AWAITS_CANCEL_COMMAND,
             names: Names::of(self.id()),
@@ -125,9 +134,17 @@ impl Activity {
     pub(crate) const AWAITS_CANCEL_COMMAND: u8 = 8;
     pub const QUEUED_FOR_SLOT: u8 = 16;
     pub const KEEPS_FAILING: u8 = 32;
+    pub const LONG_RUNNING: u8 = 64;
 
+    /// The time at which the started attempt becomes long-running, unless it is so already.
+    pub fn long_running_at(&self) -> Option<Time> {
+        self.started.as_ref().filter(|_| !self.is_long_running).map(|start| start.time + LONG_RUNNING_AFTER)
+    }
+
+    /// Whether its failures are a problem. They are not while a long-running attempt shows progress.
     pub fn keeps_failing(&self) -> bool {
-        self.has_persistent_failure && !self.is_paused()
+        let progresses = |start: &ActivityStart| self.heartbeat_time >= Some(start.time + LONG_RUNNING_AFTER);
+        self.has_persistent_failure && !self.is_paused() && !self.started.as_ref().is_some_and(progresses)
     }
 
     pub fn id(&self) -> &str {
@@ -235,6 +252,7 @@ impl Activity {
         if self.started.is_some() {
             assert!(self.last_started_time.is_some(), "a started attempt has left its start time");
         }
+        assert!(self.started.is_some() || !self.is_long_running, "only a started attempt is long-running");
         if self.has_persistent_failure {
             assert!(self.last_failure.is_some(), "a reported problem has its failure");
         }

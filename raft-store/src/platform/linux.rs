@@ -52,6 +52,16 @@ pub fn resident_memory() -> Option<ResidentMemory> {
     Some(ResidentMemory { total_bytes: bytes_of(&status, "VmRSS:")?, anonymous_bytes })
 }
 
+/// The processor time that this process has used, if the system reports it.
+pub fn cpu_time() -> Option<Duration> {
+    const TICK: Duration = Duration::from_millis(10);
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // The name may have spaces. After it, `utime` and `stime` are the 12th and 13th field (proc_pid_stat(5)).
+    let mut ticks =
+        stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(|field| field.parse::<u32>().ok());
+    Some(TICK * ticks.next()?? + TICK * ticks.next()??)
+}
+
 /// The memory that this process can use, if the system reports it.
 pub fn available_memory_bytes() -> Option<u64> {
     available_bytes(|path| fs::read_to_string(path).ok())

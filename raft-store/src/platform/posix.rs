@@ -30,6 +30,10 @@ pub fn resident_memory() -> Option<ResidentMemory> {
     None
 }
 
+pub fn cpu_time() -> Option<Duration> {
+    None
+}
+
 pub fn available_memory_bytes() -> Option<u64> {
     None
 }

@@ -228,11 +228,13 @@ impl Writer {
 
     /// The sync on which durability rests. A mutant omits it, and the power-cut test must notice.
     fn sync(&self, segment: &Segment) -> io::Result<()> {
-        self.shared.metrics.syncs.fetch_add(1, Ordering::Relaxed);
-        if mutant::is(Bug::NoSync) {
-            return Ok(());
-        }
-        segment.file.sync_data()
+        let began = Instant::now();
+        let synced = if mutant::is(Bug::NoSync) { Ok(()) } else { segment.file.sync_data() };
+
+        let metrics = &self.shared.metrics;
+        metrics.sync_micros.fetch_add(began.elapsed().as_micros() as u64, Ordering::Relaxed);
+        metrics.syncs.fetch_add(1, Ordering::Relaxed);
+        synced
     }
 }
 

@@ -25,6 +25,7 @@ mod backlog;
 mod client;
 mod kind;
 mod load;
+mod overload;
 mod peers;
 mod replace;
 mod report;
@@ -47,7 +48,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios a,b] [--seconds N]
                 [--warmup N] [--idle N] [--idle-peers N]
                 [--size GB | --replace GB | --turnover MINUTES | --backlog N | --scale N | --due N | --client]
-                [--aged [--workflows N]] [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
+                [--overload | --aged [--workflows N]]
+                [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
 
   --server     the Everlog binary to measure, such as an older one (default: build one)
   --servers    everlog-1, everlog-3, temporal, restate-1, restate-3 (default: the first four;
@@ -62,6 +64,7 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --turnover   only: start, complete and expire workflows for so many minutes; then delete all
   --backlog    only: start N workflows with a memory limit of 512 MB; then serve them
   --scale      only: on three nodes, drain 2N tasks; fire N timers; terminate and remove their workflows
+  --overload   only: on three nodes, offer up to five times the sustainable load; then a backfill, and timers
   --due        only: fire N timers that are due at the same time, on one node
   --client     only: compare the Rust crate with the official SDK: crates, build, processor time
   --aged       only: resume, back up and copy workflows that are 365 checkpoints old, and young ones
@@ -98,6 +101,7 @@ enum Campaign {
     Backlog(u64),
     Scale(u64),
     Due(u64),
+    Overload,
     Client,
     Aged,
 }
@@ -116,6 +120,12 @@ impl Bench {
     fn start(&self, kind: Kind, settings: &[String]) -> Result<Subject> {
         let settings = [settings, &self.options.settings].concat();
         subject::start(kind, self.server.as_deref(), &settings, &self.peers, &self.data)
+    }
+
+    /// Starts three nodes of Everlog on an empty directory, without lifting any limit.
+    fn start_with_defaults(&self) -> Result<Subject> {
+        subject::empty(&self.data)?;
+        subject::start_dev_server(self.server()?, 3, Vec::new(), &self.options.settings, &self.data)
     }
 
     /// Starts one node of Everlog on the existing data.
@@ -156,6 +166,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         Some(Campaign::Backlog(workflows)) => backlog::run(&bench, &mut page, workflows),
         Some(Campaign::Scale(workflows)) => scale::run(&bench, &mut page, workflows),
         Some(Campaign::Due(timers)) => turnover::fall_due(&bench, &mut page, timers),
+        Some(Campaign::Overload) => overload::run(&bench, &mut page),
         Some(Campaign::Aged) => aged::run(workspace, &bench, &mut page),
         Some(Campaign::Client) => client::run(workspace, &bench, &mut page),
     };
@@ -258,6 +269,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             "--turnover" => options.campaign = Some(Campaign::Turnover(value()?.parse()?)),
             "--scale" => options.campaign = Some(Campaign::Scale(value()?.parse::<NonZero<u64>>()?.get())),
             "--due" => options.campaign = Some(Campaign::Due(value()?.parse()?)),
+            "--overload" => options.campaign = Some(Campaign::Overload),
             "--client" => options.campaign = Some(Campaign::Client),
             "--aged" => options.campaign = Some(Campaign::Aged),
             "--workflows" => options.workflows = value()?.parse::<NonZero<u64>>()?.get(),

@@ -14,6 +14,11 @@ EXPIRY = 'everlog_expiry_timestamp_seconds kind="certificate"'
 LOST_ACTIONS = "schedule_action_errors", "schedule_missed_catchup_window", "schedule_buffer_overruns"
 DELIVERED, RETRIED = (f'callback_invocation_events outcome="{it}"' for it in ("success", "retryable_error"))
 LEADERS, REPLICAS = (f'everlog_cluster_check_failing check="{name}"' for name in ("leaders", "replicas"))
+SLOW, WAITING = 'everlog_node_unhealthy kind="slow"', 'everlog_admission_waiting kind="new"'
+
+
+def problems(cause):
+    return f'everlog_problems cause="{cause}",namespace="shop",name="charge"'
 
 
 def check(name):
@@ -41,6 +46,10 @@ HEALTHY = {
     'service_requests service_name="matching"': "0+1000",
     ERRORS: "0+1",
     CLOCK: 0,
+    SLOW: 0,
+    WAITING: 0,
+    problems("ACTIVITY_FAILING"): 1,
+    problems("PAUSED"): 100,
     OLD: 1,
     AGE: 10,
     UNPOLLED: 0,
@@ -55,6 +64,8 @@ FAULTS = [
     (None, {"up": "1 0 1", LEADERS: "0 0 1 0", REPLICAS: "0 1 1 1 0", check("applied"): "0 0 1 1 0"}),
     (None, {check("member"): "1x30 0"}),
     (None, {NEW: "1x60 _"}),
+    # A burst, and a release that is rolled back at once.
+    (None, {WAITING: "0 900x5 0", problems("WORKFLOW_TASK_FAILING"): "0 50 80 20 0"}),
     ("NodeDown", {"up": 0}),
     *(("NodeNotReady", {check(name): 1}) for name in CHECKS[:4]),
     ("ShardWithoutLeader", {LEADERS: 1}),
@@ -72,6 +83,10 @@ FAULTS = [
     ("RejectingNewWork", {"everlog_rejecting_new_work": 1}),
     ("DiskUnhealthy", {check("disk"): 1}),
     ("ClockSkew", {CLOCK: 1}),
+    ("NodeSlow", {SLOW: 1}),
+    ("Overloaded", {WAITING: 900}),
+    ("WorkflowTasksFailing", {problems("WORKFLOW_TASK_FAILING"): 1}),
+    *(("ActivitiesFailing", {problems(f"{it}_FAILING"): 3}) for it in ("ACTIVITY", "LOCAL_ACTIVITY", "WORKFLOW")),
     ("HighFileDescriptorUsage", {"process_open_fds": 80}),
     ("BackupOverdue", {BACKUP: 0}),
     ("CallsFailing", {ERRORS: "0+20"}),

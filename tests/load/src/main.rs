@@ -3,6 +3,7 @@
 
 mod aged;
 mod bulk;
+mod overload;
 mod scale;
 
 use std::{
@@ -42,7 +43,7 @@ struct Options {
     /// The task queue. By default a new one.
     #[arg(long, default_value_t = everlog_client::new_id())]
     queue: String,
-    /// Bytes of input of each workflow, for `start` and `hello`.
+    /// Bytes of input of each workflow, for `start`, `hello` and `offer`.
     #[arg(long, default_value_t = 16)]
     payload: usize,
     /// For `hello`: one in this many workflows never closes.
@@ -54,6 +55,9 @@ struct Options {
     /// For `accounts`: the number of its `n` days that each workflow lives through before the next one has its turn.
     #[arg(long, default_value_t = 1)]
     days_at_once: u32,
+    /// For `offer`: starts per second.
+    #[arg(long, default_value_t = 100.0)]
+    rate: f64,
     /// Sets the namespace's retention first, in seconds.
     #[arg(long)]
     retention: Option<u64>,
@@ -79,6 +83,10 @@ enum Scenario {
     Due,
     /// Workflows with a signal and an activity on each of `n` days; with a retention, among short ones.
     Accounts,
+    /// Starts of one activity at a fixed `rate`, without a worker.
+    Offer,
+    /// A worker for those, which also runs activities that heartbeat.
+    Heartbeat,
     // The phases of `scale.rs`, in their order.
     Fill,
     Drain,
@@ -147,7 +155,10 @@ async fn main() -> anyhow::Result<()> {
         .workflow(hello)
         .workflow(echoes)
         .workflow(sleeper)
+        .workflow(overload::order)
+        .workflow(overload::keep_beating)
         .activity(echo)
+        .activity(overload::beat)
         .max_concurrent(512);
     let outcome = match options.scenario {
         Scenario::Start => bulk::start(&client, options.plan, options.payload).await?,
@@ -161,6 +172,18 @@ async fn main() -> anyhow::Result<()> {
         Scenario::Accounts => {
             let Options { plan, n, days_at_once, retention, .. } = options;
             worker.run_during(aged::fill(&client, plan, n, days_at_once, retention.is_some())).await??
+        }
+        Scenario::Offer => {
+            let mut nodes = Vec::new();
+            for address in options.address.split(',') {
+                nodes.push(
+                    Client::connect(address).namespace(&options.namespace).queue(&options.queue).await?,
+                );
+            }
+            overload::offer(&nodes, options.rate, options.plan.seconds, options.payload).await?
+        }
+        Scenario::Heartbeat => {
+            worker.grace(Duration::ZERO).run_during(overload::heartbeat(&client)).await??
         }
         Scenario::Fill => scale::fill(&client, options.plan).await?,
         Scenario::Drain => scale::drain(&client, options.plan).await?,

@@ -1,6 +1,7 @@
 //! The steps of a plan. Each undoes its fault when it ends, except for what only an operator can repair.
 
 mod rot;
+mod slow;
 
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use futures::future::join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use tokio::time::sleep;
 
+pub(crate) use self::slow::slow_node;
 use crate::{
     check,
     operator::Operator,

@@ -192,7 +192,7 @@ impl Operator {
     }
 
     /// The status of each deployed node, or `None` if it does not respond.
-    async fn statuses(&self) -> Vec<(&Machine, Option<StatusReply>)> {
+    pub(crate) async fn statuses(&self) -> Vec<(&Machine, Option<StatusReply>)> {
         let status = async |machine| {
             let status = limited(STATUS_TIMEOUT, self.admin(machine).status(StatusRequest {})).await;
             (machine, status.ok().map(Response::into_inner))

@@ -135,6 +135,8 @@ pub(crate) enum Action {
     Recover,
     /// After all checks, one node stays down while the cluster is written to, and then while it is idle.
     LongOutage,
+    /// After all checks, the disk or the network of one node, or of all, stays slow under load.
+    SlowNode,
 }
 
 impl Action {
@@ -200,6 +202,7 @@ impl Action {
                 | Backup
                 | Restore
                 | LongOutage
+                | SlowNode
         )
     }
 
@@ -211,7 +214,7 @@ impl Action {
 
     /// Whether the run executes the step at a fixed stage, instead of at its time.
     pub(crate) fn is_final(self) -> bool {
-        matches!(self, Action::Restore | Action::Recover | Action::LongOutage)
+        matches!(self, Action::Restore | Action::Recover | Action::LongOutage | Action::SlowNode)
     }
 }
 
@@ -315,6 +318,7 @@ fn schedule(random: &mut StdRng, nodes: usize) -> Vec<Step> {
         0 | 1 => actions.extend([Action::Backup, Action::Backup, Action::Restore]),
         2 => actions.push(Action::Recover),
         3 | 4 => actions.push(Action::LongOutage),
+        5 => actions.push(Action::SlowNode),
         _ => {}
     }
     let clock_steps = actions.iter().filter(|action| matches!(action, Action::ClockStep(_))).count();

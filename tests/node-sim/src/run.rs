@@ -178,6 +178,9 @@ async fn direct(operator: &Operator) -> Result<()> {
         faults::long_outage(operator, step).await?;
         check::replicas(operator).await?;
     }
+    if let Some(step) = plan.step(Action::SlowNode) {
+        faults::slow_node(operator, step).await?;
+    }
     if plan.has_scheduled_backups {
         operator.await_scheduled_backups().await?;
     }

@@ -5,12 +5,11 @@
 //! requests, from their first byte until their response, and rejects the excess with a retryable error. Each tenant
 //! has a share, and small requests have an additional budget.
 //!
-//! [`LargeRequestLimiter`] prevents head-of-line blocking. Without it, a small request would wait for the log to write
-//! all large ones, and parsing large JSON bodies would occupy all runtime threads.
+//! [`JsonParser`] keeps large JSON bodies from occupying all runtime threads. Their namespace is unknown until they are
+//! parsed, so they cannot wait in the admission queue.
 
 use std::{
     collections::HashMap,
-    pin::pin,
     sync::{Arc, Mutex, PoisonError, Weak},
     time::Duration,
 };
@@ -28,16 +27,9 @@ use tonic::Status;
 use crate::status;
 
 /// Requests above this size count as large.
-const SMALL_BYTES_MAX: usize = 256 << 10;
+pub(super) const SMALL_BYTES_MAX: usize = 256 << 10;
 /// The capacity divided by this is the additional budget for small requests.
 const RESERVE_DIVISOR: usize = 8;
-/// The total size of the large requests that are handled concurrently. A larger request runs alone.
-const PERMIT_BYTES_MAX: usize = 2 << 20;
-/// A request releases its permits after this long: it is then waiting for something other than the disk, such as a
-/// worker.
-const PERMIT_TIME_MAX: Duration = Duration::from_millis(100);
-/// A request proceeds without permits after waiting this long, well within the default workflow task timeout of 10 s.
-const PERMIT_WAIT_MAX: Duration = Duration::from_secs(4);
 /// Larger JSON bodies are parsed one at a time, on the blocking thread pool.
 const SMALL_JSON_BYTES_MAX: usize = 16 << 10;
 /// A body that waits this long to be parsed is rejected.
@@ -109,21 +101,24 @@ impl InFlightBytes {
     }
 }
 
-/// A semaphore that serves tenants round-robin: only the head of each tenant's queue waits for the permits.
+/// Parses large JSON bodies one at a time, and serves tenants round-robin: only the head of each tenant's queue waits
+/// for the permit.
 #[derive(Debug)]
-struct RoundRobin {
-    permits: Arc<Semaphore>,
+pub struct JsonParser {
+    permit: Arc<Semaphore>,
     queues: Mutex<HashMap<Tenant, Weak<Semaphore>>>,
 }
 
-impl RoundRobin {
-    fn new(permits: usize) -> RoundRobin {
-        RoundRobin { permits: Arc::new(Semaphore::new(permits)), queues: Mutex::default() }
+impl Default for JsonParser {
+    fn default() -> JsonParser {
+        JsonParser { permit: Arc::new(Semaphore::new(1)), queues: Mutex::default() }
     }
+}
 
-    async fn acquire(&self, tenant: &Tenant, permits: usize) -> Option<OwnedSemaphorePermit> {
+impl JsonParser {
+    async fn acquire(&self, tenant: &Tenant) -> Option<OwnedSemaphorePermit> {
         let _head = self.queue(tenant).acquire_owned().await;
-        self.permits.clone().acquire_many_owned(permits as u32).await.ok()
+        self.permit.clone().acquire_owned().await.ok()
     }
 
     fn queue(&self, tenant: &Tenant) -> Arc<Semaphore> {
@@ -136,34 +131,6 @@ impl RoundRobin {
         queues.retain(|_, queue| queue.strong_count() > 0);
         queues.insert(tenant.clone(), Arc::downgrade(&queue));
         queue
-    }
-}
-
-/// Limits how many large requests are parsed and handled concurrently.
-#[derive(Debug)]
-pub struct LargeRequestLimiter {
-    handling: RoundRobin,
-    parsing: RoundRobin,
-}
-
-impl Default for LargeRequestLimiter {
-    fn default() -> LargeRequestLimiter {
-        LargeRequestLimiter { handling: RoundRobin::new(PERMIT_BYTES_MAX), parsing: RoundRobin::new(1) }
-    }
-}
-
-impl LargeRequestLimiter {
-    /// Runs `handling` for a request of `bytes` bytes: immediately if it is small, otherwise in the tenant's turn.
-    pub async fn handle<T>(&self, tenant: &Tenant, bytes: usize, handling: impl Future<Output = T>) -> T {
-        let mut handling = pin!(handling);
-        if bytes > SMALL_BYTES_MAX {
-            let _permit =
-                timeout(PERMIT_WAIT_MAX, self.handling.acquire(tenant, bytes.min(PERMIT_BYTES_MAX))).await;
-            if let Ok(response) = timeout(PERMIT_TIME_MAX, &mut handling).await {
-                return response;
-            }
-        }
-        handling.await
     }
 
     /// Runs `parse` for a JSON body of `bytes` bytes: inline if it is small, otherwise one at a time. The permit is
@@ -178,7 +145,7 @@ impl LargeRequestLimiter {
             return parse();
         }
 
-        let Ok(Some(permit)) = timeout(PARSE_WAIT_MAX, self.parsing.acquire(tenant, 1)).await else {
+        let Ok(Some(permit)) = timeout(PARSE_WAIT_MAX, self.acquire(tenant)).await else {
             let text = "too many large JSON requests are queued on this node; retry later";
             return Err(status::of_reject(Reject::Overloaded(text.into())));
         };
@@ -249,48 +216,27 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_requests_of_tenants_take_turns() {
-        let (limiter, order) = (&LargeRequestLimiter::default(), &Mutex::new(String::new()));
+    async fn large_json_bodies_of_tenants_take_turns() {
+        let (parser, order) = (&JsonParser::default(), &Mutex::new(String::new()));
         let request = |name: &'static str| async move {
-            let handling = async {
-                order.lock().unwrap().push_str(name);
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            };
-            limiter.handle(&Tenant::Named(name.into()), PERMIT_BYTES_MAX, handling).await;
+            let _permit = parser.acquire(&Tenant::named(name)).await;
+            order.lock().unwrap().push_str(name);
+            tokio::time::sleep(Duration::from_millis(10)).await;
         };
         futures::future::join_all(["a", "a", "a", "a", "a", "b", "b", "c"].map(request)).await;
         assert_eq!(*order.lock().unwrap(), "aabcabaa");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_requests_queue_for_permits_that_expire() {
-        let (limiter, start) = (&LargeRequestLimiter::default(), tokio::time::Instant::now());
-        let begins_after = |bytes, takes| {
-            limiter.handle(&Tenant::Unnamed, bytes, async move {
-                let waited = start.elapsed();
-                tokio::time::sleep(Duration::from_millis(takes)).await;
-                waited.as_millis()
-            })
-        };
-        let requests = [(4 << 20, 10), (1 << 20, 5_000), (1 << 20, 5_000), (2 << 20, 10), (100, 10)];
-        let waited =
-            futures::future::join_all(requests.map(|(bytes, takes)| begins_after(bytes, takes))).await;
-        assert_eq!(waited, [0, 10, 10, 110, 0]);
-        let before = start.elapsed();
-        let waited = futures::future::join_all((0..150).map(|_| begins_after(2 << 20, 5_000))).await;
-        assert_eq!(waited.last(), Some(&(before + PERMIT_WAIT_MAX).as_millis()));
-    }
-
-    #[tokio::test(start_paused = true)]
     async fn large_json_is_parsed_on_another_thread_or_rejected_without_a_permit() {
-        let (limiter, here) = (LargeRequestLimiter::default(), std::thread::current().id());
+        let (limiter, here) = (JsonParser::default(), std::thread::current().id());
         let thread = || Ok::<_, Status>(std::thread::current().id());
-        let taken = limiter.parsing.permits.try_acquire().unwrap();
+        let taken = limiter.permit.try_acquire().unwrap();
         assert_eq!(limiter.parse(&Tenant::Unnamed, SMALL_JSON_BYTES_MAX, thread).await.unwrap(), here);
         let rejection = limiter.parse(&Tenant::Unnamed, SMALL_JSON_BYTES_MAX + 1, thread).await.unwrap_err();
         assert_eq!(rejection.code(), Code::ResourceExhausted);
         drop(taken);
         assert_ne!(limiter.parse(&Tenant::Unnamed, SMALL_JSON_BYTES_MAX + 1, thread).await.unwrap(), here);
-        assert_eq!(limiter.parsing.permits.available_permits(), 1);
+        assert_eq!(limiter.permit.available_permits(), 1);
     }
 }

@@ -1,7 +1,9 @@
 //! The limits on calls per second on one node.
 //!
-//! Rates use a token bucket that refills at `rate` tokens per second, up to `rate * burst`. Lists and counts have a
-//! separate bucket, because each of them fans out to every shard. Forwarded calls are counted only on the node that
+//! Rates use token buckets that refill at `rate` tokens per second, up to `rate * burst`. As in Temporal, there is one
+//! for each priority: a call needs a token in its own bucket, and also takes one from those of all lower priorities,
+//! even if that leaves them in debt. So no call takes the tokens of a more important one. Lists and counts have a
+//! separate limit, because each of them fans out to every shard. Forwarded calls are counted only on the node that
 //! first received them.
 
 use std::{
@@ -15,58 +17,73 @@ use crate::checks::dynamic_config::Rate;
 
 /// At this many buckets, the full ones are evicted.
 const BUCKETS_MAX: usize = 10_000;
+const PRIORITIES: usize = 5;
 
 #[derive(Default)]
 pub struct RateLimiter {
-    buckets: Mutex<HashMap<(String, Class), Bucket>>,
+    /// By key, and by whether they are for lists.
+    buckets: Mutex<HashMap<(String, bool), Buckets>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+/// The kind of a call. Within a limit, earlier variants have a higher priority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Class {
-    Execution,
+    /// Starts, signals, updates, heartbeats and completions.
+    Progress,
+    /// Other changes, and reads of history.
+    Change,
+    /// Descriptions, queries, and reports of failures.
+    Read,
+    Poll,
+    /// Long polls for history.
+    ResultPoll,
+    /// Lists and counts.
     Visibility,
 }
 
-struct Bucket {
-    tokens: f64,
+struct Buckets {
+    /// By priority.
+    tokens: [f64; PRIORITIES],
     at: Time,
     /// The rate of the last call.
     rate: Rate,
 }
 
 impl RateLimiter {
-    /// Takes a token. Returns `false` if the bucket is empty.
-    pub fn admit(&self, namespace_id: &str, class: Class, rate: Rate, now: Time) -> bool {
+    /// Takes a token. Returns `false` if the bucket of the class is empty.
+    pub fn admit(&self, key: &str, class: Class, rate: Rate, now: Time) -> bool {
         if rate.calls_per_second <= 0.0 {
             return true;
         }
 
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
-        if buckets.len() >= BUCKETS_MAX {
-            // A full bucket is equivalent to a new one.
-            buckets.retain(|_, bucket| bucket.level(now) < capacity(bucket.rate));
+        let mut all = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        if all.len() >= BUCKETS_MAX {
+            // Full buckets are equivalent to new ones.
+            all.retain(|_, buckets| buckets.levels(now).iter().any(|level| *level < capacity(buckets.rate)));
         }
 
-        let bucket = buckets.entry((namespace_id.to_owned(), class)).or_insert(Bucket {
-            tokens: capacity(rate),
-            at: now,
-            rate,
-        });
-        bucket.rate = rate;
-        bucket.tokens = bucket.level(now);
-        bucket.at = bucket.at.max(now);
+        let is_list = class == Class::Visibility;
+        let full = Buckets { tokens: [capacity(rate); PRIORITIES], at: now, rate };
+        let buckets = all.entry((key.to_owned(), is_list)).or_insert(full);
+        buckets.rate = rate;
+        buckets.tokens = buckets.levels(now);
+        buckets.at = buckets.at.max(now);
 
-        if bucket.tokens < 1.0 {
+        let priority = if is_list { 0 } else { class as usize };
+        if buckets.tokens[priority] < 1.0 {
             return false;
         }
-        bucket.tokens -= 1.0;
+        for tokens in &mut buckets.tokens[priority..] {
+            *tokens -= 1.0;
+        }
         true
     }
 }
 
-impl Bucket {
-    fn level(&self, now: Time) -> f64 {
-        (self.tokens + now.since(self.at).as_secs_f64() * self.rate.calls_per_second).min(capacity(self.rate))
+impl Buckets {
+    fn levels(&self, now: Time) -> [f64; PRIORITIES] {
+        let added = now.since(self.at).as_secs_f64() * self.rate.calls_per_second;
+        self.tokens.map(|tokens| (tokens + added).min(capacity(self.rate)))
     }
 }
 
@@ -87,7 +104,7 @@ mod tests {
     fn a_burst_is_admitted_and_then_the_rate() {
         let limiter = RateLimiter::default();
         let start = Time(1_000_000_000);
-        let admitted = |at| (0..100).filter(|_| limiter.admit("n", Class::Execution, RATE, at)).count();
+        let admitted = |at| (0..100).filter(|_| limiter.admit("n", Class::Progress, RATE, at)).count();
         assert_eq!(admitted(start), 20);
         assert_eq!(admitted(start + Duration::from_millis(500)), 5);
         assert_eq!(admitted(start + Duration::from_secs(60)), 20);
@@ -96,28 +113,39 @@ mod tests {
     }
 
     #[test]
+    fn a_call_takes_only_the_tokens_of_its_own_and_lower_priorities() {
+        let limiter = RateLimiter::default();
+        let admitted = |class, at| (0..100).filter(|_| limiter.admit("n", class, RATE, at)).count();
+        assert_eq!([Class::Read, Class::Poll, Class::Progress].map(|it| admitted(it, Time(0))), [20, 0, 20]);
+
+        // The reads have to make up for the 20 more important calls.
+        let later = Time(0) + Duration::from_secs(3);
+        assert_eq!([Class::Read, Class::Change].map(|it| admitted(it, later)), [10, 20]);
+    }
+
+    #[test]
     fn namespaces_and_classes_have_separate_buckets() {
         let limiter = RateLimiter::default();
         let one = Rate { calls_per_second: 1.0, burst_seconds: 1.0 };
-        assert!(limiter.admit("a", Class::Execution, one, Time(0)));
-        assert!(!limiter.admit("a", Class::Execution, one, Time(0)));
+        assert!(limiter.admit("a", Class::Progress, one, Time(0)));
+        assert!(!limiter.admit("a", Class::Progress, one, Time(0)));
         assert!(limiter.admit("a", Class::Visibility, one, Time(0)));
-        assert!(limiter.admit("b", Class::Execution, one, Time(0)));
+        assert!(limiter.admit("b", Class::Progress, one, Time(0)));
     }
 
     #[test]
     fn eviction_checks_each_bucket_against_its_own_rate() {
         let limiter = RateLimiter::default();
         let slow = Rate { calls_per_second: 0.1, burst_seconds: 1.0 };
-        assert!(limiter.admit("slow", Class::Execution, slow, Time(0)));
+        assert!(limiter.admit("slow", Class::Progress, slow, Time(0)));
         for number in 1..BUCKETS_MAX {
-            assert!(limiter.admit(&number.to_string(), Class::Execution, RATE, Time(0)));
+            assert!(limiter.admit(&number.to_string(), Class::Progress, RATE, Time(0)));
         }
 
         // By now all buckets but the slow one are full again.
         let later = Time(0) + Duration::from_secs(3);
-        assert!(limiter.admit("fast", Class::Execution, RATE, later));
-        assert!(!limiter.admit("slow", Class::Execution, slow, later));
+        assert!(limiter.admit("fast", Class::Progress, RATE, later));
+        assert!(!limiter.admit("slow", Class::Progress, slow, later));
         assert_eq!(limiter.buckets.lock().unwrap().len(), 2);
     }
 }

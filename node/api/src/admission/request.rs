@@ -1,6 +1,6 @@
 //! The classification of each request type for admission control.
 
-use everlog_engine::cluster::batches;
+use everlog_engine::{cluster::batches, wait::rejections::Subject};
 use everlog_proto::{
     api::{
         enums::v1::{CommandType, NamespaceState},
@@ -10,7 +10,7 @@ use everlog_proto::{
     inspect::v1::ReplayWorkflowRequest,
 };
 
-use super::{quota::Growth, rate::Class};
+use super::quota::Growth;
 
 /// The properties that admission needs of a request within a namespace.
 pub(crate) trait ApiRequest: Send + Sync + 'static {
@@ -26,8 +26,9 @@ pub(crate) trait ApiRequest: Send + Sync + 'static {
         false
     }
 
-    fn class(&self) -> Class {
-        Class::Execution
+    /// The workflow to which the request is a message: a signal or an update.
+    fn addressee(&self) -> Option<(&str, Subject)> {
+        None
     }
 
     /// The effect on the namespace's storage. Ignored for methods that need only the role `read`.
@@ -71,10 +72,16 @@ requests! {
         fn growth(&self) -> Growth { Growth::NewWork }
     }
     SignalWithStartWorkflowExecutionRequest {
+        fn addressee(&self) -> Option<(&str, Subject)> {
+            Some((&self.workflow_id, Subject::of_signal(&self.signal_name)))
+        }
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
         fn growth(&self) -> Growth { Growth::NewWork }
     }
     SignalWorkflowExecutionRequest {
+        fn addressee(&self) -> Option<(&str, Subject)> {
+            Some((&self.workflow_execution.as_ref()?.workflow_id, Subject::of_signal(&self.signal_name)))
+        }
         fn growth(&self) -> Growth { Growth::NewWork }
     }
     RequestCancelWorkflowExecutionRequest {
@@ -100,6 +107,9 @@ requests! {
         fn waits(&self) -> bool { true }
     }
     UpdateWorkflowExecutionRequest {
+        fn addressee(&self) -> Option<(&str, Subject)> {
+            Some((&self.workflow_execution.as_ref()?.workflow_id, Subject::Update))
+        }
         fn waits(&self) -> bool { true }
         fn growth(&self) -> Growth { Growth::NewWork }
     }
@@ -196,12 +206,8 @@ requests! {
     PollActivityExecutionRequest {
         fn waits(&self) -> bool { true }
     }
-    ListActivityExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
-    CountActivityExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
+    ListActivityExecutionsRequest {}
+    CountActivityExecutionsRequest {}
     RequestCancelActivityExecutionRequest {
         fn growth(&self) -> Growth { Growth::Finish }
     }
@@ -221,12 +227,8 @@ requests! {
     PollNexusOperationExecutionRequest {
         fn waits(&self) -> bool { true }
     }
-    ListNexusOperationExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
-    CountNexusOperationExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
+    ListNexusOperationExecutionsRequest {}
+    CountNexusOperationExecutionsRequest {}
     RequestCancelNexusOperationExecutionRequest {
         fn growth(&self) -> Growth { Growth::Finish }
     }
@@ -275,18 +277,10 @@ requests! {
     ListArchivedWorkflowExecutionsRequest {}
     PauseWorkflowExecutionRequest {}
     UnpauseWorkflowExecutionRequest {}
-    ListWorkflowExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
-    ScanWorkflowExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
-    ListOpenWorkflowExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
-    ListClosedWorkflowExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
+    ListWorkflowExecutionsRequest {}
+    ScanWorkflowExecutionsRequest {}
+    ListOpenWorkflowExecutionsRequest {}
+    ListClosedWorkflowExecutionsRequest {}
     CreateScheduleRequest {
         fn allowed_states(&self) -> &'static [NamespaceState] { STARTABLE }
         fn growth(&self) -> Growth { Growth::NewWork }
@@ -305,22 +299,14 @@ requests! {
         fn growth(&self) -> Growth { Growth::Finish }
     }
     ListScheduleMatchingTimesRequest {}
-    ListSchedulesRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
-    CountSchedulesRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
-    CountWorkflowExecutionsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
+    ListSchedulesRequest {}
+    CountSchedulesRequest {}
+    CountWorkflowExecutionsRequest {}
     CreateWorkerDeploymentRequest {
         fn growth(&self) -> Growth { Growth::NewWork }
     }
     DescribeWorkerDeploymentRequest {}
-    ListWorkerDeploymentsRequest {
-        fn class(&self) -> Class { Class::Visibility }
-    }
+    ListWorkerDeploymentsRequest {}
     DeleteWorkerDeploymentRequest {
         fn growth(&self) -> Growth { Growth::Finish }
     }

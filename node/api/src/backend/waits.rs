@@ -2,8 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_engine::cluster::Namespace;
+use everlog_engine::{cluster::Namespace, wait::rejections::Subject};
 use everlog_proto::inspect::v1::{Explanation, ListConcurrencyLimitsResponse, ListProblemsResponse};
+use everlog_types::key::WorkflowKey;
 
 use super::CallError;
 
@@ -17,6 +18,15 @@ pub trait Waits: Send + Sync {
         workflow_id: &str,
         run_id: &str,
     ) -> Result<Explanation, CallError>;
+
+    async fn explain_schedule(
+        &self,
+        namespace: &Namespace,
+        schedule_id: &str,
+    ) -> Result<Explanation, CallError>;
+
+    /// Remembers that this node has rejected a call for a workflow, which may then wait for it.
+    fn record_rejection(&self, workflow: WorkflowKey, subject: Subject, method: &str, reason: &str);
 
     async fn problems(&self, namespaces: &[Arc<Namespace>], min_age: Duration) -> ListProblemsResponse;
 

@@ -265,12 +265,10 @@ async fn dispatch(
     observed.begin(if is_labeled { shared.cluster().namespace(namespace).ok().cloned() } else { None });
 
     let tenant = shared.tenant(&caller, client.as_ref(), namespace)?;
-    let bytes = message.len() + decoded_bytes;
     let mut permit = shared.admission.in_flight.begin(tenant.clone());
-    permit.add(bytes)?;
+    permit.add(message.len() + decoded_bytes)?;
 
-    // The forwarding node applies the limits on large requests and on unread responses.
-    let bytes = if client.is_some() { bytes } else { 0 };
+    // The forwarding node applies the limit on unread responses.
     let is_read = client.is_some() && method.is_read();
     if client.is_some() && method.is_task_poll() {
         shared.admission.calls.check_unread(&tenant)?;
@@ -299,8 +297,7 @@ async fn dispatch(
         }
         CallResult::Ok(response)
     };
-    let response =
-        traces::call(method.path, headers, shared.admission.large_requests.handle(&tenant, bytes, run));
+    let response = traces::call(method.path, headers, run);
 
     match deadline {
         Some(deadline) => match timeout_at(deadline, response).await {

@@ -205,7 +205,7 @@ fn extended(execution: &Execution, now: Time, with_signals: bool) -> WorkflowExe
     WorkflowExecutionExtendedInfo {
         execution_expiration_time: execution.expiration().map(Time::proto),
         run_expiration_time: Some(execution.run_expiration.map_or(GO_ZERO_TIME, Time::proto)),
-        cancel_requested: execution.requests.cancel_requested,
+        cancel_requested: execution.requests.cancellation.is_some(),
         last_reset_time: original_start_time.map(|_| execution.start_time.proto()),
         original_start_time: Some(original_start_time.unwrap_or(execution.start_time).proto()),
         reset_run_id: execution.reset_run_id().to_owned(),

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use everlog_engine::{cluster::custom_attributes, workflow::decide::attributes::too_large};
+use everlog_engine::{
+    cluster::custom_attribute, visibility::ValueType, workflow::decide::attributes::too_large,
+};
 use everlog_proto::api::common::v1::{Payload, SearchAttributes};
 use everlog_state::workflow::apply::is_null;
 use tonic::Status;
@@ -56,7 +58,7 @@ pub(crate) fn check_new_of_command(
 /// Removes null values. Their names must still be valid.
 fn remove_nulls(scope: &Scope, attributes: &mut Option<SearchAttributes>) -> Result<(), Status> {
     if let Some(attributes) = attributes {
-        let custom = custom_attributes(&scope.namespace);
+        let custom = custom_among(scope, attributes);
         check_names(&scope.namespace.name, &attributes.indexed_fields.iter().collect(), &custom)?;
         attributes.indexed_fields.retain(|_, payload| !is_null(payload));
     }
@@ -69,7 +71,7 @@ pub(crate) fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttrib
     let Some(attributes) = attributes.filter(|attributes| !attributes.indexed_fields.is_empty()) else {
         return;
     };
-    let custom = custom_attributes(&scope.namespace);
+    let custom = custom_among(scope, attributes);
     for (name, payload) in &mut attributes.indexed_fields {
         if let Some(kind) = kind_of(name, &custom) {
             let kind = || kind.to_string().into_bytes();
@@ -80,19 +82,27 @@ pub(crate) fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttrib
 
 /// Replaces the type that a client has put into each value with the registered one, as lists show it.
 pub(crate) fn set_registered_types<'a>(scope: &Scope, all: impl Iterator<Item = &'a mut SearchAttributes>) {
-    let custom = custom_attributes(&scope.namespace);
-    for (name, payload) in all.flat_map(|attributes| &mut attributes.indexed_fields) {
-        if let Some(kind) = kind_of(name, &custom) {
-            payload.metadata.insert(TYPE_METADATA.to_owned(), kind.to_string().into_bytes());
+    for attributes in all {
+        let custom = custom_among(scope, attributes);
+        for (name, payload) in &mut attributes.indexed_fields {
+            if let Some(kind) = kind_of(name, &custom) {
+                payload.metadata.insert(TYPE_METADATA.to_owned(), kind.to_string().into_bytes());
+            }
         }
     }
+}
+
+/// The types of those of the `given` attributes that are custom ones.
+fn custom_among(scope: &Scope, given: &SearchAttributes) -> BTreeMap<String, ValueType> {
+    let with_type = |name: &String| Some((name.clone(), custom_attribute(&scope.namespace, name)?));
+    given.indexed_fields.keys().filter_map(with_type).collect()
 }
 
 fn check_fields(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<(), Status> {
     let Some(attributes) = attributes.filter(|attributes| !attributes.indexed_fields.is_empty()) else {
         return Ok(());
     };
-    let custom = custom_attributes(&scope.namespace);
+    let custom = custom_among(scope, attributes);
     // Sorted, so that the reported error is deterministic.
     let fields: BTreeMap<&String, &Payload> = attributes.indexed_fields.iter().collect();
     check_names(&scope.namespace.name, &fields, &custom)?;

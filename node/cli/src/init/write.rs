@@ -24,7 +24,7 @@ const SECRET: u32 = 0o600;
 const EXECUTABLE: u32 = 0o755;
 
 pub(crate) fn run(options: Options) -> Result<()> {
-    let Options { hosts, balancer, dir, output, .. } = &options;
+    let Options { hosts, balancer, backup, dir, output } = &options;
     for (index, host) in hosts.iter().enumerate() {
         let name = host.name();
         ensure!(!hosts[..index].contains(host), "{name} is listed twice; each node needs its own machine");
@@ -48,9 +48,14 @@ pub(crate) fn run(options: Options) -> Result<()> {
 
     let nodes = Vec::from_iter(hosts.iter().map(Host::name));
     let address = format!("{}:7233", balancer[0].bracketed());
+    let warning = if backup.is_none() {
+        "\nThere will be no backups until you set `backup.target` on each node.\n"
+    } else {
+        ""
+    };
     output.result(
         serde_json::json!({ "dir": dir.to_string_lossy(), "nodes": nodes, "address": address }),
-        format!("wrote {}\n\n{}", dir.display(), fs::read_to_string(dir.join("README.txt"))?),
+        format!("wrote {}\n\n{}{warning}", dir.display(), fs::read_to_string(dir.join("README.txt"))?),
     );
     Ok(())
 }

@@ -380,7 +380,7 @@ fn diagnose(queue: &TaskQueueLoad) -> (&'static str, &'static str) {
     let is_slow = time::duration(queue.backlog_age.as_ref()) >= SLOW_BACKLOG_AGE;
     let is_stopped = [queue.rate_limit, queue.fairness_key_rate_limit].contains(&Some(0.0));
     if queue.unpolled_backlog > 0 {
-        ("no pollers", "Start workers; `everlog problems` names their version.")
+        ("no pollers", "Start workers, or free their slots; `everlog problems` tells which.")
     } else if queue.backlog > 0 && (queue.is_rate_limited || is_stopped) {
         ("rate limited", "Raise the rate limit of the queue, or of its workers.")
     } else if is_slow {

@@ -23,8 +23,11 @@ const DETAIL_BYTES_MAX: usize = 60;
 
 #[derive(Debug, Args)]
 pub(crate) struct Why {
-    /// The id of the workflow.
-    workflow_id: String,
+    /// The id of the workflow, or of the schedule.
+    id: String,
+    /// Explain a schedule instead of a workflow.
+    #[arg(long, conflicts_with = "run_id")]
+    schedule: bool,
     /// A run other than the latest.
     #[arg(long, short)]
     run_id: Option<String>,
@@ -34,7 +37,7 @@ pub(crate) struct Why {
 
 #[derive(Debug, Args)]
 pub(crate) struct Problems {
-    /// List a backlog, a rate limit or a concurrency limit once its oldest waiter has this age.
+    /// List what is usually transient, such as a backlog or a cancellation, once it has lasted this long.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_age)]
     min_age: Duration,
     #[command(flatten)]
@@ -53,12 +56,21 @@ fn parse_age(text: &str) -> Result<Duration, &'static str> {
     dynamic_config::duration(&text.into())
 }
 
-pub(crate) fn why(Why { workflow_id, run_id, options }: Why) -> Result<()> {
+pub(crate) fn why(Why { id, schedule, run_id, options }: Why) -> Result<()> {
     let inspector = options.connect()?;
     let namespace = inspector.namespace();
-    let run_id = run_id.unwrap_or_default();
-    let context = format!("cannot explain workflow {workflow_id:?} in namespace {namespace:?}");
-    let request = ExplainWorkflowRequest { namespace, workflow_id, run_id };
+    let kind = if schedule { "schedule" } else { "workflow" };
+    let context = format!("cannot explain {kind} {id:?} in namespace {namespace:?}");
+    let request = if schedule {
+        ExplainWorkflowRequest { namespace, schedule_id: id, ..Default::default() }
+    } else {
+        ExplainWorkflowRequest {
+            namespace,
+            workflow_id: id,
+            run_id: run_id.unwrap_or_default(),
+            ..Default::default()
+        }
+    };
 
     let response: ExplainWorkflowResponse = runtime()?
         .block_on(inspector.call("ExplainWorkflow", &request))
@@ -95,7 +107,9 @@ fn explanation(run: &Explanation) -> String {
         _ = writeln!(text, "Action: {}", printable(&run.advice));
     }
 
-    let details = if run.run_id.is_empty() {
+    let details = if !run.schedule_id.is_empty() {
+        format!("schedule {}", run.schedule_id)
+    } else if run.run_id.is_empty() {
         String::new()
     } else {
         format!(" ({}), run {}", run.workflow_type, run.run_id)
@@ -128,10 +142,12 @@ fn write_waits(text: &mut String, run: &Explanation, indent: &str) {
 }
 
 fn problem_list(
-    ListProblemsResponse { problems, truncated: is_truncated, .. }: &ListProblemsResponse,
+    ListProblemsResponse { problems, truncated: is_truncated, unavailable_shards }: &ListProblemsResponse,
 ) -> String {
     if problems.is_empty() {
-        return "No problems found.".to_owned();
+        let is_complete = unavailable_shards.is_empty() && !is_truncated;
+        let unknown = "It is unknown whether there are problems: not all workflows could be examined.";
+        return if is_complete { "No problems found." } else { unknown }.to_owned();
     }
 
     let or_dash =
@@ -152,9 +168,12 @@ fn problem_list(
     for (number, problem) in (1..).zip(problems) {
         let wait = problem.wait.clone().unwrap_or_default();
         _ = writeln!(text, "\n#{number:<3}{}", printable(&wait.summary));
-        for (label, value) in
-            [("Oldest", &problem.workflow_id), ("Action", &wait.advice), ("Filter", &problem.filter)]
-        {
+        for (label, value) in [
+            ("Oldest", &problem.workflow_id),
+            ("Oldest schedule", &problem.schedule_id),
+            ("Action", &wait.advice),
+            ("Filter", &problem.filter),
+        ] {
             if !value.is_empty() {
                 _ = writeln!(text, "    {label}: {}", printable(value));
             }

@@ -1,4 +1,5 @@
-//! Gray failures: a leader is running, but its disk hangs or its clock is wrong. Leadership moves and nothing is lost.
+//! Gray failures: a leader is running, but it is throttled, its disk hangs or its clock is wrong. Leadership moves and
+//! nothing is lost.
 
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use everlog_cluster_tests::{
     cluster::{Cluster, admin, metrics},
     scenario::Load,
     unique::unique,
+    wait::until,
 };
 use everlog_proto::api::{
     common::v1::WorkflowType, taskqueue::v1::TaskQueue, workflowservice::v1::StartWorkflowExecutionRequest,
@@ -34,6 +36,40 @@ async fn a_leader_whose_disk_hangs() -> Result<()> {
     cluster.node(faulty).hang_disk(false)?;
     cluster.wait_ready().await?;
     load.conclude(Some(&cluster)).await?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_leader_that_is_throttled() -> Result<()> {
+    const SUSPENDED: Duration = Duration::from_millis(450);
+    const RUNNING: Duration = Duration::from_millis(50);
+    let mut cluster = Cluster::start_with(SETTINGS).await?;
+    let (faulty, _) = cluster.busiest_leader().await?;
+    let node = &cluster.nodes[faulty - 1];
+
+    let throttle = async {
+        loop {
+            node.suspend()?;
+            tokio::time::sleep(SUSPENDED).await;
+            node.resume()?;
+            tokio::time::sleep(RUNNING).await;
+        }
+    };
+    let observe = async {
+        let is_slow = async || Ok(cluster.total("everlog_node_unhealthy", "kind=\"slow\"").await? == 1);
+        until("one node is reported as slow", is_slow).await?;
+        let why = until_it_leads_nothing(&cluster, faulty).await?;
+        ensure!(why.contains("this node is slow"), "it does not give the reason: {why}");
+        admin::rejected(admin::run(&cluster, &["status"]).await, "this node is slow")
+    };
+    tokio::select! {
+        failed = throttle => return failed,
+        observed = observe => observed?,
+    }
+
+    node.resume()?;
+    cluster.wait_ready().await?;
     cluster.passed()
 }
 

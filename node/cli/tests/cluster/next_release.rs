@@ -36,7 +36,7 @@ const RUNS: usize = 10;
 
 #[activity(start_to_close = "10m", retry(initial = "1h", max_interval = "1h"))]
 async fn decline(message: String) -> Result<(), Error> {
-    Err(Error::new(message))
+    Err(Error::new(message.clone()).with_kind(message))
 }
 
 #[workflow]

@@ -66,6 +66,7 @@ async fn top_finds_a_hot_workflow_and_a_stalled_queue() -> Result<()> {
     })
     .await?;
 
+    let past = time_series(api.channel(0)).await?.points;
     let owner = found["taskQueues"][0]["node"].clone();
     cluster.node(owner.as_str().context("the queue has no owner")?.parse()?).terminate(TIMEOUT)?;
     wait::until("the queue has a new owner", async || {
@@ -74,5 +75,12 @@ async fn top_finds_a_hot_workflow_and_a_stalled_queue() -> Result<()> {
     .await?;
     let found: Value = serde_json::from_str(&top(&cluster, &["--json"]).await?)?;
     ensure!(found["unreachableNodes"] == json!([owner]), "{found}");
+
+    let survivor = cluster.nodes.iter().position(|node| node.is_running()).context("no node is running")?;
+    let points = time_series(api.channel(survivor)).await?.points;
+    ensure!(
+        past.iter().filter(|it| it.nodes == 3).all(|it| points.contains(it)),
+        "the past has changed: {points:?}"
+    );
     cluster.passed()
 }

@@ -63,7 +63,7 @@ async fn why_names_the_cause_of_each_wait() -> Result<()> {
 
     let peer = cluster.node(2).addresses.peer.clone();
     admin::everlog(&["config", "set", "frontend.namespaceRPS", "1000", "--peer", &peer]).await?;
-    let advice = admin::everlog(&["why", "signal", "--address", &addresses[1]]).await?;
+    let advice = admin::everlog(&["why", "unpolled", "--address", &addresses[1]]).await?;
     ensure!(advice.contains("throttled (frontend.namespaceRPS is 1000)"), "{advice}");
 
     // A new owner of a queue has not seen its workers.
@@ -74,6 +74,111 @@ async fn why_names_the_cause_of_each_wait() -> Result<()> {
         check_why(&addresses[1], expected).await?;
     }
     cluster.passed()
+}
+
+/// The causes that no run's own state shows.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn why_names_rejections_closes_schedules_and_an_outage() -> Result<()> {
+    let [_, election_min, election_max] = STABLE_LEADERS;
+    let mut cluster = Cluster::start_with(&["raft.shards=3", election_min, election_max]).await?;
+    let api = cluster.api()?;
+    let address = cluster.node(3).addresses.api.clone();
+
+    start(&api, "oversized", json!({})).await?;
+    let too_large = request(json!({ "cause": "WORKFLOW_TASK_FAILED_CAUSE_GRPC_MESSAGE_TOO_LARGE" }));
+    let task_token = take(&api, "oversized").await?;
+    api.node(0)
+        .respond_workflow_task_failed(RespondWorkflowTaskFailedRequest { task_token, ..too_large })
+        .await?;
+    check_why(&address, ("oversized", Cause::Unspecified, "Reason: GrpcMessageTooLarge")).await?;
+
+    let schedule = json!({ "spec": { "interval": [{ "interval": "1s" }] }, "action": { "startWorkflow": workflow("report") } });
+    let create: CreateScheduleRequest =
+        request(json!({ "scheduleId": "often", "requestId": "1", "schedule": schedule }));
+    api.node(0).create_schedule(create).await?;
+    let blocked = await_problem(&address, Cause::ScheduleBlocked).await?;
+    ensure!(blocked.schedule_id == "often", "{blocked:?}");
+    let text = admin::everlog(&["why", "--schedule", "often", "--address", &address]).await?;
+    ensure!(text.contains("The schedule has skipped") && text.contains("which no worker polls"), "{text}");
+    admin::rejected(
+        admin::everlog(&["why", "--schedule", "never", "--address", &address]).await,
+        "not found",
+    )?;
+
+    start(&api, "quota", json!({ "workflowTaskTimeout": "1s" })).await?;
+    let peer = cluster.node(2).addresses.peer.clone();
+    admin::everlog(&["config", "set", "quota.storedBytes", "1000", "--peer", &peer]).await?;
+    let details = json!({ "payloads": [{ "data": "AAAA".repeat(500_000) }] });
+    let marker = json!({
+        "commandType": "COMMAND_TYPE_RECORD_MARKER",
+        "recordMarkerCommandAttributes": { "markerName": "large", "details": { "data": details } },
+    });
+    for _ in 0..3 {
+        ensure!(complete(&api, "quota", std::slice::from_ref(&marker)).await.is_err());
+    }
+    check_why(&address, ("quota", Cause::CallRejected, "quota.storedBytes is 1000")).await?;
+    ensure!(await_problem(&address, Cause::CallRejected).await?.workflow_id == "quota");
+    let text = admin::everlog(&["problems", "--address", &address]).await?;
+    ensure!(!text.contains("did not respond"), "{text}");
+    let is_counted = async || Ok(cluster.total("everlog_problems", "cause=\"CALL_REJECTED\"").await? == 1);
+    until("the problem is a metric", is_counted).await?;
+
+    cluster.node(1).kill();
+    cluster.node(2).kill();
+    let error =
+        admin::everlog(&["problems", "--address", &address]).await.err().context("it succeeds")?.to_string();
+    ensure!(error.contains("incomplete") && !error.contains("No problems"), "{error}");
+    let error = admin::everlog(&["why", "quota", "--address", &address])
+        .await
+        .err()
+        .context("it succeeds")?
+        .to_string();
+    ensure!(error.contains("cluster status"), "{error}");
+    cluster.node(1).start()?;
+    cluster.node(2).start()?;
+    cluster.wait_ready().await?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn why_names_a_worker_that_has_gone_and_one_that_holds_all_slots() -> Result<()> {
+    let [_, election_min, election_max] = STABLE_LEADERS;
+    let mut cluster = Cluster::start_with(&["raft.shards=3", election_min, election_max]).await?;
+    cluster.wait_balanced().await?;
+    let api = cluster.api()?;
+    let address = cluster.node(1).addresses.api.clone();
+
+    for id in ["orphan", "hung"] {
+        run(&api, id, &[activity("1", id)]).await?;
+        take_activity(api.clone(), id).await?;
+    }
+    run(&api, "behind", &[activity("1", "hung")]).await?;
+    // The worker of "orphan" has a free slot when it is killed.
+    ensure!(
+        tokio::time::timeout(Duration::from_secs(2), take_activity(api.clone(), "orphan")).await.is_err()
+    );
+
+    check_why(&address, ("orphan", Cause::WorkerGone, "has probably stopped")).await?;
+    let gone = await_problem(&address, Cause::WorkerGone).await?;
+    ensure!(
+        gone.detail == "tester on activity:orphan" && list(&api, &gone.filter).await? == ["orphan"],
+        "{gone:?}"
+    );
+    check_why(&address, ("behind", Cause::Backlog, "the oldest is \"Charge\" of \"hung\"")).await?;
+    check_why(&address, ("hung", Cause::ActivityRunning, "on worker \"tester\"")).await?;
+    cluster.passed()
+}
+
+async fn await_problem(address: &str, cause: Cause) -> Result<Problem> {
+    let mut found = None;
+    until(cause.as_str_name(), async || {
+        let listed: ListProblemsResponse = command(address, &["problems", "--min-age", "0s"]).await?;
+        found = listed.problems.into_iter().find(|it| it.cause() == cause);
+        Ok(found.is_some())
+    })
+    .await?;
+    found.context("it was found")
 }
 
 async fn wait_in_own_state(api: &Api) -> Result<()> {

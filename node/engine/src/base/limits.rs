@@ -138,6 +138,8 @@ pub struct Limits {
     pub nexus_header_bytes_max: usize,
     /// `callback.maxPerExecution`
     pub callbacks_max: usize,
+    /// `chasm.maxLinksPerComponent`, of a standalone activity
+    pub standalone_links_max: usize,
     /// `scheduler.tweakables`
     pub schedules: ScheduleLimits,
     /// `matching.maxDeployments`, of one namespace
@@ -225,6 +227,7 @@ impl Default for Limits {
             pending_nexus_operations_max: 30,
             nexus_header_bytes_max: 8 * KIB,
             callbacks_max: 2000,
+            standalone_links_max: 2000,
             schedules: ScheduleLimits::default(),
             deployments_max: 100,
             versions_in_deployment_max: 100,

@@ -1,6 +1,6 @@
 //! Adding and removing the custom search attributes of a namespace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_state::{
     base::reject::Reject,
@@ -31,6 +31,11 @@ pub fn custom_attributes(namespace: &Namespace) -> BTreeMap<String, ValueType> {
         .collect()
 }
 
+/// The type of one custom search attribute.
+pub fn custom_attribute(namespace: &Namespace, name: &str) -> Option<ValueType> {
+    ValueType::from_api(namespace.search_attributes.get(name)?.value_type)
+}
+
 pub(super) fn add(
     cluster: &Cluster,
     namespace: &str,
@@ -38,6 +43,7 @@ pub(super) fn add(
 ) -> Result<(Vec<Record>, Reply), Reject> {
     let before = find(cluster, namespace, attributes.is_empty())?;
     let mut namespace = (**before).clone();
+    let mut free_fields = BTreeMap::new();
     for (name, value_type) in attributes {
         if is_reserved(name) {
             return Err(invalid(format!("Search attribute {name} is reserved by system.")));
@@ -57,7 +63,9 @@ pub(super) fn add(
 
         // As in Temporal, an existing attribute is left unchanged, whatever its type.
         if !namespace.search_attributes.contains_key(name) {
-            let field = free_field(&namespace.search_attributes, value_type)?;
+            let free =
+                free_fields.entry(value_type.api()).or_insert_with(|| unused_fields(before, value_type));
+            let field = free.pop().ok_or_else(|| too_many(value_type))?;
             let attribute = SearchAttribute { value_type: value_type.api(), field };
             namespace.search_attributes.insert(name.clone(), attribute);
         }
@@ -88,11 +96,14 @@ pub(super) fn change_aliases(
     attributes: &mut BTreeMap<String, SearchAttribute>,
     aliases: &BTreeMap<&String, &String>,
 ) -> Result<(), Reject> {
-    let taken: Vec<String> = attributes.values().map(|attribute| attribute.field.clone()).collect();
+    let taken: BTreeMap<String, String> =
+        attributes.iter().map(|(name, it)| (it.field.clone(), name.clone())).collect();
     for (field, alias) in aliases {
         if alias.is_empty() {
-            attributes.retain(|_, attribute| attribute.field != **field);
-        } else if taken.contains(field) {
+            if let Some(name) = taken.get(*field) {
+                attributes.remove(name);
+            }
+        } else if taken.contains_key(*field) {
             return Err(invalid("Custom search attribute field name already allocated.".into()));
         } else if alias.len() > NAME_BYTES_MAX {
             return Err(invalid(format!("The alias of search attribute field {field} is too long.")));
@@ -133,19 +144,17 @@ fn is_reserved(name: &str) -> bool {
         || system_attributes().iter().chain(predefined_attributes()).any(|(reserved, _)| *reserved == name)
 }
 
-fn free_field(
-    attributes: &BTreeMap<String, SearchAttribute>,
-    value_type: ValueType,
-) -> Result<String, Reject> {
-    (1..=PER_TYPE_MAX)
-        .map(|number| format!("{value_type}{number:02}"))
-        .find(|field| attributes.values().all(|attribute| attribute.field != *field))
-        .ok_or_else(|| {
-            invalid(format!(
-                "Unable to create search attributes: cannot have more than {PER_TYPE_MAX} search attribute \
-                 of type {value_type}."
-            ))
-        })
+/// The fields of a type that no attribute has, in descending order.
+fn unused_fields(namespace: &Namespace, value_type: ValueType) -> Vec<String> {
+    let taken: BTreeSet<_> = namespace.search_attributes.values().map(|attribute| &attribute.field).collect();
+    let fields = (1..=PER_TYPE_MAX).rev().map(|number| format!("{value_type}{number:02}"));
+    fields.filter(|field| !taken.contains(field)).collect()
+}
+
+fn too_many(value_type: ValueType) -> Reject {
+    invalid(format!(
+        "Unable to create search attributes: cannot have more than {PER_TYPE_MAX} search attribute of type {value_type}."
+    ))
 }
 
 fn type_of_field(field: &str) -> Option<ValueType> {

@@ -68,7 +68,9 @@ pub fn decide(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &Deploy
             };
 
             version.metadata.extend(upsert.clone());
-            version.metadata.retain(|key, _| !remove.contains(key));
+            for key in remove {
+                version.metadata.remove(key);
+            }
             version.last_modifier.clone_from(identity);
             check_metadata(tx, build_id, &version)?;
 

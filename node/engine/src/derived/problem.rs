@@ -1,4 +1,4 @@
-//! The problems of a run: the waits in its own state that someone may have to act on.
+//! The problems of a run or a schedule: the waits in its own state that someone may have to act on.
 //!
 //! They are derived from the state, and indexed with it ([`rows`]), so they add nothing to the log. Their rows change
 //! when a problem begins or ends, and not with each retry. A change of the grouping needs a new [`Version`].
@@ -13,6 +13,7 @@ use everlog_state::{
         codec::{self, Proto},
         payload::keywords,
     },
+    schedule::state::ScheduleState,
     semaphore::{Claim, Stage},
     workflow::execution::{Activity, Execution},
 };
@@ -23,15 +24,22 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::version::Version;
 use crate::{
     base::text::truncated,
+    schedule::decide::is_paused_by_failure,
     visibility::{PROBLEM, REPORTED_PROBLEMS},
-    workflow::failures::{ERROR_BYTES_MAX, FAILURES_BEFORE_REPORT, error_text},
+    workflow::failures::{ERROR_BYTES_MAX, FAILURES_BEFORE_REPORT, error_type, is_persistent},
 };
 
-/// The number of a run's failing, paused or waiting activities that are examined, for each of the three.
+/// The number of a run's failing, paused, waiting or long-running activities that are examined, for each of these.
 const ACTIVITIES_MAX: usize = 32;
 const DETAIL_BYTES_MAX: usize = 160;
 
-/// The properties that the runs of a group have in common.
+/// The `detail` of schedules that are paused.
+pub const PAUSED_SCHEDULE: &str = "schedule, after a failure";
+
+/// The properties that the runs of a group have in common. The `detail` of a failure is the type of its error.
+///
+/// Long-running activities form a group with the cause `ActivityRunning`, their task queue as `activity`, and their
+/// worker as `detail`. It becomes a problem only if that worker has gone.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Group {
     /// The API's `Cause`.
@@ -46,7 +54,7 @@ pub struct Group {
 pub struct Occurrence {
     /// On the wall clock.
     pub since: Time,
-    /// The scheduled event of the activity or operation, or 0.
+    /// The first event of the activity, operation or update, or 0.
     pub event_id: i64,
 }
 
@@ -91,7 +99,7 @@ pub fn of(run: &Execution, version: Version) -> Problems {
     }
 
     let mut add = |cause: Cause, activity: &str, detail: String, since, event_id| {
-        let workflow_type = run.workflow_type().to_owned();
+        let workflow_type = if cause == Cause::ActivityRunning { "" } else { run.workflow_type() }.to_owned();
         let group = Group { cause: cause.into(), workflow_type, activity: activity.to_owned(), detail };
         let new = Occurrence { since: run.wall_time(since), event_id };
         let oldest = problems.entry(group).or_insert(new);
@@ -106,7 +114,20 @@ pub fn of(run: &Execution, version: Version) -> Problems {
 
     let tasks = &run.tasks.problems;
     if tasks.is_persistent {
-        add(Cause::WorkflowTaskFailing, "", template(&tasks.error, version), tasks.since, 0);
+        add(Cause::WorkflowTaskFailing, "", template(&tasks.error_type, version), tasks.since, 0);
+    }
+    if let Some(local) = run.tasks.failing_local_activity.as_deref().filter(|local| local.is_persistent) {
+        add(Cause::LocalActivityFailing, &local.name, template(&local.error_type, version), local.since, 0);
+    }
+    if keeps_failing(run) {
+        let error_type = error_type(run.start.continued_failure.as_ref());
+        add(Cause::WorkflowFailing, "", template(&error_type, version), run.start_time, 0);
+    }
+    if let Some(cancellation) = &run.requests.cancellation {
+        add(Cause::CancellationPending, "", String::new(), cancellation.time, 0);
+    }
+    for update in run.updates.accepted.values().filter(|update| update.is_long_running) {
+        add(Cause::UpdateUnfinished, "", update.name.clone(), update.time, update.event_id);
     }
     if let Some(claim) = run.claim.as_deref().filter(|claim| claim.stage == Stage::Queued) {
         add(Cause::ConcurrencyLimit, "", limit_name(claim, version), claim.ticket.since, 0);
@@ -114,12 +135,17 @@ pub fn of(run: &Execution, version: Version) -> Problems {
 
     let flagged = |flag| run.activities.flagged(flag).take(ACTIVITIES_MAX);
     for (id, activity) in flagged(Activity::KEEPS_FAILING) {
-        let error = template(&error_text(activity.last_failure.as_deref()), version);
+        let error = template(&error_type(activity.last_failure.as_deref()), version);
         add(Cause::ActivityFailing, activity.kind(), error, activity.first_scheduled_time, *id);
     }
     for (id, activity) in flagged(Activity::PAUSED) {
         if let Some(pause) = &activity.pause {
             add(Cause::ActivityPaused, activity.kind(), template(&pause.reason, version), pause.time, *id);
+        }
+    }
+    for (id, activity) in flagged(Activity::LONG_RUNNING) {
+        if let Some(start) = &activity.started {
+            add(Cause::ActivityRunning, activity.queue(), start.identity.clone(), start.time, *id);
         }
     }
     for (id, activity) in flagged(Activity::QUEUED_FOR_SLOT) {
@@ -138,11 +164,38 @@ pub fn of(run: &Execution, version: Version) -> Problems {
         if let Some(failure) = operation.start_failure()
             && operation.start.made >= FAILURES_BEFORE_REPORT
         {
-            let error = template(&error_text(Some(failure)), version);
+            let error = template(&error_type(Some(failure)), version);
             add(Cause::NexusOperationFailing, &operation.name(), error, operation.scheduled_time, *id);
         }
     }
     problems
+}
+
+/// Whether a run is a retry that is worth reporting.
+pub fn keeps_failing(run: &Execution) -> bool {
+    let backoff = run.execution_time.since(run.start_time);
+    run.start.attempt > 1
+        && (!run.has_completed_task() || run.recovers_at().is_some())
+        && is_persistent(run.start.continued_failure.as_ref(), run.start.attempt, backoff)
+}
+
+/// The problem of a schedule, and its start.
+pub fn of_schedule(schedule: &ScheduleState) -> Option<(Group, Time)> {
+    let (cause, detail) = if schedule.is_blocked() {
+        (Cause::ScheduleBlocked, "")
+    } else if schedule.is_open() && is_paused_by_failure(&schedule.flags) {
+        (Cause::Paused, PAUSED_SCHEDULE)
+    } else {
+        return None;
+    };
+
+    let group = Group {
+        cause: cause.into(),
+        workflow_type: String::new(),
+        activity: String::new(),
+        detail: detail.to_owned(),
+    };
+    Some((group, schedule.last_action_time()))
 }
 
 /// The search attributes in a description. That shows failing activities already, so it stays as Temporal has it.
@@ -174,7 +227,7 @@ fn limit_name(claim: &Claim, version: Version) -> String {
     name.strip_prefix("key:").map_or_else(|| name.to_owned(), |key| format!("key:{}", template(key, version)))
 }
 
-/// The first line of an error, with `*` for the words that probably differ between its occurrences: ids, numbers,
+/// The first line of a text, with `*` for the words that probably differ between its occurrences: ids, numbers,
 /// times and addresses. Status codes and names such as `S3` are kept. Only ASCII has classes here, because
 /// Unicode tables differ between the toolchains of two releases.
 fn template(error: &str, _version: Version) -> String {

@@ -9,7 +9,11 @@ use everlog_state::{
     schedule::state::ScheduleState,
     workflow::execution::Execution,
 };
-use everlog_types::id::{BlockId, SlotId};
+use everlog_types::{
+    id::{BlockId, SlotId},
+    key::RunKey,
+    time::Time,
+};
 
 use super::{
     footprint::{self, Count, Derived, Footprint},
@@ -86,6 +90,15 @@ pub(super) fn visibility(block: BlockId, row: &Row) -> Derived {
     listing
 }
 
+/// Adds a run to a group of problems. A schedule is a run without a run id.
+fn add_problem(listing: &mut Derived, run: &RunKey, group: problem::Group, since: Time) {
+    let block = run.workflow.slot().block();
+    let count_key = problem::rows::group_key(Kind::ProblemCount, block, &run.workflow.namespace_id, &group);
+    listing.rows.insert(problem::rows::run_key(run, &group, since), Vec::new());
+    listing.counts.push((count_key.clone().into(), Count::Problem));
+    listing.groups.insert(count_key, group);
+}
+
 impl Source for Execution {
     fn slot(&self) -> SlotId {
         self.key().workflow.slot()
@@ -105,10 +118,7 @@ impl Source for Execution {
         let mut listing = visibility(block, &row);
 
         for (group, oldest) in problem::of(self, version) {
-            let count_key = problem::rows::group_key(Kind::ProblemCount, block, &row.namespace_id, &group);
-            listing.rows.insert(problem::rows::run_key(self.key(), &group, oldest.since), Vec::new());
-            listing.counts.push((count_key.clone().into(), Count::Problem));
-            listing.groups.insert(count_key, group);
+            add_problem(&mut listing, self.key(), group, oldest.since);
         }
         listing
     }
@@ -173,7 +183,11 @@ impl Source for ScheduleState {
     }
 
     fn listing(&self, _: Version) -> Derived {
-        derived(schedule::list::list_row(self), None)
+        let mut listing = derived(schedule::list::list_row(self), None);
+        if let Some((group, since)) = problem::of_schedule(self) {
+            add_problem(&mut listing, &self.key.routing_key().clone().run(""), group, since);
+        }
+        listing
     }
 
     fn usage(&self, _: Version) -> Derived {
@@ -182,6 +196,7 @@ impl Source for ScheduleState {
 
     fn has_same_listing(&self, after: &Self, _: Version) -> bool {
         schedule::list::list_row(self) == schedule::list::list_row(after)
+            && problem::of_schedule(self) == problem::of_schedule(after)
     }
 
     fn has_same_usage(&self, after: &Self, _: Version) -> bool {

@@ -87,7 +87,7 @@ impl OpenEntities {
 
     /// Whether a schedule is about to act, or to learn that one of its workflows has closed.
     fn has_pending_work(&self, state: &ScheduleState) -> bool {
-        let listens = !state.buffered.is_empty() || state.pauses_on_failure();
+        let listens = !state.buffered.is_empty() || state.watches_running();
         !state.launching.is_empty()
             || state.running.iter().any(|running| {
                 let workflow = WorkflowKey::new(state.key.namespace_id(), &running.workflow_id);

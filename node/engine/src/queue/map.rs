@@ -13,7 +13,7 @@ use everlog_state::task::Notice;
 use everlog_types::{budget::Budget, id::NamespaceId, time::Time};
 
 use super::{
-    Config, Output, PRIORITY_DEFAULT, PollId, Poller, Queue, QueueKey, QueueKind, Rejection,
+    Config, LastPoll, Output, PRIORITY_DEFAULT, PollId, Poller, Queue, QueueKey, QueueKind, Rejection,
     SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Status, Summary, Task, place,
 };
 use crate::{
@@ -344,8 +344,22 @@ impl Queues {
     }
 
     pub fn status(&self, now: Time, key: &QueueKey) -> Status {
-        let versions = self.queues.range(key.of_version(None)..).map(|(_, entry)| &entry.queue);
-        Status::of(now, key, versions.take_while(|queue| queue.key.is_same_task_queue(key)))
+        Status::of(now, key, self.versions_of(key))
+    }
+
+    /// The last polls of some workers at a task queue. Those of which none is known are left out.
+    pub fn last_polls(
+        &self,
+        now: Time,
+        key: &QueueKey,
+        identities: &BTreeSet<String>,
+    ) -> BTreeMap<String, LastPoll> {
+        super::status::last_polls(now, self.versions_of(key), identities)
+    }
+
+    fn versions_of(&self, key: &QueueKey) -> impl Iterator<Item = &Queue> {
+        let following = self.queues.range(key.of_version(None)..).map(|(_, entry)| &entry.queue);
+        following.take_while(|queue| queue.key.is_same_task_queue(key))
     }
 
     /// The status of each wanted queue in which tasks wait, except sticky ones.

@@ -10,6 +10,7 @@ use everlog_proto::api::{
 };
 use everlog_types::time::Time;
 use prost::Message;
+use serde::{Deserialize, Serialize};
 
 use super::{LONG_POLL, LONG_POLL_MARGIN};
 
@@ -113,6 +114,10 @@ impl Waiting {
         self.polls.values().any(|place| place.poller.is_of(worker_instance_key))
     }
 
+    pub(super) fn identities(&self) -> impl Iterator<Item = &str> {
+        self.polls.values().map(|place| &*place.poller.identity)
+    }
+
     pub(super) fn requests_rate(&self) -> bool {
         self.with_rate > 0
     }
@@ -139,6 +144,14 @@ impl Waiting {
     }
 }
 
+/// The last poll of a worker at a task queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LastPoll {
+    /// The time at which it ended, or the present if it still waits.
+    pub at: Time,
+    pub got_task: bool,
+}
+
 /// Recent pollers, by identity.
 #[derive(Debug, Default)]
 pub(super) struct PollerHistory {
@@ -151,6 +164,7 @@ pub(super) struct PollerHistory {
 #[derive(Debug)]
 struct Seen {
     at: Time,
+    got_task: bool,
     until: Time,
     version_capabilities: Option<WorkerVersionCapabilities>,
     deployment_options: Option<WorkerDeploymentOptions>,
@@ -165,9 +179,10 @@ impl Seen {
 }
 
 impl PollerHistory {
-    pub(super) fn seen(&mut self, now: Time, poller: &Poller) {
+    pub(super) fn seen(&mut self, now: Time, poller: &Poller, got_task: bool) {
         if let Some(seen) = self.pollers.get_mut(&poller.identity) {
             seen.at = now;
+            seen.got_task = got_task;
             seen.until = now + poller.listed_for;
 
             let is_same = seen.version_capabilities == poller.version_capabilities
@@ -187,12 +202,17 @@ impl PollerHistory {
         }
         let seen = Seen {
             at: now,
+            got_task,
             until: now + poller.listed_for,
             version_capabilities: poller.version_capabilities.clone(),
             deployment_options: poller.deployment_options.clone(),
         };
         self.bytes += seen.bytes(&poller.identity);
         self.pollers.insert(poller.identity.clone(), Box::new(seen));
+    }
+
+    pub(super) fn last_poll(&self, identity: &str) -> Option<LastPoll> {
+        self.pollers.get(identity).map(|seen| LastPoll { at: seen.at, got_task: seen.got_task })
     }
 
     pub(super) fn bytes(&self) -> usize {

@@ -1,11 +1,14 @@
 //! The reason for which the tasks of a queue wait.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use everlog_proto::inspect::v1::{Cause, QueueState};
 use everlog_types::time::Time;
 
-use super::{QUERY_POLLER_AWAY_MAX, QUEUE_IDLE, Queue, QueueKey, QueueKind, Task, polled_queue};
+use super::{LastPoll, QUERY_POLLER_AWAY_MAX, QUEUE_IDLE, Queue, QueueKey, QueueKind, Task, polled_queue};
 
 /// A worker whose poll has returned empty sends the next one within this time.
 const REPOLL_MAX: Duration = Duration::from_secs(5);
@@ -55,6 +58,26 @@ impl Status {
         };
         Status { cause, state, oldest: own.and_then(|queue| queue.backlog.oldest().cloned()) }
     }
+}
+
+/// The last polls of some workers, at any of the `versions` of a task queue.
+pub(super) fn last_polls<'a>(
+    now: Time,
+    versions: impl Iterator<Item = &'a Queue>,
+    identities: &BTreeSet<String>,
+) -> BTreeMap<String, LastPoll> {
+    let mut polls = BTreeMap::new();
+    for queue in versions {
+        let waiting: BTreeSet<_> = queue.waiting.identities().collect();
+        for identity in identities {
+            let present = waiting.contains(&**identity).then_some(LastPoll { at: now, got_task: false });
+            let known = polls.get(identity).copied();
+            polls.extend(
+                present.or(queue.history.last_poll(identity)).max(known).map(|poll| (identity.clone(), poll)),
+            );
+        }
+    }
+    polls
 }
 
 impl Queue {

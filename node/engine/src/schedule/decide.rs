@@ -284,6 +284,13 @@ pub(crate) fn on_launch_reply(tx: &mut ScheduleTransaction<'_>, number: u64, rep
     }
 }
 
+/// The start of the notes with which `pause_on_failure` pauses a schedule.
+const PAUSED_BY_WORKFLOW: &str = "paused due to workflow";
+
+pub(crate) fn is_paused_by_failure(flags: &Flags) -> bool {
+    flags.paused && flags.notes.starts_with(PAUSED_BY_WORKFLOW)
+}
+
 /// Records that a chain of runs started by this schedule has closed, and applies `pause_on_failure`.
 pub(crate) fn closed(tx: &mut ScheduleTransaction<'_>, run_id: &str, closed: &Closed) {
     let Some(running) = tx.state.running.iter().find(|running| running.run_id == run_id) else { return };
@@ -299,13 +306,13 @@ pub(crate) fn closed(tx: &mut ScheduleTransaction<'_>, run_id: &str, closed: &Cl
     let notes = match WorkflowExecutionStatus::try_from(closed.status) {
         Ok(WorkflowExecutionStatus::Failed) => {
             let message = closed.failure.as_ref().map_or("", |failure| &failure.message);
-            format!("paused due to workflow failure: {workflow_id}: {message}")
+            format!("{PAUSED_BY_WORKFLOW} failure: {workflow_id}: {message}")
         }
-        Ok(WorkflowExecutionStatus::TimedOut) => format!("paused due to workflow timeout: {workflow_id}"),
+        Ok(WorkflowExecutionStatus::TimedOut) => format!("{PAUSED_BY_WORKFLOW} timeout: {workflow_id}"),
         Ok(WorkflowExecutionStatus::Canceled | WorkflowExecutionStatus::Terminated)
             if tx.ctx.limits.schedules.stops_are_failures =>
         {
-            format!("paused due to workflow cancellation or termination: {workflow_id}")
+            format!("{PAUSED_BY_WORKFLOW} cancellation or termination: {workflow_id}")
         }
         _ => return,
     };

@@ -280,8 +280,7 @@ impl<'a> ScheduleTransaction<'a> {
         let is_running = !state.running.is_empty();
         let plan = overlap::resolve_overlaps(&state.buffered, is_running, |policy| compiled.resolve(policy));
         if !plan.skipped.is_empty() {
-            self.record(ScheduleRecord::Skipped(plan.skipped.len() as i64));
-            self.record(ScheduleRecord::Unbuffered(plan.skipped));
+            self.record(ScheduleRecord::Skipped(plan.skipped));
         }
         if !plan.replaced.is_empty() {
             self.record(ScheduleRecord::Unbuffered(plan.replaced));

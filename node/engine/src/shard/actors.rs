@@ -9,6 +9,7 @@
 //! send nothing. They keep their state, so a worker can still complete its task when the namespace resumes.
 
 mod batch;
+mod due;
 #[cfg(any(test, feature = "testing"))]
 mod invariants;
 mod wake;
@@ -38,16 +39,12 @@ use super::{
 use crate::base::context::DecisionContext;
 
 pub(super) use self::batch::Batch;
+use self::due::Due;
 
 /// Maximum waiting requests and long polls per actor.
 pub const ACTOR_WAITING_MAX: usize = 20_000;
 /// Maximum due entities of a kind that are woken per tick.
 pub const WAKES_PER_TICK_MAX: usize = 512;
-/// Maximum woken entities of a kind whose decisions are uncommitted. This bounds the delay for client calls, however
-/// many timers fire in the same second.
-pub(super) const WOKEN_MAX: usize = 12;
-/// After this time another [`WOKEN_MAX`] entities are woken, however slow the log is.
-pub(super) const WOKEN_TIMEOUT: Duration = Duration::from_millis(50);
 /// An actor sends its offers and checks its timers when its mailbox is empty, and at least this often under steady
 /// load.
 const BUSY_MAX: Duration = Duration::from_millis(20);
@@ -204,8 +201,6 @@ struct Active<A: Actor> {
     idle_since: Option<Time>,
     /// Since when waiting requests have delayed [`Actor::send_pending`].
     busy_since: Option<Time>,
-    /// Whether a timer woke it and the resulting decisions are not committed yet.
-    woken: bool,
     pin: Pin,
 }
 
@@ -254,12 +249,10 @@ pub(super) struct Actors<A: Actor> {
     sleeping: BTreeMap<SlotId, Sleeping>,
     /// The slots by [`Sleeping::at`], so that a tick need not visit them all.
     slot_wakes: BTreeSet<(Time, SlotId)>,
-    /// The number of actors with [`Active::woken`] set.
-    woken: usize,
-    /// Until this time, no more than [`WOKEN_MAX`] actors may be woken.
-    throttled_until: Time,
-    /// Alternates the priority of rows and in-memory actors while more is due than may be woken.
-    are_rows_first: bool,
+    /// The entities whose timers are due, and that wait for their admission.
+    due: Due<A::Key>,
+    /// Whether the last tick left admitted entities asleep, because it had woken enough.
+    has_more_to_wake: bool,
     /// When the sweep continues. It commits nothing, so it is paced by time instead of by the log.
     sweep_at: Time,
     /// The ids of the suspended namespaces.
@@ -280,9 +273,8 @@ impl<A: Actor> Default for Actors<A> {
             idle_bytes_max: A::IDLE_BYTES_MAX,
             sleeping: BTreeMap::new(),
             slot_wakes: BTreeSet::new(),
-            woken: 0,
-            throttled_until: Time(0),
-            are_rows_first: false,
+            due: Due::default(),
+            has_more_to_wake: false,
             sweep_at: Time(0),
             suspended: Arc::default(),
         }
@@ -431,18 +423,10 @@ impl<A: Actor> Actors<A> {
             return;
         }
 
-        self.activate(key, reader).actor.load_run(run_id, reader);
-        self.push_wake(key);
-        self.touch(now, key, proposer);
-    }
-
-    fn push_wake(&mut self, key: &A::Key) {
-        let active = self.active.get_mut(key).expect("an actor is activated before it is woken");
+        let active = self.activate(key, reader);
+        active.actor.load_run(run_id, reader);
         active.waiting.push_back(Waiting::Wake);
-        if !active.woken {
-            active.woken = true;
-            self.woken += 1;
-        }
+        self.touch(now, key, proposer);
     }
 
     /// Loads a run with pending work, and sends its offers and messages.
@@ -592,7 +576,6 @@ impl<A: Actor> Actors<A> {
                 wake,
                 idle_since: None,
                 busy_since: None,
-                woken: false,
                 pin: Pin::default(),
             }
         })
@@ -628,10 +611,6 @@ impl<A: Actor> Actors<A> {
         }
 
         active.busy_since = None;
-        if active.woken {
-            active.woken = false;
-            self.woken -= 1;
-        }
         if !is_suspended {
             active.actor.send_pending(key, now, proposer);
         }
@@ -689,27 +668,25 @@ impl<A: Actor> Actors<A> {
         }
     }
 
-    /// Whether any actor has a batch in flight, a waiting request or an outstanding response.
+    /// Whether any entity has a due timer, a batch in flight, a waiting request or an outstanding response.
     pub(super) fn is_busy(&self) -> bool {
         let is_busy = |active: &Active<A>| {
             active.in_flight || !active.waiting.is_empty() || active.actor.awaits_response()
         };
-        self.active.values().any(is_busy)
+        !self.due.is_empty() || self.active.values().any(is_busy)
     }
 
     /// The next time at which there is work to do, if no input arrives before.
     pub(super) fn wake_at(&self) -> Option<Time> {
-        if !self.round.is_empty() || !self.ready.is_empty() {
+        if !self.round.is_empty() || !self.ready.is_empty() || self.has_more_to_wake {
             return Some(Time(0));
         }
 
         let active = self.wakes.first().map(|(at, _)| *at);
-        let sleeping = self.slot_wakes.first().map(|(at, _)| self.sweep_at.max(*at));
+        let sleeping = self.slot_wakes.first().filter(|_| self.due.free_rows() > 0);
+        let sleeping = sleeping.map(|(at, _)| self.sweep_at.max(*at));
         let idle = self.idle.keys().next().map(|(since, _)| *since + A::IDLE_KEPT);
-        let at = [active, sleeping, idle].into_iter().flatten().min()?;
-
-        // Before that time, only a commit allows further wake-ups.
-        Some(if self.woken >= WOKEN_MAX { at.max(self.throttled_until) } else { at })
+        [active, sleeping, idle].into_iter().flatten().min()
     }
 }
 

@@ -67,6 +67,12 @@ pub trait StateReader {
         usize::MAX
     }
 
+    /// Admission control for timers: how many of the `due` entities of a namespace, with one `kind` of wake-up rows,
+    /// may be woken now. If that is fewer, the driver must cause another tick once more may be woken.
+    fn admit_wakes(&self, _kind: Option<rows::Kind>, _namespace_id: &NamespaceId, due: usize) -> usize {
+        due
+    }
+
     /// Reports a row that cannot be decoded. It is then treated as absent.
     fn unreadable(&self, _object: &dyn Debug, _error: &dyn Debug) {}
 

@@ -31,9 +31,7 @@ use expect_test::expect;
 use prost::Message;
 
 use super::{
-    ENTRY_BYTES_FULL, ENTRY_RECORDS_MAX, Input, Offer, Output, Shard,
-    actors::{WOKEN_MAX, WOKEN_TIMEOUT},
-    proposer::ENTRY_OUTPUT_BYTES_FULL,
+    ENTRY_BYTES_FULL, ENTRY_RECORDS_MAX, Input, Offer, Output, Shard, proposer::ENTRY_OUTPUT_BYTES_FULL,
 };
 use crate::{
     base::{limits::Limits, nesting},
@@ -529,9 +527,9 @@ fn a_new_leader_offers_the_updates_of_more_workflows_than_it_caches() {
     assert_eq!(missing, 0, "tasks that carry an update are not offered");
 }
 
-/// A client call waits for only a few of the timers that fire in the same second.
+/// The timers of one namespace do not wait for all those that another has in the same second.
 #[test]
-fn simultaneous_timers_are_woken_in_small_batches() {
+fn simultaneous_timers_are_woken_as_their_namespaces_are_admitted() {
     const WORKFLOWS: usize = 200;
     let (mut shard, mut tables) = (Shard::new(SlotId::all().collect()), MemoryTables::default());
     let woken = |shard: &mut Shard, tables: &MemoryTables, now| {
@@ -555,8 +553,9 @@ fn simultaneous_timers_are_woken_in_small_batches() {
 
     let (start, due) = (Time(1), Time(1) + Duration::from_secs(3600));
     shard.handle(start, Input::BecomeLeader { term: 1, seed: 7 }, &tables);
-    for call in 0..WORKFLOWS as u64 {
+    for call in 0..=WORKFLOWS as u64 {
         let id = format!("order-{call}");
+        let namespace = if call == 100 { "quiet" } else { "loud" };
         let request = StartWorkflowExecutionRequest {
             workflow_id: id.clone(),
             workflow_type: Some(WorkflowType { name: "order".into() }),
@@ -564,30 +563,29 @@ fn simultaneous_timers_are_woken_in_small_batches() {
             workflow_start_delay: Some(prost_types::Duration { seconds: 3600, nanos: 0 }),
             ..Default::default()
         };
-        let key = WorkflowKey::new(&"n".into(), &id);
+        let key = WorkflowKey::new(&namespace.into(), &id);
         shard.handle(start, Input::request(call, (key, Request::Start(Box::new(request)))), &tables);
     }
     let proposed = woken(&mut shard, &tables, start);
-    assert_eq!(parts(&proposed), WORKFLOWS);
+    assert_eq!(parts(&proposed), WORKFLOWS + 1);
     commit(&mut shard, &mut tables, start, proposed);
 
-    let first = woken(&mut shard, &tables, due);
-    assert_eq!(parts(&first), WOKEN_MAX);
-    assert_eq!(parts(&woken(&mut shard, &tables, due)), 0, "the others wait for the log");
-    assert!(shard.wake_at() > Some(due), "and no timer fires until then");
-    let later = due + WOKEN_TIMEOUT;
-    let second = woken(&mut shard, &tables, later);
-    assert_eq!(parts(&second), WOKEN_MAX, "a slow log does not hold them up forever");
-    commit(&mut shard, &mut tables, later, first);
-    commit(&mut shard, &mut tables, later, second);
-    let (mut all, mut ticks) = (2 * WOKEN_MAX, 0);
-    while all < WORKFLOWS {
-        let proposed = woken(&mut shard, &tables, later);
-        all += parts(&proposed);
-        commit(&mut shard, &mut tables, later, proposed);
-        ticks += 1;
+    tables.admitted_wakes = Some(0);
+    for _ in 0..2 {
+        assert_eq!(parts(&woken(&mut shard, &tables, due)), 0);
     }
-    assert_eq!((all, ticks), (WORKFLOWS, (WORKFLOWS - 2 * WOKEN_MAX).div_ceil(WOKEN_MAX)));
+    assert!(shard.wake_at().is_none_or(|at| at > due), "the shard waits for seats, and does not spin");
+
+    tables.admitted_wakes = Some(8);
+    let mut batches = Vec::new();
+    for _ in 0..WORKFLOWS {
+        let proposed = woken(&mut shard, &tables, due);
+        batches.push(parts(&proposed));
+        commit(&mut shard, &mut tables, due, proposed);
+    }
+    assert_eq!(batches[0], batches[1] + 1, "the quiet namespace is in the first batch");
+    assert!(batches[1..].iter().all(|woken| *woken <= 8), "{batches:?}");
+    assert_eq!(batches.iter().sum::<usize>(), WORKFLOWS + 1);
 }
 
 /// Rows determine disk writes, so this snapshot counts each one.
@@ -614,14 +612,14 @@ fn rows_written_by_a_workflow() {
         before = now;
     }
     expect![[r#"
-        start order-1                    11 rows, 1998 bytes,  0 removed
-        signal order-1 name=paid          2 rows,  749 bytes,  0 removed
+        start order-1                    11 rows, 2009 bytes,  0 removed
+        signal order-1 name=paid          2 rows,  794 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    6 rows, 1987 bytes,  2 removed
+        finish order-1 activity=charge    6 rows, 2033 bytes,  2 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
-        complete-activity order-1 charge ok  4 rows, 1171 bytes,  2 removed
+        complete-activity order-1 charge ok  4 rows, 1216 bytes,  2 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      9 rows, 1902 bytes,  6 removed
+        finish order-1 complete=done      9 rows, 1947 bytes,  6 removed
         delete order-1                    0 rows,    0 bytes, 14 removed
     "#]]
     .assert_eq(&table);

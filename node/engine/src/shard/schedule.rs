@@ -405,8 +405,7 @@ impl Schedule {
 
         let waits = !state.buffered.is_empty();
         let checks = std::mem::take(&mut self.checks_running);
-        let watches =
-            waits || now < self.watch_until || (!state.running.is_empty() && state.pauses_on_failure());
+        let watches = waits || now < self.watch_until || state.watches_running();
         for running in &state.running {
             let run_id = &running.run_id;
             let workflow = workflow(&running.workflow_id);

@@ -40,6 +40,14 @@ pub(super) fn attach(
         )));
     }
 
+    let all = tx.state.callbacks.iter().map(|attached| &attached.callback.0).chain(callbacks);
+    let max = tx.ctx.limits.state_bytes_max;
+    if all.map(prost::Message::encoded_len).sum::<usize>() > max {
+        return Err(Reject::FailedPrecondition(format!(
+            "cannot attach more than {max} bytes of callbacks to an activity"
+        )));
+    }
+
     let request_id = request_id.to_owned();
     let callbacks = callbacks.iter().cloned().map(Proto).collect();
     tx.record(StandaloneRecord::CallbacksAttached { request_id, at: tx.ctx.now, callbacks });

@@ -16,7 +16,8 @@ use everlog_state::{
 };
 
 use super::{StandaloneKey, callback, transaction::Transaction};
-use crate::{base::context::DecisionContext, workflow::reply::Reply};
+use crate::{base::context::DecisionContext, base::limits::Limits, workflow::reply::Reply};
+use prost::Message;
 
 /// The id policies, in a form common to both kinds.
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +85,30 @@ pub struct Started<'a> {
     pub reply: Reply,
 }
 
+/// Checks that a run with the links `of_requests` may have `more`.
+fn check_links(
+    of_requests: &[(String, Vec<Proto<Link>>)],
+    more: &[Link],
+    limits: &Limits,
+) -> Result<(), Reject> {
+    let attached = || of_requests.iter().flat_map(|(_, links)| links).map(|link| &link.0);
+    let count = attached().count();
+    let max = limits.standalone_links_max;
+    if count + more.len() > max {
+        return Err(Reject::FailedPrecondition(format!(
+            "cannot attach more than {max} links to an activity ({count} links already attached)"
+        )));
+    }
+
+    let max = limits.state_bytes_max;
+    if attached().chain(more).map(Message::encoded_len).sum::<usize>() > max {
+        return Err(Reject::FailedPrecondition(format!(
+            "cannot attach more than {max} bytes of links to an activity"
+        )));
+    }
+    Ok(())
+}
+
 /// Decides a start. `create` builds the first record of a new run.
 pub fn start<'a>(
     ctx: &'a DecisionContext<'a>,
@@ -105,6 +130,7 @@ pub fn start<'a>(
                 callback::attach(&mut tx, start.request_id, start.callbacks)?;
             }
             if !known && !start.attached_links.is_empty() {
+                check_links(&current.links, start.attached_links, ctx.limits)?;
                 tx.record(StandaloneRecord::LinksAttached {
                     request_id: start.request_id.to_owned(),
                     links: start.attached_links.iter().cloned().map(Proto).collect(),
@@ -136,4 +162,25 @@ pub fn start<'a>(
     }
     callback::attach(&mut tx, start.request_id, start.callbacks)?;
     Ok(Started { tx: Some(tx), reply: Reply::StandaloneStarted { run_id, started: true } })
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_proto::api::common::v1::link::{BatchJob, Variant};
+
+    use super::*;
+
+    #[test]
+    fn links_are_limited_in_number_and_in_bytes() {
+        let limits = Limits { standalone_links_max: 3, state_bytes_max: 1_000, ..Limits::default() };
+        let link = |bytes| {
+            let job = BatchJob { job_id: "x".repeat(bytes), ..Default::default() };
+            Link { variant: Some(Variant::BatchJob(job)), ..Default::default() }
+        };
+        let attached = [("first".to_owned(), vec![Proto(link(400)); 2])];
+
+        assert!(check_links(&attached, &[link(100)], &limits).is_ok());
+        assert!(check_links(&attached, &[link(1), link(1)], &limits).is_err());
+        assert!(check_links(&attached, &[link(400)], &limits).is_err());
+    }
 }

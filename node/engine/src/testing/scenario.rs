@@ -326,7 +326,7 @@ impl Scenario {
     }
 
     fn held_task(&self, id: &str) -> bool {
-        self.shard.holds_task(&WorkflowKey::new(&NAMESPACE.into(), id))
+        self.shard.holds_task(&self.key(id))
     }
 
     fn print(&mut self, text: &str) {
@@ -346,7 +346,7 @@ impl Scenario {
     pub fn call(&mut self, id: &str, request: Request) -> Call {
         let call = self.next_call;
         self.next_call += 1;
-        let workflow = WorkflowKey::new(&NAMESPACE.into(), id);
+        let workflow = self.key(id);
         let request = self.prepare((workflow, request).into());
         self.input(Input::request(call, request));
         call
@@ -554,7 +554,15 @@ impl Scenario {
         }
     }
 
-    fn token(&self, name: &str) -> Result<TaskToken, Reject> {
+    pub fn now(&self) -> Time {
+        self.now
+    }
+
+    pub fn key(&self, id: &str) -> WorkflowKey {
+        WorkflowKey::new(&NAMESPACE.into(), id)
+    }
+
+    pub fn token(&self, name: &str) -> Result<TaskToken, Reject> {
         TaskToken::decode(self.tokens.get(name).map(Vec::as_slice).unwrap_or_default())
     }
 

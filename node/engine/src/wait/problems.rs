@@ -1,4 +1,5 @@
-//! Groups of stuck work: read from a shard's index, its quarantines and its task queues, and merged over all shards.
+//! Groups of stuck work: read from a shard's index, its quarantines, its task queues and the rejected calls, and
+//! merged over all shards.
 
 use std::{
     cmp::Reverse,
@@ -6,10 +7,13 @@ use std::{
     time::Duration,
 };
 
-use everlog_proto::inspect::v1::{Cause, Problem, Wait};
-use everlog_state::base::{
-    codec::Proto,
-    rows::{self, Kind},
+use everlog_proto::inspect::v1::{Cause, Problem, SlotHolder, Wait};
+use everlog_state::{
+    base::{
+        codec::Proto,
+        rows::{self, Kind},
+    },
+    schedule::state::ScheduleKey,
 };
 use everlog_types::{
     id::{BlockId, NamespaceId},
@@ -17,8 +21,9 @@ use everlog_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::queued;
+use super::{queued, rejections::Rejection, schedule, worker};
 use crate::{
+    base::text::truncated,
     derived::{
         Version,
         problem::{
@@ -28,15 +33,21 @@ use crate::{
     },
     entity::{Entity, quarantine::Quarantine},
     queue::{QueueKey, QueueKind, Status},
-    visibility::{QUEUED_TASK, Stored, quoted, scan},
+    visibility::{PROBLEM, QUEUED_TASK, Stored, quoted, scan},
     workflow::read,
 };
 
+/// The `min_age` of a request that has none.
+pub const MIN_AGE_DEFAULT: Duration = Duration::from_secs(10);
 /// Maximum number of groups that are read for one cause of one namespace in a block. They are in the order of their
 /// hashes, so all blocks read much the same ones.
 const BLOCK_GROUPS_MAX: usize = 256;
 /// Maximum number of groups of one cause in a result.
 const GROUPS_PER_CAUSE_MAX: usize = 50;
+/// The same for the groups of long-running activities, of which most are no problem.
+const WORKERS_MAX: usize = 1_000;
+/// Maximum size of the workflow types that a group names, and of the error in its detail.
+const TEXT_BYTES_MAX: usize = 200;
 /// A filter that lists workflow ids is dropped beyond this size.
 const FILTER_BYTES_MAX: usize = 16 << 10;
 
@@ -48,8 +59,14 @@ pub struct Found {
 }
 
 impl Found {
-    /// Reads the problems in the states of runs. The cost depends on the number of groups, not of runs.
-    pub fn in_index(stored: &dyn Stored, blocks: &[BlockId], namespace_ids: &BTreeSet<NamespaceId>) -> Found {
+    /// Reads the problems in the states of runs, with those of the `rejections` that explain something. The cost
+    /// depends on the number of groups, not of runs.
+    pub fn in_index(
+        stored: &dyn Stored,
+        blocks: &[BlockId],
+        namespace_ids: &BTreeSet<NamespaceId>,
+        rejections: &[Rejection],
+    ) -> Found {
         let mut found = Found::default();
         let mut counts = BTreeMap::<(NamespaceId, Group), u64>::new();
         for &block in blocks {
@@ -60,7 +77,14 @@ impl Found {
             }
         }
 
-        let mut counts: Vec<_> = counts.into_iter().collect();
+        for rejection in rejections {
+            for group in found.add_rejection(stored, rejection) {
+                let key = (rejection.workflow.namespace_id.clone(), group);
+                counts.entry(key).and_modify(|runs| *runs = runs.saturating_sub(1));
+            }
+        }
+
+        let mut counts: Vec<_> = counts.into_iter().filter(|(_, runs)| *runs > 0).collect();
         found.is_truncated |= keep_largest(&mut counts, |((id, group), runs)| (group.cause, *runs, id));
         let problem = |((namespace_id, group), runs)| with_oldest(stored, blocks, namespace_id, group, runs);
         found.problems.extend(counts.into_iter().map(problem).map(Proto));
@@ -87,6 +111,36 @@ impl Found {
             }
         }
         counts
+    }
+
+    /// Returns the groups of timeouts that the workflow is in only because of the rejection.
+    fn add_rejection(&mut self, stored: &dyn Stored, rejection: &Rejection) -> Vec<Group> {
+        let workflow = &rejection.workflow;
+        let run_id = stored.get(&rows::current_key(workflow)).and_then(|id| String::from_utf8(id).ok());
+        let Some(run) = run_id.and_then(|id| read::execution(stored, &workflow.clone().run(&id))) else {
+            return Vec::new();
+        };
+        let Some(wait) = rejection.wait(&run) else { return Vec::new() };
+
+        self.problems.push(Proto(Problem {
+            namespace: workflow.namespace_id.to_string(),
+            cause: wait.cause,
+            workflow_type: run.workflow_type().to_owned(),
+            detail: rejection.method.clone(),
+            count: 1,
+            filter: format!("{ID_LIST}{})", quoted(&workflow.workflow_id)),
+            workflow_id: workflow.workflow_id.to_string(),
+            run_id: run.run_id().to_owned(),
+            wait: Some(wait),
+            ..Problem::default()
+        }));
+
+        let groups = problem::of(&run, Version::LATEST).into_keys();
+        groups
+            .filter(|group| {
+                rejection.explains(&run, Cause::try_from(group.cause).unwrap_or_default(), &group.activity)
+            })
+            .collect()
     }
 
     pub fn add_quarantine(&mut self, quarantine: &Quarantine) {
@@ -135,9 +189,18 @@ impl Found {
         for part in parts {
             is_truncated |= part.is_truncated;
             for Proto(new) in part.problems {
+                // An outage of a dependency is the same for all types of workflows.
+                let is_of_dependency = matches!(
+                    new.cause(),
+                    Cause::CallRejected
+                        | Cause::ActivityFailing
+                        | Cause::LocalActivityFailing
+                        | Cause::NexusOperationFailing
+                );
+                let workflow_type = if is_of_dependency { "" } else { &new.workflow_type };
                 let key = (
                     new.cause,
-                    [&new.namespace, &new.workflow_type, &new.activity, &new.detail].map(String::clone),
+                    [&new.namespace, workflow_type, &new.activity, &new.detail].map(str::to_owned),
                 );
                 let joined = match groups.remove(&key) {
                     Some(known) => join(new, known),
@@ -152,26 +215,109 @@ impl Found {
         Found { problems, is_truncated }
     }
 
-    /// Drops the groups that only wait for their turn, unless the oldest has done so for `min_age`.
+    /// Drops the groups that are usually transient, unless the oldest has lasted for `min_age`.
     pub fn drop_recent(&mut self, now: Time, min_age: Duration) {
-        let takes_turns =
-            |cause| matches!(cause, Cause::Backlog | Cause::RateLimit | Cause::ConcurrencyLimit);
-        self.problems.retain(|it| !takes_turns(it.cause()) || now.since(since(it)) >= min_age);
+        use Cause::*;
+        let is_transient = |cause| {
+            matches!(
+                cause,
+                CallRejected
+                    | Backlog
+                    | RateLimit
+                    | ConcurrencyLimit
+                    | CancellationPending
+                    | UpdateUnfinished
+                    | ScheduleBlocked
+            )
+        };
+        self.problems.retain(|it| !is_transient(it.cause()) || now.since(since(it)) >= min_age);
+    }
+
+    /// The waits of the groups of long-running activities, with their namespaces, for [`worker::assess`].
+    pub fn long_running(&mut self) -> impl Iterator<Item = (NamespaceId, &mut Wait)> {
+        let groups = self.problems.iter_mut().filter(|it| it.cause() == Cause::ActivityRunning);
+        groups.filter_map(|Proto(it)| Some((it.namespace.as_str().into(), it.wait.as_mut()?)))
+    }
+
+    /// The groups of long-running activities in a namespace.
+    pub fn holders(&self, namespace_id: &str) -> Vec<SlotHolder> {
+        let holder = |group: &Proto<Problem>| {
+            let wait = group.wait.as_ref()?;
+            Some(SlotHolder {
+                worker: wait.worker.clone(),
+                count: group.count,
+                workflow_id: group.workflow_id.clone(),
+                activity_type: wait.name.clone(),
+                since: wait.since,
+            })
+        };
+        let groups = self
+            .problems
+            .iter()
+            .filter(|it| it.cause() == Cause::ActivityRunning && it.namespace == namespace_id);
+        groups.filter_map(holder).collect()
+    }
+
+    /// Makes the merged groups into problems, once their workers are assessed.
+    pub fn conclude(mut self) -> Found {
+        for place in 0..self.problems.len() {
+            let problem = &self.problems[place];
+            if problem.wait.as_ref().is_some_and(worker::lacks_slot) {
+                let holders = self.holders(&problem.namespace);
+                worker::add_holders(self.problems[place].0.wait.as_mut().expect("it lacks a slot"), &holders);
+            }
+        }
+
+        for Proto(problem) in &mut self.problems {
+            let Some(wait) = &problem.wait else { continue };
+            problem.cause = wait.cause;
+            if let Some(worker) = &wait.worker {
+                problem.activity = String::new();
+                problem.detail = format!("{} on activity:{}", worker.identity, worker.task_queue);
+            } else if (Cause::CallRejected..=Cause::WorkflowFailing).contains(&wait.cause()) {
+                problem.detail =
+                    truncated(wait.error.trim().lines().next().unwrap_or_default(), TEXT_BYTES_MAX);
+            }
+        }
+
+        self.problems.retain(|it| it.cause() != Cause::ActivityRunning);
+        self.is_truncated |= keep_largest(&mut self.problems, |it| (it.cause, it.count, &it.namespace));
+        self
     }
 }
 
-/// The start of the filter of quarantined workflows. No attribute marks them, because their rows cannot be changed.
+/// The start of a filter for workflows that no attribute marks: quarantined ones, and those with a rejected call.
 const ID_LIST: &str = "WorkflowId IN (";
 
 fn join(one: Problem, other: Problem) -> Problem {
     let (mut older, newer) = if since(&one) <= since(&other) { (one, other) } else { (other, one) };
     older.count += newer.count;
-    if older.cause() == Cause::Quarantined {
-        let ids = older.filter.strip_suffix(')').zip(newer.filter.strip_prefix(ID_LIST));
-        let filter = ids.map(|(first, rest)| format!("{first}, {rest}"));
-        older.filter = filter.filter(|it| it.len() <= FILTER_BYTES_MAX).unwrap_or_default();
+
+    if older.workflow_type != newer.workflow_type {
+        let types: BTreeSet<_> =
+            older.workflow_type.split(", ").chain(newer.workflow_type.split(", ")).collect();
+        older.workflow_type = truncated(&Vec::from_iter(types).join(", "), TEXT_BYTES_MAX);
+    }
+    if older.filter != newer.filter {
+        older.filter =
+            union(&older.filter, &newer.filter).filter(|it| it.len() <= FILTER_BYTES_MAX).unwrap_or_default();
     }
     older
+}
+
+/// The filter that selects what either selects. `None` if one is empty.
+fn union(one: &str, other: &str) -> Option<String> {
+    if one.is_empty() || other.is_empty() {
+        return None;
+    }
+    if let Some((first, rest)) = one.strip_suffix(')').zip(other.strip_prefix(ID_LIST)) {
+        return Some(format!("{first}, {rest}"));
+    }
+
+    let is_separator = |c: char| !c.is_ascii_alphanumeric();
+    let words = one.split(is_separator).chain(other.split(is_separator));
+    let groups: BTreeSet<_> = words.filter(|word| !["", PROBLEM, "IN"].contains(word)).map(quoted).collect();
+    Some(format!("{PROBLEM} IN ({})", Vec::from_iter(groups).join(", ")))
 }
 
 fn since(problem: &Problem) -> Time {
@@ -193,7 +339,9 @@ fn keep_largest<T>(groups: &mut Vec<T>, describe: impl Fn(&T) -> (i32, u64, &str
     groups.extend(in_turn.into_iter().map(|(_, group)| group));
 
     let mut kept = BTreeMap::new();
-    groups.retain(|group| increment(&mut kept, describe(group).0) <= GROUPS_PER_CAUSE_MAX);
+    let kept_max =
+        |cause| if cause == Cause::ActivityRunning as i32 { WORKERS_MAX } else { GROUPS_PER_CAUSE_MAX };
+    groups.retain(|group| increment(&mut kept, describe(group).0) <= kept_max(describe(group).0));
     groups.sort_by_key(order);
     groups.len() < all
 }
@@ -219,6 +367,20 @@ fn with_oldest(
         .min()
         .and_then(|rest| rows::parse_ranked_run(&namespace_id, &rest));
 
+    if let Some(oldest) = oldest.as_ref().filter(|oldest| oldest.run_id.is_empty()) {
+        let key = ScheduleKey::new(&namespace_id, &oldest.workflow.workflow_id);
+        let wait = schedule::read(stored, &key).map(|state| schedule::wait(&state).wait.0);
+        return Problem {
+            namespace: namespace_id.to_string(),
+            cause: group.cause,
+            detail: group.detail,
+            count,
+            schedule_id: key.schedule_id().to_owned(),
+            wait: wait.filter(|wait| wait.cause == group.cause),
+            ..Problem::default()
+        };
+    }
+
     // The run may have gone on since its row was read.
     let wait = oldest.as_ref().and_then(|run| {
         let run = read::execution(stored, run)?;
@@ -238,6 +400,7 @@ fn with_oldest(
         workflow_id: oldest.as_ref().map(|run| run.workflow.workflow_id.to_string()).unwrap_or_default(),
         run_id: oldest.map(|run| run.run_id.to_string()).unwrap_or_default(),
         wait,
+        ..Problem::default()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests of the reasons that runs give, and of the cost of finding the stuck ones.
 
+mod situations;
+
 use std::{cell::Cell, collections::BTreeSet};
 
 use everlog_proto::inspect::v1::Cause;
@@ -14,10 +16,6 @@ use crate::{
     workflow::{reply::Reply, request::Request},
 };
 
-fn run(scenario: &mut Scenario, lines: &str) {
-    lines.split(';').for_each(|line| scenario.step(line.trim()));
-}
-
 fn causes(scenario: &mut Scenario, id: &str) -> Vec<Cause> {
     let Ok(Reply::State(state)) = scenario.request(id, Request::Read { run_id: String::new() }) else {
         panic!("no {id}")
@@ -31,16 +29,17 @@ fn groups(scenario: &Scenario) -> (Vec<String>, u64) {
         scenario.tables.executions().iter().map(|it| it.key().workflow.namespace_id.clone()).collect();
     let blocks: Vec<_> = BlockId::all().collect();
     let stored = Counted { tables: &scenario.tables, reads: Cell::new(0) };
-    let found = Found::merge(blocks.chunks(16).map(|shard| Found::in_index(&stored, shard, &namespaces)));
+    let found =
+        Found::merge(blocks.chunks(16).map(|shard| Found::in_index(&stored, shard, &namespaces, &[])));
     let lines = found.problems.iter().map(|it| format!("{:?} {} {}", it.cause(), it.count, it.workflow_id));
     (lines.collect(), stored.reads.get())
 }
 
 /// Starts a workflow whose activity fails until it is reported.
 fn keep_failing(scenario: &mut Scenario, id: &str, error: &str) {
-    run(scenario, &format!("start {id}; take {id}; finish {id} activity=a"));
+    scenario.steps(&format!("start {id}; take {id}; finish {id} activity=a"));
     for attempt in 1..=3 {
-        run(scenario, &format!("wait 5s; take-activity {id}; fail-activity {id} a {error},{attempt}"));
+        scenario.steps(&format!("wait 5s; take-activity {id}; fail-activity {id} a {error},{attempt}"));
     }
 }
 
@@ -67,7 +66,7 @@ fn the_reason_follows_each_step_of_a_run() {
         ("unpause-workflow w; take w; finish w child=c cancel-timer=t; take w; finish w", &[Child]),
         ("terminate w", &[]),
     ] {
-        run(&mut scenario, lines);
+        scenario.steps(lines);
         assert_eq!(causes(&mut scenario, "w"), expected, "after {lines}");
     }
 }
@@ -79,7 +78,7 @@ fn a_retry_changes_no_row_of_the_lists_or_the_index() {
     let kinds = [Kind::Problem, Kind::ProblemCount, Kind::Visibility, Kind::Index];
     let before = rows_of(&scenario, &kinds);
     for lines in ["wait 5s", "take-activity w", "fail-activity w a declined,4"] {
-        run(&mut scenario, lines);
+        scenario.steps(lines);
         assert!(rows_of(&scenario, &kinds) == before, "after {lines}");
     }
     assert_eq!(groups(&scenario).0, ["ActivityFailing 1 w"]);
@@ -98,7 +97,7 @@ fn a_problem_leaves_no_row_however_it_ends() {
         let mut scenario = Scenario::new(Limits::default());
         keep_failing(&mut scenario, "w", "declined");
         assert_eq!(rows_of(&scenario, &[Kind::Problem, Kind::ProblemCount]).len(), 2);
-        run(&mut scenario, end);
+        scenario.steps(end);
         assert_eq!(rows_of(&scenario, &[Kind::Problem, Kind::ProblemCount]), [], "after {end}");
     }
 }
@@ -106,15 +105,15 @@ fn a_problem_leaves_no_row_however_it_ends() {
 #[test]
 fn reading_the_groups_costs_the_same_for_any_number_of_runs() {
     let mut scenario = Scenario::new(Limits::default());
-    for (id, error) in [("first", "declined"), ("other", "unreachable"), ("second", "declined")] {
+    for (id, error) in [("first", "declined"), ("second", "unreachable")] {
         keep_failing(&mut scenario, id, error);
     }
-    run(&mut scenario, "start oldest; pause-workflow oldest; wait 1s");
+    scenario.steps("start oldest; pause-workflow oldest; wait 1s");
     for n in 0..400 {
-        run(&mut scenario, &format!("start paused-{n}; pause-workflow paused-{n}; start sound-{n}"));
+        scenario.steps(&format!("start paused-{n}; pause-workflow paused-{n}; start sound-{n}"));
     }
     let (groups, reads) = groups(&scenario);
-    assert_eq!(groups, ["Paused 401 oldest", "ActivityFailing 2 first", "ActivityFailing 1 other"]);
+    assert_eq!(groups, ["Paused 401 oldest", "ActivityFailing 2 first"]);
     // A count and the oldest run in each block that has a group, and that run's state in each shard.
     assert!(reads <= (2 * 64 + 4) + 3 * 3, "{reads} rows");
 }

@@ -1,16 +1,21 @@
 //! Waits in words: what a workflow waits for, since when, and what would help.
 
 use everlog_proto::{
-    api::enums::v1::TaskQueueType,
-    inspect::v1::{Cause, ConcurrencyLimit, Explanation, QueueState, SlotRequest, Wait},
+    api::enums::v1::{TaskQueueType, WorkflowExecutionStatus},
+    inspect::v1::{Cause, ConcurrencyLimit, Explanation, QueueState, SlotHolder, SlotRequest, Wait},
 };
 use everlog_state::semaphore::{QUEUE_LIMIT_KEY, queue_of_limit};
 use everlog_types::time::Time;
 
-use super::{CHILDREN_MAX, HISTORY_LIMIT, WAITS_PER_CAUSE_MAX};
-use crate::base::text::{count, duration, shell_word};
+use super::{
+    CHILDREN_MAX, HEARTBEATING, HISTORY_LIMIT, WAITS_PER_CAUSE_MAX, schedule::SCHEDULE, worker::REPOLL_MAX,
+};
+use crate::{
+    base::text::{count, duration, shell_word},
+    workflow::failures::TIMEOUT,
+};
 
-/// Writes the sentences about one workflow.
+/// Writes the sentences about one workflow or schedule.
 #[derive(Clone, Copy)]
 pub struct Narrator<'a> {
     pub namespace: &'a str,
@@ -39,7 +44,7 @@ impl Narrator<'_> {
         }
 
         let Some(first) = run.waits.first() else {
-            run.summary = format!("It waits for nothing: its status is {:?}.", run.status());
+            self.describe_close(run);
             return;
         };
         if let Some(child) = first.child.as_ref().filter(|child| !child.waits.is_empty()) {
@@ -53,10 +58,62 @@ impl Narrator<'_> {
             run.advice = first.advice.clone();
         }
 
+        let is_request =
+            |wait: &&Wait| matches!(wait.cause(), Cause::CancellationPending | Cause::UpdateUnfinished);
+        if is_request(&first)
+            && let Some(awaited) = run.waits.iter().find(|wait| !is_request(wait))
+        {
+            run.summary = format!("{} {}", run.summary, awaited.summary);
+            if awaited.is_cancel_requested {
+                run.advice = awaited.advice.clone();
+            }
+        }
+
+        let is_backing_off =
+            run.waits.iter().any(|it| matches!(it.cause(), Cause::WorkflowFailing | Cause::StartDelay));
+        if !run.error.is_empty() && !is_backing_off && first.name != SCHEDULE {
+            let which = match run.attempt {
+                ..=1 => "The previous run failed".to_owned(),
+                attempt => format!("This is attempt {attempt} of the workflow; the previous one failed"),
+            };
+            run.summary = format!("{} {which}: {}", run.summary, run.error);
+        }
+
         if has_unexamined && run.cause() > Cause::Backlog && children > 1 {
             let namespace = shell_word(self.namespace);
             run.advice = format!(
                 "Not all children were examined. `everlog problems -n {namespace}` lists those that are stuck."
+            );
+        }
+    }
+
+    fn describe_close(&self, run: &mut Explanation) {
+        let ended = match run.status() {
+            WorkflowExecutionStatus::Completed => "completed",
+            WorkflowExecutionStatus::Failed => "failed",
+            WorkflowExecutionStatus::Canceled => "was canceled",
+            WorkflowExecutionStatus::Terminated => "was terminated",
+            WorkflowExecutionStatus::ContinuedAsNew => "continued as new",
+            WorkflowExecutionStatus::TimedOut => "reached its run timeout or execution timeout",
+            status => {
+                run.summary =
+                    format!("The cause is unknown: the run's status is {status:?}, and nothing is pending.");
+                return;
+            }
+        };
+
+        let age = self.age(run.close_time);
+        let label = if run.status() == WorkflowExecutionStatus::Failed { "Error" } else { "Reason" };
+        run.summary = format!(
+            "It waits for nothing: it {ended} {age} ago{}.{}",
+            by(&run.identity),
+            labeled(label, &run.error)
+        );
+        if !run.next_run_id.is_empty() {
+            let workflow = format!("-n {} {}", shell_word(self.namespace), shell_word(self.workflow_id));
+            run.advice = format!(
+                "Run {} follows it. `everlog why {workflow}` explains the latest run.",
+                run.next_run_id
             );
         }
     }
@@ -78,10 +135,8 @@ impl Narrator<'_> {
             Some(until) => format!("{verb} in {}", duration(until.since(self.now))),
             None => String::new(),
         };
-        let error = |label: &str| {
-            if wait.error.is_empty() { String::new() } else { format!(" {label}: {}", wait.error) }
-        };
-        let by = if identity.is_empty() { String::new() } else { format!(" by {identity:?}") };
+        let error = |label: &str| labeled(label, &wait.error);
+        let by = by(identity);
         let last_error = error("Last error");
         let timeout = until(", and times out");
         let retry = format!(
@@ -94,25 +149,108 @@ impl Narrator<'_> {
             Cause::Quarantined => {
                 format!("The {name} {id:?} has been quarantined for {age}.{}", error("Reason"))
             }
+            Cause::Paused if name == SCHEDULE => format!("The schedule {id:?} is paused.{}", error("Notes")),
             Cause::Paused => format!("The workflow was paused {age} ago{by}.{}", error("Reason")),
             Cause::ActivityPaused => {
                 format!("Activity {name:?} was paused {age} ago{by}.{}", error("Reason"))
             }
+            Cause::CallRejected => {
+                let of = match wait.signals.first() {
+                    Some(signal) => format!(" for signal {:?}", signal.name),
+                    None if id.is_empty() => String::new(),
+                    None => format!(" for activity {id:?}"),
+                };
+                format!("The server rejected {name}{of}, first {age} ago.{}", error("Reason"))
+            }
             Cause::WorkflowTaskFailing => format!("The workflow task {retry}"),
+            Cause::LocalActivityFailing if name.is_empty() => {
+                format!("A local activity {retry} Its worker has not reported the error.")
+            }
+            Cause::LocalActivityFailing => format!("Local activity {name:?} {retry}"),
+            Cause::WorkflowFailing => {
+                format!(
+                    "The workflow keeps failing, and is in attempt {attempt}{}.{last_error}",
+                    until(", which starts")
+                )
+            }
+            Cause::CancellationPending => {
+                format!(
+                    "Cancellation was requested {age} ago{by}, and the workflow is still open.{}",
+                    error("Reason")
+                )
+            }
+            Cause::UpdateUnfinished => {
+                let name = if name.is_empty() { String::new() } else { format!(" ({name})") };
+                format!("Update {id:?}{name} was accepted {age} ago, and has not completed.")
+            }
+            Cause::ScheduleBlocked => format!(
+                "The schedule has skipped {} and buffered {} actions, because its workflow {id:?} is still open after {age}.{}",
+                count(wait.skipped_actions),
+                count(wait.buffered_actions),
+                error("It could not be read")
+            ),
+            Cause::ScheduleStarting => {
+                format!("The schedule is starting the workflow {id:?}, which was due {age} ago.")
+            }
+            Cause::ScheduleIdle => {
+                let next = if wait.until.is_some() {
+                    until("takes its next action")
+                } else {
+                    "has no further action".into()
+                };
+                let open = if id.is_empty() {
+                    String::new()
+                } else {
+                    format!(" Its workflow {id:?} is still open.")
+                };
+                format!("The schedule {next}.{open}")
+            }
             Cause::ActivityFailing => format!("Activity {name:?} {retry}"),
             Cause::NexusOperationFailing => format!("The start of Nexus operation {name:?} {retry}"),
             Cause::NoPollers | Cause::VersionWithoutWorkers | Cause::RateLimit | Cause::Backlog => {
                 let queue =
                     wait.queue.as_ref().map_or(" for a worker".into(), |queue| self.in_queue(wait, queue));
-                format!("{} has waited {age}{queue}.{}", task(wait), error("Its queue could not be read"))
+                let holders: String =
+                    wait.queue.iter().flat_map(|it| &it.holders).map(|it| self.holder(it)).collect();
+                format!(
+                    "{} has waited {age}{queue}.{holders}{}",
+                    task(wait),
+                    error("Its queue could not be read")
+                )
             }
             Cause::ConcurrencyLimit => {
                 let waiter = if name.is_empty() { "The workflow".to_owned() } else { task(wait) };
                 let limit = wait.limit.as_ref().map(|limit| at_limit(wait, limit)).unwrap_or_default();
                 format!("{waiter} has waited {age} for {limit}.{}", error("The limit could not be read"))
             }
+            Cause::WorkerGone | Cause::WorkerSilent => {
+                let last_seen = wait.worker.as_ref().and_then(|worker| worker.last_seen_time);
+                let silence = if last_seen.is_some() {
+                    format!("for {}", self.age(last_seen))
+                } else {
+                    "lately".into()
+                };
+                let verdict = match wait.cause() {
+                    Cause::WorkerGone => "has probably stopped, or is shutting down",
+                    _ => "may have stopped, or have no free slot",
+                };
+                format!(
+                    "Activity {name:?} started on worker {identity:?} {age} ago{timeout}. That worker has not been heard \
+                     from {silence}, and {verdict}."
+                )
+            }
+            Cause::WorkflowTaskRunning if name == HEARTBEATING => {
+                format!(
+                    "Worker {identity:?} has kept the workflow task open for {age}, usually for a local activity."
+                )
+            }
             Cause::WorkflowTaskRunning | Cause::ActivityRunning => {
-                format!("{} has been running on worker {identity:?} for {age}{timeout}.", task(wait))
+                let cancel = if wait.is_cancel_requested { " Its cancellation was requested." } else { "" };
+                let unknown = error("Whether the worker is alive is unknown");
+                format!(
+                    "{} has been running on worker {identity:?} for {age}{timeout}.{cancel}{unknown}",
+                    task(wait)
+                )
             }
             Cause::ActivityDelayed if wait.until.is_some() => {
                 format!(
@@ -138,17 +276,44 @@ impl Narrator<'_> {
             }
             Cause::StartDelay => {
                 format!(
-                    "The workflow has waited {age} for its start delay or cron schedule, and {}.",
-                    until("starts")
+                    "The workflow has waited {age} for its start delay or cron schedule, and {}.{}",
+                    until("starts"),
+                    error("The previous run failed")
                 )
             }
             Cause::Timer => {
-                format!("The workflow has waited {age} for timer {id:?}, which {}.", until("fires"))
+                format!(
+                    "The workflow has waited {age} for timer {id:?}, which {}.{}",
+                    until("fires"),
+                    self.last_signals(wait)
+                )
             }
             Cause::Signal => {
-                format!("The workflow has waited {age} for a signal or an update; nothing else is pending.")
+                format!(
+                    "The workflow has waited {age} for a signal or an update; nothing else is pending.{}",
+                    self.last_signals(wait)
+                )
             }
         }
+    }
+
+    fn last_signals(&self, wait: &Wait) -> String {
+        let signals =
+            wait.signals.iter().map(|signal| format!("{:?} {} ago", signal.name, self.age(signal.time)));
+        let signals = signals.collect::<Vec<_>>().join(", ");
+        if signals.is_empty() { signals } else { format!(" Last signals: {signals}.") }
+    }
+
+    fn holder(&self, holder: &SlotHolder) -> String {
+        let worker = holder.worker.clone().unwrap_or_default();
+        format!(
+            " Worker {:?} holds long-running activities of {} workflows; the oldest is {:?} of {:?}, for {}.",
+            worker.identity,
+            count(holder.count),
+            holder.activity_type,
+            holder.workflow_id,
+            self.age(holder.since)
+        )
     }
 
     fn in_queue(&self, wait: &Wait, queue: &QueueState) -> String {
@@ -172,6 +337,17 @@ impl Narrator<'_> {
                 let rates: Vec<_> = of_queue.into_iter().chain(of_key).collect();
                 format!("{place}, behind its rate limit of {}", rates.join(" and "))
             }
+            _ if queue.holders.is_empty()
+                && queue
+                    .last_poll_time
+                    .is_some_and(|at| self.now.since(Time::from_proto(&at)) > REPOLL_MAX) =>
+            {
+                format!(
+                    "{place}; its workers are busy or have stopped: they last polled {} ago",
+                    self.age(queue.last_poll_time)
+                )
+            }
+            _ if queue.last_poll_time.is_none() => format!("{place}; its workers are busy"),
             _ => format!(
                 "{place}; its workers are busy: they take {:.1} tasks/s, and last polled {} ago",
                 queue.dispatched_per_second,
@@ -188,6 +364,32 @@ impl Narrator<'_> {
 
         match wait.cause() {
             Cause::Paused if wait.name == HISTORY_LIMIT => "Raise the limit, and the workflow continues automatically. Then make its code continue as new.".into(),
+            Cause::Paused if wait.name == SCHEDULE => format!(
+                "Once the reason is resolved, run `temporal schedule toggle -n {namespace} --schedule-id {id} --unpause`."
+            ),
+            Cause::CallRejected if wait.name.starts_with("Respond") || !wait.id.is_empty() => {
+                "Remove the cause of the rejection. The task is retried if it times out.".into()
+            }
+            Cause::CallRejected => "Remove the cause of the rejection. Its client must then repeat the call.".into(),
+            Cause::WorkflowTaskFailing if wait.name == TIMEOUT => {
+                "The cause is unknown. Check the worker's log: it may crash, be overloaded, or block in workflow code.".into()
+            }
+            Cause::LocalActivityFailing => "Check the worker's log, and fix the cause of the error. The worker retries it.".into(),
+            Cause::WorkflowFailing => "Fix the cause of the error. The retry policy starts the workflow again.".into(),
+            Cause::WorkerGone | Cause::WorkerSilent => format!(
+                "Check the worker. If it has stopped, and no other process is to complete the activity, \
+                 `temporal activity update-options {workflow} --activity-id {id} --start-to-close-timeout 1s` times this \
+                 attempt out, so that its retry policy applies. Then undo that with `--restore-original-options`."
+            ),
+            Cause::ActivityFailing if wait.until.is_none() => "Fix the cause of the error.".into(),
+            Cause::ActivityRunning if wait.is_cancel_requested => {
+                "An activity learns of its cancellation through its heartbeats. Check that it sends them.".into()
+            }
+            Cause::CancellationPending => format!(
+                "The code decides when the workflow closes. `temporal workflow stack {workflow}` may show where it waits."
+            ),
+            Cause::UpdateUnfinished => format!("`temporal workflow stack {workflow}` may show where its handler waits."),
+            Cause::ScheduleStarting => "If this lasts, check the namespace's quotas with `everlog usage`.".into(),
             Cause::Quarantined if wait.name == "workflow" => format!(
                 "Remove the cause, then run `everlog cluster quarantine release -n {namespace} --workflow {id}`."
             ),
@@ -205,11 +407,14 @@ impl Narrator<'_> {
                 wait.queue.as_ref().map(|queue| self.queue_advice(wait.cause(), queue)).unwrap_or_default()
             }
             Cause::ConcurrencyLimit => wait.limit.as_ref().map(|limit| self.limit_advice(limit)).unwrap_or_default(),
-            Cause::Child | Cause::Message if wait.child.is_none() => {
+            Cause::Child | Cause::Message | Cause::ScheduleBlocked if wait.child.is_none() => {
                 format!("If this lasts, run `everlog why -n {namespace} {id}`.")
             }
+            Cause::Timer if !wait.signals.is_empty() => {
+                "None is needed, unless the code expects a signal of another name.".into()
+            }
             Cause::Timer => "None is needed. The code may also accept a signal or an update before then.".into(),
-            Cause::Signal => format!("Send it. `temporal workflow stack {workflow}` shows where the code waits."),
+            Cause::Signal => format!("Only the code knows which one. `temporal workflow stack {workflow}` may show where it waits."),
             _ => String::new(),
         }
     }
@@ -222,6 +427,9 @@ impl Narrator<'_> {
         let configure = self.configure_queue(name, queue.r#type());
 
         match cause {
+            _ if !queue.holders.is_empty() && others.is_empty() => format!(
+                "Check whether these activities hang, or their worker has stopped. Otherwise add workers or slots for {name:?}."
+            ),
             Cause::NoPollers if others.is_empty() => format!(
                 "Start a worker for {} tasks of {name:?} in namespace {:?}, or check the queue's name.",
                 type_name(queue.r#type()),
@@ -283,6 +491,14 @@ impl Narrator<'_> {
 fn last_descendant(run: &Explanation) -> &Explanation {
     let child = run.waits.first().and_then(|wait| wait.child.as_ref());
     child.filter(|child| !child.waits.is_empty()).map_or(run, last_descendant)
+}
+
+fn by(identity: &str) -> String {
+    if identity.is_empty() { String::new() } else { format!(" by {identity:?}") }
+}
+
+fn labeled(label: &str, text: &str) -> String {
+    if text.is_empty() { String::new() } else { format!(" {label}: {text}") }
 }
 
 fn type_name(kind: TaskQueueType) -> &'static str {

@@ -19,6 +19,7 @@ pub mod deliver;
 pub mod external;
 mod history_limit;
 pub mod import;
+mod local_activity;
 pub mod nexus;
 pub mod options;
 pub mod pause;

@@ -13,6 +13,20 @@ use crate::base::text::truncated;
 pub const FAILURES_BEFORE_REPORT: i32 = 3;
 const BACKOFF_BEFORE_REPORT: Duration = Duration::from_secs(60);
 pub const ERROR_BYTES_MAX: usize = 1_000;
+const ERROR_TYPE_BYTES_MAX: usize = 100;
+/// The [`error_type`] of a timeout.
+pub const TIMEOUT: &str = "timeout";
+
+/// The first type among a failure and its causes. The errors of one outage share it, while their messages may differ.
+pub fn error_type(failure: Option<&Failure>) -> String {
+    let mut chain = std::iter::successors(failure, |failure| failure.cause.as_deref());
+    let first = chain.find_map(|failure| match failure.failure_info.as_ref()? {
+        FailureInfo::ApplicationFailureInfo(info) if !info.r#type.is_empty() => Some(&*info.r#type),
+        FailureInfo::TimeoutFailureInfo(_) => Some(TIMEOUT),
+        _ => None,
+    });
+    truncated(first.unwrap_or_default(), ERROR_TYPE_BYTES_MAX)
+}
 
 /// The type and message of a failure and of its causes, in one text.
 pub fn error_text(failure: Option<&Failure>) -> String {
@@ -48,7 +62,7 @@ pub fn is_benign(failure: &Failure) -> bool {
     }
 }
 
-/// Whether an activity is a problem if it gets this `attempt` after a `failure` and a `backoff`.
+/// Whether an activity or a workflow is a problem if it gets this `attempt` after a `failure` and a `backoff`.
 pub fn is_persistent(failure: Option<&Failure>, attempt: i32, backoff: Duration) -> bool {
     failure.is_some_and(|failure| !is_benign(failure))
         && (attempt > FAILURES_BEFORE_REPORT || backoff >= BACKOFF_BEFORE_REPORT)

@@ -6,7 +6,8 @@
 //!
 //! During a partial partition, a voter that reaches more of the others takes precedence over the preferred one. Nothing
 //! moves while a leader is new or a node has just returned: after a failure, serving comes first, and one election
-//! should not be followed by another.
+//! should not be followed by another. A transfer stalls its shard, so under overload only a gross imbalance is
+//! corrected, and slowly.
 
 use std::time::Duration;
 
@@ -28,6 +29,8 @@ const PEER_DOWN_MIN: Duration = Duration::from_secs(3);
 const LEAD_MIN: Duration = Duration::from_secs(5);
 /// Pause for a group after a failed transfer.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(30);
+/// Under overload, a node transfers at most one shard in this time.
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(60);
 
 /// Transfers leadership to the preferred nodes, checking about once per `every`, until `stop` becomes true.
 pub async fn balance(
@@ -35,15 +38,22 @@ pub async fn balance(
     groups: Groups,
     peers: Peers,
     every: Duration,
+    is_overloaded: impl Fn() -> bool,
     mut stop: watch::Receiver<bool>,
 ) {
     let mut leading: Vec<Option<Instant>> = vec![None; groups.iter().count()];
     let mut paused_until: Vec<Option<Instant>> = vec![None; leading.len()];
+    // The start of the overload, or the last transfer during it.
+    let mut calm_at = Instant::now();
 
     loop {
         tokio::select! {
             () = tokio::time::sleep(random::jitter(every)) => {}
             () = wait_until_set(&mut stop) => return,
+        }
+
+        if !is_overloaded() {
+            calm_at = Instant::now();
         }
 
         for (at, (group, preferred)) in groups.iter().zip(preferred(&groups)).enumerate() {
@@ -57,6 +67,13 @@ pub async fn balance(
             }
 
             let Some(to) = better_leader(me, group, preferred, &peers).await else { continue };
+            if is_overloaded() {
+                if calm_at.elapsed() < OVERLOAD_PAUSE || 2 * led_by(&groups, to) >= led_by(&groups, me) {
+                    continue;
+                }
+                calm_at = Instant::now();
+            }
+
             match group.transfer_leader(to).await {
                 Ok(()) => {
                     tracing::debug!(
@@ -127,6 +144,10 @@ async fn better_leader(me: NodeId, group: &Group, preferred: NodeId, peers: &Pee
     let (unreached_by_best, is_not_preferred, to) = best;
     let is_better = (unreached_by_best, is_not_preferred) < (unreached, me != preferred);
     is_better.then_some(to)
+}
+
+fn led_by(groups: &Groups, node: NodeId) -> usize {
+    groups.iter().filter(|group| group.current_leadership().leader == Some(node)).count()
 }
 
 /// Returns the preferred leader of each group.

@@ -16,7 +16,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use everlog_proto::cluster::{LinkFrame, RaftMessage, raft_message::Body};
+use everlog_proto::cluster::{LinkFrame, NodeReport, RaftMessage, raft_message::Body};
 use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -404,7 +404,8 @@ impl Task {
                     // dead.
                     let may_probe = self.control.is_none() && silent_since.is_none();
                     if may_probe && last_received.elapsed() > PROBE_AFTER && let Some(reserved) = reserved.take() {
-                        let probe = RaftMessage { id: next_id, group: 0, body: Some(Body::Probe(true)) };
+                        let body = Some(Body::Probe(NodeReport::default()));
+                        let probe = RaftMessage { id: next_id, group: 0, body };
                         next_id += 1;
                         reserved.send(LinkFrame { messages: vec![probe] });
                         silent_since = Some(Instant::now());

@@ -211,6 +211,24 @@ async fn answer_internal(peers: Peers, from: NodeId, request: Bytes) -> Body {
     answer.map_or_else(|status| Body::Rejected(status.message().to_owned()), Body::Internal)
 }
 
+/// Starts to handle one request of a stream.
+fn answer(
+    from: NodeId,
+    group: u64,
+    body: Body,
+    inbox: &dyn Inbox,
+    peers: &Peers,
+) -> BoxFuture<'static, Body> {
+    match body {
+        Body::Probe(_) => std::future::ready(Body::Probe(*peers.inner.report.borrow())).boxed(),
+        Body::Internal(request) => answer_internal(peers.clone(), from, request).boxed(),
+        body => match ShardId::from_group(group) {
+            Ok(shard) => inbox.handle(from, shard, body),
+            Err(error) => std::future::ready(Body::Rejected(error.to_string())).boxed(),
+        },
+    }
+}
+
 /// Serves one stream. Requests are started in order, and answered as they complete.
 async fn answer_link(
     from: NodeId,
@@ -222,35 +240,28 @@ async fn answer_link(
     let mut handling = FuturesUnordered::new();
     loop {
         tokio::select! {
-                    frame = requests.message(), if handling.len() < HANDLING_MAX => {
-                        let Ok(Some(frame)) = frame else { return };
-                        for proto::RaftMessage { id, group, body } in frame.messages {
-                            let Some(body) = body else { continue };
-                            let answer = match body {
-                                Body::Probe(_) => std::future::ready(body).boxed(),
-                                Body::Internal(request) => answer_internal(peers.clone(), from, request).boxed(),
-        body => match ShardId::from_group(group) {
-        Ok(shard) => inbox.handle(from, shard, body),
-        Err(error) => std::future::ready(Body::Rejected(error.to_string())).boxed(),
-        },
-                            };
-                            handling.push(async move { proto::RaftMessage { id, group, body: Some(answer.await) } });
-                        }
-                    }
-                    Some(first) = handling.next(), if !handling.is_empty() => {
-                        let mut bytes = first.body.as_ref().map_or(0, link::size);
-                        let mut messages = vec![first];
-                        while messages.len() < FRAME_MESSAGES_MAX
-                            && bytes < FRAME_BYTES_FULL
-                            && let Some(Some(next)) = handling.next().now_or_never()
-                        {
-                            bytes += next.body.as_ref().map_or(0, link::size);
-                            messages.push(next);
-                        }
-                        if answers.send(Ok(proto::LinkFrame { messages })).await.is_err() {
-                            return;
-                        }
-                    }
+            frame = requests.message(), if handling.len() < HANDLING_MAX => {
+                let Ok(Some(frame)) = frame else { return };
+                for proto::RaftMessage { id, group, body } in frame.messages {
+                    let Some(body) = body else { continue };
+                    let answer = answer(from, group, body, &*inbox, &peers);
+                    handling.push(async move { proto::RaftMessage { id, group, body: Some(answer.await) } });
                 }
+            }
+            Some(first) = handling.next(), if !handling.is_empty() => {
+                let mut bytes = first.body.as_ref().map_or(0, link::size);
+                let mut messages = vec![first];
+                while messages.len() < FRAME_MESSAGES_MAX
+                    && bytes < FRAME_BYTES_FULL
+                    && let Some(Some(next)) = handling.next().now_or_never()
+                {
+                    bytes += next.body.as_ref().map_or(0, link::size);
+                    messages.push(next);
+                }
+                if answers.send(Ok(proto::LinkFrame { messages })).await.is_err() {
+                    return;
+                }
+            }
+        }
     }
 }

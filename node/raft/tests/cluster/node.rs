@@ -118,7 +118,8 @@ async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, me
         () = groups::yield_damaged_leadership(&groups, &peers) => {}
         () = groups::fail_over(&groups, &peers) => {}
         () = groups::check_consistency(groups.clone(), peers.clone(), compare, &metrics) => {}
-        () = groups::balance(me, groups.clone(), peers.clone(), balance, stopping), if !balance.is_zero() => {}
+        () = groups::balance(me, groups.clone(), peers.clone(), balance, || false, stopping),
+            if !balance.is_zero() => {}
     }
 }
 

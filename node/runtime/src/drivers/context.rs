@@ -7,7 +7,7 @@ use std::{
 };
 
 use everlog_api::{admission::quota::Quotas, checks::dynamic_config::DynamicConfig};
-use everlog_common::{clock::Clock, metrics::Metrics};
+use everlog_common::{admission::AdmissionQueue, clock::Clock, metrics::Metrics};
 use everlog_engine::{entity::EntityRequest, typed::Typed, workflow::reply::Reply};
 use everlog_raft::{
     groups::{Group, Groups},
@@ -56,6 +56,7 @@ pub struct Shared {
     pub metrics: Arc<WorkMetrics>,
     pub load: Load,
     pub audit: AuditBuffer,
+    pub admission: AdmissionQueue,
     pub quotas: Arc<Quotas>,
     /// Limits the rate at which schedules start workflows.
     pub schedule_starts: Pacer,
@@ -84,7 +85,7 @@ impl NodeContext {
         shards: Vec<ShardHandle>,
         clock: Clock,
         dynamic: Arc<DynamicConfig>,
-        quotas: Arc<Quotas>,
+        admission: AdmissionQueue,
         metrics: &Metrics,
     ) -> NodeContext {
         let cluster = machine.cluster();
@@ -101,12 +102,13 @@ impl NodeContext {
             tables,
             machine,
             cluster,
+            admission,
+            quotas: Arc::new(Quotas::new(dynamic.clone())),
             dynamic,
             clock,
             metrics,
             load: Load::new(shards.len()),
             audit: AuditBuffer::default(),
-            quotas,
             schedule_starts: Pacer::default(),
             shards,
             has_caught_up: AtomicBool::new(false),

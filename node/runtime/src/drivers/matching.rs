@@ -24,6 +24,7 @@ use std::{
 
 use everlog_api::backend::{Delivery, NexusTaskOutcome, WorkerShutdown};
 use everlog_common::{
+    admission::{Priority, Work},
     memory::MemoryBudget,
     tenant::{SharedBudget, Tenant},
     time_slice::TimeSlice,
@@ -32,8 +33,8 @@ use everlog_engine::{
     cluster::{TaskQueueId, TaskQueueSettings},
     deployment::WorkerVersion,
     queue::{
-        BacklogStats, Config, Description, Match, Output, PollId, Poller, QueueKey, QueueKind, Queues,
-        Rejection, Status, Summary, Task, TaskKey, place, routed,
+        BacklogStats, Config, Description, LastPoll, Match, Output, PollId, Poller, QueueKey, QueueKind,
+        Queues, Rejection, Status, Summary, Task, TaskKey, place, routed,
     },
     workflow::{decide::activity::attach_input, reply::WorkflowTaskReply, request::Request},
 };
@@ -321,6 +322,14 @@ impl Matching {
         self.read_queue(key, Queues::status).await
     }
 
+    pub async fn last_polls(
+        &self,
+        key: QueueKey,
+        identities: BTreeSet<String>,
+    ) -> Option<BTreeMap<String, LastPoll>> {
+        self.read_queue(key, move |queues, now, key| queues.last_polls(now, key, &identities)).await
+    }
+
     /// See [`Queues::statuses`]. The messages count against the mailbox share of `namespace_id`.
     pub async fn statuses(
         &self,
@@ -565,6 +574,7 @@ impl Driver {
                 let waited = now.since(matched.task.queued_at);
                 self.context.metrics.task_started(&matched, waited);
                 self.context.load.task_started(&matched, waited);
+                self.context.admission.observe_task(waited);
 
                 let id = matched.poller.id;
                 let backlog = matched.backlog_count_hint;
@@ -680,7 +690,9 @@ impl Driver {
         let context = self.context.clone();
         let mailbox = self.mailbox.clone();
         tokio::spawn(async move {
-            let started = start_task(&context, &matched).await;
+            let seats =
+                context.admission.admit(Work::new(&matched.queue.namespace_id, Priority::Continue)).await;
+            let started = seats.hold(start_task(&context, &matched)).await;
             // The task may still be pending, and its next periodic offer minutes away.
             let in_doubt = started.is_err().then(|| matched.task.key.run.clone());
 

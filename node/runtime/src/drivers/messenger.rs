@@ -10,6 +10,7 @@ use std::{
 
 use everlog_api::SystemEndpoint;
 use everlog_common::{
+    admission::{Priority, Work},
     audit,
     tenant::{SharedBudget, Tenant},
 };
@@ -20,7 +21,7 @@ use everlog_engine::{
     workflow::{
         message::{Body, Message, MessageKey, Outcome, external_completion},
         nexus::{
-            CallOf, Outcome as Called, SYSTEM_ENDPOINT,
+            Call as NexusCall, CallOf, Outcome as Called, SYSTEM_ENDPOINT,
             callback::{self, Completion},
         },
     },
@@ -48,9 +49,7 @@ use super::{
     rpc::{Handlers, rpcs},
 };
 
-/// Maximum number of messages in flight from one node. Others wait for a permit.
-const IN_FLIGHT_MAX: usize = 1536;
-/// The same for Nexus calls to workers, which may be slow and therefore have permits of their own.
+/// Maximum number of Nexus calls to workers in flight from one node. Others wait for a permit.
 const CALLS_IN_FLIGHT_MAX: usize = 6144;
 /// The memory of a message and of its waiting task, besides its encoded size.
 const MESSAGE_BYTES: usize = 2 << 10;
@@ -72,7 +71,6 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
 pub struct Messenger {
     context: NodeContext,
     limits: Arc<NamespaceLimits>,
-    permits: Arc<PermitPool>,
     call_permits: Arc<PermitPool>,
     /// The memory of the messages that wait or are in flight, and apart from it that of calls.
     bytes: SharedBudget,
@@ -90,12 +88,10 @@ impl Messenger {
         outbound: Option<Arc<dyn OutboundHttp>>,
         bytes_max: usize,
     ) -> Messenger {
-        let permits = Arc::new(PermitPool::for_namespaces(IN_FLIGHT_MAX));
         let call_permits = Arc::new(PermitPool::for_namespaces(CALLS_IN_FLIGHT_MAX));
         Messenger {
             context,
             limits,
-            permits,
             call_permits,
             bytes: SharedBudget::new(bytes_max),
             call_bytes: SharedBudget::new(bytes_max),
@@ -123,35 +119,39 @@ impl Messenger {
         let messenger = self.clone();
         tokio::spawn(async move {
             let _bytes_permit = bytes_permit;
-            let permit = match messenger.permits_for(&message.body) {
-                Some(permits) => Some(permits.acquire(&message.from.workflow.namespace_id).await),
-                None => None,
-            };
-
             let mut next = Some(message);
             while let Some(message) = next {
-                // Boxed, so that a task is small while it waits for its permit.
-                next = Box::pin(messenger.relay(message, permit.is_some())).await;
+                next = messenger.relay_in_turn(message).await;
             }
         });
     }
 
-    /// `None` for a request to another server or a control queue, which have permits per destination.
-    fn permits_for(&self, body: &Body) -> Option<&PermitPool> {
-        match body {
-            Body::Post(_) | Body::WorkerCommands(_) => None,
-            Body::NexusCall(call) => {
-                let cluster = self.context.cluster.borrow().clone();
-                let is_external = cluster
-                    .endpoint(&call.endpoint_id, &call.endpoint)
-                    .is_some_and(|endpoint| matches!(endpoint.spec.target, EndpointTarget::External { .. }));
-                (!is_external).then_some(&*self.call_permits)
+    /// Relays a message once it is admitted. The relay is boxed, so that a task is small while it waits.
+    async fn relay_in_turn(&self, message: Message) -> Option<Message> {
+        let namespace_id = message.from.workflow.namespace_id.clone();
+        match &message.body {
+            Body::NexusCall(call) if !self.is_external(call) => {
+                let _permit = self.call_permits.acquire(&namespace_id).await;
+                Box::pin(self.relay(message, false)).await
             }
-            _ => Some(&*self.permits),
+            // Requests to other servers and to control queues have permits for each destination.
+            Body::NexusCall(_) | Body::Post(_) | Body::WorkerCommands(_) => {
+                Box::pin(self.relay(message, false)).await
+            }
+            _ => {
+                let seats = self.context.admission.admit(Work::new(&namespace_id, Priority::Continue)).await;
+                seats.hold(Box::pin(self.relay(message, true))).await
+            }
         }
     }
 
-    async fn relay(&self, mut message: Message, has_permit: bool) -> Option<Message> {
+    fn is_external(&self, call: &NexusCall) -> bool {
+        let cluster = self.context.cluster.borrow();
+        let endpoint = cluster.endpoint(&call.endpoint_id, &call.endpoint);
+        endpoint.is_some_and(|endpoint| matches!(endpoint.spec.target, EndpointTarget::External { .. }))
+    }
+
+    async fn relay(&self, mut message: Message, is_admitted: bool) -> Option<Message> {
         // Delivered even in a deleted namespace, so that its semaphores drain.
         if let Body::Ticket(kind, _) = message.body {
             return match deliver(&self.context, &message).await {
@@ -197,20 +197,24 @@ impl Messenger {
             return None;
         }
 
-        // Reporting the response of another server needs a permit like any other message.
-        let _permit = if has_permit { None } else { Some(self.permits.acquire(&from.id).await) };
+        let to = to.map(|namespace| namespace.name.clone()).unwrap_or_default();
+        let report = self.report(message, outcome, to);
+        if is_admitted {
+            report.await
+        } else {
+            self.context.admission.run(&from.id, Priority::Continue, report).await
+        }
+    }
+
+    /// Reports the outcome of a message to its sender. `to` is the name of the receiver's namespace.
+    async fn report(&self, message: Message, outcome: Outcome, to: String) -> Option<Message> {
         if let Some((kind, request)) = for_standalone(&message, &outcome) {
             // If this fails, the message stays pending and is repeated.
             let _ = self.context.call((StandaloneKey { kind, named: message.from.workflow }, request)).await;
             return None;
         }
 
-        let delivered = typed::workflow::delivered(
-            message.from.run_id.to_string(),
-            message.key,
-            outcome,
-            to.map(|namespace| namespace.name.clone()).unwrap_or_default(),
-        );
+        let delivered = typed::workflow::delivered(message.from.run_id.to_string(), message.key, outcome, to);
         let next = self.context.ask(delivered.to(message.from.workflow)).await.ok()?;
         next.map(|next| *next)
     }

@@ -279,7 +279,7 @@ impl WorkMetrics {
                 ScheduleRecord::Launched { .. } => *started += 1,
                 ScheduleRecord::LaunchFailed { .. } => *failed += 1,
                 ScheduleRecord::Missed(count) => *missed += count,
-                ScheduleRecord::Skipped(count) => *skipped += count,
+                ScheduleRecord::Skipped(numbers) => *skipped += numbers.len() as i64,
                 ScheduleRecord::Dropped(count) => *dropped += count,
                 ScheduleRecord::Launching(launch) if !launch.start.manual => {
                     let delay = now.since(launch.start.at).as_secs_f64();

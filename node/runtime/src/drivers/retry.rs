@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use everlog_common::admission::give_up_seats;
 use everlog_state::base::reject::Reject;
 use tokio::time::{Instant, sleep};
 
@@ -60,6 +61,7 @@ impl Retry {
                 Err(reject) if self.is_transient(&reject) && has_time() => {}
                 result => return result,
             }
+            give_up_seats();
             sleep(backoff).await;
             backoff = (backoff * 2).min(self.backoff_max);
         }

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use everlog_api::backend::HistoryRead;
+use everlog_common::admission::{Priority, Work};
 use everlog_engine::{
     schedule::outbound::{OutboundReply, OutboundRequest},
     workflow::reply::Reply,
@@ -54,17 +55,22 @@ pub async fn send(context: &NodeContext, workflow: WorkflowKey, call: OutboundRe
         context.schedule_starts.wait(&workflow.namespace_id, rate).await;
     }
 
-    let timeout = match call {
-        OutboundRequest::Watch { timeout_ms, .. } => Duration::from_millis(timeout_ms) + CALL_TIMEOUT,
-        _ => CALL_TIMEOUT,
+    let (timeout, priority) = match call {
+        OutboundRequest::Watch { timeout_ms, .. } => {
+            (Duration::from_millis(timeout_ms) + CALL_TIMEOUT, Priority::Continue)
+        }
+        OutboundRequest::Start(_) => (CALL_TIMEOUT, Priority::New),
+        _ => (CALL_TIMEOUT, Priority::Continue),
     };
+    let is_long_poll = timeout > CALL_TIMEOUT;
+    let seats =
+        context.admission.admit(Work { is_long_poll, ..Work::new(&workflow.namespace_id, priority) }).await;
+
     let shard = context.router.shard_of_slot(workflow.slot());
     let reply = context.rpc.call_leader_within(shard, CallFromSchedule { workflow, call }, timeout);
     let timed_out = |_| Err(Reject::Unavailable("the workflow's shard did not reply in time".into()));
-    tokio::time::timeout(timeout, reply)
-        .await
-        .unwrap_or_else(timed_out)
-        .unwrap_or_else(OutboundReply::Rejected)
+    let reply = seats.hold(tokio::time::timeout(timeout, reply)).await;
+    reply.unwrap_or_else(timed_out).unwrap_or_else(OutboundReply::Rejected)
 }
 
 async fn handle(context: &NodeContext, workflow: &WorkflowKey, call: &OutboundRequest) -> OutboundReply {

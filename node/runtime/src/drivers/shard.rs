@@ -5,6 +5,7 @@
 //! never accessed concurrently and never waits.
 
 mod prefetcher;
+mod wakes;
 mod world;
 
 use std::{
@@ -16,6 +17,7 @@ use std::{
 };
 
 use everlog_common::{
+    admission::Seats,
     metrics::Metrics,
     random,
     time_slice::TimeSlice,
@@ -44,6 +46,7 @@ use futures::{
 };
 use tokio::{sync::oneshot, time::Instant};
 
+use self::wakes::{Turn, Wakes};
 use super::{
     context::NodeContext,
     load::Requested,
@@ -79,7 +82,10 @@ pub struct Environment {
 }
 
 /// Spawns the driver.
-pub fn start(environment: Environment, inbox: Inbox) {
+pub fn start(mut environment: Environment, inbox: Inbox) {
+    let wakes = Arc::new(Wakes::new(environment.context.admission.clone()));
+    environment.world.wakes = Some(wakes.clone());
+
     let driver = Driver {
         shard: Shard::with_memory(
             environment.context.slots().of(environment.id).to_vec(),
@@ -93,6 +99,9 @@ pub fn start(environment: Environment, inbox: Inbox) {
         reads: FuturesUnordered::new(),
         barriers: FuturesUnordered::new(),
         schedule_calls: FuturesUnordered::new(),
+        wakes,
+        turns: FuturesUnordered::new(),
+        seats: Vec::new(),
         recovering: false,
         held_until: None,
         memory: ShardMemory::default(),
@@ -114,6 +123,11 @@ struct Driver {
     barriers: FuturesUnordered<BoxFuture<'static, (u64, bool)>>,
     /// Calls from schedules to workflows that are in flight.
     schedule_calls: FuturesUnordered<BoxFuture<'static, (u64, OutboundReply)>>,
+    wakes: Arc<Wakes>,
+    /// The waits of due timers in the admission queue.
+    turns: FuturesUnordered<Turn>,
+    /// The seats of the entities that this tick has woken. Its proposal holds them.
+    seats: Vec<Seats>,
     recovering: bool,
     held_until: Option<Instant>,
     /// This shard's part of the memory metrics.
@@ -178,6 +192,9 @@ impl Driver {
                 }
                 Some((id, reply)) = self.schedule_calls.next(), if !self.schedule_calls.is_empty() => {
                     self.input(Input::WorkflowReplied { id, reply });
+                }
+                Some((timers, seats)) = self.turns.next(), if !self.turns.is_empty() => {
+                    self.wakes.grant(timers, seats);
                 }
                 received = inbox.recv_many(&mut messages, BATCH_MESSAGES_MAX) => {
                     if received == 0 {
@@ -250,7 +267,12 @@ impl Driver {
             if self.held_until.is_none() {
                 self.end_tick();
             }
+
+            let (seats, turns) = self.wakes.end_tick();
+            self.seats = seats;
+            self.turns.extend(turns);
             self.perform_outputs();
+            self.seats.clear();
 
             self.environment.context.load.requested(began, self.environment.id, &self.shard, &requested);
             requested.clear();
@@ -437,7 +459,7 @@ impl Driver {
 
         let traced = (!self.spans.is_empty()).then(|| (self.environment.group.clone(), SystemTime::now()));
         let outcome = self.environment.group.propose(term, payload);
-        self.proposals.push_back(Box::pin(async move {
+        let mut committing: BoxFuture<'static, _> = Box::pin(async move {
             let outcome = match traced {
                 None => outcome.await.map(|_| None),
                 Some((group, proposed)) => {
@@ -453,7 +475,12 @@ impl Driver {
                 context.load.committed(now, shard, &entry);
             }
             (proposal, outcome)
-        }));
+        });
+
+        for seats in self.seats.drain(..) {
+            committing = Box::pin(seats.hold(committing));
+        }
+        self.proposals.push_back(committing);
     }
 
     fn until_wake(&self) -> Duration {

@@ -11,7 +11,6 @@ use std::{
 
 use everlog_api::{
     Frontend,
-    admission::quota::Quotas,
     backend::Backend,
     checks::dynamic_config::{Document, DynamicConfig},
 };
@@ -154,6 +153,7 @@ impl Everlog {
         tasks.spawn("backlog metrics", matching.clone().report_backlogs());
         tasks.spawn("drainage", drainage::watch(context()));
         tasks.spawn("limit metrics", limit_metrics::report(context(), metrics.clone()));
+        tasks.spawn("problem metrics", waits::report_problems(context(), metrics.clone()));
         tasks.spawn("drainage report", drainage::report_used_again(context()));
         tasks.spawn("workflow metrics", visibility::report_open_workflows(context(), metrics.clone()));
         tasks.spawn("usage metrics", usage::report(context(), metrics.clone()));
@@ -240,7 +240,6 @@ impl Application for Everlog {
         machine.report(&node.metrics);
         let (shards, inboxes): (Vec<_>, Vec<_>) =
             node.groups.iter().map(|it| mailbox::channel(it.id())).unzip();
-        let quotas = Arc::new(Quotas::new(dynamic.clone()));
         let context = NodeContext::new(
             node.groups.clone(),
             node.peers.clone(),
@@ -249,7 +248,7 @@ impl Application for Everlog {
             shards,
             node.clock.clone(),
             dynamic.clone(),
-            quotas.clone(),
+            node.admission.clone(),
             &node.metrics,
         );
 
@@ -261,7 +260,7 @@ impl Application for Everlog {
         let matching = matching::start(context.clone(), node.memory.budget, &mut handlers);
         let workers = workers::register(&mut handlers, &context, &matching);
         top::register(&mut handlers, &context, &matching);
-        let samples = time_series::register(&mut handlers);
+        let samples = time_series::register(&mut handlers, &context);
         let operations = extension.map(|extension| extension.register(&mut handlers, &node, &context));
         let storage = usage::Storage {
             dir: node.dir.clone(),
@@ -270,7 +269,7 @@ impl Application for Everlog {
             reserve_bytes: node.config.store.free_bytes_min,
         };
         let usage = usage::register(&mut handlers, &context, storage);
-        waits::register(&mut handlers, &context, &matching);
+        let rejected_calls = waits::register(&mut handlers, &context, &matching);
         deployments::register(&mut handlers, &context, &matching);
         visibility::register(&mut handlers, &context, &node.metrics);
         for register in [
@@ -303,7 +302,8 @@ impl Application for Everlog {
         let messenger = Messenger::new(context.clone(), limits.clone(), outbound, budget.message_bytes());
         let machine = context.machine.clone();
         let router = context.router.clone();
-        let world = NodeWorld { tables, limits, machine, router, pinned_bytes: budget.pinned_bytes() };
+        let pinned_bytes = budget.pinned_bytes();
+        let world = NodeWorld { tables, limits, machine, router, pinned_bytes, wakes: None };
         let prefetcher = Arc::new(Prefetcher::new(context.clone(), world.clone(), budget.prefetched_bytes()));
         let memory_limits = ShardMemory {
             offered_bytes: budget.offered_bytes() / shards,
@@ -335,7 +335,7 @@ impl Application for Everlog {
             let period = Duration::from_secs(node.config.store.erase_seconds);
             tasks.spawn("erasure", eraser.clone().run(period));
         }
-        tasks.spawn("time series", samples.record(context.clone(), node.disk_space.clone()));
+        tasks.spawn("time series", samples.clone().record(context.clone(), node.disk_space.clone()));
         let groups = node.groups.clone();
         let peers = node.peers.clone();
         let served = move || health::shards_served(&groups, &peers);
@@ -347,13 +347,15 @@ impl Application for Everlog {
             context: context.clone(),
             queues: matching.clone(),
             workers,
+            rejected_calls,
+            samples,
             usage: usage.clone(),
             time: self.test_clock.as_ref().map(|clock| clock.time().clone()),
             stopping,
             check_initialized: Box::new(initialized),
         });
         tasks.spawn("usage samples", usage.sample());
-        tasks.spawn("quota usage", quotas.clone().measure(backend.clone()));
+        tasks.spawn("quota usage", context.quotas.clone().measure(backend.clone()));
 
         let authenticator = match extension {
             Some(extension) => extension.authenticator(&node.config)?,
@@ -367,7 +369,7 @@ impl Application for Everlog {
             authenticator,
             extension.map(Extension::url_checker),
             dynamic,
-            quotas,
+            context.quotas.clone(),
             context.metrics.api.clone(),
         );
         messenger.install(frontend.system_endpoint());

@@ -8,13 +8,14 @@ use everlog_api::backend::{
     Metadata, NexusTaskOutcome, POLL_ID, Place, Poll, Shards, Usage, VersionedQueueStats, Versioning,
     Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
 };
-use everlog_common::time_skipping::TimeSkipping;
+use everlog_common::{admission::AdmissionQueue, time_skipping::TimeSkipping};
 use everlog_engine::{
     cluster::{self as engine_cluster, Namespace, TaskQueueSettings},
     deployment::{DeploymentKey, DeploymentState, WorkerVersion},
     entity::{EntityRequest, event_log},
     queue::{Description, Poller, QueueKey, QueueKind, RATE_PER_SECOND_DEFAULT, polled_queue},
     visibility::{Counts, Purpose},
+    wait::rejections::Subject,
     workflow::{
         nexus::{Outcome as NexusOutcome, callback::Completion},
         reply::{Reply, WorkflowTaskReply},
@@ -45,6 +46,7 @@ use everlog_state::{
 use everlog_types::{
     id::{NamespaceId, NodeId, ShardId, SlotId},
     key::RunKey,
+    key::WorkflowKey,
     time::Time,
 };
 use tokio::time::Instant;
@@ -76,6 +78,8 @@ pub struct NodeBackend {
     pub queues: matching::Matching,
     pub usage: UsageMeter,
     pub workers: WorkerRegistry,
+    pub samples: time_series::Samples,
+    pub rejected_calls: waits::RejectedCalls,
     pub time: Option<Arc<TimeSkipping>>,
     pub stopping: tokio::sync::watch::Receiver<bool>,
     pub check_initialized: Box<dyn Fn() -> Result<(), String> + Send + Sync>,
@@ -164,6 +168,10 @@ impl LocalNode for NodeBackend {
 
     fn audit(&self, event: everlog_state::base::audit::AuditEvent) {
         self.context.audit.add(event);
+    }
+
+    fn admission_queue(&self) -> AdmissionQueue {
+        self.node.admission.clone()
     }
 
     fn is_low_on_disk(&self) -> bool {
@@ -416,7 +424,7 @@ impl Load for NodeBackend {
     }
 
     async fn time_series(&self, seconds: u32) -> GetTimeSeriesResponse {
-        time_series::get(&self.context, seconds).await
+        self.samples.get(&self.context, seconds).await
     }
 }
 
@@ -476,6 +484,19 @@ impl Waits for NodeBackend {
     ) -> Result<Explanation, CallError> {
         self.queues.refilled().await;
         Ok(waits::explain(&self.context, namespace, workflow_id, run_id).await?)
+    }
+
+    async fn explain_schedule(
+        &self,
+        namespace: &Namespace,
+        schedule_id: &str,
+    ) -> Result<Explanation, CallError> {
+        self.queues.refilled().await;
+        Ok(waits::explain_schedule(&self.context, namespace, schedule_id).await?)
+    }
+
+    fn record_rejection(&self, workflow: WorkflowKey, subject: Subject, method: &str, reason: &str) {
+        self.rejected_calls.lock().record(self.context.clock.time(), workflow, subject, method, reason);
     }
 
     async fn problems(&self, namespaces: &[Arc<Namespace>], min_age: Duration) -> ListProblemsResponse {

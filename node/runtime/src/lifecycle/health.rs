@@ -100,6 +100,9 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
     let clock = node_health.clone();
     health.check("clock", move || clock.check(Cause::Clock));
 
+    let latency = node_health.clone();
+    health.check("latency", move || latency.check(Cause::Slow));
+
     let store = store.clone();
     let node_health = node_health.clone();
     health.check("disk", move || match store.fault() {

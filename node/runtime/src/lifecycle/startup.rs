@@ -9,6 +9,7 @@ use std::{
 };
 
 use everlog_common::{
+    admission::AdmissionQueue,
     clock::Clock,
     config::Config,
     memory::MemoryBudget,
@@ -182,7 +183,11 @@ impl Startup {
             obstacles: seen_obstacles,
         };
 
+        let admission = AdmissionQueue::new(tokio::runtime::Handle::current().metrics().num_workers());
+        admission.report(metrics);
+
         let node = Node {
+            admission,
             config: config.clone(),
             clock: clock.clone(),
             metrics: metrics.clone(),

@@ -7,6 +7,7 @@ mod job;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use everlog_common::admission::{self, Priority};
 use everlog_engine::{
     cluster::{batches, work::Work},
     workflow::reply::Reply,
@@ -15,6 +16,7 @@ use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Oper
 use everlog_state::base::reject::Reject;
 use everlog_types::id::ShardId;
 use futures::{StreamExt as _, stream};
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use tokio::{
     task::JoinHandle,
@@ -152,7 +154,10 @@ pub(super) async fn operate(context: &NodeContext, work: &Work) -> Result<(), Re
         let reply = context.rpc.call_leader(shard, ApplyBatchOperation(Box::new(work.clone())));
         timeout(OPERATION_TIMEOUT, reply).await.unwrap_or_else(|_| Err(timed_out()))
     };
-    match OPERATION_RETRY.run(attempt).await {
+    let namespace_id = &work.target.workflow.namespace_id;
+    let cost =
+        admission::Work::new(namespace_id, Priority::Background).with_bytes(work.request.encoded_len());
+    match context.admission.admit(cost).await.hold(OPERATION_RETRY.run(attempt)).await {
         Err(Reject::NotFound(_)) => Ok(()),
         result => result,
     }

@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_api::backend::ListKind;
-use everlog_common::metrics::Metrics;
+use everlog_common::{admission::Priority, metrics::Metrics};
 use everlog_engine::{
     cluster::{Request, work::Work},
     entity::EntityRequest,
@@ -182,7 +182,9 @@ impl Purge {
         } else {
             let entities =
                 rows(&page).into_iter().filter_map(|row| DeleteEntity::of_row(list, namespace_id, &row));
-            attempt_all(entities.map(|entity| delete(context, entity)).collect()).await
+            let in_turn =
+                |entity| context.admission.run(namespace_id, Priority::Background, delete(context, entity));
+            attempt_all(entities.map(in_turn).collect()).await
         };
         if let Err(reject) = deleted {
             tracing::warn!(

@@ -17,6 +17,16 @@ use crate::drivers::{context::NodeContext, lookup, retry::Retry, rpc::Rpc, scan:
 /// Outlasts most elections.
 const RETRY: Retry = Retry::within(Duration::from_secs(2));
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
+const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The replies of all nodes, and whether none is missing.
+pub(super) async fn from_nodes<R: Rpc + Clone>(context: &NodeContext, request: R) -> (Vec<R::Reply>, bool) {
+    let nodes = context.peers.known().into_iter().map(|(node, _)| node).chain([context.me()]);
+    let replies =
+        join_all(nodes.map(|node| context.rpc.call_within(node, request.clone(), NODE_TIMEOUT))).await;
+    let is_complete = replies.iter().all(Result::is_ok);
+    (replies.into_iter().flatten().collect(), is_complete)
+}
 
 pub(super) async fn from_shard<R: Rpc>(
     context: &NodeContext,
@@ -32,9 +42,18 @@ pub(super) async fn from_all<R: Rpc>(
     context: &NodeContext,
     request: impl Fn(ShardId) -> R,
 ) -> (Vec<R::Reply>, Vec<u32>) {
-    let replies = join_all(context.router.shards().map(|shard| from_shard(context, shard, &request))).await;
-    let unavailable =
-        (0..).zip(&replies).filter(|(_, reply)| reply.is_err()).map(|(shard, _)| shard).collect();
+    from_shards(context, &context.router.shards().collect::<Vec<_>>(), request).await
+}
+
+/// Like [`from_all`], for some shards.
+pub(super) async fn from_shards<R: Rpc>(
+    context: &NodeContext,
+    shards: &[ShardId],
+    request: impl Fn(ShardId) -> R,
+) -> (Vec<R::Reply>, Vec<u32>) {
+    let replies = join_all(shards.iter().map(|shard| from_shard(context, *shard, &request))).await;
+    let failed = shards.iter().zip(&replies).filter(|(_, reply)| reply.is_err());
+    let unavailable = failed.map(|(shard, _)| u32::from(*shard)).collect();
     (replies.into_iter().flatten().collect(), unavailable)
 }
 

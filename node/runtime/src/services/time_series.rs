@@ -1,4 +1,5 @@
-//! The last hour of the cluster's load. Each node keeps its samples in memory, and a call merges those of all nodes.
+//! The last hour of the cluster's load. Each node sends its samples to all others, which keep them in memory, so the
+//! past does not change when a node dies.
 //!
 //! Intervals are aligned in cluster time, and identified by their end in Unix seconds.
 
@@ -31,17 +32,36 @@ const DELAY_SECONDS: i64 = 1;
 struct GetSamples {
     after: i64,
     until: i64,
+    /// Otherwise only those that the node has taken itself.
+    of_all_nodes: bool,
 }
 
-rpcs! { GetSamples => Vec<(i64, Sample)>; }
+/// The end of an interval, and the node that has sampled it.
+type SampleKey = (i64, NodeId);
 
-/// The samples of this node. Clones share them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct AddSample(SampleKey, Sample);
+
+rpcs! {
+    GetSamples => Vec<(SampleKey, Sample)>;
+    AddSample => ();
+}
+
+/// The samples that this node knows. Clones share them.
 #[derive(Clone, Default)]
-pub struct Samples(Arc<Mutex<BTreeMap<i64, Sample>>>);
+pub struct Samples(Arc<Mutex<BTreeMap<SampleKey, Sample>>>);
 
-pub fn register(handlers: &mut Handlers) -> Samples {
+pub fn register(handlers: &mut Handlers, context: &NodeContext) -> Samples {
     let samples = Samples::default();
-    handlers.add(&samples, async |samples: Samples, request: GetSamples| Ok(samples.select(&request)));
+    handlers.add(&(context.clone(), samples.clone()), async |(context, samples), request: GetSamples| {
+        let mut selected = samples.select(request.after, request.until);
+        selected.retain(|((_, node), _)| request.of_all_nodes || *node == context.me());
+        Ok(selected)
+    });
+    handlers.add(&samples, async |samples: Samples, AddSample(key, sample)| {
+        samples.lock().insert(key, sample);
+        Ok(())
+    });
     samples
 }
 
@@ -49,53 +69,68 @@ impl Samples {
     /// Takes a sample at the end of each interval. Runs forever.
     pub async fn record(self, context: NodeContext, disk_space: DiskSpace) {
         let last_end = || context.clock.time().proto().seconds / INTERVAL_SECONDS * INTERVAL_SECONDS;
+        let mut has_past = false;
         loop {
             let start = last_end();
             let end = Time::from_proto(&Timestamp { seconds: start + INTERVAL_SECONDS, nanos: 0 });
             tokio::time::sleep(end.since(context.clock.time())).await;
             // Cluster time may have been slewed meanwhile.
-            if last_end() != start {
-                let disk = disk_space.local();
-                let sample = context.metrics.take_sample();
-                self.insert(
-                    last_end(),
-                    Sample { disk_free_bytes: disk.free, disk_size_bytes: disk.all, ..sample },
-                );
+            let end = last_end();
+            if end == start {
+                continue;
             }
+
+            let disk = disk_space.local();
+            let sample = Sample {
+                disk_free_bytes: disk.free,
+                disk_size_bytes: disk.all,
+                ..context.metrics.take_sample()
+            };
+            context.call_members(AddSample((end, context.me()), sample)).await;
+
+            // A restart has erased this node's copy.
+            if !has_past {
+                let request = GetSamples { after: end - KEPT_SECONDS, until: end, of_all_nodes: true };
+                let (replies, unreachable_nodes) = context.call_members(request).await;
+                has_past = replies.len() > unreachable_nodes.len();
+                self.lock().extend(replies.into_iter().flatten());
+            }
+            self.keep_hour_until(end);
         }
     }
 
-    fn insert(&self, end: i64, sample: Sample) {
-        let mut samples = self.lock();
-        samples.retain(|other, _| (end - KEPT_SECONDS..end).contains(other));
-        samples.insert(end, sample);
+    /// The points of the last `seconds`, or all points if that is zero.
+    pub async fn get(&self, context: &NodeContext, seconds: u32) -> GetTimeSeriesResponse {
+        let until = context.clock.time().proto().seconds - DELAY_SECONDS;
+        let after = until - if seconds == 0 { KEPT_SECONDS } else { KEPT_SECONDS.min(seconds.into()) };
+        // A node may have been cut off when it sent a sample.
+        let (replies, unreachable_nodes) =
+            context.call_members(GetSamples { after, until, of_all_nodes: false }).await;
+        self.lock().extend(replies.into_iter().flatten());
+
+        let mut intervals = BTreeMap::<i64, Vec<Sample>>::new();
+        for ((end, _), sample) in self.select(after, until) {
+            intervals.entry(end).or_default().push(sample);
+        }
+        GetTimeSeriesResponse {
+            interval: Some(prost_types::Duration { seconds: INTERVAL_SECONDS, nanos: 0 }),
+            points: intervals.iter().map(|(end, samples)| point(*end, samples)).collect(),
+            unreachable_nodes: unreachable_nodes.into_iter().map(NodeId::get).collect(),
+        }
     }
 
-    fn select(&self, GetSamples { after, until }: &GetSamples) -> Vec<(i64, Sample)> {
+    fn keep_hour_until(&self, latest: i64) {
+        self.lock().retain(|(end, _), _| (latest - KEPT_SECONDS..=latest + INTERVAL_SECONDS).contains(end));
+    }
+
+    fn select(&self, after: i64, until: i64) -> Vec<(SampleKey, Sample)> {
         let samples = self.lock();
-        let selected = samples.iter().filter(|(end, _)| after < *end && *end <= until);
-        selected.map(|(end, sample)| (*end, sample.clone())).collect()
+        let selected = samples.iter().filter(|((end, _), _)| after < *end && *end <= until);
+        selected.map(|(key, sample)| (*key, sample.clone())).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<i64, Sample>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SampleKey, Sample>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The points of the last `seconds`, or all points if that is zero.
-pub async fn get(context: &NodeContext, seconds: u32) -> GetTimeSeriesResponse {
-    let until = context.clock.time().proto().seconds - DELAY_SECONDS;
-    let after = until - if seconds == 0 { KEPT_SECONDS } else { KEPT_SECONDS.min(seconds.into()) };
-    let (replies, unreachable_nodes) = context.call_members(GetSamples { after, until }).await;
-
-    let mut intervals = BTreeMap::<i64, Vec<Sample>>::new();
-    for (end, sample) in replies.into_iter().flatten() {
-        intervals.entry(end).or_default().push(sample);
-    }
-    GetTimeSeriesResponse {
-        interval: Some(prost_types::Duration { seconds: INTERVAL_SECONDS, nanos: 0 }),
-        points: intervals.iter().map(|(end, samples)| point(*end, samples)).collect(),
-        unreachable_nodes: unreachable_nodes.into_iter().map(NodeId::get).collect(),
     }
 }
 
@@ -158,8 +193,10 @@ mod tests {
     #[test]
     fn only_an_hour_is_kept() {
         let samples = Samples::default();
-        (0..=400).for_each(|number| samples.insert(number * INTERVAL_SECONDS, Sample::default()));
-        let found = samples.select(&GetSamples { after: 0, until: 410 });
-        assert_eq!(Vec::from_iter(found.iter().map(|(end, _)| *end)), [400, 410]);
+        samples
+            .lock()
+            .extend((0..=400).map(|number| ((number * INTERVAL_SECONDS, NodeId::new(1)), Sample::default())));
+        samples.keep_hour_until(400 * INTERVAL_SECONDS);
+        assert_eq!(Vec::from_iter(samples.select(0, 410).iter().map(|((end, _), _)| *end)), [400, 410]);
     }
 }

@@ -4,29 +4,25 @@
 //! of each worker. Nodes that do not reply are skipped; their workers reconnect elsewhere within a minute.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
 use everlog_api::backend::{WorkerFilter, WorkerPage, WorkerShutdown};
 use everlog_engine::worker::{self, Part, Selection, Workers};
 use everlog_proto::api::worker::v1::WorkerHeartbeat;
 use everlog_state::base::reject::Reject;
-use everlog_types::{
-    id::{NamespaceId, NodeId},
-    time::Time,
-};
-use futures::future::join_all;
+use everlog_types::{id::NamespaceId, time::Time};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
+use super::gather;
 use crate::drivers::{
     context::NodeContext,
     matching::Matching,
     rpc::{Handlers, rpcs},
 };
 
-const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of workers in a page.
 const PAGE_WORKERS_MAX: usize = 1_000;
 /// A page ends with the heartbeat that exceeds this size. A response has each heartbeat twice: in full and summarized.
@@ -48,17 +44,25 @@ impl WorkerRegistry {
     }
 }
 
+/// Requests the time of the last heartbeat of some workers.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct ReadHeartbeats {
+    pub(super) namespace_id: NamespaceId,
+    pub(super) identities: BTreeSet<String>,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ListWorkers {
     namespace_id: NamespaceId,
     wanted: Selection,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct ShutDownWorker(WorkerShutdown);
 
 rpcs! {
     ListWorkers => Part;
+    ReadHeartbeats => BTreeMap<String, Time>;
     ShutDownWorker => ();
 }
 
@@ -67,6 +71,9 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Match
     let registry = WorkerRegistry::default();
     handlers.add(&(context.clock.clone(), registry.clone()), async |(clock, registry), list: ListWorkers| {
         Ok(registry.lock().part(clock.time(), &list.namespace_id, &list.wanted))
+    });
+    handlers.add(&registry, async |registry, ReadHeartbeats { namespace_id, identities }| {
+        Ok(registry.lock().last_heartbeats(&namespace_id, &identities))
     });
     handlers.add(matching, async |matching, ShutDownWorker(worker)| {
         matching.shut_down_worker(worker).await;
@@ -140,16 +147,10 @@ pub async fn describe(
 /// Cancels the polls of a worker on all nodes: its queues may be anywhere, and may move while its last polls are in
 /// flight. On a node that misses the request, the polls time out.
 pub async fn shut_down(context: &NodeContext, worker: WorkerShutdown) {
-    let notify = |node| context.rpc.call_within(node, ShutDownWorker(worker.clone()), NODE_TIMEOUT);
-    join_all(all_nodes(context).map(notify)).await;
+    gather::from_nodes(context, ShutDownWorker(worker)).await;
 }
 
 async fn gather(context: &NodeContext, namespace_id: &NamespaceId, wanted: Selection) -> Part {
     let request = ListWorkers { namespace_id: namespace_id.clone(), wanted };
-    let list = |node| context.rpc.call_within(node, request.clone(), NODE_TIMEOUT);
-    worker::merge(join_all(all_nodes(context).map(list)).await.into_iter().flatten().collect())
-}
-
-fn all_nodes(context: &NodeContext) -> impl Iterator<Item = NodeId> {
-    context.peers.known().into_iter().map(|(node, _)| node).chain([context.me()])
+    worker::merge(gather::from_nodes(context, request).await.0)
 }

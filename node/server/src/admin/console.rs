@@ -1,7 +1,11 @@
 //! The cluster console, at `/everlog` on the port of the Web UI: its files, the status of the nodes, and
 //! the actions on them. All else that it shows comes from the public API.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    thread::available_parallelism,
+    time::Duration,
+};
 
 use axum::{
     extract::{Path, RawQuery, State},
@@ -11,6 +15,7 @@ use axum::{
 use everlog_api::{Frontend, status::of_reject};
 use everlog_engine::cluster::{Member, Request};
 use everlog_proto::cluster::{StatusRequest, admin_server::Admin as _};
+use everlog_raft_store::platform;
 use everlog_runtime::{
     admin::{
         membership::{self, plan::Change},
@@ -20,11 +25,13 @@ use everlog_runtime::{
         context::NodeContext,
         rpc::{Handlers, rpcs},
     },
+    lifecycle::Node,
 };
 use everlog_types::id::NodeId;
 use http::{HeaderMap, StatusCode, header};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::backup::{BackupStatus, Backups, schedule};
 use crate::{ui, web};
@@ -77,6 +84,38 @@ struct NodeOverview {
     backup: BackupStatus,
     /// How far the machine's clock is ahead of the cluster's time.
     clock_ahead_ms: i64,
+    /// The cores that the process has recently used, and those that it may use. Not every system reports the first.
+    cpu_used: Option<f64>,
+    cpu_limit: usize,
+    /// The memory that counts towards `memory_limit`, and that limit.
+    memory_bytes: Option<u64>,
+    memory_limit_bytes: u64,
+}
+
+/// Measures the use of the processor between two readings.
+struct CpuMeter {
+    read_at: Instant,
+    total: Option<Duration>,
+    cores: Option<f64>,
+}
+
+impl CpuMeter {
+    /// The system counts in ticks of 10 ms, which would distort a shorter interval.
+    const INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+    fn read(&mut self) -> Option<f64> {
+        let interval = self.read_at.elapsed();
+        if interval >= Self::INTERVAL_MIN {
+            let total = platform::cpu_time();
+            let used = total.zip(self.total).map(|(total, earlier)| total.saturating_sub(earlier));
+            *self = CpuMeter {
+                read_at: Instant::now(),
+                total,
+                cores: used.map(|used| used.div_duration_f64(interval)),
+            };
+        }
+        self.cores
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,11 +130,18 @@ pub struct Console {
     pub backups: Arc<Backups>,
 }
 
-pub fn register(handlers: &mut Handlers, context: &NodeContext, backups: &Arc<Backups>) {
-    handlers.add(&(context.clone(), backups.clone()), async |(context, backups), GetOverview| {
+pub fn register(handlers: &mut Handlers, node: &Node, context: &NodeContext, backups: &Arc<Backups>) {
+    let cpu =
+        Arc::new(Mutex::new(CpuMeter { read_at: Instant::now(), total: platform::cpu_time(), cores: None }));
+    let state = (context.clone(), backups.clone(), cpu, node.memory.budget.limit_bytes);
+    handlers.add(&state, async |(context, backups, cpu, memory_limit_bytes), GetOverview| {
         Ok(NodeOverview {
             backup: backups.status().clone(),
             clock_ahead_ms: (context.clock.machine_time().0 - context.clock.time().0) / 1_000_000,
+            cpu_used: cpu.lock().unwrap_or_else(PoisonError::into_inner).read(),
+            cpu_limit: available_parallelism().map_or(1, usize::from),
+            memory_bytes: platform::resident_memory().map(|memory| memory.anonymous_bytes),
+            memory_limit_bytes,
         })
     });
 }

@@ -16,7 +16,12 @@ use everlog_api::{
     shared::Shared,
     status,
 };
-use everlog_common::{audit::on_behalf, remote::Remote, tenant::Tenant};
+use everlog_common::{
+    admission::{Priority, Work},
+    audit::on_behalf,
+    remote::Remote,
+    tenant::Tenant,
+};
 use everlog_engine::{
     base::go_duration,
     cluster::{EndpointTarget, Namespace},
@@ -183,7 +188,7 @@ impl NexusCall<'_> {
             return Err(status::namespace_state(name, namespace_state(&namespace), &allowed).into());
         }
 
-        shared.admission.check_rates(&namespace, Class::Execution)?;
+        shared.admission.check_rates(&namespace, Class::Progress)?;
         let headers = self.head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
         if headers.sum::<usize>() + self.head.uri.query().map_or(0, str::len) > HEAD_BYTES_MAX {
             return Err(bad("headers exceed size limit"));
@@ -345,7 +350,7 @@ impl NexusCall<'_> {
             operation.filter(|it| it.run.workflow.namespace_id == namespace.id).ok_or_else(invalid)?;
 
         let tenant = self.tenant(&namespace)?;
-        let mut permit = self.shared.admission.in_flight.begin(tenant.clone());
+        let mut permit = self.shared.admission.in_flight.begin(tenant);
         let body = super::read(body, &mut permit).await?;
         let end = self.end(&body, self.shared.dynamic.limits(&namespace).blob_bytes_max)?;
 
@@ -374,8 +379,10 @@ impl NexusCall<'_> {
             end,
         };
 
+        let work = Work::new(&namespace.id, Priority::Finish);
+        let seats = self.shared.admission.wait_for_turn(work, bytes, None).await?;
         let completing = on_behalf(audited, self.shared.backend.shards.complete_nexus_operation(completion));
-        match self.shared.admission.large_requests.handle(&tenant, bytes, completing).await {
+        match seats.hold(completing).await {
             Ok(Outcome::Error { failure, .. }) => {
                 let (kind, why) = callback::rejection_parts(&failure);
                 Err(rejection(nexus::kind_of(nexus::status_of(kind)).unwrap_or_default(), why))

@@ -179,8 +179,8 @@ impl Login {
 
     fn admit(&self, kind: &str, caller: &str) -> Result<(), RateLimited> {
         let now = self.backend.node.now();
-        let is_admitted = self.caller_rates.admit(caller, Class::Execution, CALLER_RATE, now)
-            && self.total_rates.admit(kind, Class::Execution, TOTAL_RATE, now);
+        let is_admitted = self.caller_rates.admit(caller, Class::Progress, CALLER_RATE, now)
+            && self.total_rates.admit(kind, Class::Progress, TOTAL_RATE, now);
         if is_admitted { Ok(()) } else { Err(RateLimited) }
     }
 

@@ -63,6 +63,8 @@ pub enum ActivityRecord {
     },
     /// The options were updated or restored.
     Options(Box<Proto<ActivityOptions>>),
+    /// The started attempt has been running for [`LONG_RUNNING_AFTER`](super::LONG_RUNNING_AFTER).
+    LongRunning,
 }
 
 impl Activity {
@@ -132,6 +134,7 @@ impl Activity {
                 self.drops_heartbeat |= drops_heartbeat;
             }
             ActivityRecord::Options(options) => self.set_options(options),
+            ActivityRecord::LongRunning => self.is_long_running = true,
         }
     }
 
@@ -155,6 +158,7 @@ impl Activity {
     /// Clears the state of the started attempt, including its claim.
     fn clear_attempt(&mut self) {
         self.started = None;
+        self.is_long_running = false;
         self.claim = None;
         self.is_reset = false;
         if std::mem::take(&mut self.drops_heartbeat) {

@@ -15,7 +15,7 @@ use everlog_types::{
 use crate::base::{codec::CodecError, field::Visitor};
 
 /// The kind of a row: the key byte that follows the slot.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Kind {
     /// Quarantined entities, with the reason.

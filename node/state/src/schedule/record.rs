@@ -29,7 +29,8 @@ pub enum ScheduleRecord {
     RequestSeen(String),
     Processed(Time),
     Missed(i64),
-    Skipped(i64),
+    /// Removes starts from the buffer because of an overlap, by number.
+    Skipped(Vec<u64>),
     Dropped(i64),
     Buffered(BufferedStart),
     /// Removes starts from the buffer without launching them, by number.
@@ -149,7 +150,12 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
 
         ScheduleRecord::Processed(until) => state.last_processed = *until,
         ScheduleRecord::Missed(count) => state.counts.missed += count,
-        ScheduleRecord::Skipped(count) => state.counts.skipped += count,
+        ScheduleRecord::Skipped(numbers) => {
+            for start in state.buffered.extract_if(.., |start| numbers.contains(&start.number)) {
+                state.counts.skipped += 1;
+                state.counts.skipped_in_a_row += i64::from(!start.manual);
+            }
+        }
         ScheduleRecord::Dropped(count) => state.counts.dropped += count,
 
         ScheduleRecord::Buffered(start) => {
@@ -226,6 +232,7 @@ fn launched(state: &mut ScheduleState, number: u64, run_id: &str, at: Time) {
     let launch = state.launching.remove(position.expect("only a launch in flight succeeds"));
 
     state.counts.actions += 1;
+    state.counts.skipped_in_a_row = 0;
     if state.recent.len() >= RECENT_ACTIONS_MAX {
         state.recent.remove(0);
     }

@@ -34,6 +34,9 @@ pub(crate) const REQUEST_IDS_MAX: usize = 100;
 /// Number of recent actions that `DescribeSchedule` returns.
 pub(crate) const RECENT_ACTIONS_MAX: usize = 10;
 
+/// A schedule is blocked once a running workflow has held up this many actions.
+const BLOCKED_ACTIONS_MIN: usize = 3;
+
 /// An encoded protobuf message, kept byte for byte.
 pub type Encoded = serde_bytes::ByteBuf;
 
@@ -129,6 +132,8 @@ pub struct Counts {
     pub actions: i64,
     pub missed: i64,
     pub skipped: i64,
+    /// The regular actions that were skipped since the last one that was taken.
+    pub skipped_in_a_row: i64,
     pub dropped: i64,
 }
 
@@ -244,7 +249,7 @@ impl ScheduleState {
         let launches = !self.launching.is_empty() && !mutant::is(Mutant::ScheduleStartLost);
         let waits = !self.buffered.is_empty() && !self.running.is_empty();
         let stops = self.running.iter().any(|running| running.stop.is_some_and(|stop| !stop.delivered));
-        let watches = !self.running.is_empty() && self.pauses_on_failure();
+        let watches = self.watches_running();
         self.is_open() && (launches || waits || stops || watches)
     }
 
@@ -261,8 +266,22 @@ impl ScheduleState {
         }
     }
 
-    pub fn pauses_on_failure(&self) -> bool {
-        self.schedule().policies.is_some_and(|policies| policies.pause_on_failure)
+    /// Whether the schedule must learn at once when a running workflow closes, even if no start waits for that.
+    pub fn watches_running(&self) -> bool {
+        let pauses_on_failure = || self.schedule().policies.is_some_and(|policies| policies.pause_on_failure);
+        !self.running.is_empty() && (self.is_blocked() || pauses_on_failure())
+    }
+
+    /// Whether a running workflow has made the schedule skip or buffer several of its regular actions.
+    pub fn is_blocked(&self) -> bool {
+        let buffered = self.buffered.iter().filter(|start| !start.manual).count();
+        let held_up = buffered + self.counts.skipped_in_a_row as usize;
+        self.is_open() && !self.flags.paused && !self.running.is_empty() && held_up >= BLOCKED_ACTIONS_MIN
+    }
+
+    /// The time of the latest action, or else of the creation.
+    pub fn last_action_time(&self) -> Time {
+        self.recent.last().map_or(self.create_time, |action| action.taken)
     }
 
     /// The time of the latest creation, update or action.

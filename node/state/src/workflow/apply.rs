@@ -148,8 +148,8 @@ fn apply_event(execution: &mut Execution, event: &HistoryEvent) {
             execution.externals.cancels.remove(&a.initiated_event_id);
         }
 
-        A::WorkflowExecutionSignaledEventAttributes(_) => execution.requests.signal_count += 1,
-        A::WorkflowExecutionCancelRequestedEventAttributes(_) => execution.requests.cancel_requested = true,
+        A::WorkflowExecutionSignaledEventAttributes(a) => request::signaled(execution, &a.signal_name, at),
+        A::WorkflowExecutionCancelRequestedEventAttributes(a) => request::cancel_requested(execution, a, at),
         A::WorkflowExecutionPausedEventAttributes(a) => pause::paused(execution, a, at),
         A::WorkflowExecutionUnpausedEventAttributes(_) => pause::unpaused(execution),
         A::UpsertWorkflowSearchAttributesEventAttributes(a) => attributes::upserted(execution, a),
@@ -204,6 +204,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
             start::created(execution, request_id, user_metadata.as_ref())
         }
         R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
+        R::Recovered => execution.origin.has_recovered = true,
         R::RetainUntil(time) => execution.retain_until = Some(*time),
         R::ClockRolledBack(now) => execution.roll_back_clock(*now),
         R::Superseded => {}
@@ -230,6 +231,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::TaskMoved { queue } => workflow_task::moved(execution, queue),
         R::CloseAttempted(attempted) => execution.tasks.close_attempted = *attempted,
         R::TaskProblems(problems) => execution.tasks.problems = problems.clone(),
+        R::LocalActivityFailing(failing) => execution.tasks.failing_local_activity = failing.clone(),
         R::AwaitsTransition => execution.tasks.awaits_transition = true,
         R::TaskEnded => execution.tasks.pending = None,
 
@@ -261,6 +263,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         }
 
         R::UpdateAdmitted { request, time } => update::persisted(execution, request, *time),
+        R::UpdateLongRunning { update_id } => update::long_running(execution, update_id),
         R::UpdateRemoved { update_id } => update::removed(execution, update_id),
 
         R::MadeByReset { copied, request_id, time } => reset::made(execution, copied, request_id, *time),

@@ -66,6 +66,10 @@ impl Execution {
             }
         });
 
+        for update in self.updates.accepted.values_mut() {
+            update.time = update.time.min(now);
+        }
+
         for operation in self.nexus.operations.values_mut().map(|operation| &mut **operation) {
             operation.scheduled_time = operation.scheduled_time.min(now);
             operation.started_time = operation.started_time.map(|time| time.min(now));

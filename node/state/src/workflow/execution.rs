@@ -47,6 +47,7 @@ use crate::{
     workflow::versioning::{self, Versioning},
 };
 
+pub(crate) use self::request::{LAST_SIGNALS_MAX, kept};
 pub use self::{
     attributes::Visible,
     build::Builds,
@@ -55,13 +56,13 @@ pub use self::{
     external_payloads::ExternalPayloads,
     nexus::Nexus,
     pause::Pauses,
-    request::{AttachedRequest, Requests},
+    request::{AttachedRequest, Cancellation, ReceivedSignal, Requests},
     reset::{Copied, MadeByReset, Resets},
     start::Origin,
     time_skipping::{Skipping, begins_ahead, skipped_before},
     timer::Timer,
-    update::{AdmittedUpdate, Updates},
-    workflow_task::{Problems, Sticky, Tasks, WorkflowTask},
+    update::{AcceptedUpdate, AdmittedUpdate, Updates},
+    workflow_task::{FailingLocalActivity, Problems, Sticky, Tasks, WorkflowTask},
 };
 pub use crate::activity::{Activity, ActivityStart, Pause};
 
@@ -287,8 +288,9 @@ impl Execution {
             shown.insert("BuildIds".into(), Proto(keywords(builds)));
         }
 
-        if !self.pauses.info.is_empty() {
-            shown.insert("TemporalPauseInfo".into(), Proto(keywords(self.pauses.info.iter())));
+        let pause_info = self.pause_info();
+        if !pause_info.is_empty() {
+            shown.insert("TemporalPauseInfo".into(), Proto(keywords(pause_info)));
         }
         if let Some(problems) = self.tasks.problems.reported() {
             shown.insert("TemporalReportedProblems".into(), Proto(keywords(problems)));

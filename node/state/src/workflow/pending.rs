@@ -12,7 +12,7 @@ use crate::{
     task::{Offer, OfferedTask},
     workflow::{
         callbacks,
-        execution::{Activity, Child, Execution, WorkflowTask},
+        execution::{AcceptedUpdate, Activity, Child, Execution, WorkflowTask},
         message_key::MessageKey,
         worker_command,
     },
@@ -213,6 +213,7 @@ pub fn earliest(execution: &Execution, leader: Option<LeaderView>) -> Option<Tim
     let mut consider = |time: Option<Time>| first = first.into_iter().chain(time).min();
     consider(execution.run_expiration);
     consider(execution.expiration());
+    consider(execution.recovers_at());
     consider(execution.skipping.pending_target());
     if execution.is_backing_off() {
         consider(Some(execution.execution_time));
@@ -225,6 +226,7 @@ pub fn earliest(execution: &Execution, leader: Option<LeaderView>) -> Option<Tim
     }
     consider(execution.timers.summary().due);
     consider(execution.activities.summary().due);
+    consider(execution.updates.accepted.values().filter_map(AcceptedUpdate::long_running_at).min());
 
     for operation in execution.nexus.operations.values() {
         consider(operation.deadline().map(|(time, _)| time));

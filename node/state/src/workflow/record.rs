@@ -20,7 +20,7 @@ use crate::{
     base::{codec::Proto, shared::Shared},
     callback::DeliveryResult,
     semaphore::{Claim, Holder},
-    workflow::execution::{Copied, Execution, MadeByReset, Problems, Sticky},
+    workflow::execution::{Copied, Execution, FailingLocalActivity, MadeByReset, Problems, Sticky},
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -257,6 +257,14 @@ pub enum InternalRecord {
     TargetNotified(Option<crate::deployment::Target>),
     /// An operator command has succeeded.
     Command(crate::base::dedup::CommandId),
+    /// The worker is retrying a local activity, or no longer does.
+    LocalActivityFailing(Option<Shared<FailingLocalActivity>>),
+    /// See [`Execution::recovers_at`].
+    Recovered,
+    /// An accepted update has been running for [`LONG_RUNNING_AFTER`](crate::activity::LONG_RUNNING_AFTER).
+    UpdateLongRunning {
+        update_id: String,
+    },
 }
 
 /// The records of one run in one log entry.

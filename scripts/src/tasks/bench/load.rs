@@ -57,7 +57,7 @@ pub enum Limit {
     Both(f64, u64),
 }
 
-/// A light load of starts at the first node, which runs in the background. It ends when this is dropped.
+/// A load that runs in the background. Unless it has a limit, it ends when this is dropped.
 pub struct LiveCalls(Child);
 
 impl LiveCalls {
@@ -181,11 +181,18 @@ impl Load {
         Ok(())
     }
 
+    /// A light load of starts at the first node.
     pub fn live_calls(&self, subject: &Subject) -> Result<LiveCalls> {
         let mut command = Command::new(self.binaries.join(OUR_GENERATOR));
         command.args(["--address", &subject.addresses[0]]);
         command.args(["--scenario", "start", "--concurrency", "4", "--pause-ms", "20", "--until-stdin-end"]);
         Ok(LiveCalls(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?))
+    }
+
+    pub fn in_background(&self, subject: &Subject, arguments: &[&str]) -> Result<LiveCalls> {
+        Ok(LiveCalls(
+            self.our_command(subject).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?,
+        ))
     }
 
     pub fn delete_all(&self, subject: &Subject, timeout: Duration) -> Result<Measurement> {

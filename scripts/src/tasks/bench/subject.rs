@@ -68,10 +68,7 @@ pub fn start(
     peers: &Peers,
     data: &Path,
 ) -> Result<Subject> {
-    if data.exists() {
-        fs::remove_dir_all(data)?;
-    }
-    fs::create_dir_all(data)?;
+    empty(data)?;
     match kind {
         Kind::Everlog { nodes } => start_everlog(everlog.context("no server")?, nodes, settings, data),
         Kind::Temporal => start_temporal(peers, data),
@@ -79,6 +76,14 @@ pub fn start(
             start_restate(peers.restate.as_deref().context("no program")?, nodes, free_ports()?, data)
         }
     }
+}
+
+/// Creates a directory, or empties it.
+pub fn empty(data: &Path) -> Result<()> {
+    if data.exists() {
+        fs::remove_dir_all(data)?;
+    }
+    Ok(fs::create_dir_all(data)?)
 }
 
 /// Starts Everlog on the data that the directory has, and waits until it serves.
@@ -89,10 +94,20 @@ pub fn start_everlog(program: &Path, nodes: u16, settings: &[String], data: &Pat
         .map(|(key, value)| format!("--dynamic-config-value={key}={value}"))
         .chain(["--dynamic-config-value=system.namespaceMinRetentionLocal=1s".to_owned()])
         .chain(["--dynamic-config-value=retention.applyToClosedWorkflows=true".to_owned()])
-        .chain(settings.iter().map(|setting| format!("--set={setting}")))
         .collect();
+    start_dev_server(program, nodes, lifted, settings, data)
+}
 
-    let server = DevServer::start(program, nodes, Some(data), &lifted)?;
+/// Like [`start_everlog`], with only these `arguments` and `settings`.
+pub fn start_dev_server(
+    program: &Path,
+    nodes: u16,
+    mut arguments: Vec<String>,
+    settings: &[String],
+    data: &Path,
+) -> Result<Subject> {
+    arguments.extend(settings.iter().map(|setting| format!("--set={setting}")));
+    let server = DevServer::start(program, nodes, Some(data), &arguments)?;
     if nodes > 1 {
         thread::sleep(SETTLE);
     }
@@ -250,6 +265,17 @@ impl Subject {
         let text = self.get(0, "metrics")?;
         let value = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         value.with_context(|| format!("there is no metric {name}"))
+    }
+
+    /// The sum of a metric over all its labels, and over all nodes.
+    pub fn total(&self, name: &str) -> Result<f64> {
+        let mut total = 0.0;
+        for node in 0..self.nodes.len() {
+            let text = self.get(node, "metrics")?;
+            let series = text.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+            total += series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum::<f64>();
+        }
+        Ok(total)
     }
 
     /// Fails with the node's reasons unless its `/readyz` succeeds.

@@ -167,6 +167,7 @@ settings! {
     "component.nexusoperations.limit.operation.concurrency" => limits.pending_nexus_operations_max: count,
     "component.nexusoperations.limit.header.size" => limits.nexus_header_bytes_max: count,
     "callback.maxPerExecution" => limits.callbacks_max: count,
+    "chasm.maxLinksPerComponent" => limits.standalone_links_max: count,
     "history.enableUpdateCallbacks" => api.update_callbacks: boolean,
     "activity.enableCallbacks" => api.activity_callbacks: boolean,
     "history.enableSignalWithStartFromWorkflow" => api.signal_with_start_from_workflow: boolean,

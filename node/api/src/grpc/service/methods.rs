@@ -4,7 +4,7 @@
 //! Only decoding and the call of the handler are generic. Admission works on trait objects, so it is compiled once
 //! instead of once per method.
 
-use std::{collections::HashMap, future::Future, sync::LazyLock};
+use std::{collections::HashMap, future::Future, pin::pin, sync::LazyLock};
 
 use everlog_common::audit::on_behalf;
 use everlog_types::access::Role;
@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::{
     Method,
-    scope::{NamespaceRequest, admit, admit_across, authorize, authorize_in},
+    scope::{Awaited, NamespaceRequest, admit, admit_across, authorize, authorize_in, resolve},
 };
 use crate::{
     admission::request::ApiRequest,
@@ -116,9 +116,24 @@ fn across<R: NamespaceRequest + 'static, F: Future<Output = CallResult> + Send +
 fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static, CallResult> {
     Box::pin(async move {
         let audited = authorize(&call, handler.request()).await?;
-        let (scope, _permits) = admit(call, handler.request()).await?;
-        disabled::check_enabled(&scope)?;
-        on_behalf(audited, run_until_revoked(scope, handler)).await
+        let mut scope = resolve(call, handler.request()).await?;
+        let awaited = Awaited::of(&scope, handler.request());
+
+        let outcome = async {
+            let mut permits = admit(&mut scope, handler.request()).await?;
+            disabled::check_enabled(&scope)?;
+
+            let running = pin!(on_behalf(audited, run_until_revoked(scope, handler)));
+            match permits.seats.take() {
+                Some(seats) => seats.hold(running).await,
+                None => running.await,
+            }
+        };
+        outcome.await.inspect_err(|status| {
+            if let Some(awaited) = awaited {
+                awaited.failed(status);
+            }
+        })
     })
 }
 

@@ -6,15 +6,15 @@
 
 use std::sync::Arc;
 
-use everlog_engine::cluster::Namespace;
+use everlog_engine::{cluster::Namespace, wait::rejections::Subject};
 use everlog_proto::{
     api::{operatorservice::v1 as operator, workflowservice::v1::*},
     inspect::v1::*,
     prost::Message,
 };
 use everlog_state::base::{audit::AuditedCall, token::TaskToken};
-use everlog_types::{access::Role, id::NamespaceId};
-use tonic::Status;
+use everlog_types::{access::Role, id::NamespaceId, key::WorkflowKey};
+use tonic::{Code, Status};
 
 use crate::{
     admission::{Candidate, NamespacePermits, rate::Class, request::ApiRequest},
@@ -109,15 +109,12 @@ pub(super) async fn authorize_in(
     check(&of_id)
 }
 
-/// Admits a call to its namespace. The caller must hold the permits until the call returns.
-pub(super) async fn admit(
-    mut call: Call,
-    request: &dyn ApiRequest,
-) -> Result<(Scope, NamespacePermits), Status> {
-    let shared = call.shared.clone();
+/// Resolves the namespace and the task token of a call.
+pub(super) async fn resolve(call: Call, request: &dyn ApiRequest) -> Result<Scope, Status> {
+    let shared = &call.shared;
     let (namespace, token) = match request.task_token() {
-        Some(bytes) => namespace_of_token(&shared, request.namespace(), bytes).await?,
-        None => (namespace_of_name(&shared, request.namespace()).await?, None),
+        Some(bytes) => namespace_of_token(shared, request.namespace(), bytes).await?,
+        None => (namespace_of_name(shared, request.namespace()).await?, None),
     };
     let allowed = request.allowed_states();
     if !allowed.contains(&namespace_state(&namespace)) {
@@ -125,25 +122,75 @@ pub(super) async fn admit(
     }
 
     let limits = shared.dynamic.limits(&namespace);
+    Ok(Scope { call, namespace, limits, token })
+}
+
+/// Admits a call to its namespace. The caller must hold the permits until the call returns.
+pub(super) async fn admit(scope: &mut Scope, request: &dyn ApiRequest) -> Result<NamespacePermits, Status> {
+    let Scope { call, namespace, limits, .. } = scope;
     let candidate = Candidate {
-        namespace: &namespace,
+        namespace,
         request,
         operation: call.operation,
         requirement: call.requirement,
+        client: &call.client,
+        remaining: call.remaining(),
         message_bytes: call.message.len(),
         is_forwarded: call.forwarded,
         connection: call.connection.as_ref(),
     };
-    let permits = shared.admission.admit(&candidate, || {
+    let validate = || {
         call.client.check()?;
         ids::check(call.path, &call.message, limits.id_bytes_max)
-    })?;
+    };
+    let permits = call.shared.admission.admit(&candidate, validate).await?;
 
     if request.waits() && !call.forwarded {
         let api = call.shared.api(&namespace.name);
         call.default_timeout += api.poll_timeout.max(api.history_poll_timeout).max(api.activity_poll_timeout);
     }
-    Ok((Scope { call, namespace, limits, token }, permits))
+    Ok(permits)
+}
+
+/// A call that a workflow may be waiting for: a worker's response, a signal or an update.
+pub(super) struct Awaited {
+    shared: Arc<Shared>,
+    operation: &'static str,
+    workflow: WorkflowKey,
+    subject: Subject,
+}
+
+impl Awaited {
+    /// `None` for other calls, and on any node but the one that the client called.
+    pub(super) fn of(scope: &Scope, request: &dyn ApiRequest) -> Option<Awaited> {
+        let (workflow, subject) = match &scope.token {
+            _ if scope.call.forwarded => return None,
+            Some(token) => (token.workflow().clone(), Subject::of_token(token)?),
+            None => {
+                let (workflow_id, subject) =
+                    request.addressee().filter(|(id, _)| id.len() <= scope.limits.id_bytes_max)?;
+                (WorkflowKey::new(scope.namespace_id(), workflow_id), subject)
+            }
+        };
+        Some(Awaited {
+            shared: scope.call.shared.clone(),
+            operation: scope.call.operation,
+            workflow,
+            subject,
+        })
+    }
+
+    /// Remembers the call's error for `everlog why`, if that is a rejection.
+    pub(super) fn failed(self, status: &Status) {
+        if matches!(status.code(), Code::ResourceExhausted | Code::InvalidArgument) {
+            self.shared.backend.waits.record_rejection(
+                self.workflow,
+                self.subject,
+                self.operation,
+                status.message(),
+            );
+        }
+    }
 }
 
 /// Admits a read to the namespace `name` or, if that is empty, to all that the caller may read.

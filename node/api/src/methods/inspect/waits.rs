@@ -1,7 +1,6 @@
 //! `ExplainWorkflow`, `ListProblems` and `ListConcurrencyLimits`.
 
-use std::time::Duration;
-
+use everlog_engine::wait::problems::MIN_AGE_DEFAULT;
 use everlog_proto::{
     api::common::v1::WorkflowExecution,
     inspect::v1::{
@@ -17,7 +16,6 @@ use crate::{
     checks::{dynamic_config::RateLimit, validate},
 };
 
-const MIN_AGE_DEFAULT: Duration = Duration::from_secs(10);
 /// Longer than the name of any limit.
 const LIMIT_NAME_BYTES_MAX: usize = 16 << 10;
 
@@ -26,27 +24,29 @@ pub(crate) async fn explain(across: Across, request: ExplainWorkflowRequest) -> 
         Some(namespace) if !request.namespace.is_empty() => namespace,
         _ => return Err(Status::invalid_argument("Namespace is empty.")),
     };
-    let run = WorkflowExecution { workflow_id: request.workflow_id, run_id: request.run_id };
-    validate::execution(Some(&run))?;
-
     let shared = &across.call.shared;
-    let mut explanation = shared.backend.waits.explain(namespace, &run.workflow_id, &run.run_id).await?;
+    let waits = &shared.backend.waits;
+    let run = WorkflowExecution { workflow_id: request.workflow_id, run_id: request.run_id };
+
+    let mut explanation = if request.schedule_id.is_empty() {
+        validate::execution(Some(&run))?;
+        waits.explain(namespace, &run.workflow_id, &run.run_id).await?
+    } else if run.workflow_id.is_empty() && run.run_id.is_empty() {
+        waits.explain_schedule(namespace, &request.schedule_id).await?
+    } else {
+        return Err(Status::invalid_argument("Both a workflow and a schedule are set."));
+    };
     if let Some(note) = throttling(explanation.cause(), shared.api(&namespace.name).rate) {
         explanation.advice = format!("{} {note}", explanation.advice).trim_start().to_owned();
     }
     Ok(encode(&ExplainWorkflowResponse { explanation: Some(explanation) }))
 }
 
-/// Names the namespace's rate limit if the run waits for a call. A rejected call reaches neither a run nor a queue, so
-/// they see only a missing worker or signal.
+/// Names the namespace's rate limit if the run waits for a poll. A rejected poll does not reach its queue, which sees
+/// only a missing worker.
 fn throttling(cause: Cause, rate: RateLimit) -> Option<String> {
     use Cause::*;
-    let waits_for_call = matches!(
-        cause,
-        NoPollers | VersionWithoutWorkers | Backlog | WorkflowTaskRunning | ActivityRunning | Signal
-    );
-
-    if !waits_for_call {
+    if !matches!(cause, NoPollers | VersionWithoutWorkers | Backlog | WorkerGone | WorkerSilent) {
         return None;
     }
 

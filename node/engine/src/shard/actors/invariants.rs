@@ -17,9 +17,7 @@ impl<A: Actor> Actors<A> {
             }
         }
 
-        let woken = self.active.values().filter(|active| active.woken).count();
-        assert_eq!(self.woken, woken, "the woken actors are counted");
-
+        self.due.check_invariants();
         self.check_idle();
         self.check_wakes();
     }

@@ -1,83 +1,111 @@
-//! Wakes the entities whose timers are due, no faster than the log commits their decisions.
+//! Wakes the entities whose timers are due, as fast as admission control allows for each namespace.
 
 use std::time::Duration;
 
 use everlog_state::base::rows;
 use everlog_types::{id::SlotId, time::Time};
 
-use super::{Actor, Actors, Asleep, Sleeping, WAKES_PER_TICK_MAX, WOKEN_MAX, WOKEN_TIMEOUT};
+use super::{
+    Actor, Actors, Asleep, Sleeping, WAKES_PER_TICK_MAX, Waiting,
+    due::{self, Wake},
+};
 use crate::shard::{Output, StateReader, proposer::Proposer};
 
-/// Rows that are due within the same interval of this length are read slot by slot, since a slot's rows share storage
-/// blocks.
-const SLOT_GROUPING: Duration = Duration::from_secs(10);
+/// A sweep reads this many rows at each interval.
+const SWEEP_ROWS: usize = 12;
+const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 
 impl<A: Actor> Actors<A> {
-    /// Wakes due actors: those in memory by their timers, the others by their rows.
+    /// Wakes due entities: those in memory by their timers, the others by their rows.
     pub(super) fn wake_due(&mut self, now: Time, reader: &dyn StateReader, proposer: &mut Proposer) {
-        // Each timeout admits more actors, so `woken` can exceed its maximum.
-        let permits =
-            if now < self.throttled_until { WOKEN_MAX.saturating_sub(self.woken) } else { WOKEN_MAX };
-        let full = self.woken + permits;
+        self.collect_in_memory(now, proposer);
+        self.collect_rows(now, reader);
 
-        for by_rows in [self.are_rows_first, !self.are_rows_first] {
-            if by_rows {
-                self.wake_slots(now, full, reader, proposer);
-            } else {
-                self.wake_in_memory(now, full, reader, proposer);
+        let mut budget = WAKES_PER_TICK_MAX;
+        for (namespace_id, due) in self.due.in_turn() {
+            let admitted = reader.admit_wakes(A::WAKE_ROWS, &namespace_id, due.min(budget));
+            assert!(admitted <= due.min(budget), "no more are admitted than were asked for");
+            for _ in 0..admitted {
+                let wake = self.due.pop(&namespace_id).expect("the due entities were counted");
+                self.wake_admitted(now, wake, reader, proposer);
+            }
+
+            budget -= admitted;
+            if budget == 0 {
+                break;
             }
         }
+        self.has_more_to_wake = budget == 0;
+    }
 
-        if permits > 0 && self.woken >= full {
-            self.throttled_until = now + WOKEN_TIMEOUT;
-            self.are_rows_first = !self.are_rows_first;
+    fn wake_admitted(
+        &mut self,
+        now: Time,
+        wake: Wake<A::Key>,
+        reader: &dyn StateReader,
+        proposer: &mut Proposer,
+    ) {
+        match wake {
+            // If it has been evicted meanwhile, its rows are read again.
+            Wake::InMemory(key) if !self.active.contains_key(&key) && !self.parked.contains_key(&key) => {}
+            Wake::InMemory(key) if self.is_suspended(&key) => {}
+            Wake::InMemory(key) => {
+                let active = self.activate(&key, reader);
+                if active.actor.is_due(now) {
+                    active.waiting.push_back(Waiting::Wake);
+                }
+                self.touch(now, &key, proposer);
+            }
+            Wake::Row(key, run_id) if self.is_in_memory(&key, &run_id) => {}
+            Wake::Row(key, run_id) => self.wake(now, &key, &run_id, reader, proposer),
         }
     }
 
-    /// Wakes active and parked actors until `full` are woken.
-    fn wake_in_memory(&mut self, now: Time, full: usize, reader: &dyn StateReader, proposer: &mut Proposer) {
-        let mut budget = WAKES_PER_TICK_MAX;
-        while budget > 0
-            && self.woken < full
-            && let Some((_, key)) = self.wakes.first().filter(|(at, _)| *at <= now).cloned()
-        {
-            budget -= 1;
+    /// Finds the active and parked actors that are due. Those that only have to repeat their offers do so at once.
+    fn collect_in_memory(&mut self, now: Time, proposer: &mut Proposer) {
+        for _ in 0..WAKES_PER_TICK_MAX {
+            let Some((at, key)) = self.wakes.first().filter(|(at, _)| *at <= now).cloned() else { return };
             self.wakes.pop_first();
-
             if self.is_suspended(&key) || self.repeat(now, &key, proposer) {
                 continue;
             }
 
-            let active = self.activate(&key, reader);
-            active.wake = None;
-            if active.actor.is_due(now) {
-                self.push_wake(&key);
+            if let Some(asleep) = self.parked.get_mut(&key) {
+                asleep.wake = None;
             }
-            self.touch(now, &key, proposer);
+            if let Some(active) = self.active.get_mut(&key) {
+                active.wake = None;
+                if !active.actor.is_due(now) {
+                    self.touch(now, &key, proposer);
+                    continue;
+                }
+            }
+            self.due.add_in_memory(at, key);
         }
     }
 
-    /// Wakes entities by their rows until `full` are woken, starting with the most overdue slots.
-    fn wake_slots(&mut self, now: Time, full: usize, reader: &dyn StateReader, proposer: &mut Proposer) {
-        if now < self.sweep_at {
+    /// Reads the rows that are due, starting with the most overdue slots.
+    fn collect_rows(&mut self, now: Time, reader: &dyn StateReader) {
+        let quantum = if A::SWEEP_PAUSE.is_some() { SWEEP_ROWS } else { WAKES_PER_TICK_MAX };
+        let mut budget = quantum.min(self.due.free_rows());
+        if now < self.sweep_at || budget == 0 {
             return;
         }
 
-        let woken = self.woken;
         let due = self.slot_wakes.iter().take_while(|(at, _)| *at <= now);
-        let mut slots: Vec<_> =
-            due.map(|(at, slot)| (at.0 / SLOT_GROUPING.as_nanos() as i64, *slot)).collect();
+        let mut slots: Vec<_> = due.map(|(at, slot)| due::order(*at, *slot)).collect();
         slots.sort_unstable();
 
         for (_, slot) in slots {
-            if self.woken >= full {
-                break;
+            if budget == 0 {
+                return;
             }
-            self.wake_slot(now, slot, full - self.woken, reader, proposer);
-        }
+            let read = self.collect_slot(now, slot, budget, reader);
+            budget -= read;
 
-        if A::SWEEP_PAUSE.is_some() && self.woken > woken {
-            self.sweep_at = now + WOKEN_TIMEOUT;
+            if A::SWEEP_PAUSE.is_some() && read > 0 {
+                self.sweep_at = now + SWEEP_INTERVAL;
+            }
         }
     }
 
@@ -101,16 +129,9 @@ impl<A: Actor> Actors<A> {
         true
     }
 
-    /// Wakes up to `limit` entities whose rows in this slot are due.
-    fn wake_slot(
-        &mut self,
-        now: Time,
-        slot: SlotId,
-        limit: usize,
-        reader: &dyn StateReader,
-        proposer: &mut Proposer,
-    ) {
-        let Some(kind) = A::WAKE_ROWS else { return };
+    /// Reads up to `limit` due rows of a slot. Returns their number.
+    fn collect_slot(&mut self, now: Time, slot: SlotId, limit: usize, reader: &dyn StateReader) -> usize {
+        let Some(kind) = A::WAKE_ROWS else { return 0 };
         let mut from = self.sleeping.get(&slot).map_or_else(Vec::new, |sleeping| sleeping.read.clone());
         if from.is_empty() {
             from = rows::kind_start(slot, kind);
@@ -122,15 +143,16 @@ impl<A: Actor> Actors<A> {
         let mut found = reader.first_rows(from, rows::kind_end(slot, kind), limit + 1);
         let time_of = |row: &[u8]| rows::split_time(row).map_or(Time(i64::MIN), |(at, _)| at);
         let due = found.partition_point(|(row, _)| time_of(row) <= now).min(limit);
-        // From now on, the rows before `next` are tracked by their actors in memory.
+        // From now on, the rows before `next` are tracked in memory.
         let next = found.get(due).map(|(row, _)| time_of(row));
         found.truncate(due);
 
         for (row, _) in &found {
             if let Some((key, run_id)) = A::of_wake_row(row)
                 && !self.is_in_memory(&key, &run_id)
+                && !self.is_suspended(&key)
             {
-                self.wake(now, &key, &run_id, reader, proposer);
+                self.due.add_row(time_of(row), key, run_id);
             }
         }
 
@@ -145,6 +167,7 @@ impl<A: Actor> Actors<A> {
         {
             self.set_slot_wake(slot, Some(now + pause)).read.clear();
         }
+        due
     }
 
     /// Sets the time at which the first unread row of a slot is due.

@@ -9,13 +9,21 @@ use everlog_proto::api::{
 use everlog_state::workflow::{apply::is_null, execution::Execution};
 use prost::Message;
 
-use crate::{base::limits::Limits, workflow::decide::BadCommand};
+use crate::{
+    base::limits::Limits,
+    workflow::decide::{BadCommand, validate::field_bytes},
+};
 
 /// The payload metadata key for the value's type. The server adds it, so it does not count.
 const TYPE_METADATA: &str = "type";
 
 /// Temporal's error text if one value or the total exceeds its limit.
 pub fn too_large(attributes: &SearchAttributes, limits: &Limits) -> Option<String> {
+    exceeded(attributes, attributes.encoded_len(), limits)
+}
+
+/// Like [`too_large`], for `attributes` that are a part of others with a total `size`.
+fn exceeded(attributes: &SearchAttributes, size: usize, limits: &Limits) -> Option<String> {
     let sizes: BTreeMap<&String, usize> =
         attributes.indexed_fields.iter().map(|(name, payload)| (name, payload.data.len())).collect();
     let max = limits.search_attribute_value_bytes_max;
@@ -23,7 +31,6 @@ pub fn too_large(attributes: &SearchAttributes, limits: &Limits) -> Option<Strin
         return Some(format!("search attribute {name} value size {size} exceeds size limit {max}"));
     }
 
-    let size = attributes.encoded_len();
     let max = limits.search_attributes_bytes_max;
     (size > max).then(|| format!("total size of search attributes {size} exceeds size limit {max}"))
 }
@@ -37,27 +44,28 @@ pub(super) fn check_new(
     reject(too_large(&as_given(given), limits), cause)
 }
 
-/// Checks the run's search attributes as they would be after an upsert.
+/// Checks the run's search attributes as they would be after an upsert. `all_bytes` is their size, which only the first
+/// upsert of a workflow task measures.
 pub(super) fn check_upserted(
     execution: &Execution,
     given: &SearchAttributes,
     limits: &Limits,
+    all_bytes: &mut Option<usize>,
 ) -> Result<(), BadCommand> {
-    let mut all = SearchAttributes::default();
-    for (name, payload) in execution.shown_search_attributes() {
-        let is_ours = execution.visible.search_attributes.get(&name) != Some(&payload);
-        all.indexed_fields.insert(name, if is_ours { payload.0 } else { without_type(&payload.0) });
-    }
+    let mut given = as_given(Some(given));
+    let known = &execution.visible.search_attributes;
+    let bytes_of = |name: &str, value: &Payload| field_bytes(name, &without_type(value));
 
-    for (name, payload) in as_given(Some(given)).indexed_fields {
-        if is_null(&payload) {
-            all.indexed_fields.remove(&name);
-        } else {
-            all.indexed_fields.insert(name, payload);
-        }
+    let mut bytes =
+        all_bytes.unwrap_or_else(|| known.iter().map(|(name, value)| bytes_of(name, value)).sum());
+    for (name, value) in &given.indexed_fields {
+        bytes -= known.get(name).map_or(0, |value| bytes_of(name, value));
+        bytes += if is_null(value) { 0 } else { field_bytes(name, value) };
     }
+    *all_bytes = Some(bytes);
 
-    reject(too_large(&all, limits), Cause::BadSearchAttributes)
+    given.indexed_fields.retain(|_, value| !is_null(value));
+    reject(exceeded(&given, bytes, limits), Cause::BadSearchAttributes)
 }
 
 fn reject(error: Option<String>, cause: Cause) -> Result<(), BadCommand> {

@@ -25,7 +25,7 @@ pub fn request_cancel_from(
     initiated_event_id: i64,
 ) -> Decided {
     check_chain(tx, &request.first_execution_run_id)?;
-    if !tx.execution.is_running() || tx.execution.requests.cancel_requested {
+    if !tx.execution.is_running() || tx.execution.requests.cancellation.is_some() {
         return Ok(Some(Reply::Done));
     }
 

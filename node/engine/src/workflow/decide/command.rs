@@ -8,7 +8,6 @@ use everlog_proto::api::{
         ModifyWorkflowPropertiesCommandAttributes, RecordMarkerCommandAttributes,
         UpsertWorkflowSearchAttributesCommandAttributes, command::Attributes as Attrs,
     },
-    common::v1::Payload,
     enums::v1::{CommandType, RetryState, WorkflowTaskFailedCause as Cause},
     history::v1::{
         MarkerRecordedEventAttributes, UpsertWorkflowSearchAttributesEventAttributes,
@@ -19,7 +18,7 @@ use everlog_proto::api::{
 };
 use everlog_state::{base::reject::Reject, workflow::apply::is_null};
 use everlog_types::mutant::{self, Mutant};
-use prost::{Message, encoding::encoded_len_varint};
+use prost::Message;
 
 use crate::workflow::{
     decide::{
@@ -27,7 +26,7 @@ use crate::workflow::{
         retry::{self, Next},
         terminate, timer,
         update::Messages,
-        validate::{check_size, too_long},
+        validate::{check_size, field_bytes, too_long},
     },
     transaction::Transaction,
 };
@@ -133,6 +132,7 @@ pub fn run(
     let mut outcome = Outcome::default();
     let mut eager = Vec::new();
     let mut memo_bytes = None;
+    let mut attribute_bytes = None;
 
     for (place, command) in commands.iter().enumerate() {
         if !tx.execution.is_running() {
@@ -164,7 +164,7 @@ pub fn run(
             Attrs::CancelTimerCommandAttributes(a) => timer::cancel(tx, a, completed_event_id, identity)?,
             Attrs::RecordMarkerCommandAttributes(a) => marker(tx, command, a, completed_event_id)?,
             Attrs::UpsertWorkflowSearchAttributesCommandAttributes(a) => {
-                upsert_search_attributes(tx, command, a, completed_event_id, rejected)?;
+                upsert_search_attributes(tx, command, a, completed_event_id, rejected, &mut attribute_bytes)?;
             }
             Attrs::ModifyWorkflowPropertiesCommandAttributes(a) => {
                 modify_properties(tx, command, a, completed_event_id, &mut memo_bytes)?;
@@ -287,6 +287,7 @@ fn upsert_search_attributes(
     a: &UpsertWorkflowSearchAttributesCommandAttributes,
     completed_event_id: i64,
     rejected: Option<&str>,
+    all_bytes: &mut Option<usize>,
 ) -> Result<(), BadCommand> {
     let cause = Cause::BadSearchAttributes;
     let Some(search_attributes) = &a.search_attributes else {
@@ -304,7 +305,7 @@ fn upsert_search_attributes(
     if let Some(why) = rejected {
         return Err(BadCommand::new(cause, why));
     }
-    attributes::check_upserted(&tx.execution, search_attributes, tx.ctx.limits)?;
+    attributes::check_upserted(&tx.execution, search_attributes, tx.ctx.limits, all_bytes)?;
 
     let attributes = Attributes::UpsertWorkflowSearchAttributesEventAttributes(
         UpsertWorkflowSearchAttributesEventAttributes {
@@ -363,13 +364,6 @@ fn modify_properties(
         });
     tx.full_event(tx.now(), attributes, command.user_metadata.clone(), Vec::new());
     Ok(())
-}
-
-/// The encoded size of one memo field.
-fn field_bytes(name: &str, value: &Payload) -> usize {
-    let part = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
-    let set = |bytes: usize| if bytes == 0 { 0 } else { part(bytes) };
-    part(set(name.len()) + set(value.encoded_len()))
 }
 
 fn close(tx: &mut Transaction<'_>, command: &Command, attributes: Attributes) {

@@ -127,7 +127,7 @@ fn is_child_of(execution: &Execution, sent: &Message) -> bool {
 fn release(tx: &mut Transaction<'_>) {
     if tx.execution.parent.awaits_release {
         tx.record(InternalRecord::AwaitsRelease(false));
-        if tx.execution.requests.cancel_requested {
+        if tx.execution.requests.cancellation.is_some() {
             workflow_task::schedule_even_backing_off(tx);
         } else {
             workflow_task::schedule_if_needed(tx);

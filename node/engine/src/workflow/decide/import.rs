@@ -261,6 +261,8 @@ fn check_attributes(execution: &Execution, import: &Import, limits: &Limits) -> 
     too_large(&SearchAttributes { indexed_fields }, limits).map_or(Ok(()), |why| Err(invalid(why)))
 }
 
+const RUN_ID_BYTES: usize = 36;
+
 /// Adds the internal records of a reset, just before the event that marks it.
 fn record_reset(tx: &mut Transaction<'_>, event: &HistoryEvent) -> Result<(), Reject> {
     match &event.attributes {
@@ -269,7 +271,9 @@ fn record_reset(tx: &mut Transaction<'_>, event: &HistoryEvent) -> Result<(), Re
         {
             let mut copied = tx.execution.resets.copied.clone();
             require(copied.len() < RESETS_MAX, "it has too many resets").map_err(invalid)?;
-            check_id("run id", &a.base_run_id, tx.ctx.limits).map_err(invalid)?;
+            // Each record repeats all earlier ids.
+            require(a.base_run_id.len() <= RUN_ID_BYTES, "the run id of a reset is no UUID")
+                .map_err(invalid)?;
             copied.push(Copied { run_id: a.base_run_id.clone(), last_event_id: event.event_id - 1 });
             let time = Time::from_proto(event.event_time.as_ref().expect("a checked event has a time"));
             tx.record(InternalRecord::MadeByReset { copied, request_id: String::new(), time });

@@ -26,7 +26,7 @@ use everlog_types::time::{self, Time, duration, proto_duration};
 use prost::Message as _;
 
 use crate::workflow::{
-    decide::{BadCommand, CompletedTask, workflow_task},
+    decide::{BadCommand, CompletedTask, activity, workflow_task},
     nexus::{
         NexusOperation, Outcome, PendingCall, TimeoutKind,
         callback::{Completion, End, rejection},
@@ -215,7 +215,7 @@ fn start_called(tx: &mut Transaction<'_>, id: i64, made: i32, outcome: &Outcome)
             let record = InternalRecord::NexusStartFailed {
                 scheduled_event_id: id,
                 at: now,
-                failure: Some((**failure).clone()),
+                failure: Some(Proto(activity::kept(failure, tx.ctx.limits.activity_failure_bytes_max))),
                 next_time: next_time(tx.ctx, made),
             };
             tx.record(record);
@@ -239,7 +239,7 @@ fn cancel_called(tx: &mut Transaction<'_>, id: i64, made: i32, outcome: &Outcome
             let record = InternalRecord::NexusCancelFailed {
                 scheduled_event_id: id,
                 at: tx.now(),
-                failure: Some((**failure).clone()),
+                failure: Some(Proto(activity::kept(failure, tx.ctx.limits.activity_failure_bytes_max))),
                 next_time: next_time(tx.ctx, made),
             };
             tx.record(record);

@@ -31,7 +31,7 @@ use crate::{
         decide::{
             BadCommand, CompletedTask, Decided,
             command::{self, Outcome},
-            pause, query, terminate,
+            local_activity, pause, query, terminate,
             update::{self, MessageKind, Messages},
             workflow_task::{self, check_token},
         },
@@ -179,6 +179,7 @@ fn execute(
     };
     let mut messages = Messages::new(&request.messages, completed_event_id);
     let outcome = command::run(tx, &request.commands, &mut messages, task)?;
+    local_activity::observe(tx, request);
 
     if !request.force_create_new_workflow_task && tx.execution.is_running() {
         update::reject_unanswered(tx);

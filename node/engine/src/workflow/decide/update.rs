@@ -245,3 +245,13 @@ fn id_of(request: &UpdateRequest) -> &str {
 fn stage_of(request: &UpdateWorkflowExecutionRequest) -> Stage {
     request.wait_policy.as_ref().map_or(Stage::Unspecified, |policy| policy.lifecycle_stage())
 }
+
+/// Marks the accepted updates that have become long-running.
+pub fn wake(tx: &mut Transaction<'_>) {
+    let now = tx.now();
+    let accepted = tx.execution.updates.accepted.iter();
+    let due = accepted.filter(|(_, update)| update.long_running_at().is_some_and(|at| at <= now));
+    for update_id in due.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
+        tx.record(InternalRecord::UpdateLongRunning { update_id });
+    }
+}

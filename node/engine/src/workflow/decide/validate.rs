@@ -1,6 +1,7 @@
 //! Checks and error texts that several commands share.
 
-use everlog_proto::api::enums::v1::WorkflowTaskFailedCause as Cause;
+use everlog_proto::api::{common::v1::Payload, enums::v1::WorkflowTaskFailedCause as Cause};
+use prost::{Message, encoding::encoded_len_varint};
 
 use crate::{base::limits::Limits, workflow::decide::BadCommand};
 
@@ -36,4 +37,11 @@ pub(super) fn check_size(bytes: usize, limits: &Limits, cause: Cause, what: &str
         return Err(BadCommand::too_large(cause, format!("{what} exceeds size limit.")));
     }
     Ok(())
+}
+
+/// The encoded size of one memo field or search attribute.
+pub(super) fn field_bytes(name: &str, value: &Payload) -> usize {
+    let part = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
+    let set = |bytes: usize| if bytes == 0 { 0 } else { part(bytes) };
+    part(set(name.len()) + set(value.encoded_len()))
 }

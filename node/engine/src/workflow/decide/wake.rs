@@ -14,7 +14,7 @@ use crate::workflow::{
     decide::{
         Decided, activity, continue_as_new, delete, nexus, pause, query,
         retry::{self, Next},
-        terminate, time_skipping, timer, workflow_task,
+        terminate, time_skipping, timer, update, workflow_task,
     },
     pending,
     reply::Reply,
@@ -50,8 +50,12 @@ pub fn wake(tx: &mut Transaction<'_>) -> Decided {
     if tx.execution.is_backing_off() && tx.execution.execution_time <= tx.now() {
         workflow_task::schedule_even_backing_off(tx);
     }
+    if tx.execution.recovers_at().is_some_and(|at| at <= tx.now()) {
+        tx.record(InternalRecord::Recovered);
+    }
     pause::wake(tx);
     time_skipping::wake(tx);
+    update::wake(tx);
 
     let task_ended = workflow_task::wake(tx);
     let fired = timer::wake(tx);

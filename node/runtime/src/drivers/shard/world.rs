@@ -13,7 +13,7 @@ use everlog_raft_store::Tables;
 use everlog_state::{
     base::{
         overflow::StateRow,
-        rows::{self, Row},
+        rows::{self, Kind, Row},
     },
     deployment::state::PolledQueue,
     standalone,
@@ -22,6 +22,7 @@ use everlog_state::{
 };
 use everlog_types::{id::NamespaceId, key::RunKey};
 
+use super::wakes::Wakes;
 use crate::drivers::{
     decoded::{read_state, state_row},
     limits::NamespaceLimits,
@@ -37,6 +38,8 @@ pub struct NodeWorld {
     pub router: Router,
     /// Divided among the shards of which this node is the leader.
     pub pinned_bytes: usize,
+    /// Set by the driver of a shard.
+    pub wakes: Option<Arc<Wakes>>,
 }
 
 impl StateReader for NodeWorld {
@@ -88,6 +91,10 @@ impl StateReader for NodeWorld {
 
     fn pinned_bytes_max(&self) -> usize {
         self.pinned_bytes / self.router.shards().filter(|shard| self.router.is_leader(*shard)).count().max(1)
+    }
+
+    fn admit_wakes(&self, kind: Option<Kind>, namespace_id: &NamespaceId, due: usize) -> usize {
+        self.wakes.as_ref().map_or(due, |wakes| wakes.admit((kind, namespace_id.clone()), due))
     }
 
     fn unreadable(&self, what: &dyn Debug, error: &dyn Debug) {

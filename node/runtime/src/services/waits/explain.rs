@@ -1,14 +1,21 @@
 //! `everlog why`.
 
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use everlog_engine::{
     cluster::Namespace,
     entity::Entity,
+    schedule::ScheduleKey,
     typed,
-    wait::{self, Lookup, RunWait, queued, sentence::Narrator},
+    wait::{self, Lookup, RunWait, queued, rejections::Rejection, sentence::Narrator, worker},
 };
-use everlog_proto::inspect::v1::{Cause, Explanation, QueueState, Wait};
+use everlog_proto::{
+    api::enums::v1::WorkflowExecutionStatus,
+    inspect::v1::{Cause, Explanation, QueueState, SlotHolder, Wait},
+};
 use everlog_state::{
     base::{codec::Proto, reject::Reject},
     task::Offer,
@@ -16,15 +23,17 @@ use everlog_state::{
 use everlog_types::{
     id::ShardId,
     key::{RunKey, WorkflowKey},
+    time::Time,
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{gather, limits};
+use super::{gather, limits, problems, rejections, workers};
 use crate::drivers::{
     barrier,
     context::NodeContext,
+    history,
     matching::Matching,
     rpc::{Handlers, rpcs},
 };
@@ -42,6 +51,14 @@ const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(10);
 struct ReadWaits {
     shard: ShardId,
     run: RunKey,
+    rejection: Option<Rejection>,
+}
+
+/// The same for a schedule.
+#[derive(Debug, Serialize, Deserialize)]
+struct ReadScheduleWaits {
+    shard: ShardId,
+    schedule: ScheduleKey,
 }
 
 /// Requests the state of a task's queue, and the `Cause` for which its tasks wait.
@@ -60,12 +77,14 @@ struct CountTasksAhead {
 
 rpcs! {
     ReadWaits => (Proto<Explanation>, Vec<RunWait>);
+    ReadScheduleWaits => (Proto<Explanation>, Vec<RunWait>);
     ReadQueueState => (Proto<QueueState>, i32);
     CountTasksAhead => (u64, bool);
 }
 
 pub(super) fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) {
     handlers.add(context, read_waits);
+    handlers.add(context, read_schedule_waits);
     handlers.add(
         &(context.clone(), matching.clone()),
         async |(context, matching), ReadQueueState { shard, offer }| {
@@ -94,20 +113,56 @@ pub async fn explain(
     workflow_id: &str,
     run_id: &str,
 ) -> Result<Explanation, Reject> {
-    let mut walk = Walk {
-        context,
-        namespace: &namespace.name,
-        ancestors: Vec::new(),
-        children: 0,
-        positions: 0,
-        deadline: Instant::now() + LOOKUPS_TIMEOUT,
-    };
-    walk.explain(WorkflowKey::new(&namespace.id, workflow_id).run(run_id)).await
+    Walk::new(context, namespace)
+        .await
+        .explain(WorkflowKey::new(&namespace.id, workflow_id).run(run_id))
+        .await
+}
+
+pub async fn explain_schedule(
+    context: &NodeContext,
+    namespace: &Namespace,
+    schedule_id: &str,
+) -> Result<Explanation, Reject> {
+    let schedule = ScheduleKey::new(&namespace.id, schedule_id);
+    let shard = context.router.shard_of_slot(schedule.slot());
+    let (Proto(explanation), waits) =
+        gather::from_shard(context, shard, |shard| ReadScheduleWaits { shard, schedule: schedule.clone() })
+            .await?;
+    Ok(Walk::new(context, namespace).await.complete(explanation, waits).await)
+}
+
+async fn read_schedule_waits(
+    context: NodeContext,
+    ReadScheduleWaits { shard, schedule }: ReadScheduleWaits,
+) -> Result<(Proto<Explanation>, Vec<RunWait>), Reject> {
+    let schedule_id = schedule.schedule_id().to_owned();
+    let mut explanation =
+        Explanation { schedule_id, shard: shard.into(), node: context.me().get(), ..Default::default() };
+
+    // A description makes the schedule check whether its workflows are still running.
+    let described = context.ask(typed::schedule::describe().to(schedule.clone())).await;
+    if let Some(quarantine) = context.machine.quarantine().get(shard, &Entity::Schedule(schedule.clone())) {
+        let wait = RunWait { wait: Proto(wait::of_quarantine(&quarantine)), lookup: None };
+        return Ok((Proto(explanation), vec![wait]));
+    }
+    let not_found = || Reject::NotFound("schedule not found".into());
+    // That of a description names Temporal's scheduler workflow.
+    described.map_err(|reject| if matches!(reject, Reject::NotFound(_)) { not_found() } else { reject })?;
+
+    let charged = schedule.namespace_id().clone();
+    let state = gather::read_shard(&context, shard, &charged, move |stored, _| {
+        wait::schedule::read(stored, &schedule)
+    })
+    .await?;
+    let state = state.ok_or_else(not_found)?;
+    explanation.error = wait::schedule::last_error(&state);
+    Ok((Proto(explanation), vec![wait::schedule::wait(&state)]))
 }
 
 async fn read_waits(
     context: NodeContext,
-    ReadWaits { shard, run }: ReadWaits,
+    ReadWaits { shard, run, rejection }: ReadWaits,
 ) -> Result<(Proto<Explanation>, Vec<RunWait>), Reject> {
     let workflow_id = run.workflow.workflow_id.to_string();
     let mut explanation =
@@ -123,49 +178,82 @@ async fn read_waits(
 
     let state = read?;
     let mut waits = wait::of_run(&state);
+    let run = &*state.execution;
+    if let Some(rejection) = &rejection {
+        wait::add_rejection(&mut waits, run, rejection);
+    }
     explanation.omitted_waits = wait::abridge(&mut waits) as u32;
-    explanation.run_id = state.execution.run_id().to_owned();
-    explanation.workflow_type = state.execution.workflow_type().to_owned();
-    explanation.status = state.execution.status;
+
+    wait::identify(&mut explanation, run);
+    if matches!(run.status(), WorkflowExecutionStatus::Failed | WorkflowExecutionStatus::Terminated) {
+        match history::event(&context, run.key(), run.close_event_id).await {
+            Ok(close) => wait::add_close_reason(&mut explanation, &close.event),
+            Err(reject) => {
+                explanation.error =
+                    format!("unknown, because the last event cannot be read: {}", message(reject))
+            }
+        }
+    }
     Ok((Proto(explanation), waits))
 }
 
 /// A depth-first walk over a workflow and its descendants.
 struct Walk<'a> {
     context: &'a NodeContext,
-    namespace: &'a str,
+    namespace: &'a Namespace,
+    rejections: BTreeMap<WorkflowKey, Rejection>,
+    /// The namespace's long-running activities, once they were needed.
+    holders: Option<Vec<SlotHolder>>,
     ancestors: Vec<String>,
     children: usize,
     positions: usize,
     deadline: Instant,
 }
 
-impl Walk<'_> {
+impl<'a> Walk<'a> {
+    async fn new(context: &'a NodeContext, namespace: &'a Namespace) -> Walk<'a> {
+        Walk {
+            context,
+            namespace,
+            deadline: Instant::now() + LOOKUPS_TIMEOUT,
+            rejections: rejections::list(context, BTreeSet::from([namespace.id.clone()])).await,
+            holders: None,
+            ancestors: Vec::new(),
+            children: 0,
+            positions: 0,
+        }
+    }
+
     fn explain(&mut self, run: RunKey) -> BoxFuture<'_, Result<Explanation, Reject>> {
         async move {
             let shard = self.context.router.shard_of_slot(run.workflow.slot());
-            let workflow_id = &*run.workflow.workflow_id;
-            let (Proto(mut explanation), waits) =
-                gather::from_shard(self.context, shard, |shard| ReadWaits { shard, run: run.clone() })
-                    .await?;
-
-            self.ancestors.push(workflow_id.to_owned());
-            for RunWait { wait: Proto(mut wait), lookup } in waits {
-                if let Some(lookup) = lookup
-                    && let Err(reject) = self.look_up(lookup, &mut wait).await
-                {
-                    wait.error = everlog_api::status::of_reject(reject).message().to_owned();
-                }
-                explanation.waits.push(wait);
-            }
-            self.ancestors.pop();
-
-            let now = self.context.clock.time();
-            Narrator { namespace: self.namespace, workflow_id, ancestors: &self.ancestors, now }
-                .summarize(&mut explanation);
-            Ok(explanation)
+            let rejection = self.rejections.get(&run.workflow);
+            let request = |shard| ReadWaits { shard, run: run.clone(), rejection: rejection.cloned() };
+            let (Proto(explanation), waits) = gather::from_shard(self.context, shard, request).await?;
+            Ok(self.complete(explanation, waits).await)
         }
         .boxed()
+    }
+
+    /// Looks up the rest about each wait, and writes the sentences.
+    async fn complete(&mut self, mut explanation: Explanation, waits: Vec<RunWait>) -> Explanation {
+        let workflow_id = explanation.workflow_id.clone();
+        self.ancestors.push(workflow_id.clone());
+        for RunWait { wait: Proto(mut wait), lookup } in waits {
+            if let Some(lookup) = lookup
+                && let Err(reject) = self.look_up(lookup, &mut wait).await
+            {
+                wait.error = message(reject);
+            }
+            explanation.waits.push(wait);
+        }
+        self.ancestors.pop();
+
+        let now = self.context.clock.time();
+        let namespace = &self.namespace.name;
+        Narrator { namespace, workflow_id: &workflow_id, ancestors: &self.ancestors, now }
+            .summarize(&mut explanation);
+        explanation
     }
 
     async fn look_up(&mut self, lookup: Lookup, wait: &mut Wait) -> Result<(), Reject> {
@@ -174,6 +262,14 @@ impl Walk<'_> {
                 Err(Reject::Unavailable("the call ran out of time".into()))
             }
             Lookup::Queue(offer) => self.look_up_queue(&offer, wait).await,
+            Lookup::Worker => {
+                // A worker that has just got a task is alive.
+                let started = wait.since.as_ref().map_or(Time::NEVER, Time::from_proto);
+                if self.context.clock.time().since(started) > worker::REPOLL_MAX {
+                    workers::assess(self.context, vec![(self.namespace.id.clone(), wait)]).await;
+                }
+                Ok(())
+            }
             Lookup::Semaphore(ticket) => limits::look_up(self.context, &ticket, wait).await,
             Lookup::Child(_) if self.children == CHILDREN_MAX || self.ancestors.len() > DEPTH_MAX => Ok(()),
             Lookup::Child(workflow) => {
@@ -202,6 +298,25 @@ impl Walk<'_> {
                 !unavailable.is_empty() || counts.iter().any(|(_, is_partial)| *is_partial);
         }
         wait.queue = Some(queue);
+
+        if worker::lacks_slot(wait) {
+            worker::add_holders(wait, self.holders().await);
+        }
         Ok(())
     }
+
+    async fn holders(&mut self) -> &[SlotHolder] {
+        if self.holders.is_none() {
+            let shards: Vec<_> = self.context.router.shards().collect();
+            let namespace_ids = BTreeSet::from([self.namespace.id.clone()]);
+            let (groups, _) =
+                problems::gather_groups(self.context, &shards, &namespace_ids, Duration::MAX, &[]).await;
+            self.holders = Some(groups.holders(&self.namespace.id));
+        }
+        self.holders.as_deref().unwrap_or_default()
+    }
+}
+
+fn message(reject: Reject) -> String {
+    everlog_api::status::of_reject(reject).message().to_owned()
 }

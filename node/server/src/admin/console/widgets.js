@@ -50,12 +50,14 @@ export const advice = text => text && html`<p class="advice"><b>Action</b> ${pro
 
 export const workflow = (ns, id, run) => html`<a href=${link("why", { ns, id, run })}>${name(id)}</a>`;
 
+export const schedule = (ns, id) => html`<a href=${link("why", { ns, schedule: id })}>${name(id)}</a>`;
+
 export const timeline = (ns, id, run, text = name(id)) => html`<a href=${link("timeline", { ns, id, run })}>${text}</a>`;
 
 export const webUiButton = (href, text) => session().hasWebUi && html`<a class="button" href=${href}>${text} ↗</a>`;
 
-const FAULTS = /QUARANTINED|FAILING|NO_POLLERS|WITHOUT_WORKERS/;
-const DELAYS = /PAUSED|LIMIT|BACKLOG/;
+const FAULTS = /QUARANTINED|REJECTED|FAILING|GONE|NO_POLLERS|WITHOUT_WORKERS/;
+const DELAYS = /PAUSED|LIMIT|BACKLOG|SILENT|PENDING|UNFINISHED|BLOCKED/;
 export const causeTone = cause => (FAULTS.test(cause) ? "bad" : DELAYS.test(cause) ? "warn" : "quiet");
 export const causeBadge = cause => badge(causeTone(cause), label(String(cause), "CAUSE_"));
 

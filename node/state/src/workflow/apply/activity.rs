@@ -56,17 +56,24 @@ pub(super) fn cancel_requested(
 
 pub(super) fn finished(execution: &mut Execution, scheduled_event_id: i64) {
     let finished = execution.activities.remove(&scheduled_event_id);
-    if finished.is_some_and(|activity| activity.is_paused()) {
-        pause::update_info(execution);
+    if let Some(activity) = finished.filter(|activity| activity.is_paused()) {
+        pause::activity_unpaused(&mut execution.pauses, activity.kind());
     }
 }
 
 pub(super) fn apply(execution: &mut Execution, scheduled_event_id: i64, record: &ActivityRecord) {
     let activity = execution.activities.get_mut(&scheduled_event_id);
-    activity.expect("a record changes only a pending activity").apply(record);
+    let activity = activity.expect("a record changes only a pending activity");
+    let was_paused = activity.is_paused();
+    activity.apply(record);
 
     match record {
-        ActivityRecord::Paused(_) => pause::update_info(execution),
+        ActivityRecord::Paused(Some(_)) if !was_paused => {
+            pause::activity_paused(&mut execution.pauses, activity.kind())
+        }
+        ActivityRecord::Paused(None) if was_paused => {
+            pause::activity_unpaused(&mut execution.pauses, activity.kind())
+        }
         ActivityRecord::AttemptFailed { at, .. } => execution.latest = execution.latest.max(*at),
         _ => {}
     }

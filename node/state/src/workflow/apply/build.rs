@@ -10,6 +10,10 @@ use crate::{base::codec::Proto, workflow::execution::Execution};
 
 /// Maximum number of reset points per run; the oldest are dropped.
 const RESET_POINTS_MAX: usize = 20;
+/// Maximum size of the values of `BuildIds`, as of any search attribute in Temporal; the oldest are dropped.
+const BUILDS_BYTES_MAX: usize = 2 << 10;
+/// The value for all workers without versioning. It is never dropped.
+const UNVERSIONED: &str = "unversioned";
 
 /// Adds a reset point for the first task that each worker build completes.
 #[allow(deprecated, reason = "workers without deployments send only a checksum or a stamp")]
@@ -69,9 +73,38 @@ fn record_build(
         _ => (is_unversioned && has_no_version).then(|| format!("unversioned:{build_id}")),
     };
 
-    for build in is_unversioned.then_some("unversioned").into_iter().chain(of_build.as_deref()) {
+    for build in is_unversioned.then_some(UNVERSIONED).into_iter().chain(of_build.as_deref()) {
         if !execution.builds.all.iter().any(|known| known == build) {
-            execution.builds.all.push(build.to_owned());
+            add_build(&mut execution.builds.all, build);
         }
+    }
+}
+
+fn add_build(builds: &mut Vec<String>, build: &str) {
+    builds.push(build.to_owned());
+
+    // As a JSON list: two quotes and a separator for each value, and one more bracket.
+    let bytes = |builds: &[String]| builds.iter().map(|build| build.len() + 3).sum::<usize>() + 1;
+    while bytes(builds) > BUILDS_BYTES_MAX
+        && let Some(oldest) = builds.iter().position(|build| build != UNVERSIONED)
+    {
+        builds.remove(oldest);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::payload::keywords;
+
+    #[test]
+    fn the_oldest_builds_are_dropped() {
+        let mut builds = vec![UNVERSIONED.to_owned()];
+        for release in 0..100 {
+            add_build(&mut builds, &format!("unversioned:{release:040}"));
+        }
+
+        assert_eq!((builds.len(), &*builds[0]), (37, UNVERSIONED));
+        assert!(builds[36].ends_with("99") && keywords(&builds).data.len() <= BUILDS_BYTES_MAX);
     }
 }

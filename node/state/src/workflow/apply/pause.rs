@@ -1,11 +1,11 @@
-//! Workflow pauses, and the `TemporalPauseInfo` search attribute.
+//! Pauses of the workflow and of its activities.
 
 use everlog_proto::api::{
     enums::v1::WorkflowExecutionStatus, history::v1::WorkflowExecutionPausedEventAttributes,
 };
 use everlog_types::time::Time;
 
-use crate::workflow::execution::{Activity, Execution, Pause};
+use crate::workflow::execution::{Execution, Pause, Pauses};
 
 pub(super) fn paused(
     execution: &mut Execution,
@@ -20,33 +20,22 @@ pub(super) fn paused(
     };
     execution.status = WorkflowExecutionStatus::Paused as i32;
     execution.pauses.workflow = Some(pause);
-    update_info(execution);
 }
 
 pub(super) fn unpaused(execution: &mut Execution) {
     execution.status = WorkflowExecutionStatus::Running as i32;
     execution.pauses.workflow = None;
-    update_info(execution);
 }
 
-/// Recomputes `TemporalPauseInfo`: the workflow and its pause reason, then each type of paused activity once.
-pub(super) fn update_info(execution: &mut Execution) {
-    let mut entries: Vec<String> = Vec::new();
-    if let Some(pause) = &execution.pauses.workflow {
-        entries.push(format!("Workflow:{}", execution.workflow_id()));
-        if !pause.reason.is_empty() {
-            entries.push(format!("Reason:{}", pause.reason));
-        }
-        if pause.request_id == Pause::HISTORY_LIMIT {
-            entries.push(pause.request_id.clone());
-        }
-    }
+pub(super) fn activity_paused(pauses: &mut Pauses, activity_type: &str) {
+    *pauses.activity_types.entry(activity_type.to_owned()).or_default() += 1;
+}
 
-    for (_, activity) in execution.activities.flagged(Activity::PAUSED) {
-        let entry = format!("property:activityType={}", activity.kind());
-        if !entries.contains(&entry) {
-            entries.push(entry);
-        }
+/// A paused activity was unpaused, or has finished.
+pub(super) fn activity_unpaused(pauses: &mut Pauses, activity_type: &str) {
+    let paused = pauses.activity_types.get_mut(activity_type).expect("a paused activity is counted");
+    *paused -= 1;
+    if *paused == 0 {
+        pauses.activity_types.remove(activity_type);
     }
-    execution.pauses.info = entries;
 }

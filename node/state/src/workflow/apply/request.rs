@@ -1,11 +1,34 @@
-//! Request ids attached to history events.
+//! Signals, cancel requests, and the request ids attached to history events.
 
-use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
+use everlog_proto::api::history::v1::{
+    HistoryEvent, WorkflowExecutionCancelRequestedEventAttributes, history_event::Attributes,
+};
+use everlog_types::time::Time;
 
 use crate::{
     base::event::event_type,
-    workflow::execution::{AttachedRequest, Execution},
+    workflow::execution::{AttachedRequest, Cancellation, Execution, LAST_SIGNALS_MAX, ReceivedSignal, kept},
 };
+
+pub(super) fn signaled(execution: &mut Execution, name: &str, time: Time) {
+    execution.requests.signal_count += 1;
+
+    let name = kept(name);
+    let signals = &mut **execution.requests.last_signals.get_or_insert_default();
+    signals.retain(|signal| signal.name != name);
+    signals.truncate(LAST_SIGNALS_MAX - 1);
+    signals.insert(0, ReceivedSignal { name: name.to_owned(), time });
+}
+
+pub(super) fn cancel_requested(
+    execution: &mut Execution,
+    attributes: &WorkflowExecutionCancelRequestedEventAttributes,
+    time: Time,
+) {
+    let identity = kept(&attributes.identity).to_owned();
+    let reason = kept(&attributes.cause).to_owned();
+    execution.requests.cancellation = Some(Cancellation { time, identity, reason }.into());
+}
 
 /// Indexes the event by its request id, if it has one.
 pub(super) fn index(execution: &mut Execution, event: &HistoryEvent) {

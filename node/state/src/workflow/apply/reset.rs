@@ -3,7 +3,7 @@
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 use everlog_types::time::{Time, set_duration};
 
-use super::{callback, pause};
+use super::callback;
 use crate::workflow::execution::{Copied, Execution, MadeByReset};
 
 /// Maximum number of resets that a base run keeps for deduplication; the oldest are dropped.
@@ -19,7 +19,6 @@ pub(super) fn made(execution: &mut Execution, copied: &[Copied], request_id: &st
 
     execution.status = WorkflowExecutionStatus::Running as i32;
     execution.pauses.workflow = None;
-    pause::update_info(execution);
     callback::drop_completed_updates(execution);
 
     let backoff = execution.execution_time.since(execution.start_time);

@@ -14,7 +14,7 @@ use super::{callback, request};
 use crate::{
     base::{codec::Proto, shared::Shared},
     callback::End,
-    workflow::execution::{AdmittedUpdate, Execution},
+    workflow::execution::{AcceptedUpdate, AdmittedUpdate, Execution, kept},
 };
 
 pub(super) fn admitted(
@@ -86,7 +86,17 @@ pub(super) fn accepted(
     }
 
     execution.updates.admitted.remove(id);
-    execution.updates.accepted.insert(id.clone(), event_id);
+    let input = attributes.accepted_request.as_ref().and_then(|request| request.input.as_ref());
+    let name = input.map_or("", |input| kept(&input.name)).to_owned();
+    execution
+        .updates
+        .accepted
+        .insert(id.clone(), AcceptedUpdate { event_id, time: at, name, is_long_running: false });
+}
+
+pub(super) fn long_running(execution: &mut Execution, update_id: &str) {
+    execution.updates.accepted.get_mut(update_id).expect("only an accepted update runs").is_long_running =
+        true;
 }
 
 pub(super) fn completed(

@@ -60,7 +60,7 @@ impl Execution {
             .chain(self.externals.signals.keys())
             .chain(self.externals.cancels.keys())
             .chain(self.nexus.operations.keys())
-            .chain(self.updates.accepted.values());
+            .chain(self.updates.accepted.values().map(|update| &update.event_id));
         for id in ids {
             assert!(self.has_event(*id), "event {id} of a pending item is in the history");
         }

@@ -1,9 +1,11 @@
-//! The request ids that a run has seen, for deduplication.
+//! The requests that a run has received: their ids for deduplication, and the latest ones for `everlog why`.
 
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use crate::base::{
     dedup::RecentCommands,
+    shared::Shared,
     trie::{Item, Trie},
 };
 
@@ -14,9 +16,47 @@ pub struct Requests {
     pub signal_ids: Trie<String, Option<i64>>,
     /// Request ids attached to this run, each with its event.
     pub attached: Trie<String, AttachedRequest>,
-    pub cancel_requested: bool,
+    /// The last signal of each of the names that were used last, the newest first.
+    pub last_signals: Option<Shared<Vec<ReceivedSignal>>>,
+    pub cancellation: Option<Shared<Cancellation>>,
     pub cancel_id: String,
     pub commands: RecentCommands,
+}
+
+/// The number of signal names, and the size of a name or reason, that the state keeps. Part of the stored format.
+pub(crate) const LAST_SIGNALS_MAX: usize = 3;
+const TEXT_BYTES_MAX: usize = 100;
+
+/// The part of a name or reason that the state keeps.
+pub(crate) fn kept(text: &str) -> &str {
+    &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
+}
+
+impl Requests {
+    /// False if it is certain that no signal of this name has arrived after `time`.
+    pub fn may_have_signal_after(&self, name: &str, time: Time) -> bool {
+        let later = || self.last_signals().iter().filter(|signal| signal.time > time);
+        later().count() == LAST_SIGNALS_MAX || later().any(|signal| signal.name == kept(name))
+    }
+
+    pub fn last_signals(&self) -> &[ReceivedSignal] {
+        self.last_signals.as_ref().map_or(&[], |signals| signals)
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct ReceivedSignal {
+    /// May be truncated.
+    pub name: String,
+    pub time: Time,
+}
+
+/// A request to cancel the run. Its texts may be truncated.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Cancellation {
+    pub time: Time,
+    pub identity: String,
+    pub reason: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -1,12 +1,20 @@
 //! The origin of a run, in addition to its first event.
 
+use std::time::Duration;
+
 use everlog_proto::api::{
     common::v1::{Link, Priority},
     sdk::v1::UserMetadata,
 };
+use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
+use super::Execution;
 use crate::base::codec::Proto;
+
+/// From this attempt on, a retry of a workflow counts as failing until it has run for [`RECOVERED_AFTER`].
+const FAILING_ATTEMPT_MIN: i32 = 4;
+const RECOVERED_AFTER: Duration = Duration::from_mins(10);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Origin {
@@ -19,4 +27,14 @@ pub struct Origin {
     pub links: Vec<Proto<Link>>,
     /// The priority before any update of the options, if a retry or cron run may need it.
     pub priority: Option<Proto<Priority>>,
+    /// The run is a retry, and has run for so long that the earlier failures are no longer a problem.
+    pub has_recovered: bool,
+}
+
+impl Execution {
+    /// For a retry after several failures: the time at which it counts as recovered, unless it does already.
+    pub fn recovers_at(&self) -> Option<Time> {
+        let is_failing = self.start.attempt >= FAILING_ATTEMPT_MIN && !self.origin.has_recovered;
+        is_failing.then(|| self.execution_time + RECOVERED_AFTER)
+    }
 }

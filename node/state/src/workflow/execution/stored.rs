@@ -231,7 +231,8 @@ mod tests {
     fn only_non_default_parts_are_stored() {
         let mut execution = execution();
         let without = execution.encode();
-        execution.pauses = Pauses { workflow: None, info: vec!["everything".to_owned()] }.into();
+        execution.pauses =
+            Pauses { workflow: None, activity_types: [("Charge".to_owned(), 1)].into() }.into();
         let with = execution.encode();
         assert!(with.starts_with(&without) && with.len() > without.len());
         assert_eq!(Execution::decode(&with).expect("it decodes"), execution);

@@ -25,6 +25,7 @@ pub struct Tasks {
     /// Activities wait until the pending task has moved the run to another deployment version.
     pub awaits_transition: bool,
     pub problems: Problems,
+    pub failing_local_activity: Option<Shared<FailingLocalActivity>>,
     /// Events that arrived while a workflow task was started. They have no ids yet.
     pub buffered: Vec<Shared<Proto<HistoryEvent>>>,
 }
@@ -40,6 +41,8 @@ pub struct Problems {
     pub since: Time,
     /// The latest error that a worker reported, or else the timeout.
     pub error: String,
+    /// The type of that error.
+    pub error_type: String,
     /// False after a single timeout, or a race with a new event. The next attempt then usually succeeds.
     pub is_persistent: bool,
 }
@@ -48,6 +51,21 @@ impl Problems {
     pub fn reported(&self) -> Option<&[String]> {
         self.are_reported.then_some(&self.keywords[..])
     }
+}
+
+/// A local activity that its worker retries, as far as the worker's markers and counts show.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct FailingLocalActivity {
+    /// The activity type, the error and its type are empty until the worker records a marker.
+    pub name: String,
+    pub error: String,
+    pub error_type: String,
+    pub failed_attempts: i32,
+    pub since: Time,
+    /// The timer of the backoff, or empty if the worker waits for the next attempt itself.
+    pub timer_id: String,
+    /// Whether it is reported as a problem.
+    pub is_persistent: bool,
 }
 
 /// A scheduled workflow task. Only the leader's state records whether it is started.

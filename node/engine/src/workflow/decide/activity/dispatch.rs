@@ -128,8 +128,10 @@ pub fn start_eagerly(
 
     let mut task = task(&tx.execution, scheduled_event_id).expect("the attempt is started");
     if lacks_input {
-        let event =
-            tx.records.iter().flat_map(Record::events).find(|event| event.id == scheduled_event_id)?;
+        // Event ids ascend, and each record before this one has at most one event.
+        let first_id = tx.records.iter().flat_map(Record::events).next()?.id;
+        let later = tx.records.get(usize::try_from(scheduled_event_id - first_id).ok()?..)?;
+        let event = later.iter().flat_map(Record::events).find(|event| event.id == scheduled_event_id)?;
         attach_input(&mut task, event.into_owned().decode());
     }
     Some(task)

@@ -17,6 +17,7 @@ use everlog_state::{
     workflow::execution::{Activity, Execution},
 };
 use everlog_types::time::Time;
+use prost::Message;
 
 use super::{
     command::{normalised, priority_error},
@@ -47,9 +48,19 @@ pub fn update(tx: &mut Transaction<'_>, request: &UpdateActivityOptionsRequest) 
     let change = Change::from_request(request)?;
 
     let limits = tx.ctx.limits;
+    let chosen = find(tx, selector)?;
+    let bytes = request.activity_options.as_ref().map_or(0, Message::encoded_len);
+    if bytes * chosen.len() > limits.state_bytes_max {
+        return Err(Reject::InvalidArgument(format!(
+            "options of {bytes} bytes for {} activities exceed the limit of {} bytes",
+            chosen.len(),
+            limits.state_bytes_max
+        )));
+    }
+
     // Validate all activities before changing any.
     let mut changed = Vec::new();
-    for id in find(tx, selector)? {
+    for id in chosen {
         let activity = records::pending(tx, id);
         let merged = change.apply(activity)?;
         // The response has the retry policy without defaults.

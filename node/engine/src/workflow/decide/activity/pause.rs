@@ -13,7 +13,10 @@ use super::{
     records,
     select::{Selector, find, reschedule},
 };
-use crate::workflow::{decide::Decided, reply::Reply, transaction::Transaction};
+use crate::{
+    base::text::truncated,
+    workflow::{decide::Decided, reply::Reply, transaction::Transaction},
+};
 
 pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityRequest) -> Decided {
     let selector = match &request.activity {
@@ -34,7 +37,7 @@ pub fn pause(tx: &mut Transaction<'_>, request: &PauseActivityRequest) -> Decide
         let pause = Pause {
             time: tx.now(),
             identity: request.identity.clone(),
-            reason: request.reason.clone(),
+            reason: truncated(&request.reason, tx.ctx.limits.id_bytes_max),
             request_id: request.request_id.clone(),
         };
         tx.record_activity(scheduled_event_id, ActivityRecord::Paused(Some(pause)));

@@ -27,8 +27,8 @@ struct Due {
     attempt: i32,
 }
 
-/// Fires expired timeouts and ends expired backoffs. Returns whether an activity closed, in which case the workflow
-/// needs a task.
+/// Fires expired timeouts, ends expired backoffs and marks long-running attempts. Returns whether an activity closed,
+/// in which case the workflow needs a task.
 pub fn wake(tx: &mut Transaction<'_>) -> bool {
     let now = tx.now();
     let mut due: Vec<Due> = tx
@@ -61,6 +61,12 @@ pub fn wake(tx: &mut Transaction<'_>) -> bool {
         tx.execution.activities.due(now).filter(|(_, it)| it.is_backing_off() && it.scheduled_time <= now);
     for scheduled_event_id in ready.map(|(id, _)| *id).collect::<Vec<_>>() {
         tx.record_activity(scheduled_event_id, ActivityRecord::BackoffEnded);
+    }
+
+    let long =
+        tx.execution.activities.due(now).filter(|(_, it)| it.long_running_at().is_some_and(|at| at <= now));
+    for scheduled_event_id in long.map(|(id, _)| *id).collect::<Vec<_>>() {
+        tx.record_activity(scheduled_event_id, ActivityRecord::LongRunning);
     }
     closed
 }

@@ -201,7 +201,13 @@ impl<'a> Messages<'a> {
         }
 
         let attributes = WorkflowExecutionUpdateCompletedEventAttributes {
-            accepted_event_id: *tx.execution.updates.accepted.get(id).expect("the update is accepted"),
+            accepted_event_id: tx
+                .execution
+                .updates
+                .accepted
+                .get(id)
+                .expect("the update is accepted")
+                .event_id,
             meta: response.meta,
             outcome: response.outcome,
         };
@@ -240,8 +246,8 @@ impl<'a> Messages<'a> {
         if let Some(update) = waiting(tx, id) {
             return Some(if update.sent { UpdateState::Sent } else { UpdateState::Admitted });
         }
-        if let Some(event_id) = updates.accepted.get(id) {
-            return Some(if is_new(event_id) {
+        if let Some(update) = updates.accepted.get(id) {
+            return Some(if is_new(&update.event_id) {
                 UpdateState::ProvisionallyAccepted
             } else {
                 UpdateState::Accepted

@@ -85,6 +85,7 @@ fn retry_of_an_accepted_update_is_answered_during_a_pause() {
             4 WorkflowTaskCompleted
             5 WorkflowExecutionUpdateAccepted change
             6 WorkflowExecutionPaused
+            pending: wake in 30s
         "#]],
     );
 }
@@ -325,6 +326,7 @@ fn callers_wait_for_their_stage_or_for_twenty_seconds() {
             6 WorkflowTaskStarted
             7 WorkflowTaskCompleted
             8 WorkflowExecutionUpdateAccepted change
+            pending: wake in 10s
         "#]],
     );
 }

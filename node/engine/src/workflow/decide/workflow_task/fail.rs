@@ -21,7 +21,7 @@ use everlog_state::{
 use crate::workflow::{
     SERVER_IDENTITY,
     decide::{Decided, cause_name, query, update_delivery},
-    failures::error_text,
+    failures::{TIMEOUT, error_text, error_type},
     pending::speculative_deadline,
     reply::Reply,
     request::TaskEnd,
@@ -81,7 +81,8 @@ pub fn end_attempt(
     query::release(tx);
 
     let started = tx.leader_state.started.clone();
-    let error = error_text(failed.as_ref().and_then(|failed| failed.failure.as_ref()));
+    let failure = failed.as_ref().and_then(|failed| failed.failure.as_ref());
+    let error = (error_text(failure), error_type(failure));
     if task.written {
         let started_event_id = started.as_ref().map_or(0, |started| started.started_event_id);
         if started.is_some() {
@@ -122,7 +123,12 @@ pub fn end_attempt(
 }
 
 /// Counts consecutive task failures, for the `TemporalReportedProblems` search attribute and `everlog problems`.
-fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, error: String, is_written: bool) {
+fn count_problem(
+    tx: &mut Transaction<'_>,
+    end: &TaskEnd,
+    (error, error_type): (String, String),
+    is_written: bool,
+) {
     let before = &tx.execution.tasks.problems;
     let of = |category: &str, cause: &str| {
         vec![format!("category={category}"), format!("cause={category}Cause{cause}")]
@@ -149,6 +155,17 @@ fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, error: String, is_writ
         TaskEnd::TimedOut(_) => "the worker did not respond within the workflow task timeout".to_owned(),
     };
 
+    let error_type = match end {
+        TaskEnd::Failed { cause }
+            if error_type.is_empty() || *cause != WorkflowTaskFailedCause::WorkflowWorkerUnhandledFailure =>
+        {
+            cause_name(*cause)
+        }
+        TaskEnd::Failed { .. } => error_type,
+        TaskEnd::TimedOut(_) if before.is_persistent => before.error_type.clone(),
+        TaskEnd::TimedOut(_) => TIMEOUT.to_owned(),
+    };
+
     let since = if count == 1 { tx.now() } else { before.since };
     let is_persistent = count > 1 || is_error;
     tx.record(InternalRecord::TaskProblems(Problems {
@@ -157,6 +174,7 @@ fn count_problem(tx: &mut Transaction<'_>, end: &TaskEnd, error: String, is_writ
         are_reported,
         since,
         error,
+        error_type,
         is_persistent,
     }));
 }

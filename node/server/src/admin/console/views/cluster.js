@@ -52,13 +52,21 @@ function readiness({ status }) {
   return html`<span title=${whyNotReady(status)}>${badge("warn", "not ready")}</span>`;
 }
 
+const gauge = (used, text) => bar(used, text, used > 0.9 ? "bad" : used > 0.8 ? "warn" : "");
+
 function disk({ disk_free_bytes: free, disk_size_bytes: size }) {
   const used = 1 - free / (size || 1);
-  return bar(used, `${bytes(free)} free (${percent(1 - used)})`, used > 0.9 ? "bad" : used > 0.8 ? "warn" : "");
+  return gauge(used, `${bytes(free)} free (${percent(1 - used)})`);
 }
+
+const cpu = ({ cpu_used: used, cpu_limit: limit }) =>
+  used === null ? none() : gauge(used / limit, `${used.toFixed(1)} of ${plural(limit, "core")}`);
+const memory = ({ memory_bytes: used, memory_limit_bytes: limit }) =>
+  used === null ? none() : gauge(used / limit, `${bytes(used)} of ${bytes(limit)}`);
 
 const clockOffset = ({ clock_ahead_ms: ahead }) => toned(Math.abs(ahead) > CLOCK_OFFSET_MS_MAX && "bad", `${ahead} ms`);
 const ofStatus = cell => node => (node.status ? cell(node.status) : none());
+const ofOverview = cell => node => (node.overview ? cell(node.overview) : none());
 
 const nodeTable = cluster => table(cluster.nodes, it => it.info.id, "The cluster is not bootstrapped.", [
   text("Node", it => it.info.id),
@@ -68,8 +76,10 @@ const nodeTable = cluster => table(cluster.nodes, it => it.info.id, "The cluster
   text("Health", readiness),
   number("Replicas", ofStatus(it => it.shards.filter(shard => shard.role !== "observer").length)),
   number("Leaders", ofStatus(it => it.shards.filter(shard => shard.serving).length)),
+  number("CPU", ofOverview(cpu)),
+  number("Memory", ofOverview(memory)),
   number("Disk", ofStatus(disk)),
-  number("Clock", it => (it.overview ? clockOffset(it.overview) : none())),
+  number("Clock", ofOverview(clockOffset)),
   number("Uptime", ofStatus(it => duration(it.uptime_seconds))),
   text("Version", ofStatus(it => it.version)),
   session().mayOperate && number("Actions", it => actions(it, cluster)),

@@ -4,8 +4,8 @@ import { sources } from "../api.js";
 import { count, label, plural, printable } from "../format.js";
 import { query, webUi } from "../route.js";
 import {
-  Copyable, Steady, advice, card, causeBadge, causeTone, empty, html, loaded, moment, name, none, number, sentence,
-  table, text, toned, webUiButton, workflow,
+  Copyable, Steady, advice, card, causeBadge, causeTone, empty, html, loaded, moment, name, none, number, schedule,
+  sentence, table, text, toned, webUiButton, workflow,
 } from "../widgets.js";
 import { limitLink } from "./limits.js";
 
@@ -13,8 +13,10 @@ const QUEUE_CAUSES = /NO_POLLERS|WITHOUT_WORKERS|RATE_LIMIT|BACKLOG/;
 
 const key = it => [it.namespace, it.cause, it.workflowType, it.activity, it.detail, it.filter];
 const subject = it => [it.workflowType, it.activity].filter(Boolean).join(" › ") || it.wait?.queue?.name;
-const oldest = it => it.workflowId && workflow(it.namespace, it.workflowId, it.runId);
-const nothing = ({ unavailableShards }) => `Nothing is stuck${unavailableShards ? " in the other shards" : ""}.`;
+const oldest = ({ namespace, scheduleId, workflowId, runId }) =>
+  scheduleId ? schedule(namespace, scheduleId) : workflowId && workflow(namespace, workflowId, runId);
+const nothing = ({ unavailableShards, truncated }) =>
+  unavailableShards || truncated ? "Unknown: not all workflows could be examined." : "Nothing is stuck.";
 
 const isFault = it => causeTone(it.cause) === "bad";
 const sorted = ({ problems = [] }) => problems.toSorted((a, b) => isFault(b) - isFault(a));
@@ -37,13 +39,13 @@ export const problemTable = (response, length) => table(sorted(response).slice(0
 
 function problem(it) {
   const { namespace, cause, filter, wait = {} } = it;
-  const isOfQueue = QUEUE_CAUSES.test(cause);
+  const unit = QUEUE_CAUSES.test(cause) ? "task" : it.scheduleId ? "schedule" : "workflow";
   return html`
     <article class="entry halves" key=${JSON.stringify(key(it))}>
       <div class="stack">
         <h3>
           ${causeBadge(cause)}${name(subject(it))}
-          ${toned("quiet", html`${plural(it.count, isOfQueue ? "task" : "workflow")} in ${name(namespace)}`)}
+          ${toned("quiet", html`${plural(it.count, unit)} in ${name(namespace)}`)}
         </h3>
         ${cause === "CAUSE_CONCURRENCY_LIMIT"
           ? html`<p>${limitLink({ namespace, name: it.detail })}</p>`
@@ -54,7 +56,7 @@ function problem(it) {
           <//>`}
       </div>
       <div class="stack">
-        ${it.workflowId && html`<p class="oldest"><b>Oldest</b> ${oldest(it)}</p>`}
+        ${oldest(it) && html`<p class="oldest"><b>Oldest</b> ${oldest(it)}</p>`}
         ${wait.summary && html`<p>${sentence(wait.summary)}</p>`}
         ${advice(wait.advice)}
       </div>

@@ -1,4 +1,4 @@
-// The reasons for which one workflow waits, as in `everlog why`.
+// The reasons for which one workflow or schedule waits, as in `everlog why`.
 
 import { sources } from "../api.js";
 import { count, label, plural, printable } from "../format.js";
@@ -14,14 +14,14 @@ const SEARCHED_MAX = 20;
 
 function wait(namespace, it, shown) {
   const { queue, limit, child } = it;
-  const isChild = it.cause === "CAUSE_CHILD";
+  const namesWorkflow = /CHILD|MESSAGE|SCHEDULE/.test(it.cause);
   return html`
     <article class="entry" key=${JSON.stringify([it.cause, it.id])}>
       <h3>${causeBadge(it.cause)}${name(it.name)}</h3>
       ${!shown.summary.includes(it.summary) && html`<p>${sentence(it.summary)}</p>`}
       ${it.error && html`<pre>${printable(it.error)}</pre>`}
       ${properties({
-        Id: it.id && (isChild || it.cause === "CAUSE_MESSAGE" ? workflow(namespace, it.id, child?.runId) : name(it.id)),
+        Id: it.id && (namesWorkflow ? workflow(namespace, it.id, child?.runId) : name(it.id)),
         Since: it.since && moment(it.since),
         Due: it.until && moment(it.until),
         Attempt: it.attempt,
@@ -45,15 +45,18 @@ const waits = (namespace, run, shown) => html`
   ${run.omittedWaits && note("quiet", `And ${plural(run.omittedWaits, "more wait")}.`)}`;
 
 function explanation(namespace, run) {
-  const { workflowId, runId, status } = run;
-  const page = webUi(namespace, "workflows", workflowId, ...(runId ? [runId, "history"] : []));
+  const { workflowId, scheduleId, runId, status } = run;
+  const page = scheduleId
+    ? webUi(namespace, "schedules", scheduleId)
+    : webUi(namespace, "workflows", workflowId, ...(runId ? [runId, "history"] : []));
   return html`
     <div class="stack">
-      <section class="card entry" aria-label="Workflow">
+      <section class="card entry" aria-label=${scheduleId ? "Schedule" : "Workflow"}>
         <h2>
-          ${name(workflowId)}${status && badge("quiet", label(status, "WORKFLOW_EXECUTION_STATUS_"))}
+          ${name(scheduleId ?? workflowId)}${status && badge("quiet", label(status, "WORKFLOW_EXECUTION_STATUS_"))}
           <span class="aside">
-            <a class="button" href=${link("timeline", { ns: namespace, id: workflowId, run: runId })}>Timeline</a>
+            ${workflowId && html`
+              <a class="button" href=${link("timeline", { ns: namespace, id: workflowId, run: runId })}>Timeline</a>`}
             ${webUiButton(page, "Open in Web UI")}
           </span>
         </h2>
@@ -86,7 +89,8 @@ function search(namespaces, workflowId, runId) {
 }
 
 export function Why() {
-  const { namespace, ns = namespace, id, run } = route();
+  const { namespace, ns = namespace, id, run, schedule: scheduleId } = route();
+  if (scheduleId) return loaded(sources.why({ namespace: ns, scheduleId }), it => explanation(ns, it.explanation));
   if (!id) return empty("Enter a workflow id above.");
   return ns ? search([ns], id, run) : loaded(sources.namespaces(), all => search(all, id, run));
 }

@@ -88,10 +88,10 @@ fn paused_activity_is_not_dispatched_and_does_not_time_out() {
     assert_eq!(pending::wake_at(&scenario.execution), None);
     scenario.request(Request::Wake).unwrap();
     assert!(scenario.execution.activities.contains_key(&5), "it does not time out");
-    assert_eq!(*scenario.execution.pauses.info, ["property:activityType=Charge".to_owned()]);
+    assert_eq!(scenario.execution.pause_info(), ["property:activityType=Charge".to_owned()]);
 
     scenario.request(unpause(|_| {})).unwrap();
-    assert!(scenario.execution.pauses.info.is_empty());
+    assert!(scenario.execution.pause_info().is_empty());
     scenario.request(Request::Wake).unwrap();
     assert!(scenario.execution.activities.is_empty(), "an expired timeout fires after the unpause");
 }
