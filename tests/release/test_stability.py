@@ -64,7 +64,9 @@ def test_stored_work_continues(node, release, source):
     node.start()
     node.until_ready()
     expected, found = json.loads((fixtures / "responses.json").read_text()), stored_work.read(node, COPIES)
-    assert not set(leaves(expected)) - set(leaves(found))
+    changed = set(leaves(expected)) - set(leaves(found))
+    # It is a transition when an activity or an update becomes long-running.
+    assert not {(path, value) for path, value in changed if not path.endswith("stateTransitionCount")}
     for name in COPIES:
         asyncio.run(stored_work.finish(node, name))
 

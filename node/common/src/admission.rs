@@ -103,11 +103,11 @@ impl AdmissionQueue {
     ///
     /// # Errors
     ///
-    /// Early if the wait would probably take more than half of the time that the call may wait, and otherwise when that
-    /// time has passed. A call that finishes work always waits: its retry would only lose its place.
+    /// Early if the wait would probably take more than a quarter of the time that the call may wait, and otherwise when
+    /// that time has passed. Heartbeats and responses always wait: a retry would only lose its place.
     pub async fn admit_call(&self, work: Work, remaining: Option<Duration>) -> Result<Seats, Overloaded> {
         let wait_max = remaining.map_or(WAIT_MAX, |remaining| remaining.mul_f64(WAIT_FRACTION).min(WAIT_MAX));
-        let expected_wait_max = if work.priority == Priority::Finish { Duration::MAX } else { wait_max / 2 };
+        let expected_wait_max = if work.priority <= Priority::Finish { Duration::MAX } else { wait_max / 4 };
 
         match self.enter(work, expected_wait_max) {
             Ok(Entered::Admitted(seats)) => Ok(seats),

@@ -156,9 +156,7 @@ async fn main() -> anyhow::Result<()> {
         .workflow(echoes)
         .workflow(sleeper)
         .workflow(overload::order)
-        .workflow(overload::keep_beating)
         .activity(echo)
-        .activity(overload::beat)
         .max_concurrent(512);
     let outcome = match options.scenario {
         Scenario::Start => bulk::start(&client, options.plan, options.payload).await?,
@@ -182,9 +180,7 @@ async fn main() -> anyhow::Result<()> {
             }
             overload::offer(&nodes, options.rate, options.plan.seconds, options.payload).await?
         }
-        Scenario::Heartbeat => {
-            worker.grace(Duration::ZERO).run_during(overload::heartbeat(&client)).await??
-        }
+        Scenario::Heartbeat => worker.run_during(overload::heartbeat(&client)).await??,
         Scenario::Fill => scale::fill(&client, options.plan).await?,
         Scenario::Drain => scale::drain(&client, options.plan).await?,
         Scenario::StartTimers => scale::start_timers(&client, options.plan).await?,

@@ -21,6 +21,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Calls are sent in bursts, which leaves more of the machine to the server.
 const ARRIVAL_INTERVAL: Duration = Duration::from_millis(20);
 const HEARTBEATING_ACTIVITIES: usize = 20;
+/// The workers of other load generators come and go, and must not take these activities.
+const HEARTBEAT_QUEUE: &str = "heartbeats";
 
 #[workflow]
 pub(crate) async fn order(cx: &Cx, text: String) -> Result<String> {
@@ -28,7 +30,7 @@ pub(crate) async fn order(cx: &Cx, text: String) -> Result<String> {
 }
 
 #[activity(start_to_close = "1h", heartbeat = "5s", retry(max = 1))]
-pub(crate) async fn beat(acx: &Acx) -> Result<()> {
+async fn beat(acx: &Acx) -> Result<()> {
     for _ in 0..30 {
         acx.heartbeat(&());
         sleep(Duration::from_secs(1)).await;
@@ -37,7 +39,7 @@ pub(crate) async fn beat(acx: &Acx) -> Result<()> {
 }
 
 #[workflow]
-pub(crate) async fn keep_beating(cx: &Cx) -> Result<()> {
+async fn keep_beating(cx: &Cx) -> Result<()> {
     loop {
         cx.call(beat, ()).await?;
     }
@@ -98,10 +100,15 @@ async fn start(client: Client, payload_bytes: usize) -> Result<Duration, tonic::
 
 /// Keeps activities heartbeating until standard input is closed. Each one that has failed by then is an error.
 pub(crate) async fn heartbeat(client: &Client) -> anyhow::Result<Outcome> {
+    let worker = Worker::new(client, HEARTBEAT_QUEUE).workflow(keep_beating).activity(beat);
+    worker.grace(Duration::ZERO).run_during(count_timeouts(client)).await?
+}
+
+async fn count_timeouts(client: &Client) -> anyhow::Result<Outcome> {
     let began = Instant::now();
     let mut handles = Vec::new();
     for _ in 0..HEARTBEATING_ACTIVITIES {
-        handles.push(client.start(keep_beating, ()).await?);
+        handles.push(client.start(keep_beating, ()).queue(HEARTBEAT_QUEUE).await?);
     }
     tokio::task::spawn_blocking(|| std::io::copy(&mut std::io::stdin(), &mut std::io::sink())).await??;
 

@@ -15,9 +15,10 @@ pub(super) fn of(call: &Candidate<'_>) -> (Option<Priority>, Class) {
             return (None, Class::Poll);
         }
 
-        "RecordActivityTaskHeartbeat"
-        | "RecordActivityTaskHeartbeatById"
-        | "RespondActivityTaskCompleted"
+        "RecordActivityTaskHeartbeat" | "RecordActivityTaskHeartbeatById" => {
+            (Priority::Heartbeat, Class::Progress)
+        }
+        "RespondActivityTaskCompleted"
         | "RespondActivityTaskCompletedById"
         | "RespondWorkflowTaskCompleted"
         | "RespondQueryTaskCompleted"

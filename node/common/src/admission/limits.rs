@@ -29,6 +29,8 @@ const LEASE_MIN: Duration = Duration::from_millis(250);
 /// The fewest seats of a node are one for each of the runtime's threads, and at least this many. The new work of a
 /// namespace has half as many.
 const SEATS_MIN: usize = 2;
+/// While the target is loose, new work alone gives way beyond this. Running work has timeouts.
+const LOOSE_SEATS_MIN: usize = 128;
 const SEATS_INITIAL: usize = 256;
 const SEATS_MAX: usize = 16_384;
 
@@ -141,6 +143,7 @@ pub(super) struct Limits {
     pub(super) all: Limit,
     /// For the new work and the background work of each namespace.
     pub(super) new: Limit,
+    seats_min: usize,
 
     base_latency: Duration,
     of_peers: Conditions,
@@ -156,6 +159,7 @@ impl Limits {
         let mut limits = Limits {
             all: Limit::new(seats_min, now),
             new: Limit::new(seats_min / 2, now),
+            seats_min,
             base_latency: Duration::ZERO,
             of_peers: Conditions::default(),
             latest_namespace: None,
@@ -229,6 +233,9 @@ impl Limits {
         let conditions = self.conditions(now);
         let tight = self.tight_target();
         self.all.target = if conditions.is_shared { tight } else { tight + LOOSE_SLACK };
+        self.all.seats_min =
+            if conditions.is_shared { self.seats_min } else { self.seats_min.max(LOOSE_SEATS_MIN) };
+
         // A backlog may be that of another namespace.
         let yields = conditions.has_backlog && !conditions.is_shared;
         self.new.target = if yields { tight } else { tight + NEW_LOOSE_SLACK };

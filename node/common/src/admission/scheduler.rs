@@ -50,8 +50,8 @@ pub(super) struct Scheduler<W> {
 
 struct Namespace<W> {
     /// The seats and the waiters of each priority.
-    held: [usize; 4],
-    queues: [Option<Box<Queue<W>>>; 4],
+    held: [usize; Priority::ALL.len()],
+    queues: [Option<Box<Queue<W>>>; Priority::ALL.len()],
     /// Its key in `ready`.
     rank: Option<Rank>,
 }
@@ -208,7 +208,7 @@ impl<W: Waiter> Scheduler<W> {
 
 impl<W> Default for Namespace<W> {
     fn default() -> Namespace<W> {
-        Namespace { held: [0; 4], queues: Default::default(), rank: None }
+        Namespace { held: [0; Priority::ALL.len()], queues: Default::default(), rank: None }
     }
 }
 
@@ -225,7 +225,7 @@ impl<W: Waiter> Namespace<W> {
     fn is_within_limits(&self, priority: Priority, limits: &mut Limits) -> bool {
         // Slow background work must not keep new work waiting.
         let held = match priority {
-            Priority::Finish | Priority::Continue => 0,
+            Priority::Heartbeat | Priority::Finish | Priority::Continue => 0,
             Priority::New => self.held[priority as usize],
             Priority::Background => self.held_by_new_work(),
         };

@@ -102,6 +102,9 @@ async fn running_work_goes_first_and_nothing_starves() {
     let [continued, started, read] = rates([&continuing, &new, &background]).await;
     assert!(continued >= 970 && started >= 1 && read >= 1, "{continued}, {started} and {read}");
     assert!(cluster.worst_latency("shop", Priority::Finish).await <= 600 * MILLISECOND);
+
+    let _responses = cluster.flood("shop", Priority::Finish, 3_000);
+    assert!(cluster.worst_latency("shop", Priority::Heartbeat).await <= SECOND);
 }
 
 #[tokio::test(start_paused = true)]

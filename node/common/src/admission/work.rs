@@ -8,7 +8,9 @@ const SEAT_BYTES: usize = 16 << 10;
 /// The order of a namespace's work, the most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Priority {
-    /// Keeps or ends work whose timeout is running: heartbeats and the responses of workers.
+    /// Heartbeats of activities. SDKs send them when only a fifth of their timeout is left.
+    Heartbeat,
+    /// Ends work whose timeout is running: the responses of workers.
     Finish,
     /// Continues open workflows: task starts, timers, messages, cancellations.
     Continue,
@@ -19,8 +21,8 @@ pub enum Priority {
 }
 
 impl Priority {
-    pub(super) const ALL: [Priority; 4] =
-        [Priority::Finish, Priority::Continue, Priority::New, Priority::Background];
+    pub(super) const ALL: [Priority; 5] =
+        [Priority::Heartbeat, Priority::Finish, Priority::Continue, Priority::New, Priority::Background];
 
     /// The next lower priority, if there is one.
     pub fn lowered(self) -> Priority {
@@ -29,6 +31,7 @@ impl Priority {
 
     pub(super) fn name(self) -> &'static str {
         match self {
+            Priority::Heartbeat => "heartbeat",
             Priority::Finish => "finish",
             Priority::Continue => "continue",
             Priority::New => "new",

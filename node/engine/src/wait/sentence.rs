@@ -378,8 +378,9 @@ impl Narrator<'_> {
             Cause::WorkflowFailing => "Fix the cause of the error. The retry policy starts the workflow again.".into(),
             Cause::WorkerGone | Cause::WorkerSilent => format!(
                 "Check the worker. If it has stopped, and no other process is to complete the activity, \
-                 `temporal activity update-options {workflow} --activity-id {id} --start-to-close-timeout 1s` times this \
-                 attempt out, so that its retry policy applies. Then undo that with `--restore-original-options`."
+                 `temporal activity update-options {workflow} --activity-id {id} --start-to-close-timeout 1s` \
+                 times this attempt out, so that its retry policy applies. Then undo that with \
+                 `--restore-original-options`."
             ),
             Cause::ActivityFailing if wait.until.is_none() => "Fix the cause of the error.".into(),
             Cause::ActivityRunning if wait.is_cancel_requested => {

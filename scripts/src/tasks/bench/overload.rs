@@ -125,8 +125,8 @@ fn neighbor(bench: &Bench, page: &mut Page, subject: &Subject) -> Result<()> {
     compare(page, "the backfill", beside);
 
     bench.load.ours(subject, TIMERS, &["--scenario=start-timers", "--concurrency=64", OTHER_NAMESPACE])?;
-    // That returns a second before they are due.
-    sleep(Duration::from_secs(1));
+    // That returns a second before they are due. The neighbor is active by then, as it is before the backfill.
+    during(probe(bench, subject)?, Duration::from_millis(900))?;
     let calls = probe(bench, subject)?;
     let timers = bench.load.ours(subject, TIMERS, &["--scenario=await-timers", OTHER_NAMESPACE])?;
     page.line(&format!("- {TIMERS} timers that are due at once: {:.0} a second", timers.workflows_per_s));

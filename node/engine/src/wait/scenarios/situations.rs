@@ -408,15 +408,13 @@ fn a_local_activity_that_backs_off() {
     let core = r#"{"seq":1,"attempt":7,"activity_type":"lookup","backoff":{"secs":100,"nanos":0}}"#;
     let go = r#"{"ActivityType":"lookup","Attempt":7,"Backoff":100000000000}"#;
     let java = [("type", r#""lookup""#), ("meta", r#"{"atpt":7,"backoff":100000}"#)];
-    let expected = expect![
-        [r#"
+    let expected = expect![[r#"
         Local activity "lookup" has been failing for 0ms and is in attempt 8, which starts in 1m40s.
         Last error: no route
         > Check the worker's log, and fix the cause of the error.
         > The worker retries it.
         - LocalActivityFailing 1 "no route"
-    "#]
-    ];
+    "#]];
     for request in [
         backoff("core_local_activity", &[("data", core)]),
         backoff("LocalActivity", &[("data", go)]),

@@ -44,28 +44,42 @@ pub(super) fn check_new(
     reject(too_large(&as_given(given), limits), cause)
 }
 
-/// Checks the run's search attributes as they would be after an upsert. `all_bytes` is their size, which only the first
-/// upsert of a workflow task measures.
+/// The encoded sizes of a run's search attributes, including those that the server sets.
+pub(super) struct Sizes {
+    by_name: BTreeMap<String, usize>,
+    total: usize,
+}
+
+impl Sizes {
+    fn of(execution: &Execution) -> Sizes {
+        let mut by_name = BTreeMap::new();
+        for (name, payload) in execution.shown_search_attributes() {
+            let is_ours = execution.visible.search_attributes.get(&name) != Some(&payload);
+            let bytes = field_bytes(&name, &if is_ours { payload.0 } else { without_type(&payload.0) });
+            by_name.insert(name, bytes);
+        }
+        Sizes { total: by_name.values().sum(), by_name }
+    }
+}
+
+/// Checks the run's search attributes as they would be after an upsert. Only the first upsert of a workflow task
+/// measures all `sizes`.
 pub(super) fn check_upserted(
     execution: &Execution,
     given: &SearchAttributes,
     limits: &Limits,
-    all_bytes: &mut Option<usize>,
+    sizes: &mut Option<Sizes>,
 ) -> Result<(), BadCommand> {
+    let sizes = sizes.get_or_insert_with(|| Sizes::of(execution));
     let mut given = as_given(Some(given));
-    let known = &execution.visible.search_attributes;
-    let bytes_of = |name: &str, value: &Payload| field_bytes(name, &without_type(value));
-
-    let mut bytes =
-        all_bytes.unwrap_or_else(|| known.iter().map(|(name, value)| bytes_of(name, value)).sum());
     for (name, value) in &given.indexed_fields {
-        bytes -= known.get(name).map_or(0, |value| bytes_of(name, value));
-        bytes += if is_null(value) { 0 } else { field_bytes(name, value) };
+        let bytes = if is_null(value) { 0 } else { field_bytes(name, value) };
+        sizes.total += bytes;
+        sizes.total -= sizes.by_name.insert(name.clone(), bytes).unwrap_or(0);
     }
-    *all_bytes = Some(bytes);
 
     given.indexed_fields.retain(|_, value| !is_null(value));
-    reject(exceeded(&given, bytes, limits), Cause::BadSearchAttributes)
+    reject(exceeded(&given, sizes.total, limits), Cause::BadSearchAttributes)
 }
 
 fn reject(error: Option<String>, cause: Cause) -> Result<(), BadCommand> {

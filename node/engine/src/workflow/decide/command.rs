@@ -132,7 +132,7 @@ pub fn run(
     let mut outcome = Outcome::default();
     let mut eager = Vec::new();
     let mut memo_bytes = None;
-    let mut attribute_bytes = None;
+    let mut attribute_sizes = None;
 
     for (place, command) in commands.iter().enumerate() {
         if !tx.execution.is_running() {
@@ -164,7 +164,7 @@ pub fn run(
             Attrs::CancelTimerCommandAttributes(a) => timer::cancel(tx, a, completed_event_id, identity)?,
             Attrs::RecordMarkerCommandAttributes(a) => marker(tx, command, a, completed_event_id)?,
             Attrs::UpsertWorkflowSearchAttributesCommandAttributes(a) => {
-                upsert_search_attributes(tx, command, a, completed_event_id, rejected, &mut attribute_bytes)?;
+                upsert_search_attributes(tx, command, a, completed_event_id, rejected, &mut attribute_sizes)?;
             }
             Attrs::ModifyWorkflowPropertiesCommandAttributes(a) => {
                 modify_properties(tx, command, a, completed_event_id, &mut memo_bytes)?;
@@ -287,7 +287,7 @@ fn upsert_search_attributes(
     a: &UpsertWorkflowSearchAttributesCommandAttributes,
     completed_event_id: i64,
     rejected: Option<&str>,
-    all_bytes: &mut Option<usize>,
+    sizes: &mut Option<attributes::Sizes>,
 ) -> Result<(), BadCommand> {
     let cause = Cause::BadSearchAttributes;
     let Some(search_attributes) = &a.search_attributes else {
@@ -305,7 +305,7 @@ fn upsert_search_attributes(
     if let Some(why) = rejected {
         return Err(BadCommand::new(cause, why));
     }
-    attributes::check_upserted(&tx.execution, search_attributes, tx.ctx.limits, all_bytes)?;
+    attributes::check_upserted(&tx.execution, search_attributes, tx.ctx.limits, sizes)?;
 
     let attributes = Attributes::UpsertWorkflowSearchAttributesEventAttributes(
         UpsertWorkflowSearchAttributesEventAttributes {
@@ -424,7 +424,7 @@ fn fail(
 
 #[cfg(test)]
 mod tests {
-    use everlog_proto::api::common::v1::Memo;
+    use everlog_proto::api::common::v1::{Memo, Payload};
 
     use super::*;
 
