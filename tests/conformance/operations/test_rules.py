@@ -72,6 +72,7 @@ FAULTS = [
     ("UnderReplicated", {REPLICAS: 1}),
     ("CredentialExpiring", {EXPIRY: 29 * 86400}),
     ("DataDamaged", {"everlog_store_damaged": 1}),
+    ("ErasureOverdue", {"everlog_store_erased_timestamp_seconds": -86400}),
     ("NodeRecovering", {check("recovered"): 1}),
     ("NodeOutOfService", {check("member"): 1}),
     ("NodeOutOfService", {check("joined"): 1}),
