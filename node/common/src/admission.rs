@@ -205,7 +205,7 @@ impl AdmissionQueue {
     }
 
     fn seats(&self, scheduler: &Scheduler<oneshot::Sender<Seats>>, work: Work, now: Instant) -> Seats {
-        let lease = scheduler.limits.lease(work.is_long_poll);
+        let lease = scheduler.limits.lease(&work);
         Seats { queue: self.clone(), work, since: now, lease, is_measured: false }
     }
 

@@ -5,14 +5,14 @@
 //! work that one node admits raises the latency on all, and so displaces their new work.
 //!
 //! A target is *tight*, a few times the latency of an idle cluster, for all work while several namespaces are active,
-//! and for new work while running work has a backlog.
+//! and for new work while an overload has left running work with a backlog.
 
 use std::time::Duration;
 
 use everlog_types::id::NamespaceId;
 use tokio::time::Instant;
 
-use super::work::Priority;
+use super::work::{Priority, Work};
 
 /// The tight target is this many times the base latency, plus [`TIGHT_SLACK`] for computing.
 const BASE_FACTOR: u32 = 3;
@@ -172,8 +172,14 @@ impl Limits {
     }
 
     /// The longest time for which work keeps its seats. A long poll keeps them only while it is being set up.
-    pub(super) fn lease(&self, is_long_poll: bool) -> Duration {
-        if is_long_poll { self.tight_target() } else { LEASE_MIN.max(4 * self.all.target) }
+    pub(super) fn lease(&self, work: &Work) -> Duration {
+        // New work may have a single seat, and one call that waits for something else must not block it for long.
+        let target = if work.priority == Priority::New {
+            self.new.target.min(self.all.target)
+        } else {
+            self.all.target
+        };
+        if work.is_long_poll { self.tight_target() } else { LEASE_MIN.max(4 * target) }
     }
 
     pub(super) fn set_environment(&mut self, of_peers: Conditions, base_latency: Duration) {
@@ -236,8 +242,8 @@ impl Limits {
         self.all.seats_min =
             if conditions.is_shared { self.seats_min } else { self.seats_min.max(LOOSE_SEATS_MIN) };
 
-        // A backlog may be that of another namespace.
-        let yields = conditions.has_backlog && !conditions.is_shared;
+        // A backlog alone only shows that workers are few, and it may be that of another namespace.
+        let yields = conditions.has_backlog && conditions.is_overloaded && !conditions.is_shared;
         self.new.target = if yields { tight } else { tight + NEW_LOOSE_SLACK };
     }
 }

@@ -21,6 +21,8 @@ const PART_DIVISOR: usize = 4;
 /// it by [`LIGHT_EXCESS_MAX`].
 const LIGHT_SEATS: usize = 3;
 const LIGHT_EXCESS_MAX: usize = 16;
+/// No work is rejected early behind fewer waiters than this. The rate of so short a queue predicts little.
+const REJECTED_BEHIND_MIN: usize = 16;
 /// The rate of a queue is measured in windows of this length. The latest has this weight.
 const RATE_WINDOW: Duration = Duration::from_millis(250);
 const RATE_WEIGHT: f64 = 0.25;
@@ -122,7 +124,7 @@ impl<W: Waiter> Scheduler<W> {
         let queue = namespace.queues[work.priority as usize].get_or_insert_with(|| Box::new(Queue::new(now)));
 
         while queue.waiters.pop_front_if(|(_, waiter, _)| waiter.has_gone()).is_some() {}
-        if queue.expected_wait(now) > expected_wait_max {
+        if queue.expected_wait(now) > expected_wait_max && queue.waiters.len() >= REJECTED_BEHIND_MIN {
             return false;
         }
 

@@ -117,6 +117,21 @@ async fn new_work_yields_to_a_backlog_that_another_node_reports() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backlog_without_an_overload_delays_no_call() {
+    const LATENCY: Duration = Duration::from_millis(30);
+    let queue = AdmissionQueue::new(2);
+    queue.set_environment(Conditions { has_backlog: true, ..Conditions::default() }, Duration::ZERO);
+
+    let namespace_id = "shop".into();
+    for _ in 0..100 {
+        let began = Instant::now();
+        let call = || queue.run(&namespace_id, Priority::New, sleep(LATENCY));
+        tokio::join!(call(), call(), call(), call());
+        assert_eq!(began.elapsed(), LATENCY);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn running_work_on_one_node_displaces_new_work_on_another() {
     let one = Cluster::new();
     let other = Cluster { queue: AdmissionQueue::new(2), ..one.clone() };
