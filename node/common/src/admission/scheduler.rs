@@ -15,6 +15,8 @@ use super::{
 
 /// A priority that has not had a turn for this long goes before higher ones.
 const STARVED_AFTER: Duration = Duration::from_millis(100);
+/// A queue that has not had a turn for this long gets one beyond the limits, which light work may keep exceeded.
+pub(super) const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// One piece of work takes at most the limit divided by this, and background work leaves that much free.
 const PART_DIVISOR: usize = 4;
 /// A namespace that holds fewer seats than this is light, and may exceed the limit. All light ones together may exceed
@@ -160,6 +162,20 @@ impl<W: Waiter> Scheduler<W> {
             self.limits.observe_wait(work.priority, now - since, now);
             return Some((self.grant(work), waiter));
         }
+    }
+
+    /// Admits the first waiter of a queue that has had no turn for [`STALLED_AFTER`], even if no seat is free.
+    pub(super) fn next_of_stalled(&mut self, like: &Work, now: Instant) -> Option<(Work, W)> {
+        let place = &mut self.namespaces.get_mut(&like.namespace_id)?.queues[like.priority as usize];
+        let queue = place.as_mut().filter(|queue| now >= queue.served_at + STALLED_AFTER)?;
+        while queue.waiters.pop_front_if(|(_, waiter, _)| waiter.has_gone()).is_some() {}
+        let first = queue.waiters.pop_front();
+        queue.served_at = now;
+        place.take_if(|queue| queue.waiters.is_empty());
+
+        let admitted = first.map(|(work, waiter, _)| (self.grant(work), waiter));
+        self.update(&like.namespace_id);
+        admitted
     }
 
     fn grant(&mut self, mut work: Work) -> Work {

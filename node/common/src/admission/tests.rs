@@ -211,3 +211,11 @@ async fn callers_that_leave_take_no_seat_along() {
     sleep(MILLISECOND).await;
     assert!(cluster.queue.lock().is_empty());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_call_gets_a_turn_even_if_no_seat_is_released() {
+    let cluster = Cluster::new();
+    let work = Work::new(&"shop".into(), Priority::New);
+    let _held: Vec<_> = std::iter::from_fn(|| cluster.queue.try_admit(work.clone())).collect();
+    assert_eq!(cluster.call("shop", Priority::New).await, Ok(SECOND + MILLISECOND));
+}
