@@ -30,7 +30,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-use self::scheduler::{STALLED_AFTER, Scheduler, Waiter};
+use self::scheduler::{Scheduler, Waiter};
 pub use self::{
     limits::Conditions,
     work::{Priority, Work},
@@ -95,7 +95,7 @@ impl AdmissionQueue {
     pub async fn admit(&self, work: Work) -> Seats {
         match self.enter(work, Duration::MAX).expect("only a call with a timeout is rejected") {
             Entered::Admitted(seats) => seats,
-            Entered::Waiting(work, turn) => self.wait(work, turn).await,
+            Entered::Waiting(turn) => turn.await.expect("the queue drops only waiters that have gone"),
         }
     }
 
@@ -111,8 +111,8 @@ impl AdmissionQueue {
 
         match self.enter(work, expected_wait_max) {
             Ok(Entered::Admitted(seats)) => Ok(seats),
-            Ok(Entered::Waiting(work, turn)) => {
-                timeout(wait_max, self.wait(work, turn)).await.or(Err(Overloaded))
+            Ok(Entered::Waiting(turn)) => {
+                timeout(wait_max, turn).await.ok().and_then(Result::ok).ok_or(Overloaded)
             }
             Err(Overloaded) => {
                 let delay = remaining.unwrap_or(WAIT_MAX).mul_f64(REJECTION_FRACTION).min(WAIT_MAX);
@@ -183,27 +183,8 @@ impl AdmissionQueue {
         }
 
         let (waiter, turn) = oneshot::channel();
-        let is_queued = scheduler.enqueue(work.clone(), waiter, expected_wait_max, now);
-        if is_queued { Ok(Entered::Waiting(work, turn)) } else { Err(Overloaded) }
-    }
-
-    /// Waits for the `turn` of queued work, and meanwhile keeps its queue from stalling.
-    async fn wait(&self, work: Work, mut turn: oneshot::Receiver<Seats>) -> Seats {
-        loop {
-            if let Ok(seats) = timeout(STALLED_AFTER, &mut turn).await {
-                return seats.expect("the queue drops only waiters that have gone");
-            }
-
-            let now = Instant::now();
-            let granted = {
-                let mut scheduler = self.lock();
-                let next = scheduler.next_of_stalled(&work, now);
-                next.map(|(work, waiter)| (self.seats(&scheduler, work, now), waiter))
-            };
-            if let Some((seats, waiter)) = granted {
-                let _ = waiter.send(seats);
-            }
-        }
+        let is_queued = scheduler.enqueue(work, waiter, expected_wait_max, now);
+        if is_queued { Ok(Entered::Waiting(turn)) } else { Err(Overloaded) }
     }
 
     fn release(&self, seats: &Seats) {
@@ -235,7 +216,7 @@ impl AdmissionQueue {
 
 enum Entered {
     Admitted(Seats),
-    Waiting(Work, oneshot::Receiver<Seats>),
+    Waiting(oneshot::Receiver<Seats>),
 }
 
 impl Seats {

@@ -15,8 +15,6 @@ use super::{
 
 /// A priority that has not had a turn for this long goes before higher ones.
 const STARVED_AFTER: Duration = Duration::from_millis(100);
-/// A queue that has not had a turn for this long gets one beyond the limits, which light work may keep exceeded.
-pub(super) const STALLED_AFTER: Duration = Duration::from_secs(1);
 /// One piece of work takes at most the limit divided by this, and background work leaves that much free.
 const PART_DIVISOR: usize = 4;
 /// A namespace that holds fewer seats than this is light, and may exceed the limit. All light ones together may exceed
@@ -40,7 +38,7 @@ pub(super) trait Waiter {
 /// order.
 type Rank = (usize, u64);
 
-/// Invariant: once [`Scheduler::next`] has returned `None`, either no seat is free or no namespace is `ready`.
+/// Invariant: once [`Scheduler::next`] has returned `None`, no `ready` namespace may take a seat.
 pub(super) struct Scheduler<W> {
     pub(super) created_at: Instant,
     pub(super) limits: Limits,
@@ -94,23 +92,13 @@ impl<W: Waiter> Scheduler<W> {
     pub(super) fn try_admit(&mut self, work: &Work, now: Instant) -> Option<Work> {
         self.limits.observe_namespace(&work.namespace_id, now);
         let idle = Namespace::default();
-        let known = self.namespaces.get(&work.namespace_id);
-        let namespace = known.unwrap_or(&idle);
+        let namespace = self.namespaces.get(&work.namespace_id).unwrap_or(&idle);
 
         let overtakes = namespace.queues[..=work.priority as usize].iter().any(Option::is_some);
         if overtakes || !namespace.is_within_limits(work.priority, &mut self.limits) {
             return None;
         }
-
-        // A namespace below its fair share does not wait for the others to give up what they hold beyond theirs.
-        let limit = self.limits.all.seats();
-        let share = limit / (self.namespaces.len() + usize::from(known.is_none()));
-        let is_light = namespace.held() < LIGHT_SEATS && self.held < limit + LIGHT_EXCESS_MAX;
-        if self.held >= limit && namespace.held() >= share && !is_light {
-            self.limits.all.observe_reached();
-            return None;
-        }
-        Some(self.grant(work.clone()))
+        self.has_seat_for(&work.namespace_id).then(|| self.grant(work.clone()))
     }
 
     /// Queues work that was not admitted. Returns false if it would probably wait longer than `expected_wait_max`.
@@ -145,12 +133,11 @@ impl<W: Waiter> Scheduler<W> {
         self.update(&work.namespace_id);
     }
 
-    /// Admits the next waiter, if a seat is free.
+    /// Admits the next waiter of the namespace that holds fewest seats, if it may take one.
     pub(super) fn next(&mut self, now: Instant) -> Option<(Work, W)> {
         loop {
             let namespace_id = self.ready.values().next()?.clone();
-            if self.held >= self.limits.all.seats() {
-                self.limits.all.observe_reached();
+            if !self.has_seat_for(&namespace_id) {
                 return None;
             }
 
@@ -164,18 +151,21 @@ impl<W: Waiter> Scheduler<W> {
         }
     }
 
-    /// Admits the first waiter of a queue that has had no turn for [`STALLED_AFTER`], even if no seat is free.
-    pub(super) fn next_of_stalled(&mut self, like: &Work, now: Instant) -> Option<(Work, W)> {
-        let place = &mut self.namespaces.get_mut(&like.namespace_id)?.queues[like.priority as usize];
-        let queue = place.as_mut().filter(|queue| now >= queue.served_at + STALLED_AFTER)?;
-        while queue.waiters.pop_front_if(|(_, waiter, _)| waiter.has_gone()).is_some() {}
-        let first = queue.waiters.pop_front();
-        queue.served_at = now;
-        place.take_if(|queue| queue.waiters.is_empty());
+    /// Whether a namespace may take another seat. The rule is the same for waiters and for work that arrives, or
+    /// arrivals could keep the seats taken for ever.
+    fn has_seat_for(&mut self, namespace_id: &NamespaceId) -> bool {
+        let known = self.namespaces.get(namespace_id);
+        let held = known.map_or(0, Namespace::held);
 
-        let admitted = first.map(|(work, waiter, _)| (self.grant(work), waiter));
-        self.update(&like.namespace_id);
-        admitted
+        // A namespace below its fair share does not wait for the others to give up what they hold beyond theirs.
+        let limit = self.limits.all.seats();
+        let share = limit / (self.namespaces.len() + usize::from(known.is_none()));
+        let is_light = held < LIGHT_SEATS && self.held < limit + LIGHT_EXCESS_MAX;
+        let has_seat = self.held < limit || held < share || is_light;
+        if !has_seat {
+            self.limits.all.observe_reached();
+        }
+        has_seat
     }
 
     fn grant(&mut self, mut work: Work) -> Work {

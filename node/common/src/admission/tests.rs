@@ -213,9 +213,27 @@ async fn callers_that_leave_take_no_seat_along() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_gets_a_turn_even_if_no_seat_is_released() {
-    let cluster = Cluster::new();
-    let work = Work::new(&"shop".into(), Priority::New);
-    let _held: Vec<_> = std::iter::from_fn(|| cluster.queue.try_admit(work.clone())).collect();
-    assert_eq!(cluster.call("shop", Priority::New).await, Ok(SECOND + MILLISECOND));
+async fn a_waiter_is_not_overtaken_for_ever_by_other_namespaces() {
+    // It is above the target, so the limit falls to its minimum, which the light namespaces together exceed.
+    const LATENCY: Duration = Duration::from_millis(30);
+    let queue = AdmissionQueue::new(2);
+    let light = |number: u32| {
+        let queue = queue.clone();
+        async move {
+            sleep(number * MILLISECOND).await;
+            loop {
+                queue.run(&number.to_string().as_str().into(), Priority::Continue, sleep(LATENCY)).await;
+            }
+        }
+    };
+    let _others: JoinSet<()> = (0..6).map(light).collect();
+    sleep(5 * SECOND).await;
+
+    let call = async || {
+        let seats = queue.admit_call(Work::new(&"shop".into(), Priority::New), None).await;
+        seats.expect("the call has had its turn").hold(sleep(LATENCY)).await;
+    };
+    let began = Instant::now();
+    tokio::join!(call(), call(), call(), call());
+    assert_eq!(began.elapsed(), 2 * LATENCY, "the fourth call waits only for one of the others");
 }
