@@ -284,6 +284,7 @@ impl Injector {
                 "SignalWorkflowExecution" => self.signal_workflow(&call).await,
                 "SignalWithStartWorkflowExecution" => self.signal_with_start(&call).await,
                 "TerminateWorkflowExecution" => self.terminate_workflow(&call).await,
+                "ShutdownWorker" => self.shut_down_worker(&call).await,
                 method if method.starts_with("Respond") => self.forward(&call).await,
                 _ => self.write(&call).await,
             }

@@ -10,7 +10,12 @@ use bytes::Bytes;
 use everlog_proto::Raw;
 use prost::Message;
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Extensions, Request, Status, client::Grpc, metadata::MetadataMap, transport::Channel};
+use tonic::{
+    Code, Extensions, Request, Status,
+    client::Grpc,
+    metadata::{MetadataMap, MetadataValue},
+    transport::Channel,
+};
 
 const WORKFLOW_SERVICE: &str = "/temporal.api.workflowservice.v1.WorkflowService/";
 /// Above the limits of a node, so that the node rejects a large message, with its own error.
@@ -18,6 +23,7 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// A call is retried for at most this long while no node accepts it.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+const CLIENT_NAME_HEADER: &str = "client-name";
 const TIMEOUT_HEADER: &str = "grpc-timeout";
 /// These describe the caller's encoding of the message, which is not forwarded.
 const ENCODING_HEADERS: [&str; 3] = ["grpc-encoding", "grpc-accept-encoding", "content-length"];
@@ -57,6 +63,13 @@ impl Call {
     /// The same call with another message.
     pub(crate) fn with(&self, message: &impl Message) -> Call {
         Call { message: message.encode_to_vec().into(), ..self.clone() }
+    }
+
+    /// The same call from another SDK.
+    pub(crate) fn by_client(&self, name: &'static str) -> Call {
+        let mut call = self.clone();
+        call.metadata.insert(CLIENT_NAME_HEADER, MetadataValue::from_static(name));
+        call
     }
 }
 

@@ -92,7 +92,13 @@ impl Injector {
         if self.state().polls.generation == generation {
             return true;
         }
-        self.lose(&running, "the worker died").await;
+
+        // A poll that has yet to end would take the next attempt too.
+        let injector = self.clone();
+        tokio::spawn(async move {
+            injector.await_polls_resumed().await;
+            injector.lose(&running, "the worker died").await;
+        });
         false
     }
 

@@ -1,8 +1,8 @@
 //! Task polls, and their end when the workers are killed.
 //!
 //! A task that is on its way to a dead worker would have to time out. So the polls are ended before the kill. An
-//! activity poll is cancelled, since no activity is waiting then. A workflow task may arrive at any time, so its poll
-//! stays open, and its task is parked for the next worker.
+//! activity poll is completed by the node, since a cancellation could cross a task. A workflow task may arrive at any
+//! time, so its poll stays open, and its task is parked for the next worker.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
@@ -19,6 +19,9 @@ use tonic::Code;
 
 use super::{Injector, State, empty};
 use crate::upstream::{Call, Response};
+
+/// The shutdown of a worker completes its polls if the call has this client name, whatever the settings are.
+const CLIENT_NAME: &str = "everlog-rust";
 
 #[derive(Default)]
 pub(super) struct Polls {
@@ -127,17 +130,22 @@ impl Injector {
     }
 
     pub(super) async fn poll_activity_task(&self, call: &Call) -> Response {
-        let Some(poll) = call.decode::<PollActivityTaskQueueRequest>() else {
+        let Some(mut poll) = call.decode::<PollActivityTaskQueueRequest>() else {
             return self.forward(call).await;
         };
-        let queue =
-            Queue::new(&poll.namespace, poll.task_queue, TaskQueueType::Activity, poll.deployment_options);
+        let options = poll.deployment_options.clone();
+        let queue = Queue::new(&poll.namespace, poll.task_queue.clone(), TaskQueueType::Activity, options);
         self.await_dispatch().await;
         let (generation, open) = self.begin_poll(&queue, call).await;
 
+        poll.worker_instance_key = activity_key(&poll.worker_instance_key, generation);
+        let mut forwarded = self.forward_poll(&call.with(&poll));
         let response = tokio::select! {
-            response = self.forward_poll(call) => response?,
-            () = self.wait_on(&self.0.polls_changed, |state| state.polls.generation != generation) => return empty(),
+            response = &mut forwarded => response?,
+            () = self.wait_on(&self.0.polls_changed, |state| state.polls.generation != generation) => {
+                self.complete_polls(call, &poll.namespace, &poll.worker_instance_key).await;
+                forwarded.await?
+            }
         };
         let task = PollActivityTaskQueueResponse::decode(response.clone()).unwrap_or_default();
         if task.task_token.is_empty() {
@@ -151,6 +159,35 @@ impl Injector {
             injector.start_activity(&call, &poll.namespace, &task, generation).await
         };
         if tokio::spawn(start).await.unwrap_or(true) { Ok(response) } else { empty() }
+    }
+
+    /// Forwards the shutdown of a worker, also for the key of its activity polls.
+    pub(super) async fn shut_down_worker(&self, call: &Call) -> Response {
+        let response = self.write(call).await;
+        if let Some(shutdown) = call.decode::<ShutdownWorkerRequest>()
+            && !shutdown.worker_instance_key.is_empty()
+        {
+            let generation = self.state().polls.generation;
+            let worker_instance_key = activity_key(&shutdown.worker_instance_key, generation);
+            let request = ShutdownWorkerRequest {
+                namespace: shutdown.namespace,
+                worker_instance_key,
+                ..Default::default()
+            };
+            self.forward(&call.with(&request)).await?;
+        }
+        response
+    }
+
+    /// Makes the nodes complete the polls with a key, including those that are still on their way.
+    async fn complete_polls(&self, poll: &Call, namespace: &str, key: &str) {
+        let request = ShutdownWorkerRequest {
+            namespace: namespace.to_owned(),
+            worker_instance_key: key.to_owned(),
+            ..Default::default()
+        };
+        // Without it, the polls end with their worker.
+        let _ = self.0.upstream.call(&poll.by_client(CLIENT_NAME), "ShutdownWorker", &request).await;
     }
 
     /// Waits while the workers are being killed. Returns their generation, and a guard that counts the poll as open.
@@ -238,6 +275,10 @@ impl Injector {
         self.0.polls_changed.notify_waiters();
     }
 
+    pub(super) async fn await_polls_resumed(&self) {
+        self.wait_on(&self.0.polls_changed, |state| !state.polls.is_suspended).await;
+    }
+
     /// Spares the runs of dead workers the timeout of their sticky queues.
     pub(super) async fn abandon_sticky_queues(&self) {
         let sticky = std::mem::take(&mut self.state().polls.sticky);
@@ -247,4 +288,9 @@ impl Injector {
             let _ = self.0.upstream.call(&poll, "ShutdownWorker", &request).await;
         }
     }
+}
+
+/// The instance key in a worker's activity polls. Its own would also end its other polls, and every later one.
+fn activity_key(worker_instance_key: &str, generation: u64) -> String {
+    format!("{worker_instance_key}/activities/{generation}")
 }
