@@ -31,6 +31,8 @@ const LEASE_MIN: Duration = Duration::from_millis(250);
 const SEATS_MIN: usize = 2;
 /// While the target is loose, new work alone gives way beyond this. Running work has timeouts.
 const LOOSE_SEATS_MIN: usize = 128;
+/// While several namespaces are active, no more seats than this are kept for a burst, unless half were in use.
+const SHARED_IDLE_SEATS_MAX: usize = 24;
 const SEATS_INITIAL: usize = 256;
 const SEATS_MAX: usize = 16_384;
 
@@ -71,8 +73,9 @@ pub(super) struct Limit {
     seats: f64,
     seats_min: usize,
     target: Duration,
-    /// The most seats that were held.
+    /// The most seats that were held, in this interval and in the previous one.
     peak: usize,
+    previous_peak: usize,
     is_reached: bool,
     began: Instant,
     /// The number of latencies, and of those above the target.
@@ -88,6 +91,7 @@ impl Limit {
             seats_min,
             target: Duration::MAX,
             peak: 0,
+            previous_peak: 0,
             is_reached: false,
             began: now,
             latencies: 0,
@@ -106,6 +110,12 @@ impl Limit {
     /// Notes that the limit has held work back. Only then does it grow.
     pub(super) fn observe_reached(&mut self) {
         self.is_reached = true;
+    }
+
+    /// Removes seats whose latency nothing has tried, as TCP does with a window that was not used.
+    fn drop_unused(&mut self, kept: usize) {
+        let used = self.peak.max(self.previous_peak);
+        self.seats = self.seats.min((2 * used).max(kept).max(self.seats_min) as f64);
     }
 
     fn observe_end(&mut self, latency: Option<Duration>, now: Instant) {
@@ -130,7 +140,7 @@ impl Limit {
         }
 
         self.seats = self.seats.clamp(self.seats_min as f64, SEATS_MAX as f64);
-        self.peak = 0;
+        self.previous_peak = std::mem::take(&mut self.peak);
         self.is_reached = false;
         self.latencies = 0;
         self.late = 0;
@@ -193,6 +203,7 @@ impl Limits {
             latest => {
                 if let Some((_, at)) = latest.replace((namespace_id.clone(), now)) {
                     self.shared_until = at + SHARED_FOR;
+                    self.set_targets(now);
                 }
             }
         }
@@ -241,6 +252,9 @@ impl Limits {
         self.all.target = if conditions.is_shared { tight } else { tight + LOOSE_SLACK };
         self.all.seats_min =
             if conditions.is_shared { self.seats_min } else { self.seats_min.max(LOOSE_SEATS_MIN) };
+        if conditions.is_shared {
+            self.all.drop_unused(SHARED_IDLE_SEATS_MAX);
+        }
 
         // A backlog alone only shows that workers are few, and it may be that of another namespace.
         let yields = conditions.has_backlog && conditions.is_overloaded && !conditions.is_shared;

@@ -87,6 +87,17 @@ async fn one_namespace_uses_the_whole_cluster_until_another_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sudden_burst_does_not_take_the_seats_that_were_idle() {
+    let cluster = Cluster::new();
+    cluster.worst_latency("shop", Priority::New).await;
+
+    let _timers = cluster.flood("timers", Priority::Continue, 2_000);
+    for _ in 0..100 {
+        assert!(cluster.call("shop", Priority::New).await.unwrap() <= 40 * MILLISECOND);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn busy_namespaces_get_equal_shares_whatever_their_clients_and_priorities() {
     let cluster = Cluster::new();
     let floods = [cluster.flood("many", Priority::Finish, 1_000), cluster.flood("few", Priority::New, 20)];
