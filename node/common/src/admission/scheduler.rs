@@ -17,8 +17,8 @@ use super::{
 const STARVED_AFTER: Duration = Duration::from_millis(100);
 /// One piece of work takes at most the limit divided by this, and background work leaves that much free.
 const PART_DIVISOR: usize = 4;
-/// A namespace that holds fewer seats than this is light, and may exceed the limit. All light ones together may exceed
-/// it by [`LIGHT_EXCESS_MAX`].
+/// A namespace is light if it wants at most this many seats, or holds none. It may then exceed the limit. All light
+/// ones together may exceed it by [`LIGHT_EXCESS_MAX`].
 const LIGHT_SEATS: usize = 3;
 const LIGHT_EXCESS_MAX: usize = 16;
 /// No work is rejected early behind fewer waiters than this. The rate of so short a queue predicts little.
@@ -38,7 +38,7 @@ pub(super) trait Waiter {
 /// order.
 type Rank = (usize, u64);
 
-/// Invariant: once [`Scheduler::next`] has returned `None`, no `ready` namespace may take a seat.
+/// Invariant: once [`Scheduler::next`] has returned `None`, the first `ready` namespace may take no seat.
 pub(super) struct Scheduler<W> {
     pub(super) created_at: Instant,
     pub(super) limits: Limits,
@@ -98,7 +98,7 @@ impl<W: Waiter> Scheduler<W> {
         if overtakes || !namespace.is_within_limits(work.priority, &mut self.limits) {
             return None;
         }
-        self.has_seat_for(&work.namespace_id).then(|| self.grant(work.clone()))
+        self.has_seat_for(&work.namespace_id, 1).then(|| self.grant(work.clone()))
     }
 
     /// Queues work that was not admitted. Returns false if it would probably wait longer than `expected_wait_max`.
@@ -137,7 +137,7 @@ impl<W: Waiter> Scheduler<W> {
     pub(super) fn next(&mut self, now: Instant) -> Option<(Work, W)> {
         loop {
             let namespace_id = self.ready.values().next()?.clone();
-            if !self.has_seat_for(&namespace_id) {
+            if !self.has_seat_for(&namespace_id, 0) {
                 return None;
             }
 
@@ -151,16 +151,17 @@ impl<W: Waiter> Scheduler<W> {
         }
     }
 
-    /// Whether a namespace may take another seat. The rule is the same for waiters and for work that arrives, or
-    /// arrivals could keep the seats taken for ever.
-    fn has_seat_for(&mut self, namespace_id: &NamespaceId) -> bool {
+    /// Whether a namespace may take another seat, for a waiter or for the work that is `arriving`. The rule is the same
+    /// for both, or arrivals could keep the seats taken for ever.
+    fn has_seat_for(&mut self, namespace_id: &NamespaceId, arriving: usize) -> bool {
         let known = self.namespaces.get(namespace_id);
         let held = known.map_or(0, Namespace::held);
+        let wanted = held + known.map_or(0, Namespace::waiting) + arriving;
 
         // A namespace below its fair share does not wait for the others to give up what they hold beyond theirs.
         let limit = self.limits.all.seats();
         let share = limit / (self.namespaces.len() + usize::from(known.is_none()));
-        let is_light = held < LIGHT_SEATS && self.held < limit + LIGHT_EXCESS_MAX;
+        let is_light = (held == 0 || wanted <= LIGHT_SEATS) && self.held < limit + LIGHT_EXCESS_MAX;
         let has_seat = self.held < limit || held < share || is_light;
         if !has_seat {
             self.limits.all.observe_reached();
@@ -223,6 +224,10 @@ impl<W> Default for Namespace<W> {
 impl<W: Waiter> Namespace<W> {
     fn held(&self) -> usize {
         self.held.iter().sum()
+    }
+
+    fn waiting(&self) -> usize {
+        self.queues.iter().flatten().map(|queue| queue.waiters.len()).sum()
     }
 
     fn held_by_new_work(&self) -> usize {

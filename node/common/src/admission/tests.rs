@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use tokio::{sync::Semaphore, task::JoinSet, time::sleep};
 
 use super::*;
@@ -247,4 +248,7 @@ async fn a_waiter_is_not_overtaken_for_ever_by_other_namespaces() {
     let began = Instant::now();
     tokio::join!(call(), call(), call(), call());
     assert_eq!(began.elapsed(), 2 * LATENCY, "the fourth call waits only for one of the others");
+
+    // Too many to be light.
+    (0..20).map(|_| call()).collect::<FuturesUnordered<_>>().count().await;
 }
