@@ -152,7 +152,7 @@ impl<W: Waiter> Scheduler<W> {
     }
 
     /// Whether a namespace may take another seat, for a waiter or for the work that is `arriving`. The rule is the same
-    /// for both, or arrivals could keep the seats taken for ever.
+    /// for both, or arrivals could keep the seats taken forever.
     fn has_seat_for(&mut self, namespace_id: &NamespaceId, arriving: usize) -> bool {
         let known = self.namespaces.get(namespace_id);
         let held = known.map_or(0, Namespace::held);

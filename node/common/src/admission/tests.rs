@@ -225,7 +225,7 @@ async fn callers_that_leave_take_no_seat_along() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_waiter_is_not_overtaken_for_ever_by_other_namespaces() {
+async fn a_waiter_is_not_overtaken_forever_by_other_namespaces() {
     // It is above the target, so the limit falls to its minimum, which the light namespaces together exceed.
     const LATENCY: Duration = Duration::from_millis(30);
     let queue = AdmissionQueue::new(2);
