@@ -241,10 +241,9 @@ async fn every_item_counts(env: &Env, keeps_batch: bool) -> Result<()> {
 
 #[test]
 fn a_message_lost_at_continue_as_new_is_found() {
-    assert_cause(
-        &report(&[], async |env| every_item_counts(env, false).await),
-        "continue-as-new is suggested",
-    );
+    // The suggestion races the next update, so on a busy machine the report may need a delay as well.
+    let report = report(&[], async |env| every_item_counts(env, false).await);
+    assert!(report.contains("continue-as-new is suggested") && report.contains("right: 10"), "{report}");
 }
 
 #[everlog_testing::chaos(seeds = 5)]
