@@ -616,6 +616,9 @@ pub struct ListMembersReply {
     /// The feature level that the cluster writes.
     #[prost(uint32, tag = "4")]
     pub feature_level: u32,
+    /// Conditions of namespaces that an operator should know of, and that do not make the cluster unhealthy.
+    #[prost(string, repeated, tag = "5")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
@@ -1109,29 +1112,251 @@ pub struct AuditRecord {
     #[prost(string, tag = "10")]
     pub outcome: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImportRunRequest {
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PrepareImportRequest {
     #[prost(string, tag = "1")]
     pub namespace: ::prost::alloc::string::String,
-    /// The name of that namespace in the events.
-    #[prost(string, tag = "2")]
-    pub source_namespace: ::prost::alloc::string::String,
-    #[prost(string, tag = "3")]
-    pub workflow_id: ::prost::alloc::string::String,
-    #[prost(string, tag = "4")]
-    pub run_id: ::prost::alloc::string::String,
-    /// Encoded temporal.api.history.v1.HistoryEvent messages, at most 131,072.
-    #[prost(bytes = "bytes", repeated, tag = "5")]
-    pub events: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
-    /// Encoded temporal.api.workflow.v1.PendingActivityInfo messages.
-    #[prost(bytes = "bytes", repeated, tag = "6")]
-    pub pending_activities: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// An encoded temporal.api.workflowservice.v1.DescribeNamespaceResponse.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub source: ::prost::bytes::Bytes,
+    /// The custom search attributes, each with its temporal.api.enums.v1.IndexedValueType.
+    #[prost(map = "string, int32", tag = "3")]
+    pub search_attributes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        i32,
+    >,
+    /// Only check the request.
+    #[prost(bool, tag = "4")]
+    pub dry_run: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ImportRunReply {
-    /// False if the run had been imported before.
+pub struct PrepareImportReply {
+    /// False if the namespace has already been cut over from this source.
     #[prost(bool, tag = "1")]
-    pub is_new: bool,
+    pub is_standby: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ImportRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// Only check the entity.
+    #[prost(bool, tag = "6")]
+    pub dry_run: bool,
+    /// In a dry run: check as if this request had been made before.
+    #[prost(message, optional, tag = "7")]
+    pub prepared: ::core::option::Option<PrepareImportRequest>,
+    /// All but a run without a revision need a standby namespace.
+    #[prost(oneof = "import_request::Change", tags = "2, 3, 4, 5")]
+    pub change: ::core::option::Option<import_request::Change>,
+}
+/// Nested message and enum types in `ImportRequest`.
+pub mod import_request {
+    /// All but a run without a revision need a standby namespace.
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Change {
+        #[prost(message, tag = "2")]
+        Run(super::ImportedRun),
+        #[prost(message, tag = "3")]
+        Schedule(super::ImportedSchedule),
+        #[prost(message, tag = "4")]
+        Deployment(super::ImportedDeployment),
+        #[prost(message, tag = "5")]
+        Discard(super::ImportedEntity),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportedRun {
+    /// The name of the namespace in the events.
+    #[prost(string, tag = "1")]
+    pub source_namespace: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub workflow_id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub run_id: ::prost::alloc::string::String,
+    /// Encoded temporal.api.history.v1.HistoryEvent messages, at most 131,072.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub events: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Encoded temporal.api.workflow.v1.PendingActivityInfo messages.
+    #[prost(bytes = "bytes", repeated, tag = "5")]
+    pub pending_activities: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, optional, tag = "6")]
+    pub revision: ::core::option::Option<SourceRevision>,
+}
+/// How far a run had advanced at its source when it was copied.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SourceRevision {
+    #[prost(int64, tag = "1")]
+    pub history_length: i64,
+    #[prost(int64, tag = "2")]
+    pub state_transitions: i64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportedSchedule {
+    #[prost(string, tag = "1")]
+    pub schedule_id: ::prost::alloc::string::String,
+    /// An encoded temporal.api.workflowservice.v1.DescribeScheduleResponse.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub description: ::prost::bytes::Bytes,
+    /// The encoded Payloads and Failure that the next workflow is given.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub last_result: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", optional, tag = "4")]
+    pub last_failure: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportedDeployment {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// An encoded temporal.api.deployment.v1.WorkerDeploymentInfo.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub description: ::prost::bytes::Bytes,
+    /// Encoded temporal.api.workflowservice.v1.DescribeWorkerDeploymentVersionResponse messages.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub versions: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportedEntity {
+    #[prost(enumeration = "imported_entity::Kind", tag = "1")]
+    pub kind: i32,
+    /// The workflow id, the schedule id, or the name of the deployment.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub run_id: ::prost::alloc::string::String,
+    /// In a list: whether the run is open, and then its revision if it is a copy.
+    #[prost(bool, tag = "4")]
+    pub is_open: bool,
+    #[prost(message, optional, tag = "5")]
+    pub revision: ::core::option::Option<SourceRevision>,
+}
+/// Nested message and enum types in `ImportedEntity`.
+pub mod imported_entity {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        Run = 0,
+        Schedule = 1,
+        Deployment = 2,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Run => "RUN",
+                Self::Schedule => "SCHEDULE",
+                Self::Deployment => "DEPLOYMENT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "RUN" => Some(Self::Run),
+                "SCHEDULE" => Some(Self::Schedule),
+                "DEPLOYMENT" => Some(Self::Deployment),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImportReply {
+    #[prost(enumeration = "import_reply::Outcome", tag = "1")]
+    pub outcome: i32,
+}
+/// Nested message and enum types in `ImportReply`.
+pub mod import_reply {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Outcome {
+        Changed = 0,
+        /// The run had been imported before.
+        Unchanged = 1,
+        /// The run is sending a message at its source, and was not copied. Read it again.
+        Busy = 2,
+    }
+    impl Outcome {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Changed => "CHANGED",
+                Self::Unchanged => "UNCHANGED",
+                Self::Busy => "BUSY",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "CHANGED" => Some(Self::Changed),
+                "UNCHANGED" => Some(Self::Unchanged),
+                "BUSY" => Some(Self::Busy),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListImportedRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    #[prost(enumeration = "imported_entity::Kind", tag = "2")]
+    pub kind: i32,
+    /// A visibility query for runs. Empty for all.
+    #[prost(string, tag = "3")]
+    pub query: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub page_token: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListImportedReply {
+    #[prost(message, repeated, tag = "1")]
+    pub entities: ::prost::alloc::vec::Vec<ImportedEntity>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub next_page_token: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub is_standby: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct EndImportRequest {
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The expected numbers of entities.
+    #[prost(uint64, tag = "2")]
+    pub open_runs: u64,
+    #[prost(uint64, tag = "3")]
+    pub closed_runs: u64,
+    #[prost(uint64, tag = "4")]
+    pub schedules: u64,
+    #[prost(uint64, tag = "5")]
+    pub deployments: u64,
+    /// The copy was discarded, so the namespace forgets its source. The numbers are ignored.
+    #[prost(bool, tag = "6")]
+    pub is_discarded: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EraseRequest {}
@@ -3044,11 +3269,14 @@ pub mod operator_client {
                 .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "Erase"));
             self.inner.unary(req, path, codec).await
         }
-        /// Imports a workflow run from another server. Idempotent.
-        pub async fn import_run(
+        /// Puts a namespace in standby, with the settings of one on another server. It is created, or must be empty.
+        pub async fn prepare_import(
             &mut self,
-            request: impl tonic::IntoRequest<super::ImportRunRequest>,
-        ) -> std::result::Result<tonic::Response<super::ImportRunReply>, tonic::Status> {
+            request: impl tonic::IntoRequest<super::PrepareImportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PrepareImportReply>,
+            tonic::Status,
+        > {
             self.inner
                 .ready()
                 .await
@@ -3059,11 +3287,80 @@ pub mod operator_client {
                 })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
-                "/everlog.cluster.v1.Operator/ImportRun",
+                "/everlog.cluster.v1.Operator/PrepareImport",
             );
             let mut req = request.into_request();
             req.extensions_mut()
-                .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "ImportRun"));
+                .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "PrepareImport"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Imports a run, a schedule or a deployment from another server, or discards the copy of one. Idempotent.
+        pub async fn import(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ImportReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/everlog.cluster.v1.Operator/Import",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "Import"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Lists the runs, the schedules or the deployments of a namespace.
+        pub async fn list_imported(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListImportedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListImportedReply>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/everlog.cluster.v1.Operator/ListImported",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "ListImported"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Activates a standby namespace, if it contains what the caller expects. Idempotent.
+        pub async fn end_import(
+            &mut self,
+            request: impl tonic::IntoRequest<super::EndImportRequest>,
+        ) -> std::result::Result<tonic::Response<super::Done>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/everlog.cluster.v1.Operator/EndImport",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "EndImport"));
             self.inner.unary(req, path, codec).await
         }
         /// Takes a backup, and streams the bytes of its file.
@@ -3244,11 +3541,32 @@ pub mod operator_server {
             &self,
             request: tonic::Request<super::EraseRequest>,
         ) -> std::result::Result<tonic::Response<super::Done>, tonic::Status>;
-        /// Imports a workflow run from another server. Idempotent.
-        async fn import_run(
+        /// Puts a namespace in standby, with the settings of one on another server. It is created, or must be empty.
+        async fn prepare_import(
             &self,
-            request: tonic::Request<super::ImportRunRequest>,
-        ) -> std::result::Result<tonic::Response<super::ImportRunReply>, tonic::Status>;
+            request: tonic::Request<super::PrepareImportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::PrepareImportReply>,
+            tonic::Status,
+        >;
+        /// Imports a run, a schedule or a deployment from another server, or discards the copy of one. Idempotent.
+        async fn import(
+            &self,
+            request: tonic::Request<super::ImportRequest>,
+        ) -> std::result::Result<tonic::Response<super::ImportReply>, tonic::Status>;
+        /// Lists the runs, the schedules or the deployments of a namespace.
+        async fn list_imported(
+            &self,
+            request: tonic::Request<super::ListImportedRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListImportedReply>,
+            tonic::Status,
+        >;
+        /// Activates a standby namespace, if it contains what the caller expects. Idempotent.
+        async fn end_import(
+            &self,
+            request: tonic::Request<super::EndImportRequest>,
+        ) -> std::result::Result<tonic::Response<super::Done>, tonic::Status>;
         /// Server streaming response type for the Backup method.
         type BackupStream: tonic::codegen::tokio_stream::Stream<
                 Item = std::result::Result<super::BackupChunk, tonic::Status>,
@@ -4232,25 +4550,25 @@ pub mod operator_server {
                     };
                     Box::pin(fut)
                 }
-                "/everlog.cluster.v1.Operator/ImportRun" => {
+                "/everlog.cluster.v1.Operator/PrepareImport" => {
                     #[allow(non_camel_case_types)]
-                    struct ImportRunSvc<T: Operator>(pub Arc<T>);
+                    struct PrepareImportSvc<T: Operator>(pub Arc<T>);
                     impl<
                         T: Operator,
-                    > tonic::server::UnaryService<super::ImportRunRequest>
-                    for ImportRunSvc<T> {
-                        type Response = super::ImportRunReply;
+                    > tonic::server::UnaryService<super::PrepareImportRequest>
+                    for PrepareImportSvc<T> {
+                        type Response = super::PrepareImportReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
                             tonic::Status,
                         >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<super::ImportRunRequest>,
+                            request: tonic::Request<super::PrepareImportRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Operator>::import_run(&inner, request).await
+                                <T as Operator>::prepare_import(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -4261,7 +4579,140 @@ pub mod operator_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = ImportRunSvc(inner);
+                        let method = PrepareImportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/everlog.cluster.v1.Operator/Import" => {
+                    #[allow(non_camel_case_types)]
+                    struct ImportSvc<T: Operator>(pub Arc<T>);
+                    impl<T: Operator> tonic::server::UnaryService<super::ImportRequest>
+                    for ImportSvc<T> {
+                        type Response = super::ImportReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operator>::import(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ImportSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/everlog.cluster.v1.Operator/ListImported" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListImportedSvc<T: Operator>(pub Arc<T>);
+                    impl<
+                        T: Operator,
+                    > tonic::server::UnaryService<super::ListImportedRequest>
+                    for ListImportedSvc<T> {
+                        type Response = super::ListImportedReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListImportedRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operator>::list_imported(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListImportedSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/everlog.cluster.v1.Operator/EndImport" => {
+                    #[allow(non_camel_case_types)]
+                    struct EndImportSvc<T: Operator>(pub Arc<T>);
+                    impl<
+                        T: Operator,
+                    > tonic::server::UnaryService<super::EndImportRequest>
+                    for EndImportSvc<T> {
+                        type Response = super::Done;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::EndImportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operator>::end_import(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = EndImportSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

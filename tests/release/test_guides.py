@@ -94,7 +94,7 @@ def test_migration(terminal, guide, dev):
     terminal.run(f"{START} order-1 {source}")
     terminal.poll(f"temporal workflow list {source}", until="order-1")
     with guide("migration") as take:
-        terminal.run(take("--address", {"old.example:7233": "127.0.0.1:6233", "10.0.0.1": "127.0.0.1"}))
+        terminal.run(take("--cutover", {"old.example:7233": "127.0.0.1:6233", "10.0.0.1": "127.0.0.1"}))
         export, load = take("everlog export").splitlines()
     terminal.run(export)
     terminal.run("kill %1; wait %1; everlog dev --namespace orders &", until=READY)

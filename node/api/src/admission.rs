@@ -173,7 +173,11 @@ impl Admission {
         if request.waits() {
             let is_worker = call.requirement == Requirement::Role(Role::Worker);
             self.calls.check_waiting(&namespace.name, is_worker)?;
-            let permit = self.waiting.try_acquire(&namespace.id, call.operation, limits.waiting_calls_max);
+            let permit = self.waiting.try_acquire(
+                &namespace.id,
+                call.operation,
+                self.waiting_calls_max(&namespace.name),
+            );
             wait = Some(permit.ok_or_else(status::too_many_polls)?);
         }
 
@@ -201,6 +205,13 @@ impl Admission {
         let storage = self.quotas.admit_bytes(namespace, growth, stored_bytes)?;
 
         Ok(NamespacePermits { _wait: wait, _storage: storage, seats })
+    }
+
+    /// This node's limit on the waiting calls of one method of a namespace.
+    pub fn waiting_calls_max(&self, namespace: &str) -> usize {
+        self.dynamic
+            .api(namespace)
+            .waiting_calls_of_node(|| self.backend.metadata.state().active_members().count())
     }
 
     /// Waits in the admission queue, for a request of this size whose caller waits for the `remaining` time.

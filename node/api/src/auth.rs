@@ -126,7 +126,10 @@ impl Authenticator {
             let listed = remote.names.iter().find(|name| self.config.certificates.contains_key(*name));
             let name =
                 listed.or(remote.names.first()).ok_or_else(|| Status::unauthenticated("no credential"))?;
-            let permissions = granted(&self.config.certificates, &remote.names);
+            let mut permissions = granted(&self.config.certificates, &remote.names);
+            permissions.extend(
+                self.config.certificates.get(everlog_common::config::ANY_NAME).into_iter().flatten().cloned(),
+            );
             return Ok((principal("certificate", name), permissions, None));
         };
 

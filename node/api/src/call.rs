@@ -18,6 +18,9 @@ use crate::{
     shared::Shared,
 };
 
+/// A long poll returns this long before the caller's deadline.
+pub(crate) const LONG_POLL_MARGIN: Duration = Duration::from_secs(1);
+
 /// The encoded response message, or an error status.
 pub type CallResult = Result<Bytes, Status>;
 
@@ -77,6 +80,14 @@ const FORWARDED_HEADERS: [HeaderName; 5] =
 impl Call {
     pub fn remaining(&self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    /// The time for which a long poll waits, so that its response arrives before the deadline.
+    pub fn long_poll_timeout(&self, timeout_max: Duration) -> Duration {
+        let Some(remaining) = self.remaining() else { return timeout_max };
+        // SDKs poll again with the time that is left, so even the last second must be spent waiting.
+        let margin = if remaining > LONG_POLL_MARGIN { LONG_POLL_MARGIN } else { remaining / 10 };
+        (remaining - margin).min(timeout_max)
     }
 
     /// Returns the caller's deadline, or `default` from now if there is none.

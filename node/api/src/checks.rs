@@ -9,3 +9,5 @@ pub mod nesting;
 pub mod search_attributes;
 pub(crate) mod validate;
 pub mod version;
+
+pub use validate::scheduled_workflow;

@@ -55,6 +55,13 @@ impl Technique {
         }
     }
 
+    /// Whether an SDK is known to report the sentinel as expected. The errors of another may be about the sentinel.
+    pub fn supports(sdk: &str) -> bool {
+        const ON_CORE: [&str; 4] =
+            ["temporal-python", "temporal-typescript", "temporal-dotnet", "temporal-ruby"];
+        Technique::of(sdk) != Technique::FailingQuery || ON_CORE.contains(&sdk)
+    }
+
     /// Turns a task whose history ends with `last_event_id` into a replay, and returns its [`Technique::suffix`].
     pub fn prepare(self, task: &mut PollWorkflowTaskQueueResponse, last_event_id: i64) -> Vec<HistoryEvent> {
         let suffix = self.suffix(last_event_id);

@@ -27,8 +27,7 @@ const SETTINGS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Receives the start and end of each call, for `service_requests`, `service_latency` and the error metrics.
 pub trait Observer: Send + Sync + 'static {
     fn began(&self, call: CallLabels<'_>);
-    /// `error` is the name of the gRPC code, if the call failed.
-    fn ended(&self, call: CallLabels<'_>, took: Duration, error: Option<&'static str>);
+    fn ended(&self, call: CallLabels<'_>, took: Duration, error: Option<&Status>);
 }
 
 /// The properties of a call by which it is counted.
@@ -46,7 +45,7 @@ pub struct NoObserver;
 
 impl Observer for NoObserver {
     fn began(&self, _call: CallLabels<'_>) {}
-    fn ended(&self, _call: CallLabels<'_>, _took: Duration, _error: Option<&'static str>) {}
+    fn ended(&self, _call: CallLabels<'_>, _took: Duration, _error: Option<&Status>) {}
 }
 
 /// The state that all calls on one node share.
@@ -163,11 +162,11 @@ impl Shared {
         self.backend.metadata.refresh().await.map_err(Status::from)
     }
 
-    /// Looks up a namespace by name. If it is missing or soft-deleted, the cluster state is refreshed first, because
-    /// it may just have been registered or restored.
+    /// Looks up a namespace by name. If it is missing or suspended, the cluster state is refreshed first, because
+    /// it may just have been registered, restored or activated.
     pub async fn namespace(&self, name: &str) -> Result<Arc<Namespace>, Status> {
         if let Ok(namespace) = self.cluster().namespace(name)
-            && !namespace.is_soft_deleted()
+            && !namespace.is_suspended()
         {
             return Ok(namespace.clone());
         }
@@ -209,7 +208,7 @@ impl Shared {
 
     pub async fn namespace_by_id(&self, id: &NamespaceId) -> Result<Arc<Namespace>, Status> {
         if let Ok(namespace) = self.cluster().namespace_by_id(id)
-            && !namespace.is_soft_deleted()
+            && !namespace.is_suspended()
         {
             return Ok(namespace.clone());
         }

@@ -140,6 +140,12 @@ pub fn operations(operations: [Operation; 2]) -> Status {
     detailed(code, "Update-with-Start could not be executed.", &detail)
 }
 
+/// The type URL and the bytes of an error's first typed detail.
+pub(crate) fn first_detail(status: &Status) -> Option<(String, Vec<u8>)> {
+    let detail = RpcStatus::decode(status.details()).ok()?.details.into_iter().next()?;
+    Some((detail.type_url, detail.value))
+}
+
 fn operation_status(status: &Status) -> OperationStatus {
     let details = RpcStatus::decode(status.details()).unwrap_or_default().details;
     OperationStatus {
@@ -150,6 +156,16 @@ fn operation_status(status: &Status) -> OperationStatus {
             .map(|any| prost_types::Any { type_url: any.type_url, value: any.value })
             .collect(),
     }
+}
+
+/// The error for a feature that is missing or disabled: Temporal's `message`, and what to do `instead`.
+pub fn unimplemented(message: impl std::fmt::Display, instead: &str) -> Status {
+    Status::unimplemented(format!("{message} (Everlog: {instead})"))
+}
+
+/// Like [`unimplemented`], for a feature that a key of the dynamic configuration enables.
+pub fn disabled(message: impl std::fmt::Display, key: &str) -> Status {
+    unimplemented(message, &format!("enable it with `everlog config set {key} true`"))
 }
 
 pub fn permission_denied(message: impl Into<String>) -> Status {

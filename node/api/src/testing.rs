@@ -148,6 +148,8 @@ pub fn namespace(name: &str, id: &str) -> Namespace {
         search_attributes: Default::default(),
         created: Time(0),
         restore: None,
+        wants_archival: [false; 2],
+        import: None,
         retention: Duration::from_secs(24 * 60 * 60),
     }
 }

@@ -225,6 +225,13 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
         print_shards(&reports);
     }
 
+    let listed = call(address, async |mut it| it.list_members(proto::ListMembersRequest {}).await);
+    if let Ok(Ok(listed)) = tokio::time::timeout(STATUS_TIMEOUT, listed).await {
+        for warning in listed.warnings {
+            output.note(format!("warning: {warning}"));
+        }
+    }
+
     let unreachable = reports.iter().filter(|report| report.status.is_err()).count();
     anyhow::ensure!(unreachable == 0, "{unreachable} of {} nodes did not respond", reports.len());
     let not_ready = reports.iter().flat_map(|report| &report.status).filter(|status| !status.ready).count();

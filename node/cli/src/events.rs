@@ -69,7 +69,7 @@ enum Switch {
     /// Enable the namespace's event log, or change its retention.
     Enable {
         /// Retention period of events.
-        #[arg(long, default_value = "7d", value_parser = retention)]
+        #[arg(long, default_value = "7d", value_parser = duration)]
         retention: Duration,
     },
     /// Disable the namespace's event log, and delete its events.
@@ -196,7 +196,7 @@ async fn call<Response: prost::Message + Default + 'static>(
         .map_err(|status| anyhow!("{}", status.message()))
 }
 
-fn retention(text: &str) -> Result<Duration, String> {
+pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let read = dynamic_config::duration(&text.into());
     read.map_err(|expected| format!("expected {expected}"))
 }

@@ -117,7 +117,7 @@ enum Command {
     Audit(audit::Options),
     /// Stream a namespace's event log: workflow starts, closes, failures, signals and schedule actions.
     Events(events::Options),
-    /// Import running and closed workflows from another server or from files.
+    /// Move a namespace from another server, or import single workflows from a server or from files.
     Import(migrate::Import),
     /// Export workflows to files.
     Export(migrate::Export),

@@ -1,32 +1,48 @@
-//! `everlog import` and `everlog export`: imports runs from another server or from files, and exports them to files.
+//! `everlog import` and `everlog export`.
+//!
+//! A whole namespace is copied into a [`standby`] one, and moved by the [`cutover`]. Selected runs and files are added
+//! to an active namespace one by one, which this module does.
 
+mod cutover;
+mod destination;
+mod dry_run;
+mod settings;
 mod source;
+mod standby;
+mod workers;
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    time::Instant,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use everlog_proto::cluster::{ImportRunRequest, ListMetadataRequest, operator_client::OperatorClient};
+use everlog_proto::{
+    api::enums::v1::WorkflowExecutionStatus,
+    cluster::{PrepareImportRequest, imported_entity::Kind},
+};
 use everlog_server::http::json_line;
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
-use tonic::{Code, transport::Channel};
+use serde_json::{Value, json};
 
+use self::{
+    cutover::Cutover,
+    destination::{Destination, Outcome},
+    source::{DESCRIPTION_EXTENSION, Listed, Run, Selection, Source},
+    workers::Queues,
+};
 use super::{
-    client::{Backoff, Connection, Server, TIMEOUT},
+    client::{Client, Connection, Server},
     cursor_file,
-    operator::{AnyNode, dialer, explain, select, to_anyhow},
+    operator::AnyNode,
     output::Output,
     print_error,
     progress::Progress,
     runtime,
 };
-use source::{DESCRIPTION_EXTENSION, Listed, Run, Selection, Source};
 
 /// Number of workflow ids that are processed concurrently.
 const CONCURRENCY: usize = 8;
@@ -47,6 +63,14 @@ pub(super) struct Import {
     /// Destination namespace. Defaults to the source namespace.
     #[arg(long, value_name = "NAME")]
     to_namespace: Option<String>,
+    /// Change nothing, and list what would not move or would behave differently.
+    #[arg(long, help_heading = "Steps of a migration")]
+    dry_run: bool,
+    /// Remove the standby copy, and leave an empty, active namespace.
+    #[arg(long, help_heading = "Steps of a migration", conflicts_with_all = ["files", "query", "workflow_id", "dry_run"])]
+    discard: bool,
+    #[command(flatten, next_help_heading = "Steps of a migration")]
+    cutover: Cutover,
     #[command(flatten)]
     output: Output,
 }
@@ -66,41 +90,146 @@ pub(super) struct Export {
 pub(super) fn import(options: Import) -> Result<()> {
     let address = options.node.address()?;
     let client = options.source.client(None)?;
-    let source_namespace = client.namespace.clone();
-    let namespace = options.to_namespace.unwrap_or(source_namespace.clone());
+    let namespace = options.to_namespace.unwrap_or(client.namespace.clone());
+    let query = options.selection.query();
+    let output = options.output;
 
     runtime()?.block_on(async {
+        let destination = Destination::connect(address, namespace, client.namespace.clone()).await?;
+        let is_whole = options.files.is_empty() && query.is_empty();
+        if options.discard {
+            destination.check_namespace().await?;
+            let [runs, schedules, deployments] = standby::discard(&destination).await?;
+            let text = format!(
+                "discarded: runs {runs}, schedules {schedules}, deployments {deployments}\n\
+                 namespace {} is empty and active",
+                destination.namespace
+            );
+            output.result(json!({ "runs": runs, "schedules": schedules, "deployments": deployments }), text);
+            return Ok(());
+        }
+        if is_whole && !options.dry_run {
+            return cutover::run(&client, &destination, &options.cutover, output).await;
+        }
+
         let source = if options.files.is_empty() {
-            Source::Server(client, options.selection)
+            Source::Server(client, query)
         } else {
             Source::Files(options.files, options.selection.workflow_id)
         };
-
-        let mut node = connect(&address).await?;
-        if let Err(status) = node.list_metadata(ListMetadataRequest { namespace: namespace.clone() }).await {
-            ensure!(
-                status.code() != Code::NotFound,
-                "the destination has no namespace {namespace:?}; create it with `temporal operator namespace create`, \
-                 or choose another with --to-namespace"
-            );
+        if !is_whole {
+            destination.check_namespace().await?;
         }
-
-        let node = RefCell::new(node);
-        for_each_run(&source, options.output, &["imported", "already imported"], async |run: Run| {
-            let run = ImportRunRequest {
-                namespace: namespace.clone(),
-                source_namespace: source_namespace.clone(),
-                workflow_id: run.execution.workflow_id,
-                run_id: run.execution.run_id,
-                events: run.history.events.iter().map(|event| event.encode_to_vec().into()).collect(),
-                pending_activities: (run.description.pending_activities.iter())
-                    .map(|it| it.encode_to_vec().into())
-                    .collect(),
-            };
-            send(&address, &node, run).await
-        })
-        .await
+        if options.dry_run {
+            check(&source, destination, output).await
+        } else {
+            add_runs(&source, &destination, output).await
+        }
     })
+}
+
+/// Imports runs into an active namespace, where they continue at once.
+async fn add_runs(source: &Source, destination: &Destination, output: Output) -> Result<()> {
+    let runs = source.list().await?;
+    let listed: BTreeSet<String> = runs.iter().map(|run| run.execution.run_id.clone()).collect();
+    let queues = RefCell::new(Queues::default());
+    let mut counts = for_each_run(source, runs, async |run: Run| {
+        queues.borrow_mut().add(&run.description);
+        match destination.import_run(&run, None).await? {
+            Outcome::Changed => Ok("imported"),
+            Outcome::Unchanged => Ok("already imported"),
+            Outcome::Busy => bail!("too many requests wait for this workflow"),
+            Outcome::Rejected(why) => bail!(why),
+        }
+    })
+    .await;
+
+    if let Source::Server(client, query) = source {
+        for run in finished_runs(client, query, &listed, destination).await? {
+            print_error(&format!(
+                "{run} has closed at the source, but is open here; delete it here, or its steps run again"
+            ));
+            counts.add("failed");
+        }
+        for (identity, queue) in queues.into_inner().recent_workers(client).await.unwrap_or_default() {
+            print_error(&format!(
+                "the worker {identity:?} has recently polled {queue:?} at the source, and must not run any more"
+            ));
+        }
+    }
+    counts.report(&["imported", "already imported"], json!({}), output)
+}
+
+/// The runs that match the query here, but no longer at the source, because a worker or a client has closed them there.
+async fn finished_runs(
+    client: &Client,
+    query: &str,
+    listed: &BTreeSet<String>,
+    destination: &Destination,
+) -> Result<Vec<String>> {
+    let (runs, _) = destination.list(Kind::Run, query).await?;
+    let mut finished = Vec::new();
+    for run in runs.iter().filter(|run| run.is_open && !listed.contains(&run.run_id)) {
+        let described = source::describe(client, &run.id, &run.run_id).await?;
+        if described
+            .is_some_and(|it| !it.is_open() && it.info().status() != WorkflowExecutionStatus::TimedOut)
+        {
+            finished.push(format!("{:?}, run {}", run.id, run.run_id));
+        }
+    }
+    Ok(finished)
+}
+
+/// The dry run of any import.
+async fn check(source: &Source, destination: Destination, output: Output) -> Result<()> {
+    let whole = match source {
+        Source::Server(client, query) if query.is_empty() => Some(client),
+        _ => None,
+    };
+    let mut prepared = None;
+    if let Some(client) = whole {
+        let request = PrepareImportRequest {
+            dry_run: true,
+            ..settings::preparation(client, &destination.namespace).await?
+        };
+        ensure!(
+            destination.prepare(&request).await?,
+            "the namespace has already been cut over from this source"
+        );
+        prepared = Some(request);
+    }
+    let destination = destination.dry_run(prepared);
+
+    let queues = RefCell::new(Queues::default());
+    let differences = RefCell::new(Vec::new());
+    let mut counts = for_each_run(source, source.list().await?, async |run: Run| {
+        queues.borrow_mut().add(&run.description);
+        if let Outcome::Rejected(why) =
+            destination.import_run(&run, whole.map(|_| Default::default())).await?
+        {
+            bail!(why);
+        }
+        differences.borrow_mut().extend(dry_run::of_run(&run));
+        Ok("would move")
+    })
+    .await;
+
+    let mut differences = differences.into_inner();
+    if let Source::Server(client, _) = source {
+        differences.extend(dry_run::of_namespace(client, &queues.into_inner()).await?);
+    }
+    if let Some(client) = whole {
+        for rejection in dry_run::rejections(client, &destination, output).await? {
+            print_error(&rejection);
+            counts.add("failed");
+        }
+        counts.outcomes.entry("would move").or_default();
+    }
+
+    for difference in &differences {
+        output.note(difference);
+    }
+    counts.report(&["would move"], json!({ "differences": differences }), output)
 }
 
 pub(super) fn export(options: Export) -> Result<()> {
@@ -108,9 +237,9 @@ pub(super) fn export(options: Export) -> Result<()> {
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
 
     runtime()?.block_on(async {
-        let source = Source::Server(options.source.client()?, options.selection);
+        let source = Source::Server(options.source.client()?, options.selection.query());
         let names = RefCell::new(FileNames::default());
-        for_each_run(&source, options.output, &["exported"], async |run: Run| {
+        let counts = for_each_run(&source, source.list().await?, async |run: Run| {
             let name = names.borrow_mut().next(&run.execution.run_id)?;
             let write = |extension: &str, json: String| {
                 cursor_file::replace(&dir.join(format!("{name}.{extension}")), json.as_bytes())
@@ -118,8 +247,8 @@ pub(super) fn export(options: Export) -> Result<()> {
             write(DESCRIPTION_EXTENSION, json_line(&run.description, false)?)?;
             write("json", json_line(&run.history, false)?)?;
             Ok("exported")
-        })
-        .await
+        });
+        counts.await.report(&["exported"], json!({}), options.output)
     })
 }
 
@@ -137,22 +266,13 @@ impl FileNames {
 }
 
 /// Processes all runs, and continues after failures. Parents precede their children, which may need to report a result.
-/// `work` returns one of `outcomes`.
+/// `work` returns the name of an outcome.
 async fn for_each_run(
     source: &Source,
-    output: Output,
-    outcomes: &[&str],
+    runs: Vec<Listed>,
     work: impl AsyncFn(Run) -> Result<&'static str>,
-) -> Result<()> {
-    let mut counts = BTreeMap::<&str, usize>::new();
-    let runs = source.list().await?;
-    let schedules = source.count_schedules().await;
-    if let Some(count @ 1..) = schedules {
-        print_error(&format!(
-            "schedules are not copied, and the source has {count}; see `temporal schedule list`"
-        ));
-    }
-
+) -> Counts {
+    let mut counts = Counts::default();
     let total = runs.len();
     let done = Cell::new(0);
     let progress = RefCell::new(Progress::new("", 0));
@@ -176,21 +296,42 @@ async fn for_each_run(
         };
         for outcome in stream::iter(generation).map(of_workflow).buffer_unordered(CONCURRENCY).concat().await
         {
-            *counts.entry(outcome).or_default() += 1;
+            counts.add(outcome);
         }
     }
 
-    ensure!(!counts.is_empty(), "no workflow was found");
-    let summary: Vec<String> = counts.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
-    let bytes = progress.into_inner().bytes;
-    let mut json = serde_json::json!({ "history_bytes": bytes, "skipped_schedules": schedules });
-    for outcome in outcomes.iter().chain(&["failed"]) {
-        json[outcome.replace(' ', "_")] = counts.get(outcome).copied().unwrap_or_default().into();
-    }
-    output.result(json, format!("runs: {}", summary.join(", ")));
+    Counts { history_bytes: progress.into_inner().bytes, ..counts }
+}
 
-    ensure!(!counts.contains_key("failed"), "some runs failed; it is safe to run the command again");
-    Ok(())
+#[derive(Default)]
+struct Counts {
+    outcomes: BTreeMap<&'static str, usize>,
+    history_bytes: u64,
+}
+
+impl Counts {
+    fn add(&mut self, outcome: &'static str) {
+        *self.outcomes.entry(outcome).or_default() += 1;
+    }
+
+    /// Prints the result. The JSON object gets a field for each of the `possible` outcomes. Fails if any run has.
+    fn report(&self, possible: &[&str], mut json: Value, output: Output) -> Result<()> {
+        ensure!(!self.outcomes.is_empty(), "no workflow was found");
+
+        json["history_bytes"] = self.history_bytes.into();
+        for outcome in possible.iter().chain(&["failed"]) {
+            json[outcome.replace(' ', "_")] = self.outcomes.get(outcome).copied().unwrap_or_default().into();
+        }
+        let summary: Vec<String> =
+            self.outcomes.iter().map(|(outcome, count)| format!("{count} {outcome}")).collect();
+        output.result(json, format!("runs: {}", summary.join(", ")));
+
+        ensure!(
+            !self.outcomes.contains_key("failed"),
+            "some runs failed; it is safe to run the command again"
+        );
+        Ok(())
+    }
 }
 
 /// Groups the workflows by their number of ancestors, each with its runs, oldest first.
@@ -208,40 +349,6 @@ fn generations(mut runs: Vec<Listed>) -> Vec<Vec<Vec<Listed>>> {
         generations.entry(depth).or_default().entry(id).or_default().push(run);
     }
     generations.into_values().map(|workflows| workflows.into_values().collect()).collect()
-}
-
-async fn connect(address: &str) -> Result<OperatorClient<Channel>> {
-    dialer().operator_client(select(address).await?).await.map_err(to_anyhow)
-}
-
-/// Sends a run over the shared connection, which it replaces after a failure. An import is idempotent.
-async fn send(
-    address: &str,
-    shared: &RefCell<OperatorClient<Channel>>,
-    run: ImportRunRequest,
-) -> Result<&'static str> {
-    let began = Instant::now();
-    let mut backoff = Backoff::default();
-    loop {
-        let mut node = shared.borrow().clone();
-        let status = match node.import_run(run.clone()).await {
-            Ok(reply) => return Ok(if reply.into_inner().is_new { "imported" } else { "already imported" }),
-            Err(status) => status,
-        };
-
-        // Only transport errors have a source.
-        let is_transient = std::error::Error::source(&status).is_some()
-            || matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
-        let why = explain(&status);
-        ensure!(status.code() != Code::OutOfRange, "its history is too large");
-        ensure!(is_transient, "{why}");
-        ensure!(began.elapsed() < TIMEOUT, "{why}");
-
-        backoff.wait(&why).await;
-        if let Ok(node) = connect(address).await {
-            shared.replace(node);
-        }
-    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@ use std::ffi::OsString;
 
 use clap::Parser;
 
+use super::print_error;
+
 /// `temporal-test-server PORT`, the time-skipping test server.
 #[derive(Debug, Parser)]
 #[command(name = "everlog")]
@@ -58,6 +60,8 @@ struct StartDev {
     ui_disable_news_fetch: bool,
     #[arg(long)]
     sqlite_pragma: Vec<String>,
+    #[arg(long)]
+    log_config: bool,
 }
 
 /// Translates a Temporal command line to `everlog dev`, and returns any other unchanged.
@@ -91,7 +95,9 @@ impl TestServer {
 
 impl StartDev {
     fn dev_args(self) -> Vec<String> {
-        let mut args = vec!["dev".to_owned(), format!("--port={}", self.port), format!("--ip={}", self.ip)];
+        let address = |ip: String| if ip == "localhost" { "127.0.0.1".to_owned() } else { ip };
+        let ip = address(self.ip);
+        let mut args = vec!["dev".to_owned(), format!("--port={}", self.port), format!("--ip={ip}")];
         args.push(ANY_PORTS[0].to_owned());
         args.push(format!("--metrics-port={}", self.metrics_port.unwrap_or(0)));
         args.push(format!("--http-port={}", self.http_port.unwrap_or(0)));
@@ -111,7 +117,18 @@ impl StartDev {
             all("log-format", vec![self.log_format]);
         }
 
-        if self.headless {
+        if self.ui_codec_endpoint.is_some() {
+            print_error("--ui-codec-endpoint has no effect; set the variable TEMPORAL_CODEC_ENDPOINT");
+        }
+        // All ports share one address, and the Web UI must not be more open than was asked for.
+        let has_own_ip = self.ui_ip.map(address).is_some_and(|own| own != ip);
+        if has_own_ip && !self.headless {
+            print_error(
+                "the Web UI is off, because --ui-ip differs from --ip; use `everlog server --ui ADDRESS`",
+            );
+        }
+
+        if self.headless || has_own_ip {
             args.push("--headless".to_owned());
         } else {
             args.extend(self.ui_port.map(|port| format!("--ui-port={port}")));
@@ -157,5 +174,11 @@ mod tests {
              --search-attribute=Kind=Keyword --dynamic-config-value=a.b=false --log-level=warn --headless"
         );
         assert!(translate("everlog server start-dev --ui-port 8080").ends_with(" --ui-port=8080"));
+        assert!(
+            translate("everlog server start-dev --ip localhost --log-config").contains(" --ip=127.0.0.1 ")
+        );
+        assert!(
+            translate("everlog server start-dev --ip 0.0.0.0 --ui-ip localhost").ends_with(" --headless")
+        );
     }
 }

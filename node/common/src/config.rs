@@ -19,7 +19,7 @@ use crate::{encryption::Encryption, limits::APPEND_BYTES_MAX, memory::MemoryBudg
 
 mod security;
 
-pub use security::{Auth, Jwt, Mode, PEER_NAME, Tls};
+pub use security::{ANY_NAME, Auth, Jwt, Mode, PEER_NAME, Tls};
 
 /// Maximum number of shards: every node pays for every idle group.
 pub const SHARDS_MAX: u64 = 64;

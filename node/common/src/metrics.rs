@@ -161,6 +161,18 @@ impl Metrics {
         self.register(|registry| registry.register(name, help, metric.clone()));
         metric
     }
+
+    /// Like [`Metrics::add`], for a metric to which Temporal gives these constant labels.
+    pub fn add_labeled<M: Metric + Clone>(
+        &self,
+        name: &str,
+        help: &str,
+        labels: &[(&'static str, &'static str)],
+        metric: M,
+    ) -> M {
+        self.register(|registry| registry.register_labeled(name, help, labels, metric.clone()));
+        metric
+    }
 }
 
 /// Counters with this prefix are ours and end in `_total`. The others are Temporal's and do not.

@@ -13,6 +13,7 @@ mod attributes;
 pub mod batches;
 mod describe;
 mod endpoints;
+mod import;
 mod members;
 mod namespace;
 mod objects;
@@ -21,7 +22,7 @@ mod settings;
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_proto::api::workflowservice::v1::{
-    RegisterNamespaceRequest, StartBatchOperationRequest, UpdateNamespaceRequest,
+    DescribeNamespaceResponse, RegisterNamespaceRequest, StartBatchOperationRequest, UpdateNamespaceRequest,
     UpdateTaskQueueConfigRequest,
 };
 use everlog_state::{
@@ -41,11 +42,14 @@ mod tests;
 
 pub use self::{
     api_keys::ApiKey,
-    attributes::{custom_attribute, custom_attributes},
+    attributes::{custom_attribute, custom_attributes, type_of_field},
     describe::{Features, describe_namespace, list_search_attributes, namespace_config, updated_namespace},
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeInfo, force_new_cluster},
-    namespace::{BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute},
+    namespace::{
+        BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute,
+        archival_warning, standby_warning,
+    },
     objects::{ObjectName, objects},
     placement::{REPLICAS_DEFAULT, ShardPlacement},
     settings::{SETTINGS_BYTES_MAX, SettingChange, SettingName, SettingValues, SettingsEdit, StoredSettings},
@@ -197,6 +201,17 @@ pub enum Request {
         node: NodeId,
         values: SettingValues,
     },
+    /// Creates a namespace if it is missing, gives it the settings of one on another server, and puts it in standby.
+    PrepareImport {
+        namespace: String,
+        source: Proto<DescribeNamespaceResponse>,
+        attributes: BTreeMap<String, i32>,
+    },
+    /// Activates a standby namespace. If its copy was discarded, it no longer belongs to a source.
+    EndImport {
+        id: NamespaceId,
+        is_discarded: bool,
+    },
 }
 
 impl Request {
@@ -304,6 +319,10 @@ fn decide_unchecked(
         Request::DeleteNamespace { name, id, delay } => namespace::delete(cluster, name, id, *delay, ctx),
         Request::SoftDeleteNamespace { id } => namespace::soft_delete(cluster, id),
         Request::RestoreNamespace { id } => namespace::restore(cluster, id, ctx),
+        Request::PrepareImport { namespace, source, attributes } => {
+            import::prepare(cluster, namespace, source, attributes, ctx)
+        }
+        Request::EndImport { id, is_discarded } => import::end(cluster, id, *is_discarded),
         Request::PurgeNamespace { id } => namespace::purge(cluster, id),
         Request::AddSearchAttributes { namespace, attributes } => {
             attributes::add(cluster, namespace, attributes)

@@ -11,6 +11,7 @@
 pub mod decide;
 pub mod describe;
 pub mod directory;
+pub mod import;
 pub mod request;
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ pub mod cron;
 mod cron_string;
 pub mod decide;
 mod error;
+pub mod import;
 pub mod list;
 mod month_end;
 pub mod outbound;

@@ -123,7 +123,7 @@ pub enum Input {
     QueuesMoved {
         slots: Arc<BTreeSet<SlotId>>,
     },
-    /// Replaces the ids of the namespaces whose entities make no progress, because they are soft-deleted.
+    /// Replaces the ids of the namespaces whose entities make no progress: soft-deleted or in standby.
     Suspend {
         namespaces: Arc<BTreeSet<NamespaceId>>,
     },

@@ -266,8 +266,12 @@ impl Groups {
     fn report(&self, metrics: &Metrics) {
         let groups = self.clone();
         let gauges = metrics.raft.clone();
-        let led =
-            metrics.add("numshards_gauge", "Shards of which this node is the leader", <Gauge>::default());
+        let led = metrics.add_labeled(
+            "numshards_gauge",
+            "Shards of which this node is the leader",
+            &[("service_name", "history"), ("operation", "ShardController")],
+            <Gauge>::default(),
+        );
 
         metrics.on_scrape(move || {
             led.set(groups.iter().filter(|group| group.leadership().borrow().is_me).count() as i64);

@@ -23,7 +23,7 @@ use everlog_api::{
     shared::Shared,
 };
 use everlog_common::{
-    limits::{FORWARDED_BYTES_MAX, OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX},
+    limits::{OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_GROWTH_BYTES_MAX},
     remote::Remote,
     tenant::Tenant,
 };
@@ -309,10 +309,11 @@ impl Http {
         let message = self.shared.admission.json.parse(&tenant, bytes, parse).await?;
         drop(permit);
 
-        if message.len() > FORWARDED_BYTES_MAX {
+        let bytes_max = REQUEST_BYTES_MAX + REQUEST_GROWTH_BYTES_MAX;
+        if message.len() > bytes_max {
             // The body was within its limit, but shorthand payloads grow when they are encoded.
             let size = message.len();
-            let text = format!("grpc: received message larger than max ({size} vs. {FORWARDED_BYTES_MAX})");
+            let text = format!("grpc: received message larger than max ({size} vs. {bytes_max})");
             return Err(Status::resource_exhausted(text));
         }
 

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use everlog_common::{
-    config::{self, Mode, PEER_NAME},
+    config::{self, ANY_NAME, Mode, PEER_NAME},
     net::{Socket, Stream},
     tls::Tls,
 };
@@ -169,7 +169,9 @@ impl ReloadingTls {
             .and_then(|chain| names::of(chain, &sides.constrained))
             .unwrap_or_default();
         let allowed = &self.config.names;
-        if !allowed.is_empty() && !names.iter().any(|name| allowed.contains(name)) {
+        // With any list of names, the handshake has required a certificate.
+        let admits_any = allowed.is_empty() || allowed.iter().any(|name| name == ANY_NAME);
+        if !admits_any && !names.iter().any(|name| allowed.contains(name)) {
             return Err(io::Error::other(format!(
                 "the certificate has the names {names:?}, and none of {allowed:?}"
             )));

@@ -201,7 +201,7 @@ fn settings(has_login: bool, uses_key: bool, may_write: bool) -> serde_json::Val
             "Options": null,
             "RedirectToProvider": uses_key || is_set("AUTH_REDIRECT_TO_PROVIDER"),
         },
-        "DefaultNamespace": "",
+        "DefaultNamespace": variable("DEFAULT_NAMESPACE"),
         "ShowTemporalSystemNamespace": false,
         "NavCollapsedByDefault": false,
         "FeedbackURL": "",

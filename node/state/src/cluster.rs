@@ -70,8 +70,8 @@ pub struct Cluster {
     pub signing_key: SigningKey,
     /// Replaced only when it changes.
     pub settings: Arc<StoredSettings>,
-    /// The ids of the soft-deleted namespaces. Not stored; replaced only when it changes.
-    pub soft_deleted: Arc<BTreeSet<NamespaceId>>,
+    /// The ids of the soft-deleted and standby namespaces. Not stored; replaced only when it changes.
+    pub suspended: Arc<BTreeSet<NamespaceId>>,
     /// Indexes from name to id. Not stored.
     names: Shared<BTreeMap<String, NamespaceId>>,
     endpoint_names: BTreeMap<String, String>,
@@ -197,8 +197,8 @@ impl Cluster {
             self.names.remove(&before.name);
         }
 
-        if namespace.is_soft_deleted() != self.soft_deleted.contains(&namespace.id) {
-            let ids = Arc::make_mut(&mut self.soft_deleted);
+        if namespace.is_suspended() != self.suspended.contains(&namespace.id) {
+            let ids = Arc::make_mut(&mut self.suspended);
             if !ids.remove(&namespace.id) {
                 ids.insert(namespace.id.clone());
             }

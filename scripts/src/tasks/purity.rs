@@ -28,6 +28,7 @@ const DIRECT_ALLOWED: &[&str] = &[
     "serde_bytes",
     "serde_json",
     "thiserror",
+    "unicode-segmentation",
     "xxhash-rust",
 ];
 

@@ -75,6 +75,8 @@ class Renderer:
         self.shown_events = set()
 
     def text(self, value: str) -> str:
+        # Everlog adds to an UNIMPLEMENTED what to use instead.
+        value = re.sub(r' \(Everlog: [^"]*\)', "", value)
         value = UUID.sub(lambda m: self.name(m.group()), value)
         value = TIME_IN_TEXT.sub("<time>", value)
         value = ADDRESS.sub("<address>", value)

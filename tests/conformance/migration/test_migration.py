@@ -9,9 +9,8 @@ import re
 import time
 import uuid
 
-import pytest
 from harness import servers
-from harness.cluster import WAIT_SECONDS_MAX, Cluster
+from harness.cluster import WAIT_SECONDS_MAX
 from harness.report import show
 from temporalio.api.enums.v1 import PendingActivityState
 from temporalio.api.workflowservice.v1 import ResetWorkflowExecutionRequest
@@ -22,13 +21,6 @@ from .workflows import Activities, Mover
 
 KINDS = ("signal", "timer", "parent", "retry", "held", "update", "chain", "unbegun", "reset")
 AT_A_TIME = 16
-
-
-@pytest.fixture
-def cluster(everlog):
-    with Cluster(everlog) as cluster:
-        cluster.bootstrap()
-        yield cluster
 
 
 def test_from_temporal(cluster, options):

@@ -21,7 +21,8 @@ use crate::checks::dynamic_config::ApiLimits;
 /// Maximum number of pages of a completion, as in Temporal.
 pub(crate) const PAGES_MAX: i32 = 1024;
 /// Maximum size of the buffered commands of a task. With the final page, they must fit into one log entry.
-const TASK_BYTES_MAX: usize = REQUEST_RECORDS_BYTES_MAX - (8 << 20);
+const TASK_BYTES_MAX: usize = 56 << 20;
+const _: () = assert!(TASK_BYTES_MAX + (8 << 20) <= REQUEST_RECORDS_BYTES_MAX);
 /// Maximum number of the buffered commands of a task. A decoded command takes a kilobyte, however short it is.
 const TASK_COMMANDS_MAX: usize = 1 << 16;
 /// Maximum memory that decoding those commands adds. An empty payload takes two bytes, but 120 when it is decoded.

@@ -52,8 +52,11 @@ struct Buckets {
 impl RateLimiter {
     /// Takes a token. Returns `false` if the bucket of the class is empty.
     pub fn admit(&self, key: &str, class: Class, rate: Rate, now: Time) -> bool {
-        if rate.calls_per_second <= 0.0 {
+        if rate.calls_per_second.is_infinite() {
             return true;
+        }
+        if rate.calls_per_second <= 0.0 {
+            return false;
         }
 
         let mut all = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
@@ -121,6 +124,12 @@ mod tests {
         // The reads have to make up for the 20 more important calls.
         let later = Time(0) + Duration::from_secs(3);
         assert_eq!([Class::Read, Class::Change].map(|it| admitted(it, later)), [10, 20]);
+    }
+
+    #[test]
+    fn a_rate_of_zero_admits_nothing() {
+        let zero = Rate { calls_per_second: 0.0, ..RATE };
+        assert!(!RateLimiter::default().admit("n", Class::Progress, zero, Time(0)));
     }
 
     #[test]

@@ -49,6 +49,8 @@ struct Parsed {
     namespaces: HashMap<String, Arc<Settings>>,
     /// The keys that have a value for some task queue.
     queue_keys: Vec<String>,
+    /// The largest [`Settings::request_bytes_max`] in `namespaces`.
+    request_bytes_max: usize,
     /// Cache for [`DynamicConfig::limits`], by namespace name.
     limits: Mutex<HashMap<String, Arc<Limits>>>,
 }
@@ -99,6 +101,12 @@ impl DynamicConfig {
     /// Returns the effective settings of the namespace with this name.
     pub fn settings(&self, namespace: &str) -> Arc<Settings> {
         self.current.borrow().of(namespace).clone()
+    }
+
+    /// The maximum size of a request whose namespace is not known yet.
+    pub fn request_bytes_max(&self) -> usize {
+        let current = self.current.borrow();
+        current.request_bytes_max.max(current.global.request_bytes_max())
     }
 
     pub fn drainage(&self, namespace: &str) -> DrainageTimes {
@@ -183,6 +191,8 @@ impl Parsed {
                 parsed.namespaces.entry(name.namespace.clone()).or_insert_with(|| parsed.global.clone());
             set(settings, name, value);
         }
+        parsed.request_bytes_max =
+            parsed.namespaces.values().map(|it| it.request_bytes_max()).max().unwrap_or(0);
         parsed
     }
 
@@ -229,7 +239,7 @@ mod tests {
         assert_eq!(settings.limits.workflow_task_heartbeat_max, Duration::from_secs(90));
         assert_eq!(settings.api.poll_timeout, Duration::from_secs(2));
         assert!(!settings.limits.eager_workflow_start);
-        assert_eq!(settings.api.rate.per_node, 12.5);
+        assert_eq!(settings.api.rate.per_node, Some(12.5));
         assert_eq!(unknown, ["`frontend.unheardOf` is not a setting of this server"]);
     }
 

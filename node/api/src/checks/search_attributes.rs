@@ -58,6 +58,12 @@ pub fn check_value(name: &str, kind: ValueType, payload: &Payload) -> Result<(),
     if has_type(&value, kind) { Ok(()) } else { rejected(&go_value(&value)) }
 }
 
+/// Whether a Keyword or Text has several values, which only Temporal with Elasticsearch accepts.
+pub fn is_list_of_texts(kind: ValueType, payload: &Payload) -> bool {
+    matches!(kind, ValueType::Keyword | ValueType::Text)
+        && check_value("", ValueType::KeywordList, payload).is_ok()
+}
+
 fn has_type(value: &Value, kind: ValueType) -> bool {
     match value {
         Value::Null => true,

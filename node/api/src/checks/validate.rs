@@ -14,6 +14,7 @@ use everlog_proto::{
         },
         nexus::v1::PropagatedSerializationContext,
         taskqueue::v1::TaskQueue,
+        workflow::v1::NewWorkflowExecutionInfo,
     },
     prost::Message,
 };
@@ -337,6 +338,28 @@ pub(crate) fn remove_nulls(memo: &mut Option<Memo>) {
         memo.fields.retain(|_, payload| !is_null(payload));
     }
     memo.take_if(|memo| memo.fields.is_empty());
+}
+
+/// Validates the workflow that a schedule starts, except for its search attributes.
+pub fn scheduled_workflow(action: &mut NewWorkflowExecutionInfo, limits: &Limits) -> Check {
+    /// A sample of the suffix that is appended to the workflow ids of actions.
+    const NOMINAL_TIME: &str = "-2009-11-10T23:00:00Z";
+
+    new_workflow_id(&format!("{}{NOMINAL_TIME}", action.workflow_id), limits)?;
+    workflow_type(action.workflow_type.as_ref(), limits)?;
+    start_queue(&mut action.task_queue, limits)?;
+    timeout(&mut action.workflow_execution_timeout, "WorkflowExecutionTimeoutSeconds")?;
+    timeout(&mut action.workflow_run_timeout, "WorkflowRunTimeoutSeconds")?;
+    timeout(&mut action.workflow_task_timeout, "WorkflowTaskTimeoutSeconds")?;
+
+    if !action.cron_schedule.is_empty() {
+        return Err(Status::invalid_argument("Scheduled workflow must not contain CronSchedule"));
+    }
+    let allowed = [Reuse::Unspecified, Reuse::AllowDuplicate];
+    if !allowed.contains(&action.workflow_id_reuse_policy()) {
+        return Err(Status::invalid_argument("Scheduled workflow must not contain WorkflowIDReusePolicy"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -11,43 +11,51 @@ use everlog_common::metrics::{
     sample::Sample,
     seconds_histogram,
 };
+use everlog_proto::{
+    api::{
+        enums::v1::{ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope},
+        errordetails::v1::ResourceExhaustedFailure,
+    },
+    prost::Message as _,
+};
 use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
+use tonic::{Code, Status};
 
 use crate::{
     proto::WORKFLOW_SERVICE,
     shared::{CallLabels, Observer},
+    status::first_detail,
 };
 
 /// Error counters and the gRPC codes that each counts. The first counts server-side errors.
-const ERRORS: [(&str, &[&str]); 6] = [
-    ("service_errors", &["internal", "unavailable", "unknown", "data_loss"]),
-    ("service_errors_invalid_argument", &["invalid_argument"]),
-    ("service_errors_entity_not_found", &["not_found"]),
-    ("service_errors_execution_already_started", &["already_exists"]),
-    ("service_errors_resource_exhausted", &["resource_exhausted"]),
-    ("service_errors_context_timeout", &["deadline_exceeded"]),
+const ERRORS: [(&str, &[Code]); 6] = [
+    ("service_errors", &[Code::Internal, Code::Unavailable, Code::Unknown, Code::DataLoss]),
+    ("service_errors_invalid_argument", &[Code::InvalidArgument]),
+    ("service_errors_entity_not_found", &[Code::NotFound]),
+    ("service_errors_execution_already_started", &[Code::AlreadyExists]),
+    ("service_errors_resource_exhausted", &[Code::ResourceExhausted]),
+    ("service_errors_context_timeout", &[Code::DeadlineExceeded]),
 ];
 
-/// The calls that count as an `action` (common/rpc/interceptor/telemetry.go).
+/// The `action_type` of the calls that count as an `action` (common/rpc/interceptor/telemetry.go).
 const ACTIONS: [&str; 13] = [
-    "StartWorkflowExecution",
-    "SignalWorkflowExecution",
-    "SignalWithStartWorkflowExecution",
-    "ResetWorkflowExecution",
-    "UpdateWorkflowExecution",
-    "ExecuteMultiOperation",
-    "QueryWorkflow",
-    "RecordActivityTaskHeartbeat",
-    "RecordActivityTaskHeartbeatById",
-    "CreateSchedule",
-    "UpdateSchedule",
-    "DeleteSchedule",
-    "PatchSchedule",
+    "grpc_StartWorkflowExecution",
+    "grpc_SignalWorkflowExecution",
+    "grpc_SignalWithStartWorkflowExecution",
+    "grpc_ResetWorkflowExecution",
+    "grpc_UpdateWorkflowExecution",
+    "grpc_ExecuteMultiOperation",
+    "grpc_QueryWorkflow",
+    "grpc_RecordActivityTaskHeartbeat",
+    "grpc_RecordActivityTaskHeartbeatById",
+    "grpc_CreateSchedule",
+    "grpc_UpdateSchedule",
+    "grpc_DeleteSchedule",
+    "grpc_PatchSchedule",
 ];
 
 /// The methods besides polls that can wait for an event or a worker. Their latency says little about the server.
-const WAITING: [&str; 6] = [
-    "GetWorkflowExecutionHistory",
+const WAITING: [&str; 5] = [
     "QueryWorkflow",
     "UpdateWorkflowExecution",
     "ExecuteMultiOperation",
@@ -63,7 +71,7 @@ pub struct ApiMetrics {
     latency: LimitedFamily<Histogram>,
     actions: LimitedFamily<Counter>,
     errors_by_type: LimitedFamily<Counter>,
-    errors: [(LimitedFamily<Counter>, &'static [&'static str]); ERRORS.len()],
+    errors: [(LimitedFamily<Counter>, &'static [Code]); ERRORS.len()],
     sample: Mutex<Sample>,
 }
 
@@ -82,8 +90,10 @@ impl ApiMetrics {
         self.requests.with(UNKNOWN, &labels, Counter::clone)
     }
 
-    pub fn count_actions(&self, namespace: &str, operation: &'static str, count: u64) {
-        self.actions.with(namespace, &labels(operation), |it| it.inc_by(count));
+    pub fn count_action(&self, namespace: &str, operation: &'static str, action_type: &'static str) {
+        let [service, operation, named] = labels(operation);
+        let labels = [service, operation, named, ("action_type", Value::Fixed(action_type))];
+        self.actions.with(namespace, &labels, Counter::inc);
     }
 
     /// The node's sample of the current interval.
@@ -91,14 +101,14 @@ impl ApiMetrics {
         self.sample.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn add_to_sample(&self, operation: &'static str, took: Duration, error: Option<&'static str>) {
+    fn add_to_sample(&self, operation: &'static str, took: Duration, error: Option<Code>) {
         let may_wait = operation.starts_with("Poll") || WAITING.contains(&operation);
 
         let mut sample = self.sample();
         sample.requests += 1;
         match error {
             None => sample.tasks_failed += u64::from(TASK_FAILURES.contains(&operation)),
-            Some("resource_exhausted") => sample.requests_throttled += 1,
+            Some(Code::ResourceExhausted) => sample.requests_throttled += 1,
             Some(code) => sample.request_errors += u64::from(ERRORS[0].1.contains(&code)),
         }
 
@@ -122,12 +132,12 @@ impl ApiMetrics {
             ),
             errors_by_type: metrics.add(
                 "service_error_with_type",
-                "Errors by gRPC code",
+                "Errors by their type",
                 LimitedFamily::default(),
             ),
             sample: Mutex::default(),
             errors: ERRORS.map(|(name, codes)| {
-                let help = format!("Calls that failed with {}", codes.join(", "));
+                let help = format!("Calls that failed with one of the codes {codes:?}");
                 (metrics.add(name, &help, LimitedFamily::default()), codes)
             }),
         }
@@ -139,27 +149,100 @@ impl Observer for ApiMetrics {
         self.requests.with(call.namespace.unwrap_or(UNKNOWN), &labels(call.operation), Counter::inc);
     }
 
-    fn ended(&self, call: CallLabels<'_>, took: Duration, error: Option<&'static str>) {
+    fn ended(&self, call: CallLabels<'_>, took: Duration, error: Option<&Status>) {
         let namespace = call.namespace.unwrap_or(UNKNOWN);
         let labels = labels(call.operation);
 
-        if error.is_none() && ACTIONS.contains(&call.operation) {
-            self.count_actions(namespace, call.operation, 1);
+        if error.is_none()
+            && let Some(action_type) =
+                ACTIONS.iter().find(|it| it.strip_prefix("grpc_") == Some(call.operation))
+        {
+            self.count_action(namespace, call.operation, action_type);
         }
 
         // The console's own calls must not appear in its charts.
         if call.path.trim_start_matches('/').starts_with(WORKFLOW_SERVICE) {
-            self.add_to_sample(call.operation, took, error);
+            self.add_to_sample(call.operation, took, error.map(Status::code));
         }
         self.latency.with(namespace, &labels, |it| it.observe(took.as_secs_f64()));
 
-        let Some(code) = error else { return };
-        let with_type = [labels[0], labels[1], labels[2], ("error_type", Value::Fixed(code))];
-        self.errors_by_type.with(namespace, &with_type, Counter::inc);
-        if let Some((errors, _)) = self.errors.iter().find(|(_, codes)| codes.contains(&code)) {
+        let Some(status) = error else { return };
+        let [service, operation, named] = labels;
+        let error_type = error_type(status);
+        self.errors_by_type.with(
+            namespace,
+            &[service, operation, named, ("error_type", Value::Fixed(error_type))],
+            Counter::inc,
+        );
+
+        let Some((errors, _)) = self.errors.iter().find(|(_, codes)| codes.contains(&status.code())) else {
+            return;
+        };
+        if status.code() == Code::ResourceExhausted {
+            let [cause, scope] = exhaustion(status);
+            errors.with(namespace, &[service, operation, named, cause, scope], Counter::inc);
+        } else {
             errors.with(namespace, &labels, Counter::inc);
         }
     }
+}
+
+/// The name of the Go type that Temporal has for an error.
+fn error_type(status: &Status) -> &'static str {
+    const BY_DETAIL: [&str; 11] = [
+        "serviceerror_ActivityExecutionAlreadyStarted",
+        "serviceerror_ClientVersionNotSupported",
+        "serviceerror_MultiOperationExecution",
+        "serviceerror_NamespaceAlreadyExists",
+        "serviceerror_NamespaceInvalidState",
+        "serviceerror_NamespaceNotFound",
+        "serviceerror_NexusOperationExecutionAlreadyStarted",
+        "serviceerror_QueryFailed",
+        "serviceerror_ServerVersionNotSupported",
+        "serviceerror_WorkflowExecutionAlreadyStarted",
+        "serviceerror_WorkflowNotReady",
+    ];
+
+    let detail = first_detail(status).map(|(type_url, _)| type_url).unwrap_or_default();
+    let name = detail.rsplit('.').next().and_then(|name| name.strip_suffix("Failure"));
+    let by_detail = BY_DETAIL.into_iter().find(|it| it.strip_prefix("serviceerror_") == name);
+    by_detail.unwrap_or(match status.code() {
+        Code::Cancelled => "serviceerror_Canceled",
+        Code::InvalidArgument => "serviceerror_InvalidArgument",
+        Code::DeadlineExceeded => "serviceerror_DeadlineExceeded",
+        Code::NotFound => "serviceerror_NotFound",
+        Code::AlreadyExists => "serviceerror_AlreadyExists",
+        Code::PermissionDenied | Code::Unauthenticated => "serviceerror_PermissionDenied",
+        Code::ResourceExhausted => "serviceerror_ResourceExhausted",
+        Code::FailedPrecondition => "serviceerror_FailedPrecondition",
+        Code::Aborted => "serviceerror_Aborted",
+        Code::Unimplemented => "serviceerror_Unimplemented",
+        Code::Unavailable => "serviceerror_Unavailable",
+        Code::DataLoss => "serviceerror_DataLoss",
+        Code::Ok | Code::Unknown | Code::OutOfRange | Code::Internal => "serviceerror_Internal",
+    })
+}
+
+/// The labels for the cause and the scope of a RESOURCE_EXHAUSTED.
+fn exhaustion(status: &Status) -> [(&'static str, Value<'static>); 2] {
+    let failure =
+        first_detail(status).and_then(|(_, bytes)| ResourceExhaustedFailure::decode(&bytes[..]).ok());
+    let failure = failure.unwrap_or_default();
+    let cause = match failure.cause() {
+        Cause::RpsLimit => "RpsLimit",
+        Cause::ConcurrentLimit => "ConcurrentLimit",
+        Cause::SystemOverloaded => "SystemOverloaded",
+        Cause::BusyWorkflow => "BusyWorkflow",
+        Cause::PersistenceStorageLimit => "PersistenceStorageLimit",
+        Cause::WorkerDeploymentLimits => "WorkerDeploymentLimits",
+        _ => "Unspecified",
+    };
+    let scope = match failure.scope() {
+        Scope::Namespace => "Namespace",
+        Scope::System => "System",
+        Scope::Unspecified => "Unspecified",
+    };
+    [("resource_exhausted_cause", Value::Fixed(cause)), ("resource_exhausted_scope", Value::Fixed(scope))]
 }
 
 #[cfg(test)]
@@ -178,7 +261,11 @@ mod tests {
     fn sampled_latencies_exclude_long_polls() {
         let api = ApiMetrics::new(&Metrics::new());
         api.ended(call("PollActivityTaskQueue"), Duration::from_secs(60), None);
-        api.ended(call("GetWorkflowExecutionHistory"), Duration::from_secs(20), Some("unavailable"));
+        api.ended(
+            call("PollWorkflowExecutionHistory"),
+            Duration::from_secs(20),
+            Some(&Status::unavailable("")),
+        );
         api.ended(call("RespondActivityTaskFailed"), Duration::from_millis(3), None);
         let sample = api.sample();
         assert_eq!((sample.requests, sample.request_errors, sample.tasks_failed), (3, 1, 1));
@@ -190,7 +277,7 @@ mod tests {
         let metrics = Metrics::new();
         let api = ApiMetrics::new(&metrics);
         api.began(call("StartWorkflowExecution"));
-        api.ended(call("StartWorkflowExecution"), Duration::from_millis(3), Some("not_found"));
+        api.ended(call("StartWorkflowExecution"), Duration::from_millis(3), Some(&Status::not_found("")));
         let text = metrics.text();
         let labels = r#"{service_name="frontend",operation="StartWorkflowExecution",namespace="my_ns"}"#;
         for name in ["service_requests", "service_latency_count", "service_errors_entity_not_found"] {

@@ -19,12 +19,13 @@ use std::{
 
 use bytes::Bytes;
 use everlog_common::{
-    limits::{FORWARDED_BYTES_MAX, OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX},
+    limits::{LARGE_REQUEST_BYTES_MAX, OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_GROWTH_BYTES_MAX},
     remote::Remote,
     tenant::{INCLUDED_BYTES, Tenant},
     traces,
 };
 use everlog_engine::cluster::Namespace;
+use everlog_proto::{api::workflowservice::v1::GetWorkflowExecutionHistoryRequest, prost::Message as _};
 use everlog_types::access::Role;
 use futures::{FutureExt, future::BoxFuture, stream::BoxStream};
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -151,8 +152,8 @@ impl Api {
 
         let bytes_max = match self.origin {
             Origin::Client if tenant == Tenant::Unauthenticated => OPEN_REQUEST_BYTES_MAX,
-            Origin::Client => REQUEST_BYTES_MAX,
-            Origin::Node => FORWARDED_BYTES_MAX,
+            Origin::Client => self.shared.dynamic.request_bytes_max(),
+            Origin::Node => LARGE_REQUEST_BYTES_MAX + REQUEST_GROWTH_BYTES_MAX,
         };
         let read_until =
             arrived + (timeout.unwrap_or(MESSAGE_WAIT_MAX) + LATE_MESSAGE_WAIT).min(MESSAGE_WAIT_MAX);
@@ -162,6 +163,13 @@ impl Api {
             .map_err(|_| deadline_exceeded())??;
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(deadline_exceeded());
+        }
+
+        // It was read with the limit of the namespace that allows most.
+        if self.origin == Origin::Client && message.len() > REQUEST_BYTES_MAX {
+            nesting::check(method.path, &message)?;
+            let (namespace, _) = decoded_size::of_request(method.path, &message);
+            wire::check_length(message.len(), self.shared.dynamic.settings(namespace).request_bytes_max())?;
         }
 
         // From here on, the message is charged to its namespace.
@@ -207,11 +215,13 @@ struct Observed<'a> {
     method: &'static Method,
     /// Set when the call is counted: as soon as its namespace is known, or when it fails before that.
     namespace: OnceLock<Option<Arc<Namespace>>>,
+    /// Set if the call is counted under another name than its method's.
+    operation: OnceLock<&'static str>,
 }
 
 impl<'a> Observed<'a> {
     fn new(observer: &'a dyn Observer, method: &'static Method) -> Self {
-        Observed { observer, method, namespace: OnceLock::new() }
+        Observed { observer, method, namespace: OnceLock::new(), operation: OnceLock::new() }
     }
 
     /// Counts the call, unless it is counted already.
@@ -223,7 +233,8 @@ impl<'a> Observed<'a> {
 
     fn labels(&self) -> CallLabels<'_> {
         let namespace = self.namespace.get().and_then(Option::as_ref).map(|it| &*it.name);
-        CallLabels { path: self.method.path, operation: self.method.operation, namespace }
+        let operation = self.operation.get().copied().unwrap_or(self.method.operation);
+        CallLabels { path: self.method.path, operation, namespace }
     }
 }
 
@@ -239,9 +250,8 @@ async fn observe(observed: &Observed<'_>, call: impl Future<Output = CallResult>
     });
 
     let response = response.map_err(status::with_short_text);
-    let error = response.as_ref().err().map(|status| code_name(status.code()));
     observed.begin(None);
-    observed.observer.ended(observed.labels(), began.elapsed(), error);
+    observed.observer.ended(observed.labels(), began.elapsed(), response.as_ref().err());
     response
 }
 
@@ -259,6 +269,13 @@ async fn dispatch(
     // Both work on the encoded message, before decoding spends stack and memory on it.
     nesting::check(method.path, &message)?;
     let (namespace, decoded_bytes) = decoded_size::of_request(method.path, &message);
+
+    // As in Temporal, so that waits can be told from slow reads.
+    if method.operation == "GetWorkflowExecutionHistory"
+        && GetWorkflowExecutionHistoryRequest::decode(&message[..]).is_ok_and(|it| it.wait_new_event)
+    {
+        observed.operation.get_or_init(|| "PollWorkflowExecutionHistory");
+    }
 
     // Only existing namespaces become labels, so that a caller cannot create time series at will.
     let is_labeled = client.is_some() && !namespace.is_empty() && caller.may_read(namespace);
@@ -315,38 +332,21 @@ fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-fn unknown_method(path: &str) -> Status {
+/// The error for a path that no service has.
+pub fn unknown_method(path: &str) -> Status {
     let path = path.strip_prefix('/').unwrap_or(path);
     let (service, method) = path.rsplit_once('/').unwrap_or((path, ""));
-    Status::unimplemented(format!("unknown method {method:.64} for service {service:.64}"))
+    let instead = if service.ends_with(".AdminService") {
+        "use `temporal operator` or `everlog cluster` instead of `tctl admin`"
+    } else {
+        "docs/compatibility.md lists the methods"
+    };
+    status::unimplemented(format!("unknown method {method:.64} for service {service:.64}"), instead)
 }
 
 fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
     let text = panic.downcast_ref::<&str>().copied();
     text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no panic message")
-}
-
-/// Returns the metric label for a gRPC code.
-fn code_name(code: Code) -> &'static str {
-    match code {
-        Code::Ok => "ok",
-        Code::Cancelled => "canceled",
-        Code::Unknown => "unknown",
-        Code::InvalidArgument => "invalid_argument",
-        Code::DeadlineExceeded => "deadline_exceeded",
-        Code::NotFound => "not_found",
-        Code::AlreadyExists => "already_exists",
-        Code::PermissionDenied => "permission_denied",
-        Code::ResourceExhausted => "resource_exhausted",
-        Code::FailedPrecondition => "failed_precondition",
-        Code::Aborted => "aborted",
-        Code::OutOfRange => "out_of_range",
-        Code::Unimplemented => "unimplemented",
-        Code::Internal => "internal",
-        Code::Unavailable => "unavailable",
-        Code::DataLoss => "data_loss",
-        Code::Unauthenticated => "unauthenticated",
-    }
 }
 
 /// Defines a service type for tonic's router.

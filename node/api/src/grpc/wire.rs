@@ -109,11 +109,17 @@ pub async fn read(
 
 fn announced_length(received: &[u8], bytes_max: usize) -> Result<usize, Status> {
     let length = u32::from_be_bytes([received[1], received[2], received[3], received[4]]) as usize;
+    check_length(length, bytes_max)?;
+    Ok(length)
+}
+
+/// Fails with grpc-go's error, by which SDKs recognize a message that is too large.
+pub(crate) fn check_length(length: usize, bytes_max: usize) -> Result<(), Status> {
     if length > bytes_max {
         let text = format!("grpc: received message larger than max ({length} vs. {bytes_max})");
         return Err(Status::resource_exhausted(text));
     }
-    Ok(length)
+    Ok(())
 }
 
 fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {

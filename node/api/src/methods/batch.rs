@@ -58,6 +58,12 @@ pub(crate) async fn start(scope: Scope, mut request: StartBatchOperationRequest)
         return Err(invalid("WorkflowId exceeds length limit."));
     }
 
+    if let Some(limit) = scope.call.shared.api(&scope.namespace.name).batch_rate {
+        let requested = request.max_operations_per_second;
+        request.max_operations_per_second =
+            if requested > 0.0 { requested.min(limit as f32) } else { limit as f32 };
+    }
+
     let start = Request::StartBatch {
         namespace_id: scope.namespace_id().clone(),
         request_bytes: decoded_size::of_decoded(&request).try_into().unwrap_or(u32::MAX),

@@ -78,7 +78,12 @@ fn check(
             Some(callback::Variant::NexusHandler(_)) => {
                 return rejected("unsupported callback variant: *common.Callback_NexusHandler_");
             }
-            None => return Err(Status::unimplemented("unknown callback variant: <nil>")),
+            None => {
+                return Err(crate::status::unimplemented(
+                    "unknown callback variant: <nil>",
+                    "use a Nexus callback",
+                ));
+            }
         };
 
         if nexus.url.len() > url_bytes_max {

@@ -89,6 +89,7 @@ pub(crate) async fn create_version(
     }
 
     let entity_request = DeploymentRequest::CreateVersion {
+        evicted: None,
         build_id: version.build_id,
         request_id: request.request_id,
         identity: request.identity,
@@ -218,6 +219,7 @@ pub(crate) async fn set_current(
     let ignores_missing = request.ignore_missing_task_queues;
     let busy = busy(&scope, &request.deployment_name, build_id.as_deref(), ignores_missing).await?;
     let entity_request = typed::deployment::set_current(SetCurrent {
+        evicted: None,
         build_id,
         identity: request.identity.clone(),
         conflict_token: request.conflict_token.clone(),
@@ -253,6 +255,7 @@ pub(crate) async fn set_ramping(
     let busy = busy(&scope, &request.deployment_name, build_id.as_deref(), ignores_missing).await?;
     let is_unset = build_id.is_none() && request.percentage == 0.0;
     let entity_request = typed::deployment::set_ramping(SetRamping {
+        evicted: None,
         busy,
         ramp: if is_unset { None } else { Some(Ramp { build_id, percentage: request.percentage }) },
         identity: request.identity.clone(),

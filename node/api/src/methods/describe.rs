@@ -141,7 +141,10 @@ fn info(state: &StateReply) -> WorkflowExecutionInfo {
         most_recent_worker_version_stamp: if execution.builds.latest.is_empty() {
             None
         } else {
-            Some(WorkerVersionStamp { build_id: execution.builds.latest.clone(), use_versioning: false })
+            Some(WorkerVersionStamp {
+                build_id: execution.builds.latest.clone(),
+                use_versioning: execution.builds.is_latest_versioned,
+            })
         },
         ..WorkflowExecutionInfo::default()
     }
@@ -193,8 +196,8 @@ fn extended(execution: &Execution, now: Time, with_signals: bool) -> WorkflowExe
     let mut request_id_infos: HashMap<_, _> = attached.collect();
     request_id_infos.insert(execution.origin.request_id.clone(), started);
     if with_signals {
-        let signals = execution.requests.signal_ids.iter().filter_map(|(id, event_id)| {
-            let event_id = (*event_id)?;
+        let signals = execution.requests.signal_ids.iter().filter_map(|(id, signal)| {
+            let event_id = signal.event_id?;
             let event_type = EventType::WorkflowExecutionSignaled as i32;
             Some((id.clone(), RequestIdInfo { event_type, event_id, buffered: event_id == 0 }))
         });

@@ -24,7 +24,7 @@ pub(crate) fn check_enabled(scope: &Scope) -> Result<(), Status> {
     let of_updates = ["UpdateWorkflowExecution", "PollWorkflowExecutionUpdate", "ExecuteMultiOperation"];
 
     let feature = if !api.standalone_activities && method.contains("ActivityExecution") {
-        return Err(Status::unimplemented("Standalone activity is disabled"));
+        return Err(status::disabled("Standalone activity is disabled", "activity.enableStandalone"));
     } else if !api.schedules && method.contains("Schedule") {
         "Schedules are"
     } else if !api.batches && method.contains("BatchOperation") {
@@ -40,7 +40,10 @@ pub(crate) fn check_enabled(scope: &Scope) -> Result<(), Status> {
 }
 
 fn rules(method: &str) -> CallResult {
-    Err(Status::unimplemented(format!("method {method} not supported")))
+    Err(status::unimplemented(
+        format!("method {method} not supported"),
+        "pause activities with `temporal activity pause`",
+    ))
 }
 
 pub(crate) async fn create_rule(_: Scope, _: CreateWorkflowRuleRequest) -> CallResult {
@@ -64,11 +67,17 @@ pub(crate) async fn trigger_rule(_: Scope, _: TriggerWorkflowRuleRequest) -> Cal
 }
 
 pub(crate) async fn fetch_worker_config(_: Scope, _: FetchWorkerConfigRequest) -> CallResult {
-    Err(Status::unimplemented("FetchWorkerConfig command is not enabled."))
+    Err(status::unimplemented(
+        "FetchWorkerConfig command is not enabled.",
+        "configure the worker in its own code",
+    ))
 }
 
 pub(crate) async fn update_worker_config(_: Scope, _: UpdateWorkerConfigRequest) -> CallResult {
-    Err(Status::unimplemented("UpdateWorkerConfig command is not enabled."))
+    Err(status::unimplemented(
+        "UpdateWorkerConfig command is not enabled.",
+        "configure the worker in its own code",
+    ))
 }
 
 pub(crate) async fn list_archived(_: Scope, _: ListArchivedWorkflowExecutionsRequest) -> CallResult {

@@ -33,8 +33,6 @@ use crate::call::{CallResult, Scope, encode};
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Maximum length of a filter. Every shard parses it for each read.
 const FILTER_BYTES_MAX: usize = 64 << 10;
-/// A long poll returns this long before its deadline.
-const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A cursor's kind and version.
 const CURSOR_PREFIX: [u8; 2] = [b'c', 1];
@@ -79,8 +77,7 @@ pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult
         events_max: events_max.unwrap_or(PAGE_EVENTS_MAX).min(PAGE_EVENTS_MAX),
     };
 
-    let timeout = scope.call.remaining().map_or(WAIT_MAX, |left| left.saturating_sub(DEADLINE_MARGIN));
-    let until = Instant::now() + timeout.min(WAIT_MAX);
+    let until = Instant::now() + scope.call.long_poll_timeout(WAIT_MAX);
     loop {
         let page = backend.event_log.read(&query).await?;
         if !request.wait || !page.events.is_empty() || Instant::now() >= until {

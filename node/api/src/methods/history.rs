@@ -7,8 +7,6 @@
 //! because in Temporal it is already in the history. The Scheduled and Started events of a retried (transient) task are
 //! shown only to clients that replay: the worker received them, and a replay without them would end too early.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use everlog_engine::{
     typed,
@@ -36,7 +34,7 @@ use tonic::Status;
 
 use crate::{
     backend::{HistoryRead, Order},
-    call::{CallResult, Scope},
+    call::{CallResult, LONG_POLL_MARGIN, Scope},
     checks::validate,
     methods::{
         events::{Page, first_page, read_page, with_message},
@@ -49,8 +47,6 @@ use crate::{
 
 /// The field number of `history` in both responses.
 const HISTORY: u32 = 1;
-/// A long poll returns this long before the caller's deadline.
-pub(crate) const LONG_POLL_MARGIN: Duration = Duration::from_secs(1);
 
 pub(crate) async fn forward(scope: Scope, request: GetWorkflowExecutionHistoryRequest) -> CallResult {
     let execution = validate::execution(request.execution.as_ref())?;
@@ -301,10 +297,7 @@ impl Read<'_> {
     /// Waits until `until` holds or the long poll times out, and returns the run's state.
     async fn watch(&self, shard: ShardId, until: Until) -> Result<StateReply, RouteError> {
         let timeout_max = self.scope.call.shared.api(&self.scope.namespace.name).history_poll_timeout;
-        let remaining = self.scope.call.remaining().unwrap_or(timeout_max + LONG_POLL_MARGIN);
-        // SDKs poll again with the time that is left, so even the last second must be spent waiting.
-        let margin = if remaining > LONG_POLL_MARGIN { LONG_POLL_MARGIN } else { remaining / 10 };
-        let timeout = (remaining - margin).min(timeout_max);
+        let timeout = self.scope.call.long_poll_timeout(timeout_max);
 
         let watch = typed::workflow::watch(
             self.run_id.clone(),

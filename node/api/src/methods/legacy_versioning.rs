@@ -62,5 +62,5 @@ fn denied(why: &str) -> CallResult {
 
 fn rejected_deployments() -> CallResult {
     let why = "Deployments are deprecated and no longer supported, use Worker Deployments instead";
-    Err(status::of_reject(Reject::Unimplemented(why.to_owned())))
+    Err(status::unimplemented(why, "see `temporal worker deployment`"))
 }

@@ -54,6 +54,8 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
         data: request.data,
         active_cluster_name: request.active_cluster_name,
         clusters: request.clusters,
+        history_archival_state: request.history_archival_state,
+        visibility_archival_state: request.visibility_archival_state,
         workflow_execution_retention_period: Some(proto_duration(retention)),
         ..Default::default()
     };
@@ -66,7 +68,10 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
     call.caller.check(&shared.backend, call.requirement, None)?;
 
     match shared.backend.metadata.change(cluster::Request::RegisterNamespace(Proto(supported))).await {
-        Ok(_) => Ok(encode(&RegisterNamespaceResponse {})),
+        Ok(_) => {
+            warn_of_archival(shared, &name);
+            Ok(encode(&RegisterNamespaceResponse {}))
+        }
         // Another node registered the name concurrently; report it with the same text.
         Err(CallError::Reject(Reject::NamespaceAlreadyExists(_))) => Err(status::of_reject(taken())),
         Err(error) => Err(error.into()),
@@ -149,6 +154,7 @@ pub(crate) async fn update(call: Call, mut request: UpdateNamespaceRequest) -> C
     }
 
     let updated = change_namespace(shared, &namespace, request).await?;
+    warn_of_archival(shared, &updated.name);
     let description = description(&call, &updated);
     Ok(encode(&UpdateNamespaceResponse {
         namespace_info: description.namespace_info,
@@ -237,6 +243,13 @@ pub(crate) async fn describe_restore(call: Call, request: DescribeNamespaceResto
 async fn find(shared: &Shared, name: &str, id: &str) -> Result<Arc<Namespace>, Status> {
     shared.refresh().await?;
     shared.cluster().namespace_by(name, id).cloned().map_err(status::of_reject)
+}
+
+fn warn_of_archival(shared: &Shared, name: &str) {
+    if let Some(warning) = shared.cluster().namespace(name).ok().and_then(|it| cluster::archival_warning(it))
+    {
+        tracing::warn!("{warning}");
+    }
 }
 
 fn check_unprotected(shared: &Shared, name: &str) -> Result<(), Status> {

@@ -60,7 +60,7 @@ pub(crate) fn check_enabled(scope: &Scope) -> Result<(), Status> {
     if scope.call.shared.api(&scope.namespace.name).standalone_nexus_operations {
         return Ok(());
     }
-    Err(Status::unimplemented("Standalone Nexus operation is disabled"))
+    Err(crate::status::disabled("Standalone Nexus operation is disabled", "nexusoperation.enableStandalone"))
 }
 
 pub(crate) async fn start(mut scope: Scope, mut request: StartNexusOperationExecutionRequest) -> CallResult {

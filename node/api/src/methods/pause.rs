@@ -16,7 +16,10 @@ use crate::{
 pub(crate) async fn pause(scope: Scope, request: PauseWorkflowExecutionRequest) -> CallResult {
     let name = &scope.namespace.name;
     if !scope.call.shared.api(name).workflow_pause {
-        return Err(Status::unimplemented(format!("workflow pause is not enabled for namespace: {name}")));
+        return Err(crate::status::disabled(
+            format!("workflow pause is not enabled for namespace: {name}"),
+            "frontend.WorkflowPauseEnabled",
+        ));
     }
     check_lengths(&request.reason, &request.request_id, &request.identity, &scope.limits)?;
     validate::loaded(&request.workflow_id, &request.run_id)?;

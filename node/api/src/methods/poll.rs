@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use everlog_common::random;
+use everlog_engine::deployment::WorkerVersion;
 use everlog_proto::api::{
     common::v1::WorkerVersionStamp,
     deployment::v1::WorkerDeploymentOptions,
@@ -21,17 +22,23 @@ use tonic::{Code, Status};
 
 use crate::{
     backend::{POLL_ID, Poll},
-    call::{CallResult, Scope, encode},
+    call::{CallResult, LONG_POLL_MARGIN, Scope, encode},
     checks::validate,
-    methods::{events, history::LONG_POLL_MARGIN},
+    methods::events,
     route::{Retry, RouteError, to_leader},
 };
 
 /// The minimum poll timeout. With a shorter one, the poll would return before a task could arrive.
 const TIMEOUT_MIN: Duration = Duration::from_secs(2);
+const STANDBY_POLL_TIMEOUT: Duration = Duration::from_secs(5);
+const STANDBY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQueueRequest) -> CallResult {
     check_timeout(&scope)?;
+    if scope.namespace.is_standby() {
+        return await_cutover(&scope).await;
+    }
+
     validate::identity(&request.identity, &scope.limits)?;
     #[allow(deprecated)]
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
@@ -78,6 +85,10 @@ pub(crate) async fn workflow_task(scope: Scope, mut request: PollWorkflowTaskQue
 
 pub(crate) async fn activity_task(scope: Scope, mut request: PollActivityTaskQueueRequest) -> CallResult {
     check_timeout(&scope)?;
+    if scope.namespace.is_standby() {
+        return await_cutover(&scope).await;
+    }
+
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?.clone();
     validate::identity(&request.identity, &scope.limits)?;
     #[allow(deprecated)]
@@ -118,6 +129,10 @@ pub(super) fn finalize_activity_task(scope: &Scope, task: &mut PollActivityTaskQ
 
 pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequest) -> CallResult {
     check_timeout(&scope)?;
+    if scope.namespace.is_standby() {
+        return await_cutover(&scope).await;
+    }
+
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?.clone();
     validate::identity(&request.identity, &scope.limits)?;
     #[allow(deprecated)]
@@ -129,7 +144,9 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
     }
 
     let build_id = stamp.map(|stamp| stamp.build_id).unwrap_or_default();
-    let deployment = request.deployment_options.clone();
+    // A control queue belongs to one worker, so nothing is routed to it by version.
+    let deployment =
+        request.deployment_options.clone().filter(|_| queue.kind() != TaskQueueKind::WorkerCommands);
     let poll = Poll {
         build_id,
         deployment,
@@ -145,6 +162,15 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
         Ok(encode(&*task))
     })
     .await
+}
+
+/// Returns an empty response of any kind of poll, soon after the namespace has become active or else after a while.
+async fn await_cutover(scope: &Scope) -> CallResult {
+    let until = Instant::now() + scope.call.long_poll_timeout(STANDBY_POLL_TIMEOUT);
+    while Instant::now() < until && scope.call.shared.cluster().suspended.contains(scope.namespace_id()) {
+        tokio::time::sleep(STANDBY_CHECK_INTERVAL).await;
+    }
+    Ok(bytes::Bytes::new())
 }
 
 fn check_timeout(scope: &Scope) -> Result<(), Status> {
@@ -230,6 +256,17 @@ pub(crate) fn worker_version(
     if build_id.len() > scope.call.shared.api(&scope.namespace.name).build_id_bytes_max {
         return Err(Status::invalid_argument(
             "Build ID exceeds configured limit.workerBuildIdSize, use a shorter build ID.",
+        ));
+    }
+
+    // Served like an unversioned worker, it would get the workflows of incompatible builds.
+    if use_versioning && WorkerVersion::of_worker(deployment).is_none() {
+        tracing::warn!(
+            namespace = scope.namespace.name,
+            "rejected a worker that uses versioning by build id"
+        );
+        return Err(Status::failed_precondition(
+            "this server has no versioning by build id; give the worker deployment options, or turn its versioning off",
         ));
     }
 

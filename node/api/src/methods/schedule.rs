@@ -18,9 +18,7 @@ use everlog_engine::{
 };
 use everlog_proto::{
     api::{
-        enums::v1::WorkflowIdReusePolicy,
         schedule::v1::{Schedule, schedule_action::Action},
-        workflow::v1::NewWorkflowExecutionInfo,
         workflowservice::v1::{
             CountSchedulesRequest, CountSchedulesResponse, CreateScheduleRequest, CreateScheduleResponse,
             DeleteScheduleRequest, DeleteScheduleResponse, DescribeScheduleRequest,
@@ -50,8 +48,6 @@ const SEARCHES_MAX: usize = 100;
 const ID_PREFIX: &str = "temporal-sys-scheduler:";
 /// The argument type of Temporal's scheduler workflow. The argument type of an update has a name of the same length.
 const ARGUMENTS_TYPE: &str = "temporal.server.api.schedule.v1.StartScheduleArgs";
-/// A sample of the suffix that is appended to the workflow ids of actions, for the length check.
-const NOMINAL_TIME: &str = "-2009-11-10T23:00:00Z";
 
 pub(crate) async fn create(mut scope: Scope, mut request: CreateScheduleRequest) -> CallResult {
     if request.request_id.is_empty() {
@@ -139,10 +135,9 @@ pub(crate) async fn delete(scope: Scope, request: DeleteScheduleRequest) -> Call
 
 pub(crate) async fn describe(scope: Scope, request: DescribeScheduleRequest) -> CallResult {
     check_id(&request.schedule_id)?;
-    call_leader(&scope, &request.schedule_id, Retry::Safe, typed::schedule::describe(), &|described| {
-        encode(&*described)
-    })
-    .await
+    let describe =
+        if scope.namespace.is_standby() { typed::schedule::read() } else { typed::schedule::describe() };
+    call_leader(&scope, &request.schedule_id, Retry::Safe, describe, &|described| encode(&*described)).await
 }
 
 pub(crate) async fn matching_times(scope: Scope, request: ListScheduleMatchingTimesRequest) -> CallResult {
@@ -253,22 +248,7 @@ fn check_action(scope: &Scope, schedule: &mut Schedule) -> Result<(), Status> {
         return Ok(());
     };
 
-    let NewWorkflowExecutionInfo { workflow_id, workflow_type, task_queue, .. } = &mut *action;
-    let limits = &scope.limits;
-    validate::new_workflow_id(&format!("{workflow_id}{NOMINAL_TIME}"), limits)?;
-    validate::workflow_type(workflow_type.as_ref(), limits)?;
-    validate::start_queue(task_queue, limits)?;
-    validate::timeout(&mut action.workflow_execution_timeout, "WorkflowExecutionTimeoutSeconds")?;
-    validate::timeout(&mut action.workflow_run_timeout, "WorkflowRunTimeoutSeconds")?;
-    validate::timeout(&mut action.workflow_task_timeout, "WorkflowTaskTimeoutSeconds")?;
-
-    if !action.cron_schedule.is_empty() {
-        return Err(Status::invalid_argument("Scheduled workflow must not contain CronSchedule"));
-    }
-    let allowed = [WorkflowIdReusePolicy::Unspecified, WorkflowIdReusePolicy::AllowDuplicate];
-    if !allowed.contains(&action.workflow_id_reuse_policy()) {
-        return Err(Status::invalid_argument("Scheduled workflow must not contain WorkflowIDReusePolicy"));
-    }
+    validate::scheduled_workflow(action, &scope.limits)?;
     search_attributes::check(scope, action.search_attributes.as_mut())?;
     Ok(())
 }
@@ -300,7 +280,8 @@ fn create_args_size(scope: &Scope, request: &CreateScheduleRequest, schedule_byt
 fn update_args_size(request: &UpdateScheduleRequest, schedule_bytes: usize) -> usize {
     let token = request.conflict_token.as_slice().try_into().map_or(0, u64::from_be_bytes);
     let attributes = request.search_attributes.as_ref().map_or(0, |given| field_len(given.encoded_len()));
-    field_len(schedule_bytes) + field_len_of_number(token) + attributes
+    let memo = request.memo.as_ref().map_or(0, |memo| field_len(memo.encoded_len()));
+    field_len(schedule_bytes) + field_len_of_number(token) + attributes + memo
 }
 
 /// Checks arguments of `bytes` bytes against the blob size limit, as Temporal measures them: wrapped in `Payloads`.

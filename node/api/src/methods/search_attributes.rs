@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::{
     call::Scope,
-    checks::search_attributes::{check_names, check_value, invalid, kind_of},
+    checks::search_attributes::{check_names, check_value, invalid, is_list_of_texts, kind_of},
 };
 
 /// The payload metadata key for the value's type.
@@ -116,8 +116,11 @@ fn check_fields(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<
         ));
     }
 
+    let allows_lists = scope.call.shared.api(&scope.namespace.name).attribute_lists;
     for (name, payload) in fields {
-        if let Some(kind) = kind_of(name, &custom) {
+        if let Some(kind) = kind_of(name, &custom)
+            && !(allows_lists && custom.contains_key(name) && is_list_of_texts(kind, payload))
+        {
             check_value(name, kind, payload)?;
         }
     }

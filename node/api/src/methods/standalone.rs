@@ -1,7 +1,5 @@
 //! Routing, long polls and validation that standalone activities and standalone Nexus operations share.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use everlog_common::random;
 use everlog_engine::{
@@ -24,9 +22,6 @@ use crate::{
     call::{CallResult, Scope},
     route::{Retry, RouteError, to_leader},
 };
-
-/// A long poll returns this long before the caller's deadline, so that the response arrives in time.
-const POLL_BUFFER: Duration = Duration::from_secs(1);
 
 /// Sends a request to a standalone entity in a shard that this node leads.
 pub(crate) async fn call_local<T>(
@@ -85,11 +80,9 @@ pub(crate) fn timeout_ms(scope: &Scope, kind: Kind) -> u64 {
     let api = scope.call.shared.api(&scope.namespace.name);
     let timeout_max = match kind {
         Kind::Activity => api.activity_poll_timeout,
-        Kind::Operation => api.history_poll_timeout,
+        Kind::Operation => api.operation_poll_timeout,
     };
-    let timeout =
-        scope.call.remaining().map_or(timeout_max, |remaining| remaining.saturating_sub(POLL_BUFFER));
-    timeout.min(timeout_max).as_millis() as u64
+    scope.call.long_poll_timeout(timeout_max).as_millis() as u64
 }
 
 /// Generates a missing request id before routing, so that retries are idempotent. Returns whether it was missing.

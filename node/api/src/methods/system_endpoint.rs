@@ -38,7 +38,10 @@ pub(crate) fn check(scope: &Scope, command: &ScheduleNexusOperationCommandAttrib
 
     let own = &scope.namespace.name;
     if !scope.call.shared.api(own).signal_with_start_from_workflow {
-        return Err(Status::unimplemented("SignalWithStart operation is disabled"));
+        return Err(crate::status::disabled(
+            "SignalWithStart operation is disabled",
+            "history.enableSignalWithStartFromWorkflow",
+        ));
     }
 
     let mut request = request_of(command.input.as_ref())?;

@@ -15,9 +15,9 @@ use everlog_types::{id::ShardId, key::WorkflowKey};
 use tonic::Status;
 
 use crate::{
-    call::{CallResult, Scope, encode},
+    call::{CallResult, LONG_POLL_MARGIN, Scope, encode},
     checks::validate,
-    methods::{history::LONG_POLL_MARGIN, workflow::call_local_within},
+    methods::workflow::call_local_within,
     route::{Retry, RouteError, to_leader},
 };
 
@@ -48,7 +48,10 @@ pub(crate) fn check(scope: &Scope, config: &mut Option<TimeSkippingConfig>) -> R
 
 fn check_is_on(scope: &Scope) -> Result<(), Status> {
     if !scope.call.shared.api(&scope.namespace.name).time_skipping {
-        return Err(Status::unimplemented("The Time-Skipping feature is not enabled for namespace."));
+        return Err(crate::status::disabled(
+            "The Time-Skipping feature is not enabled for namespace.",
+            "frontend.WorkflowTimeSkippingEnabled",
+        ));
     }
     Ok(())
 }

@@ -35,9 +35,9 @@ use tonic::Status;
 
 use crate::{
     backend::{CallError, HistoryRead},
-    call::{CallResult, Scope, encode},
+    call::{CallResult, LONG_POLL_MARGIN, Scope, encode},
     checks::validate,
-    methods::{callbacks, events::read_page, history::LONG_POLL_MARGIN, links::request_link},
+    methods::{callbacks, events::read_page, links::request_link},
     route::{Retry, RouteError, to_leader},
     status,
 };

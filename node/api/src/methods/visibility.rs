@@ -87,7 +87,22 @@ pub(crate) async fn list_closed(scope: Scope, request: ListClosedWorkflowExecuti
 }
 
 pub(crate) async fn count(scope: Scope, request: CountWorkflowExecutionsRequest) -> CallResult {
+    if selects_all_schedules(&request.query) {
+        return Ok(encode(&count_rows(&scope, ListKind::Schedules, "").await?));
+    }
     Ok(encode(&count_rows(&scope, ListKind::Workflows, &request.query).await?))
+}
+
+/// Whether a query selects Temporal's scheduler workflows, by which scripts count the schedules.
+fn selects_all_schedules(query: &str) -> bool {
+    const DIVISION: &str = "temporalnamespacedivision=temporalscheduler";
+    const RUNNING: &str = "executionstatus=running";
+    if !query.contains("TemporalScheduler") {
+        return false;
+    }
+
+    let bare = query.replace([' ', '"', '\'', '`', '(', ')'], "").to_lowercase();
+    [DIVISION, &format!("{DIVISION}and{RUNNING}"), &format!("{RUNNING}and{DIVISION}")].contains(&&*bare)
 }
 
 /// Counts the matching rows. The responses for all kinds have the same fields as the one for workflows.

@@ -2,11 +2,11 @@
 
 mod paged;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use everlog_engine::{
-    deployment::{DeploymentKey, WorkerVersion},
+    deployment::WorkerVersion,
     typed::{self, Typed},
     workflow::{
         nexus::SYSTEM_ENDPOINT,
@@ -16,7 +16,7 @@ use everlog_engine::{
 use everlog_proto::api::{
     command::v1::{Command, command::Attributes},
     deployment::v1::WorkerDeploymentOptions,
-    enums::v1::{TaskQueueType, VersioningBehavior, WorkerVersioningMode},
+    enums::v1::{VersioningBehavior, WorkerVersioningMode},
     failure::v1::{ApplicationFailureInfo, Failure, ServerFailureInfo, failure::FailureInfo},
     workflowservice::v1::{
         RespondWorkflowTaskCompletedRequest, RespondWorkflowTaskFailedRequest,
@@ -169,19 +169,11 @@ fn namespaces(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> R
     }
 
     let endpoints = endpoints(scope, request);
-    let queues = queues_of_worker(scope, request.deployment_options.as_ref());
     #[allow(deprecated, reason = "older workers set this field")]
     let binary = &request.binary_checksum;
     let bad_binary = scope.namespace.bad_binaries.contains_key(binary).then(|| binary.clone());
 
-    Ok(Namespaces {
-        own: scope.namespace.name.clone(),
-        ids,
-        endpoints,
-        queues,
-        bad_binary,
-        ..Namespaces::default()
-    })
+    Ok(Namespaces { own: scope.namespace.name.clone(), ids, endpoints, bad_binary, ..Namespaces::default() })
 }
 
 /// Resolves the Nexus endpoints that commands refer to, omitting those that this node does not know.
@@ -197,16 +189,6 @@ fn endpoints(scope: &Scope, request: &RespondWorkflowTaskCompletedRequest) -> BT
         Some((name.clone(), scope.call.shared.cluster().endpoint_by_name(name)?.id.clone()))
     });
     known.collect()
-}
-
-/// Returns the workflow queues of the worker's version. Children and successor runs on them inherit the version.
-fn queues_of_worker(scope: &Scope, worker: Option<&WorkerDeploymentOptions>) -> BTreeSet<String> {
-    let Some(version) = WorkerVersion::of_worker(worker) else { return BTreeSet::new() };
-    let key = DeploymentKey::new(scope.namespace_id(), &version.deployment);
-    let known = scope.call.shared.backend.versioning.deployment(&key);
-    let queues = known.iter().flat_map(|state| state.versions.get(&version.build_id)).flat_map(|v| &v.queues);
-    let workflows = TaskQueueType::Workflow as i32;
-    queues.filter(|queue| queue.kind == workflows).map(|queue| queue.name.clone()).collect()
 }
 
 /// Validates a command's search attributes, or its request to the system endpoint. Also removes null values from the

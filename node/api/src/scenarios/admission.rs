@@ -188,7 +188,8 @@ async fn malformed_requests_and_panics_do_not_stop_the_node() {
     assert_eq!(unknown.code, Code::Unimplemented);
     assert_eq!(
         unknown.message,
-        "unknown method Nope for service temporal.api.workflowservice.v1.WorkflowService"
+        "unknown method Nope for service temporal.api.workflowservice.v1.WorkflowService (Everlog: \
+         docs/compatibility.md lists the methods)"
     );
     let count = CountWorkflowExecutionsRequest { namespace: NAMESPACE.into(), ..Default::default() };
     let panicked = server.call_raw("CountWorkflowExecutions", count.encode_to_vec().into()).await;

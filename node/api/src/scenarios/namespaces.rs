@@ -71,7 +71,10 @@ async fn a_disabled_feature_is_rejected_and_not_advertised() {
     // All these requests have the namespace in their first field.
     let request = DescribeNamespaceRequest { namespace: NAMESPACE.into(), ..Default::default() };
     for (method, rejection) in [
-        ("CountActivityExecutions", "Standalone activity is disabled"),
+        (
+            "CountActivityExecutions",
+            "Standalone activity is disabled (Everlog: enable it with `everlog config set activity.enableStandalone true`)",
+        ),
         ("ListSchedules", "Schedules are disabled on this namespace."),
         ("ListBatchOperations", "Batch operation feature are disabled on this namespace."),
         ("ListWorkerDeployments", "Worker Deployment Versions are disabled on this namespace."),

@@ -1,6 +1,7 @@
 //! The source of an import or export: a Temporal-compatible server, or files.
 
 use std::{
+    collections::BTreeMap,
     fmt, fs,
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -12,16 +13,19 @@ use everlog_api::proto::{WORKFLOW_SERVICE, message_of_json};
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
     enums::v1::{PendingWorkflowTaskState, WorkflowExecutionStatus},
-    history::v1::{History, history_event::Attributes},
+    history::v1::{History, HistoryEvent, history_event::Attributes},
+    workflow::v1::WorkflowExecutionInfo,
     workflowservice::v1::{
         DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse,
-        GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse, ListSchedulesRequest,
-        ListSchedulesResponse, ListWorkflowExecutionsRequest, ListWorkflowExecutionsResponse,
+        GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
+        ListWorkflowExecutionsRequest, ListWorkflowExecutionsResponse,
     },
 };
-use everlog_server::admin::import::EVENTS_MAX;
+use everlog_proto::cluster::SourceRevision;
+use everlog_server::admin::import::{EVENTS_MAX, SCHEDULED_BY};
 use everlog_state::base::event::{event_type, is_close};
 use everlog_types::time::Time;
+use tonic::{Code, Status};
 
 use crate::{
     client::{Client, TIMEOUT},
@@ -44,8 +48,17 @@ pub(super) struct Selection {
     query: Option<String>,
 }
 
+impl Selection {
+    /// The selection as a query. Empty for all runs.
+    pub(super) fn query(&self) -> String {
+        let of_id = |id: &String| format!("WorkflowId = '{}'", id.replace('\\', "\\\\").replace('\'', "''"));
+        self.workflow_id.as_ref().map(of_id).or(self.query.clone()).unwrap_or_default()
+    }
+}
+
 pub(super) enum Source {
-    Server(Client, Selection),
+    /// With the query that selects the runs.
+    Server(Client, String),
     /// With the workflow id for histories that lack one, as those of older servers do.
     Files(Vec<PathBuf>, Option<String>),
 }
@@ -58,6 +71,8 @@ pub(super) struct Listed {
     pub parent: Option<String>,
     /// The close time, which orders the runs of a workflow id. Start times do not, since a reset copies them.
     pub end: Time,
+    /// Whether a schedule has started it.
+    pub is_scheduled: bool,
     file: PathBuf,
 }
 
@@ -80,7 +95,10 @@ impl fmt::Display for Listed {
 impl Source {
     pub(super) async fn list(&self) -> Result<Vec<Listed>> {
         let (paths, id) = match self {
-            Source::Server(client, selection) => return list(client, selection).await,
+            Source::Server(client, query) if query.is_empty() => return list_all(client, "").await,
+            Source::Server(client, query) => {
+                return list_pages(client, query).await.map(listed).map_err(unreadable);
+            }
             Source::Files(paths, id) => (paths, id.as_deref()),
         };
 
@@ -92,21 +110,6 @@ impl Source {
         Ok(listed)
     }
 
-    /// Counts the schedules of a server. `None` for files, or if the server does not list them.
-    pub(super) async fn count_schedules(&self) -> Option<usize> {
-        let Source::Server(client, _) = self else { return None };
-        let mut request = ListSchedulesRequest { namespace: client.namespace.clone(), ..Default::default() };
-        let mut count = 0;
-        loop {
-            let page: ListSchedulesResponse = call(client, "ListSchedules", &request).await.ok()?;
-            count += page.schedules.len();
-            request.next_page_token = page.next_page_token;
-            if request.next_page_token.is_empty() {
-                return Some(count);
-            }
-        }
-    }
-
     pub(super) async fn read(&self, listed: &Listed) -> Result<Run> {
         match self {
             Source::Server(client, _) => read(client, &listed.execution).await,
@@ -115,49 +118,155 @@ impl Source {
     }
 }
 
-async fn list(client: &Client, selection: &Selection) -> Result<Vec<Listed>> {
-    let of_id = |id: &String| format!("WorkflowId = '{}'", id.replace('\\', "\\\\").replace('\'', "''"));
-    let query = selection.workflow_id.as_ref().map(of_id).or(selection.query.clone()).unwrap_or_default();
-    let mut request =
-        ListWorkflowExecutionsRequest { namespace: client.namespace.clone(), query, ..Default::default() };
+/// Lists the user's runs that match a condition, which may be empty. The list may lag behind the runs.
+pub(super) async fn list_all(client: &Client, condition: &str) -> Result<Vec<Listed>> {
+    const DIVIDED: &str = "TemporalNamespaceDivision IS NOT NULL";
 
+    let mut infos = list_pages(client, condition).await.map_err(unreadable)?;
+
+    // The default list omits these. Most are the server's own, and some servers do not allow the query.
+    let query =
+        if condition.is_empty() { DIVIDED.to_owned() } else { format!("{DIVIDED} AND ({condition})") };
+    let divided = match list_pages(client, &query).await {
+        Err(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => Vec::new(),
+        listed => listed.map_err(unreadable)?,
+    };
+    let is_of_user = |name: &str| !name.is_empty() && !name.starts_with("temporal-sys-");
+    infos.extend(
+        divided.into_iter().filter(|info| info.r#type.as_ref().is_some_and(|it| is_of_user(&it.name))),
+    );
+    Ok(listed(infos))
+}
+
+fn listed(infos: Vec<WorkflowExecutionInfo>) -> Vec<Listed> {
     // A run that closes during the listing appears twice.
-    let mut runs = std::collections::BTreeMap::new();
+    let mut runs = BTreeMap::new();
+    for info in infos {
+        let execution = info.execution.clone().unwrap_or_default();
+        let listed = Listed {
+            execution: execution.clone(),
+            end: close_time(&info),
+            is_scheduled: is_scheduled(&info),
+            parent: info.parent_execution.map(|parent| parent.workflow_id),
+            file: PathBuf::new(),
+        };
+        runs.insert((execution.workflow_id, execution.run_id), listed);
+    }
+    runs.into_values().collect()
+}
+
+async fn list_pages(client: &Client, query: &str) -> Result<Vec<WorkflowExecutionInfo>, Status> {
+    let namespace = client.namespace.clone();
+    let mut request = ListWorkflowExecutionsRequest { namespace, query: query.into(), ..Default::default() };
+    let mut infos = Vec::new();
     loop {
-        let page: ListWorkflowExecutionsResponse = call(client, "ListWorkflowExecutions", &request).await?;
-        for info in page.executions {
-            let execution = info.execution.unwrap_or_default();
-            let parent = info.parent_execution.map(|parent| parent.workflow_id);
-            let end = info.close_time.as_ref().map_or(Time::NEVER, Time::from_proto);
-            runs.insert(execution.run_id.clone(), Listed { execution, parent, end, file: PathBuf::new() });
-        }
+        let page: ListWorkflowExecutionsResponse =
+            try_call(client, "ListWorkflowExecutions", &request).await?;
+        infos.extend(page.executions.into_iter().map(|info| WorkflowExecutionInfo { memo: None, ..info }));
 
         request.next_page_token = page.next_page_token;
         if request.next_page_token.is_empty() {
-            return Ok(runs.into_values().collect());
+            return Ok(infos);
         }
     }
 }
 
-/// Reads the description, and the history up to the length that the description reports.
-async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
-    let namespace = client.namespace.clone();
-    let named = Some(execution.clone());
-    let describe =
-        DescribeWorkflowExecutionRequest { namespace: namespace.clone(), execution: named.clone() };
+/// [`Time::NEVER`] for an open run.
+pub(super) fn close_time(info: &WorkflowExecutionInfo) -> Time {
+    let is_open = matches!(info.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused);
+    if is_open { Time::NEVER } else { info.close_time.as_ref().map_or(Time(0), Time::from_proto) }
+}
+
+fn is_scheduled(info: &WorkflowExecutionInfo) -> bool {
+    info.search_attributes.as_ref().is_some_and(|it| it.indexed_fields.contains_key(SCHEDULED_BY))
+}
+
+/// A run as the source holds it now. Unlike a list, this is never stale.
+pub(super) struct Described {
+    pub execution: WorkflowExecution,
+    pub response: DescribeWorkflowExecutionResponse,
+}
+
+impl Described {
+    pub(super) fn info(&self) -> &WorkflowExecutionInfo {
+        self.response.workflow_execution_info.as_ref().expect("a description without it is an error")
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        close_time(self.info()) == Time::NEVER
+    }
+
+    pub(super) fn is_scheduled(&self) -> bool {
+        is_scheduled(self.info())
+    }
+
+    pub(super) fn revision(&self) -> SourceRevision {
+        let info = self.info();
+        SourceRevision { history_length: info.history_length, state_transitions: info.state_transition_count }
+    }
+
+    /// Events that are buffered during a started workflow task are not in the history yet.
+    pub(super) fn has_started_task(&self) -> bool {
+        let task = self.response.pending_workflow_task.as_ref();
+        self.is_open() && task.is_some_and(|task| task.state() == PendingWorkflowTaskState::Started)
+    }
+
+    /// The server would reject the history, so it is not worth reading.
+    pub(super) fn check_length(&self) -> Result<usize> {
+        let length = usize::try_from(self.info().history_length)?;
+        ensure!(length <= EVENTS_MAX, "it has more than {EVENTS_MAX} events");
+        Ok(length)
+    }
+
+    /// Reads the history up to the length that the description reports. `None` if the run has been deleted since.
+    pub(super) async fn read(self, client: &Client) -> Result<Option<Run>> {
+        let length = self.check_length()?;
+        let mut request = GetWorkflowExecutionHistoryRequest {
+            namespace: client.namespace.clone(),
+            execution: Some(self.execution.clone()),
+            skip_archival: true,
+            ..Default::default()
+        };
+
+        let mut events = Vec::new();
+        while events.len() < length {
+            let page: Option<GetWorkflowExecutionHistoryResponse> =
+                find(client, "GetWorkflowExecutionHistory", &request).await?;
+            let Some(page) = page else { return Ok(None) };
+            events.extend(page.history.unwrap_or_default().events);
+            request.next_page_token = page.next_page_token;
+            ensure!(
+                events.len() >= length || !request.next_page_token.is_empty(),
+                "the source returned an incomplete history"
+            );
+        }
+
+        events.truncate(length);
+        Ok(Some(Run { execution: self.execution, history: History { events }, description: self.response }))
+    }
+}
+
+/// Describes a run, or with an empty `run_id` the latest one. `None` if there is none.
+pub(super) async fn describe(client: &Client, workflow_id: &str, run_id: &str) -> Result<Option<Described>> {
+    let execution = Some(WorkflowExecution { workflow_id: workflow_id.into(), run_id: run_id.into() });
+    let request = DescribeWorkflowExecutionRequest { namespace: client.namespace.clone(), execution };
+    let response: Option<DescribeWorkflowExecutionResponse> =
+        find(client, "DescribeWorkflowExecution", &request).await?;
+    let Some(response) = response else { return Ok(None) };
+
+    let execution = response.workflow_execution_info.as_ref().and_then(|info| info.execution.clone());
+    Ok(Some(Described { execution: execution.context("the source returned no execution info")?, response }))
+}
+
+/// Reads a run as soon as no worker holds its workflow task.
+pub(super) async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
+    const GONE: &str = "the source no longer has it";
 
     let began = Instant::now();
-    let (length, description) = loop {
-        let description: DescribeWorkflowExecutionResponse =
-            call(client, "DescribeWorkflowExecution", &describe).await?;
-        let info =
-            description.workflow_execution_info.as_ref().context("the source returned no execution info")?;
-        let is_open =
-            matches!(info.status(), WorkflowExecutionStatus::Running | WorkflowExecutionStatus::Paused);
-        let task = description.pending_workflow_task.as_ref();
-        // Events that are buffered during a started workflow task are not in the history yet.
-        if !is_open || task.is_none_or(|task| task.state() != PendingWorkflowTaskState::Started) {
-            break (usize::try_from(info.history_length)?, description);
+    loop {
+        let described = describe(client, &execution.workflow_id, &execution.run_id).await?.context(GONE)?;
+        if !described.has_started_task() {
+            return described.read(client).await?.context(GONE);
         }
 
         ensure!(
@@ -165,34 +274,53 @@ async fn read(client: &Client, execution: &WorkflowExecution) -> Result<Run> {
             "its workflow task is still running on a worker: stop the workers first"
         );
         tokio::time::sleep(POLL_INTERVAL).await;
-    };
-    ensure!(length <= EVENTS_MAX, "it has more than {EVENTS_MAX} events");
-
-    let mut request =
-        GetWorkflowExecutionHistoryRequest { namespace, execution: named, ..Default::default() };
-    let mut events = Vec::new();
-    while events.len() < length {
-        let page: GetWorkflowExecutionHistoryResponse =
-            call(client, "GetWorkflowExecutionHistory", &request).await?;
-        events.extend(page.history.unwrap_or_default().events);
-        request.next_page_token = page.next_page_token;
-        ensure!(
-            events.len() >= length || !request.next_page_token.is_empty(),
-            "the source returned an incomplete history"
-        );
     }
-
-    events.truncate(length);
-    Ok(Run { execution: execution.clone(), history: History { events }, description })
 }
 
-async fn call<Response: prost::Message + Default + 'static>(
+/// The run that continues, retries or repeats the one that has closed with this event.
+pub(super) fn successor(event: &HistoryEvent) -> Option<&str> {
+    let run_id = match event.attributes.as_ref()? {
+        Attributes::WorkflowExecutionCompletedEventAttributes(a) => &a.new_execution_run_id,
+        Attributes::WorkflowExecutionFailedEventAttributes(a) => &a.new_execution_run_id,
+        Attributes::WorkflowExecutionTimedOutEventAttributes(a) => &a.new_execution_run_id,
+        Attributes::WorkflowExecutionContinuedAsNewEventAttributes(a) => &a.new_execution_run_id,
+        _ => return None,
+    };
+    (!run_id.is_empty()).then_some(run_id)
+}
+
+pub(super) trait Request: prost::Message + Clone + 'static {}
+impl<M: prost::Message + Clone + 'static> Request for M {}
+
+pub(super) trait Response: prost::Message + Default + 'static {}
+impl<M: prost::Message + Default + 'static> Response for M {}
+
+pub(super) async fn try_call<R: Response>(
     client: &Client,
     method: &str,
-    request: &(impl prost::Message + Clone + 'static),
-) -> Result<Response> {
-    let answer = client.call(WORKFLOW_SERVICE, method, request, TIMEOUT).await;
-    answer.map_err(|status| anyhow!("cannot read from the source: {}", status.message()))
+    request: &impl Request,
+) -> Result<R, Status> {
+    client.call(WORKFLOW_SERVICE, method, request, TIMEOUT).await
+}
+
+pub(super) async fn call<R: Response>(client: &Client, method: &str, request: &impl Request) -> Result<R> {
+    try_call(client, method, request).await.map_err(unreadable)
+}
+
+/// Like [`call`], with `None` for something that does not exist.
+pub(super) async fn find<R: Response>(
+    client: &Client,
+    method: &str,
+    request: &impl Request,
+) -> Result<Option<R>> {
+    match try_call(client, method, request).await {
+        Err(status) if status.code() == Code::NotFound => Ok(None),
+        answer => answer.map(Some).map_err(unreadable),
+    }
+}
+
+pub(super) fn unreadable(status: Status) -> anyhow::Error {
+    anyhow!("cannot read from the source: {}", status.message())
 }
 
 /// Lists an unreadable file too; the error is reported when the run is read.
@@ -208,7 +336,7 @@ fn list_file(file: PathBuf, workflow_id: Option<&str>) -> Listed {
     let end =
         history.events.last().filter(|event| is_close(event_type(event))).and_then(|event| event.event_time);
     let end = end.as_ref().map_or(Time::NEVER, Time::from_proto);
-    Listed { execution, parent: parent.map(|parent| parent.workflow_id), end, file }
+    Listed { execution, parent: parent.map(|parent| parent.workflow_id), end, is_scheduled: false, file }
 }
 
 fn read_file(file: &Path, workflow_id: Option<&str>) -> Result<Run> {

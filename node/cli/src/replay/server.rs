@@ -57,6 +57,8 @@ struct ReplayState {
     polled: BTreeSet<String>,
     /// Task queues that timed out without a poller. Later histories for them fail immediately.
     without_pollers: BTreeSet<String>,
+    /// The name of the worker's SDK, unless that is a supported one.
+    unsupported_sdk: Option<String>,
 }
 
 struct Replay {
@@ -154,7 +156,14 @@ impl ReplayServer {
             if let Ok(Ok((verdict, technique))) = time::timeout(timeout, receiver).await {
                 return match verdict {
                     Verdict::Compatible => Ok(technique),
-                    Verdict::Incompatible(why) | Verdict::Inconclusive(why) => Err(why),
+                    Verdict::Incompatible(why) | Verdict::Inconclusive(why) => {
+                        Err(match &self.state().unsupported_sdk {
+                            Some(sdk) => format!(
+                                "the SDK {sdk:?} is not supported, so the history may be valid: {why}"
+                            ),
+                            None => why,
+                        })
+                    }
                 };
             }
         }
@@ -201,8 +210,10 @@ impl ReplayServer {
                 }));
             }
             "PollWorkflowTaskQueue" => {
-                let sdk = head.headers.get("client-name").and_then(|name| name.to_str().ok());
-                let technique = match Technique::of(sdk.unwrap_or_default()) {
+                let sdk =
+                    head.headers.get("client-name").and_then(|name| name.to_str().ok()).unwrap_or_default();
+                self.state().unsupported_sdk = (!Technique::supports(sdk)).then(|| sdk.to_owned());
+                let technique = match Technique::of(sdk) {
                     // Its worker does not answer every such task for a file, and may exit here without harm.
                     Technique::FailingCoreTask => Technique::FailingQuery,
                     technique => technique,

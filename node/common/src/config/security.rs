@@ -26,6 +26,9 @@ pub enum Mode {
     Required,
 }
 
+/// Stands for every certificate of the authority, in a list of names.
+pub const ANY_NAME: &str = "*";
+
 /// PEM files, which are reloaded when they change.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
@@ -37,7 +40,7 @@ pub struct Tls {
     /// The certificate authority that must have signed the other side's certificate.
     pub authority: Option<PathBuf>,
     /// The other side's certificate must have one of these names. Empty means that a client needs no certificate, and a
-    /// peer needs the name [`PEER_NAME`].
+    /// peer needs the name [`PEER_NAME`]. [`ANY_NAME`] admits every certificate of the authority.
     #[serde(default)]
     pub names: Vec<String>,
 }
@@ -137,6 +140,14 @@ impl Config {
             ));
         }
 
+        if !self.is_api_restricted() && self.api.tls.as_ref().is_some_and(|tls| tls.authority.is_some()) {
+            warnings.push(
+                "`[api.tls]` has an `authority`, but admits clients without a certificate; to require one, set \
+                 `names = [\"*\"]`"
+                    .to_owned(),
+            );
+        }
+
         let dir = self.data_dir.display();
         let mode = self.data_dir.metadata().map_or(0, |it| it.mode() & 0o777);
         if mode & 0o077 != 0 {
@@ -204,7 +215,8 @@ impl Config {
                 is_protected || listen.is_none_or(is_trusted),
                 key,
                 "can be reached by other machines and has no TLS with authentication; require both, use a loopback \
-                 address, or set `insecure = true` in a network that you trust",
+                 address, or set `insecure = true` in a network that you trust (`names = [\"*\"]` admits any \
+                 certificate of the `authority`)",
             )?;
         }
         Ok(())

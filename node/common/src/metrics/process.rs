@@ -8,12 +8,15 @@ use super::Metrics;
 pub fn report(metrics: &Metrics) {
     let build = metrics.add("everlog_build_info", "The version of this node", Family::<_, Gauge>::default());
     build.get_or_create(&[("version", env!("CARGO_PKG_VERSION"))]).set(1);
-    metrics.add("restarts", "Starts of this process", <Counter>::default()).inc();
 
-    let gauge = |name, help| metrics.add(name, help, <Gauge>::default());
+    // A node is all of Temporal's services. Their sum is right if only one has the values.
+    let service = [("service_name", "history")];
+    metrics.add_labeled("restarts", "Starts of this process", &service, <Counter>::default()).inc();
+
+    let gauge = |name, help| metrics.add_labeled(name, help, &service, <Gauge>::default());
     let tasks = gauge("num_goroutines", "Tasks of the runtime");
     let runtime = tokio::runtime::Handle::current();
-    let resident = gauge("process_resident_memory_bytes", "Bytes of memory in use");
+    let resident = metrics.add("process_resident_memory_bytes", "Bytes of memory in use", <Gauge>::default());
     let allocated = gauge("memory_allocated", "Bytes of memory in use that no file backs");
     let heap = gauge("memory_heap", "Same as memory_allocated");
 

@@ -14,6 +14,18 @@ impl Registry {
     pub fn register(&mut self, name: impl Into<String>, help: impl Into<String>, metric: impl Metric) {
         self.0.register(name, help, NeverEmpty(metric));
     }
+
+    /// Registers a metric all of whose series have these labels.
+    pub(super) fn register_labeled(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: &[(&'static str, &'static str)],
+        metric: impl Metric,
+    ) {
+        let labels = labels.iter().map(|(name, value)| ((*name).into(), (*value).into()));
+        self.0.sub_registry_with_labels(labels).register(name, help, NeverEmpty(metric));
+    }
 }
 
 /// Keeps the default of [`EncodeMetric::is_empty`], since the encoder omits empty metrics.

@@ -1,25 +1,43 @@
 //! The nondeterministic inputs of a decision: time, a random seed and the effective limits.
 
-use std::cell::Cell;
+use std::{cell::Cell, fmt};
 
+use everlog_state::deployment::WorkerVersion;
 use everlog_types::{access::Principal, time::Time};
 
 use crate::base::limits::Limits;
 
 /// Passed to every decision. The same request, state and context always give the same result.
-#[derive(Debug)]
 pub struct DecisionContext<'a> {
     pub now: Time,
     pub seed: u64,
     pub limits: &'a Limits,
     /// The authenticated caller, if known.
     pub principal: Option<&'a Principal>,
+    /// Whether the workers of a version in this namespace poll the workflow task queue of that name.
+    pub polls_queue: &'a dyn Fn(&WorkerVersion, &str) -> bool,
     drawn: Cell<u64>,
+}
+
+impl fmt::Debug for DecisionContext<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("DecisionContext")
+            .field("now", &self.now)
+            .field("seed", &self.seed)
+            .finish_non_exhaustive()
+    }
 }
 
 impl<'a> DecisionContext<'a> {
     pub fn new(now: Time, seed: u64, limits: &'a Limits) -> DecisionContext<'a> {
-        DecisionContext { now, seed, limits, principal: None, drawn: Cell::new(0) }
+        DecisionContext {
+            now,
+            seed,
+            limits,
+            principal: None,
+            polls_queue: &|_, _| false,
+            drawn: Cell::new(0),
+        }
     }
 
     /// The next pseudo-random number (SplitMix64).

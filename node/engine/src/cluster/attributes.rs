@@ -157,7 +157,7 @@ fn too_many(value_type: ValueType) -> Reject {
     ))
 }
 
-fn type_of_field(field: &str) -> Option<ValueType> {
+pub fn type_of_field(field: &str) -> Option<ValueType> {
     let (name, number) = field.split_at_checked(field.len().checked_sub(2)?)?;
     if number == "00" || !number.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use everlog_proto::api::{
-    enums::v1::{NamespaceState, ReplicationState},
+    enums::v1::{ArchivalState, NamespaceState, ReplicationState},
     replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice::v1::{RegisterNamespaceRequest, UpdateNamespaceRequest},
 };
@@ -65,6 +65,9 @@ pub(super) fn register(
         search_attributes: BTreeMap::new(),
         created: ctx.now,
         restore: None,
+        import: None,
+        wants_archival: [request.history_archival_state(), request.visibility_archival_state()]
+            .map(|state| state == ArchivalState::Enabled),
     };
     check_size(&namespace)?;
     Ok(put_namespace(namespace))
@@ -88,6 +91,7 @@ pub(super) fn update(
         }
         namespace.data.extend(info.data.iter().map(|(key, value)| (key.clone(), value.clone())));
         if info.state != NamespaceState::Unspecified as i32 && info.state != namespace.state {
+            check_active(&namespace)?;
             check_transition(namespace.state, info.state)?;
             namespace.state = info.state;
         }
@@ -96,6 +100,13 @@ pub(super) fn update(
     if let Some(config) = &request.config {
         if config.workflow_execution_retention_ttl.is_some() {
             namespace.retention = retention(config.workflow_execution_retention_ttl.as_ref())?;
+        }
+
+        let archival = [config.history_archival_state(), config.visibility_archival_state()];
+        for (is_wanted, state) in namespace.wants_archival.iter_mut().zip(archival) {
+            if state != ArchivalState::Unspecified {
+                *is_wanted = state == ArchivalState::Enabled;
+            }
         }
 
         let added = config.bad_binaries.iter().flat_map(|bad| &bad.binaries).map(|(checksum, bad)| {
@@ -138,6 +149,31 @@ pub(super) fn update(
     Ok(put_namespace(namespace))
 }
 
+/// The warning for a namespace that has asked for archival.
+pub fn archival_warning(namespace: &Namespace) -> Option<String> {
+    (namespace.wants_archival.contains(&true) && !namespace.is_deleted()).then(|| {
+        format!(
+            "namespace {} asks for archival, which Everlog does not have: its workflows are gone after the retention \
+             period. Raise that, or run `everlog export`; then set both archival states to `disabled`",
+            namespace.name
+        )
+    })
+}
+
+/// The warning for a namespace in standby, and the error of the calls that it rejects.
+pub fn standby_warning(namespace: &Namespace) -> Option<String> {
+    namespace.is_standby().then(|| {
+        format!(
+            "namespace {} is a standby copy, which runs nothing until `everlog import --cutover` or `--discard`",
+            namespace.name
+        )
+    })
+}
+
+fn check_active(namespace: &Namespace) -> Result<(), Reject> {
+    standby_warning(namespace).map_or(Ok(()), |why| Err(Reject::FailedPrecondition(why)))
+}
+
 pub(super) fn deprecate(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, Reply), Reject> {
     check_name(name)?;
     let mut namespace = (**cluster.namespace(name)?).clone();
@@ -145,6 +181,7 @@ pub(super) fn deprecate(cluster: &Cluster, name: &str) -> Result<(Vec<Record>, R
         return Ok((Vec::new(), Reply::Done));
     }
 
+    check_active(&namespace)?;
     namespace.state = NamespaceState::Deprecated as i32;
     Ok(put_namespace(namespace))
 }
@@ -165,6 +202,7 @@ pub(super) fn delete(
         return Ok((Vec::new(), Reply::Namespace(Box::new(namespace))));
     }
 
+    check_active(&namespace)?;
     let keys = super::api_keys::remove_roles_in(cluster, &namespace.name);
     let long_enough = (DELETED_SUFFIX_BYTES..=namespace.id.len()).find_map(|bytes| {
         let name = format!("{}-deleted-{}", namespace.name, namespace.id.get(..bytes)?);
@@ -193,6 +231,7 @@ pub(super) fn soft_delete(cluster: &Cluster, id: &NamespaceId) -> Result<(Vec<Re
         return Ok((Vec::new(), Reply::Done));
     }
 
+    check_active(namespace)?;
     Ok(put_namespace(Namespace { state: NamespaceState::SoftDeleted as i32, ..(**namespace).clone() }))
 }
 

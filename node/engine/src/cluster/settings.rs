@@ -106,9 +106,17 @@ fn commit(before: &StoredSettings, after: StoredSettings) -> Result<(Vec<Record>
 }
 
 /// Long values are cut, so that both fit into an audit record.
+/// Hides the credentials in a value that is a URL.
+fn without_password(value: &str) -> String {
+    let Some((scheme, rest)) = value.split_once("://") else { return value.to_owned() };
+    let authority = rest.split('/').next().unwrap_or_default();
+    authority.rfind('@').map_or_else(|| value.to_owned(), |at| format!("{scheme}://***{}", &rest[at..]))
+}
+
 impl fmt::Display for SettingChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [old, new] = [&self.old, &self.new].map(|value| value.as_deref().unwrap_or("unset"));
+        let [old, new] =
+            [&self.old, &self.new].map(|value| without_password(value.as_deref().unwrap_or("unset")));
         write!(f, "{}: {old:.400} -> {new:.400}", self.name)
     }
 }

@@ -1,6 +1,8 @@
 //! Decides requests to a deployment. The order of the checks and the error messages are Temporal's
 //! (service/worker/workerdeployment).
 
+use std::collections::BTreeMap;
+
 use everlog_proto::api::enums::v1::VersionDrainageStatus;
 use everlog_state::{
     base::reject::Reject,
@@ -39,11 +41,13 @@ pub fn decide(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &Deploy
         DeploymentRequest::Create { request_id, identity, others } => {
             create(tx, exists, request_id, identity, *others)
         }
-        DeploymentRequest::CreateVersion { build_id, request_id, identity } => {
+        DeploymentRequest::CreateVersion { build_id, request_id, identity, evicted } => {
             needs(not_found)?;
-            create_version(tx, build_id, request_id, identity)
+            create_version(tx, build_id, request_id, identity, evicted.as_deref())
         }
-        DeploymentRequest::Polled { build_id, queue, others } => polled(tx, exists, build_id, queue, *others),
+        DeploymentRequest::Polled { build_id, queue, others, evicted } => {
+            polled(tx, exists, build_id, queue, *others, evicted.as_deref())
+        }
         DeploymentRequest::SetCurrent(request) => {
             if !request.allow_no_pollers {
                 needs(not_found)?;
@@ -100,6 +104,30 @@ pub fn decide(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &Deploy
             counted(tx, build_id, *are_open);
             Ok(DeploymentReply::Done)
         }
+        DeploymentRequest::Import { head, versions } => {
+            replace(tx, (**head).clone(), versions);
+            Ok(DeploymentReply::Done)
+        }
+        DeploymentRequest::Discard => {
+            if exists {
+                replace(tx, fresh_head(tx.ctx), &BTreeMap::new());
+                tx.record(DeploymentRecord::Deleted);
+            }
+            Ok(DeploymentReply::Done)
+        }
+    }
+}
+
+fn replace(tx: &mut DeploymentTransaction<'_>, head: Head, versions: &BTreeMap<String, Version>) {
+    tx.put_head_changed(head);
+
+    let removed: Vec<String> =
+        tx.state.versions.keys().filter(|it| !versions.contains_key(*it)).cloned().collect();
+    for build_id in removed {
+        tx.record(DeploymentRecord::VersionDeleted { build_id });
+    }
+    for (build_id, version) in versions {
+        tx.put_version(build_id, version.clone());
     }
 }
 
@@ -174,6 +202,7 @@ fn create_version(
     build_id: &str,
     request_id: &str,
     identity: &str,
+    evicted: Option<&str>,
 ) -> Decided {
     if let Some(version) = tx.state.versions.get(build_id) {
         if version.create_request_id.as_deref() == Some(request_id) {
@@ -185,7 +214,7 @@ fn create_version(
         )));
     }
 
-    ensure_version_capacity(tx, build_id)?;
+    ensure_version_capacity(tx, build_id, evicted)?;
     let version = Version {
         create_time: tx.ctx.now,
         create_request_id: Some(request_id.to_owned()),
@@ -197,13 +226,17 @@ fn create_version(
     Ok(DeploymentReply::Done)
 }
 
-/// At the version limit, deletes a version that is no longer needed. Fails if there is none.
-fn ensure_version_capacity(tx: &mut DeploymentTransaction<'_>, build_id: &str) -> Result<(), Reject> {
+/// At the version limit, deletes the `evicted` version. Fails if there is none, or if it has been used meanwhile.
+fn ensure_version_capacity(
+    tx: &mut DeploymentTransaction<'_>,
+    build_id: &str,
+    evicted: Option<&str>,
+) -> Result<(), Reject> {
     let limit = tx.ctx.limits.versions_in_deployment_max;
     if tx.state.versions.len() < limit {
         return Ok(());
     }
-    match tx.state.evictable().map(str::to_owned) {
+    match evicted.filter(|it| tx.state.is_unused(it)).map(str::to_owned) {
         Some(build_id) => {
             tx.record(DeploymentRecord::VersionDeleted { build_id });
             Ok(())
@@ -222,6 +255,7 @@ fn polled(
     build_id: &str,
     queue: &PolledQueue,
     others: usize,
+    evicted: Option<&str>,
 ) -> Decided {
     if exists && tx.state.has_queue(build_id, queue) {
         return Ok(DeploymentReply::Done);
@@ -244,7 +278,7 @@ fn polled(
     let mut version = match known {
         Some(version) => version,
         None => {
-            ensure_version_capacity(tx, build_id)?;
+            ensure_version_capacity(tx, build_id, evicted)?;
             Version { create_time: tx.ctx.now, ..Version::default() }
         }
     };
@@ -271,7 +305,7 @@ fn set_current(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetCu
     if let Some(build_id) = &request.build_id {
         check_queues(tx, build_id, &request.busy, "current")?;
     }
-    create_missing(tx, exists, request.build_id.as_deref(), request.others)?;
+    create_missing(tx, exists, request.build_id.as_deref(), request.others, request.evicted.as_deref())?;
 
     let now = tx.ctx.now;
     let mut head = Head { last_modifier: request.identity.clone(), ..tx.state.head.clone() };
@@ -330,7 +364,7 @@ fn set_ramping(tx: &mut DeploymentTransaction<'_>, exists: bool, request: &SetRa
     if let Some(build_id) = &build_id {
         check_queues(tx, build_id, &request.busy, "ramping")?;
     }
-    create_missing(tx, exists, build_id.as_deref(), request.others)?;
+    create_missing(tx, exists, build_id.as_deref(), request.others, request.evicted.as_deref())?;
 
     let now = tx.ctx.now;
     let mut head = Head { last_modifier: request.identity.clone(), ..tx.state.head.clone() };
@@ -376,6 +410,7 @@ fn create_missing(
     exists: bool,
     build_id: Option<&str>,
     others: usize,
+    evicted: Option<&str>,
 ) -> Result<(), Reject> {
     if !exists {
         check_deployments(others, tx.ctx.limits)?;
@@ -385,7 +420,7 @@ fn create_missing(
     if let Some(build_id) = build_id
         && !tx.state.versions.contains_key(build_id)
     {
-        ensure_version_capacity(tx, build_id)?;
+        ensure_version_capacity(tx, build_id, evicted)?;
         let version = Version { create_time: tx.ctx.now, ..Version::default() };
         tx.put_version(build_id, version);
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use everlog_state::{
     base::reject::Reject,
-    deployment::state::{DeploymentState, PolledQueue, Ramp},
+    deployment::state::{DeploymentState, Head, PolledQueue, Ramp, Version},
     schedule::state::Encoded,
 };
 use everlog_types::time::Time;
@@ -23,12 +23,16 @@ pub enum DeploymentRequest {
         build_id: String,
         request_id: String,
         identity: String,
+        /// See [`DeploymentRequest::added_version`].
+        evicted: Option<String>,
     },
     /// A worker of this version polls a queue.
     Polled {
         build_id: String,
         queue: PolledQueue,
         others: usize,
+        /// See [`DeploymentRequest::added_version`].
+        evicted: Option<String>,
     },
     SetCurrent(SetCurrent),
     SetRamping(SetRamping),
@@ -58,6 +62,13 @@ pub enum DeploymentRequest {
         build_id: String,
         are_open: bool,
     },
+    /// Creates or replaces the copy in a standby namespace. Built by [`super::import::request`].
+    Import {
+        head: Box<Head>,
+        versions: BTreeMap<String, Version>,
+    },
+    /// Removes that copy.
+    Discard,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -71,6 +82,8 @@ pub struct SetCurrent {
     /// Active task queues that the new version must have. Empty to skip the check.
     pub busy: Vec<PolledQueue>,
     pub others: usize,
+    /// See [`DeploymentRequest::added_version`].
+    pub evicted: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -83,6 +96,8 @@ pub struct SetRamping {
     pub allow_no_pollers: bool,
     pub busy: Vec<PolledQueue>,
     pub others: usize,
+    /// See [`DeploymentRequest::added_version`].
+    pub evicted: Option<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -97,19 +112,20 @@ pub enum DeploymentReply {
 }
 
 impl DeploymentRequest {
-    /// The version that this request may delete or evict because no workflow is thought to be pinned to it.
-    pub fn may_remove<'a>(&'a self, state: &'a DeploymentState) -> Option<&'a str> {
-        let added = match self {
-            DeploymentRequest::DeleteVersion { build_id, skip_drainage: false, .. } => {
-                return state.is_unused(build_id).then_some(build_id.as_str());
+    /// The version that this request creates if it is missing, and the place for the one that a full deployment gives
+    /// up for it. Only the runtime can tell which has neither workers nor workflows.
+    pub fn added_version(&mut self) -> Option<(&str, &mut Option<String>)> {
+        match self {
+            DeploymentRequest::CreateVersion { build_id, evicted, .. }
+            | DeploymentRequest::Polled { build_id, evicted, .. } => Some((build_id, evicted)),
+            DeploymentRequest::SetCurrent(request) => {
+                Some((request.build_id.as_ref()?, &mut request.evicted))
             }
-            DeploymentRequest::CreateVersion { build_id, .. }
-            | DeploymentRequest::Polled { build_id, .. } => build_id,
-            DeploymentRequest::SetCurrent(request) => request.build_id.as_ref()?,
-            DeploymentRequest::SetRamping(request) => request.ramp.as_ref()?.build_id.as_ref()?,
-            _ => return None,
-        };
-        if state.versions.contains_key(added) { None } else { state.evictable() }
+            DeploymentRequest::SetRamping(request) => {
+                Some((request.ramp.as_ref()?.build_id.as_ref()?, &mut request.evicted))
+            }
+            _ => None,
+        }
     }
 
     /// A short name for metrics.
@@ -126,6 +142,8 @@ impl DeploymentRequest {
             DeploymentRequest::Delete => "delete_deployment",
             DeploymentRequest::Describe => "read_deployment",
             DeploymentRequest::Counted { .. } => "deployment_drainage",
+            DeploymentRequest::Import { .. } => "import",
+            DeploymentRequest::Discard => "discard",
         }
     }
 }

@@ -81,17 +81,25 @@ impl Runner {
         };
         let others = value("others").map_or(0, |others| others.parse().unwrap());
         let build = |at: usize| Some(words[at].to_owned()).filter(|build| build != "none");
+        // The workers of a version are taken to be gone once it has drained.
+        let evicted = self.state.as_ref().and_then(|state| {
+            let has_gone =
+                |it: &&str| state.versions[*it].queues.is_empty() || state.versions[*it].drainage.is_some();
+            state.unused().into_iter().find(has_gone).map(str::to_owned)
+        });
         match words[0] {
             "create" => DeploymentRequest::Create { request_id: words[1].to_owned(), identity, others },
             "version" => DeploymentRequest::CreateVersion {
                 build_id: words[1].to_owned(),
                 request_id: "r".to_owned(),
                 identity,
+                evicted,
             },
             "polled" => DeploymentRequest::Polled {
                 build_id: words[1].to_owned(),
                 queue: queue(words.get(2).copied().unwrap_or("q")),
                 others,
+                evicted,
             },
             "current" => DeploymentRequest::SetCurrent(SetCurrent {
                 build_id: build(1),
@@ -100,6 +108,7 @@ impl Runner {
                 allow_no_pollers: is("anyway"),
                 busy: value("busy").iter().map(|name| queue(name)).collect(),
                 others,
+                evicted,
             }),
             "ramp" => DeploymentRequest::SetRamping(SetRamping {
                 ramp: words
@@ -111,6 +120,7 @@ impl Runner {
                 allow_no_pollers: is("anyway"),
                 busy: value("busy").iter().map(|name| queue(name)).collect(),
                 others,
+                evicted,
             }),
             "manager" => DeploymentRequest::SetManager {
                 manager: build(1).unwrap_or_default(),
@@ -542,13 +552,11 @@ fn metadata_is_limited_per_version_and_in_total() {
 #[test]
 fn a_version_with_pinned_workflows_is_neither_evicted_nor_deleted() {
     let mut runner = Runner::default();
-    let mut removable_after = |steps: &[&str]| {
+    let mut unused_after = |steps: &[&str]| {
         steps.iter().for_each(|step| runner.step(step));
-        let state = runner.state.as_ref().unwrap();
-        let lines = [&["current", "3"][..], &["delete-version", "1"], &["current", "2"]];
-        lines.map(|words| runner.request(words).may_remove(state) == Some("1"))
+        runner.state.as_ref().unwrap().unused().join(" ")
     };
-    assert_eq!(removable_after(&["polled 1", "polled 2"]), [false, true, false], "inactive");
-    assert_eq!(removable_after(&["current 1", "current 2", "counted 1"]), [true, true, false], "drained");
-    assert_eq!(removable_after(&["counted 1 open"]), [false; 3], "draining again");
+    assert_eq!(unused_after(&["polled 1", "polled 2"]), "1 2", "inactive");
+    assert_eq!(unused_after(&["current 1", "current 2", "counted 1"]), "1", "drained");
+    assert_eq!(unused_after(&["counted 1 open"]), "", "draining again");
 }

@@ -13,8 +13,8 @@ use everlog_state::task::Notice;
 use everlog_types::{budget::Budget, id::NamespaceId, time::Time};
 
 use super::{
-    Config, LastPoll, Output, PRIORITY_DEFAULT, PollId, Poller, Queue, QueueKey, QueueKind, Rejection,
-    SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Status, Summary, Task, place,
+    Config, LastPoll, Output, PRIORITY_DEFAULT, PRIORITY_MAX, PollId, Poller, Queue, QueueKey, QueueKind,
+    Rejection, SHUTDOWN_REMEMBERED, SHUTDOWNS_REMEMBERED_MAX, Status, Summary, Task, place,
 };
 use crate::{
     base::outputs::take_next,
@@ -63,6 +63,8 @@ struct Entry {
 pub struct BacklogStats {
     pub queue: QueueKey,
     pub tasks: usize,
+    /// The number of tasks for each priority, the highest first.
+    pub by_priority: [usize; PRIORITY_MAX as usize],
     /// The age of the oldest task.
     pub age: std::time::Duration,
     pub is_polled: bool,
@@ -314,6 +316,7 @@ impl Queues {
                 age: now.since(oldest?),
                 queue: key.clone(),
                 tasks,
+                by_priority: std::array::from_fn(|at| queue.waiting_tasks(Some(at as i32 + 1)).0),
                 is_polled: queue.was_polled(now),
             })
         })

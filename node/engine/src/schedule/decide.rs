@@ -51,9 +51,11 @@ pub fn decide(
     match command {
         // Matching times can be listed even for a closed schedule.
         ScheduleRequest::MatchingTimes { after, until } => matching_times(tx, *after, *until),
-        ScheduleRequest::Describe if !tx.state.is_open() => Err(request::not_open()),
+        ScheduleRequest::Describe | ScheduleRequest::Read if !tx.state.is_open() => Err(request::not_open()),
         _ if !tx.state.is_open() => Err(request::ended()),
-        ScheduleRequest::Describe => Ok(ScheduleReply::Described(Box::new(describe(tx)))),
+        ScheduleRequest::Describe | ScheduleRequest::Read => {
+            Ok(ScheduleReply::Described(Box::new(describe(tx))))
+        }
         ScheduleRequest::Update(update) => self::update(tx, update),
         ScheduleRequest::Patch(patch) => Ok(self::patch(tx, patch)),
         ScheduleRequest::Delete => {
@@ -62,6 +64,9 @@ pub fn decide(
             Ok(ScheduleReply::Done)
         }
         ScheduleRequest::Create(_) => Err(request::exists(&id)),
+        ScheduleRequest::Import(_) | ScheduleRequest::Discard => {
+            Err(Reject::Internal("a copy is changed by its actor".into()))
+        }
     }
 }
 
@@ -78,9 +83,19 @@ fn create(
         return Err(request::exists(state.key.schedule_id()));
     }
 
+    record_creation(tx, create, tx.ctx.now);
+
+    let conflict_token = tx.state.conflict_token;
+    if let Some(patch) = &create.initial_patch {
+        apply_patch(tx, patch);
+    }
+    Ok(ScheduleReply::Created { conflict_token })
+}
+
+pub(super) fn record_creation(tx: &mut ScheduleTransaction<'_>, create: &CreateScheduleRequest, at: Time) {
     let (definition, flags) = define(create.schedule.clone().unwrap_or_default());
     tx.record(ScheduleRecord::Created(Box::new(Creation {
-        at: tx.ctx.now,
+        at,
         namespace: create.namespace.clone(),
         incarnation: tx.ctx.uuid(),
         request_id: create.request_id.clone(),
@@ -93,12 +108,6 @@ fn create(
             .map(|attributes| encode_payloads(&attributes.indexed_fields))
             .unwrap_or_default(),
     })));
-
-    let conflict_token = tx.state.conflict_token;
-    if let Some(patch) = &create.initial_patch {
-        apply_patch(tx, patch);
-    }
-    Ok(ScheduleReply::Created { conflict_token })
 }
 
 /// Splits a schedule into its encoded definition and the flags, which the engine also changes.

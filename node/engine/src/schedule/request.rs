@@ -1,6 +1,7 @@
 //! Client requests to a schedule, their replies and their errors.
 
 use everlog_proto::api::{
+    common::v1::Payloads,
     failure::v1::{ApplicationFailureInfo, Failure, failure::FailureInfo},
     workflowservice::v1::{
         CreateScheduleRequest, DescribeScheduleResponse, PatchScheduleRequest, UpdateScheduleRequest,
@@ -22,6 +23,23 @@ pub enum ScheduleRequest {
         after: Option<Time>,
         until: Option<Time>,
     },
+    /// Like `Describe`, but without asking for the status of the running workflows.
+    Read,
+    /// Creates or replaces the copy in a standby namespace.
+    Import(Box<ScheduleImport>),
+    /// Removes that copy.
+    Discard,
+}
+
+/// A schedule as another server has described it.
+#[derive(Clone, Debug)]
+pub struct ScheduleImport {
+    /// The name of the namespace in this cluster.
+    pub namespace: String,
+    pub described: DescribeScheduleResponse,
+    /// The outcome of earlier workflows, which the next one is told.
+    pub last_result: Option<Payloads>,
+    pub last_failure: Option<Failure>,
 }
 
 #[derive(Clone, Debug)]
@@ -84,7 +102,10 @@ pub(super) fn exists(schedule_id: &str) -> Reject {
 
 impl ScheduleRequest {
     pub(crate) fn only_reads(&self) -> bool {
-        matches!(self, ScheduleRequest::Describe | ScheduleRequest::MatchingTimes { .. })
+        matches!(
+            self,
+            ScheduleRequest::Describe | ScheduleRequest::Read | ScheduleRequest::MatchingTimes { .. }
+        )
     }
 
     /// A short name for metrics.
@@ -94,7 +115,11 @@ impl ScheduleRequest {
             ScheduleRequest::Update(_) => "update_schedule",
             ScheduleRequest::Patch(_) => "patch_schedule",
             ScheduleRequest::Delete => "delete_schedule",
-            ScheduleRequest::Describe | ScheduleRequest::MatchingTimes { .. } => "read_schedule",
+            ScheduleRequest::Describe | ScheduleRequest::Read | ScheduleRequest::MatchingTimes { .. } => {
+                "read_schedule"
+            }
+            ScheduleRequest::Import(_) => "import",
+            ScheduleRequest::Discard => "discard",
         }
     }
 }

@@ -2,12 +2,15 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use everlog_proto::api::workflowservice::v1::DescribeScheduleResponse;
 use expect_test::{Expect, expect};
 
+use super::request::{ScheduleImport, ScheduleReply, ScheduleRequest};
 use crate::{
     base::limits::{Limits, ScheduleLimits},
     testing::{Scenario, check},
     visibility::{Filter, Purpose, Row},
+    workflow::reply::Reply,
 };
 
 /// Checks only the output of the scenario's commands, without the final histories.
@@ -30,6 +33,89 @@ fn a_due_time_starts_a_workflow() {
             pending: workflow task on q
         "#]],
     );
+}
+
+fn described(scenario: &mut Scenario) -> DescribeScheduleResponse {
+    match scenario.request_schedule("job", ScheduleRequest::Read) {
+        Ok(Reply::Schedule(ScheduleReply::Described(described))) => *described,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Copies a schedule, after `before` seconds, into a scenario that is in standby for `downtime` more.
+fn copied(definition: &str, before: u64, downtime: u64) -> (Scenario, Scenario) {
+    let [mut source, mut copy] = [(); 2].map(|()| Scenario::new(Limits::default()));
+    source.step(&format!("schedule job {definition}"));
+    copy.step("soft-delete");
+
+    // The second import replaces the first.
+    for seconds in [before / 2, before - before / 2] {
+        source.step(&format!("wait {seconds}s"));
+        copy.step(&format!("wait {seconds}s"));
+        let described = described(&mut source);
+        let import =
+            ScheduleImport { namespace: "default".into(), described, last_result: None, last_failure: None };
+        copy.request_schedule("job", ScheduleRequest::Import(Box::new(import))).unwrap();
+    }
+
+    source.step(&format!("wait {downtime}s"));
+    copy.step(&format!("wait {downtime}s"));
+    assert!(copy.tables.executions().is_empty());
+    (source, copy)
+}
+
+#[test]
+fn a_copy_neither_skips_nor_doubles_an_action() {
+    let ids = |scenario: &Scenario| -> Vec<String> {
+        let mut ids: Vec<_> =
+            scenario.tables.executions().iter().map(|it| it.workflow_id().to_owned()).collect();
+        ids.sort();
+        ids
+    };
+
+    for definition in ["every=60s overlap=allow-all", "every=60s overlap=allow-all jitter=200s"] {
+        for before in [10, 20, 21, 50, 79, 130, 900] {
+            let (mut source, mut copy) = copied(definition, before, 100);
+            let taken = described(&mut copy).info.unwrap().action_count as usize;
+            copy.step("restore");
+            source.step("wait 100s");
+            copy.step("wait 100s");
+            assert_eq!(ids(&copy), ids(&source)[taken..], "{definition} after {before} s");
+        }
+    }
+}
+
+#[test]
+fn a_buffer_that_the_policy_does_not_explain_is_rejected() {
+    for (overlap, buffer_size, is_explained) in [
+        ("skip", 1, false),
+        ("skip", 3, false),
+        ("buffer-all", 2, false),
+        ("buffer-all", 4, false),
+        ("buffer-one", 1, true),
+        ("buffer-one", 2, false),
+    ] {
+        let (mut source, mut copy) = copied(&format!("every=60s overlap={overlap}"), 200, 0);
+        let mut described = described(&mut source);
+        described.info.as_mut().unwrap().buffer_size = buffer_size;
+
+        let import =
+            ScheduleImport { namespace: "default".into(), described, last_result: None, last_failure: None };
+        let imported = copy.request_schedule("job", ScheduleRequest::Import(Box::new(import)));
+        assert_eq!(imported.is_ok(), is_explained, "{overlap} with {buffer_size}");
+    }
+}
+
+#[test]
+fn a_copy_keeps_its_buffer_and_can_be_discarded() {
+    let (mut source, mut copy) = copied("every=60s overlap=buffer-all", 200, 0);
+    assert_eq!(described(&mut copy).info.unwrap().buffer_size, 3);
+    assert_eq!(described(&mut copy).info, described(&mut source).info);
+
+    copy.request_schedule("job", ScheduleRequest::Discard).unwrap();
+    assert!(copy.request_schedule("job", ScheduleRequest::Read).is_err());
+    copy.steps("restore; wait 200s");
+    assert!(copy.tables.executions().is_empty());
 }
 
 #[test]

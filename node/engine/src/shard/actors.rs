@@ -5,8 +5,9 @@
 //! If it has outstanding offers or messages it is *parked* instead: only their retry state is kept. Stored tasks need
 //! no actor: see [`super::backlogs`].
 //!
-//! The actors of a *suspended* namespace finish the requests that they have, and then accept no more, are not woken and
-//! send nothing. They keep their state, so a worker can still complete its task when the namespace resumes.
+//! The actors of a *suspended* namespace finish the requests that they have, and then accept only reads and imports,
+//! are not woken and send nothing. They keep their state, so a worker can still complete its task when the namespace
+//! resumes.
 
 mod batch;
 mod due;
@@ -21,8 +22,10 @@ use std::{
     time::Duration,
 };
 
+use everlog_proto::api::enums::v1::TaskQueueType;
 use everlog_state::{
     base::{entity::EntityKey, reject::Reject, rows},
+    deployment::{WorkerVersion, state::PolledQueue},
     entity::entry::Part,
 };
 use everlog_types::{
@@ -50,6 +53,15 @@ pub const WAKES_PER_TICK_MAX: usize = 512;
 const BUSY_MAX: Duration = Duration::from_millis(20);
 /// The budget of search steps per kind and tick, for decisions that search, such as those of schedules.
 const STEPS_PER_TICK_MAX: usize = crate::schedule::transaction::STEPS_PER_TX_MAX;
+
+/// The condition of its namespace in which a request is accepted.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Accepted {
+    WhileActive,
+    /// The request replaces or discards a copy, which must not have run here.
+    WhileSuspended,
+    Always,
+}
 
 /// The in-memory state and behaviour of one entity. Each kind implements this in a sibling module.
 pub(super) trait Actor: Debug + Sized {
@@ -87,6 +99,10 @@ pub(super) trait Actor: Debug + Sized {
         _batch: &mut Batch<Self::Changes>,
         _reader: &dyn StateReader,
     ) {
+    }
+
+    fn accepts(_request: &Self::Request) -> Accepted {
+        Accepted::WhileActive
     }
 
     /// The event that a request may pin the actor for.
@@ -363,12 +379,18 @@ impl<A: Actor> Actors<A> {
         if !proposer.is_leader() {
             return proposer.reply(call, Err(not_leader()));
         }
-        if self.is_suspended(key) {
-            // Retryable, so that a message from another namespace waits for the restore.
-            return proposer.reply(call, Err(Reject::Unavailable("the namespace is soft-deleted".into())));
-        }
 
         let request = request.into();
+        let obstacle = match (A::accepts(&request), self.is_suspended(key)) {
+            (Accepted::WhileActive, true) => Some("the namespace is soft-deleted or in standby"),
+            (Accepted::WhileSuspended, false) => Some("the namespace is not in standby"),
+            _ => None,
+        };
+        if let Some(why) = obstacle {
+            // Retryable, so that a message from another namespace waits for this one to resume.
+            return proposer.reply(call, Err(Reject::Unavailable(why.into())));
+        }
+
         let namespace_id = key.named().1;
         let wait = A::wait_of(&request);
         if let Some(wait) = wait {
@@ -712,6 +734,10 @@ impl<A: Actor> Active<A> {
         assert!(!self.in_flight, "an actor has at most one batch in flight");
 
         let limits = reader.limits(key.named().1);
+        let polls_queue = |version: &WorkerVersion, name: &str| {
+            let queue = PolledQueue { name: name.to_owned(), kind: TaskQueueType::Workflow as i32 };
+            reader.has_queue(key.named().1, version, &queue)
+        };
         let mut batch = Batch::default();
         let mut audit_events = Vec::new();
 
@@ -720,6 +746,7 @@ impl<A: Actor> Active<A> {
             && let Some(waiting) = self.waiting.pop_front()
         {
             let mut ctx = DecisionContext::new(now, proposer.next_seed(), &limits);
+            ctx.polls_queue = &polls_queue;
             match waiting {
                 Waiting::Request(call, request) => {
                     let audited = call.and_then(|call| proposer.take_audited(call));

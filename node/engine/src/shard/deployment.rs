@@ -14,7 +14,7 @@ use everlog_types::{
 
 use super::{
     Call, StateReader,
-    actors::{Actor, Batch},
+    actors::{Accepted, Actor, Batch},
     proposer::validate,
 };
 use crate::{
@@ -71,6 +71,14 @@ impl Actor for Deployment {
             self.state = Some(Arc::new(tx.state));
         }
         batch.replies.extend(call.map(|call| (call, outcome.map(Reply::Deployment))));
+    }
+
+    fn accepts(request: &DeploymentRequest) -> Accepted {
+        match request {
+            DeploymentRequest::Describe => Accepted::Always,
+            DeploymentRequest::Import { .. } | DeploymentRequest::Discard => Accepted::WhileSuspended,
+            _ => Accepted::WhileActive,
+        }
     }
 
     fn is_deleted(&self) -> bool {

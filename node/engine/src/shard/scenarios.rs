@@ -158,7 +158,7 @@ fn the_entry_size_limit_applies_to_all_entity_kinds() {
     let deployment = |call, request| Input::request(call, (key.clone(), request));
     let (build_id, request_id, identity) = ("1".to_owned(), String::new(), String::new());
     let create = DeploymentRequest::Create { request_id: "r".into(), identity: String::new(), others: 0 };
-    let version = DeploymentRequest::CreateVersion { build_id, request_id, identity };
+    let version = DeploymentRequest::CreateVersion { build_id, request_id, identity, evicted: None };
     let metadata = (2..=REQUESTS).map(|call| {
         let upsert = [("key".to_owned(), Encoded::from(payload().encode_to_vec()))].into();
         let (build_id, identity) = ("1".to_owned(), String::new());
@@ -612,14 +612,14 @@ fn rows_written_by_a_workflow() {
         before = now;
     }
     expect![[r#"
-        start order-1                    11 rows, 2009 bytes,  0 removed
-        signal order-1 name=paid          2 rows,  794 bytes,  0 removed
+        start order-1                    11 rows, 2010 bytes,  0 removed
+        signal order-1 name=paid          2 rows,  795 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    6 rows, 2033 bytes,  2 removed
+        finish order-1 activity=charge    6 rows, 2035 bytes,  2 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
-        complete-activity order-1 charge ok  4 rows, 1216 bytes,  2 removed
+        complete-activity order-1 charge ok  4 rows, 1218 bytes,  2 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      9 rows, 1947 bytes,  6 removed
+        finish order-1 complete=done      9 rows, 1949 bytes,  6 removed
         delete order-1                    0 rows,    0 bytes, 14 removed
     "#]]
     .assert_eq(&table);

@@ -11,7 +11,7 @@ use std::{
 };
 
 use everlog_state::{
-    base::{codec, rows::Kind},
+    base::{codec, reject::Reject, rows::Kind},
     entity::entry::Part,
     schedule::{
         self,
@@ -23,16 +23,16 @@ use everlog_types::{key::WorkflowKey, time::Time};
 
 use super::{
     Call, CallReply, StateReader,
-    actors::{Actor, Batch},
+    actors::{Accepted, Actor, Batch},
     proposer::{Proposer, validate},
     workflow_call::WorkflowCall,
 };
 use crate::{
     base::context::DecisionContext,
     schedule::{
-        decide,
+        decide, import,
         outbound::{OutboundReply, OutboundRequest, is_retryable},
-        request::ScheduleRequest,
+        request::{ScheduleReply, ScheduleRequest},
         start,
         transaction::{Compiled, ScheduleTransaction},
     },
@@ -131,6 +131,13 @@ impl Actor for Schedule {
         batch: &mut Batch<Records>,
         _: &dyn StateReader,
     ) {
+        if let Inbound::Request(request @ (ScheduleRequest::Import(_) | ScheduleRequest::Discard)) = &request
+        {
+            let changed =
+                self.change_copy(request, ctx, batch).map(|()| Reply::Schedule(ScheduleReply::Done));
+            return batch.replies.extend(call.map(|call| (call, changed)));
+        }
+
         let exists = self.state.is_some();
         let reads = matches!(&request, Inbound::Request(request) if request.only_reads());
         let mut tx = self.transaction(ctx);
@@ -181,6 +188,15 @@ impl Actor for Schedule {
 
         if !self.finish(tx, batch, None) {
             self.not_before = ctx.now + WAKE_PAUSE;
+        }
+    }
+
+    fn accepts(request: &Inbound) -> Accepted {
+        use ScheduleRequest::*;
+        match request {
+            Inbound::Request(Read | MatchingTimes { .. }) => Accepted::Always,
+            Inbound::Request(Import(_) | Discard) => Accepted::WhileSuspended,
+            _ => Accepted::WhileActive,
         }
     }
 
@@ -270,6 +286,25 @@ impl Schedule {
         };
         let compiled = self.compiled.get_or_insert_with(|| Compiled::new(&state)).clone();
         ScheduleTransaction::new(ctx, state, compiled, self.seen_running.clone(), self.fruitless)
+    }
+
+    /// Imports or discards the schedule. Unlike other changes, this takes no action that is due.
+    fn change_copy(
+        &mut self,
+        request: &ScheduleRequest,
+        ctx: &DecisionContext<'_>,
+        batch: &mut Batch<Records>,
+    ) -> Result<(), Reject> {
+        let mut tx = self.transaction(ctx);
+        match request {
+            ScheduleRequest::Import(schedule) => import::import(&mut tx, schedule)?,
+            _ if self.state.is_some() => import::discard(&mut tx),
+            _ => {}
+        }
+
+        validate(&tx.records)?;
+        self.accept(tx, batch);
+        Ok(())
     }
 
     /// Accepts a decision if its records are valid. Returns whether it changed anything.

@@ -21,7 +21,7 @@ use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
 
 use super::{
     Call, CallReply, Offer, OfferedTask, Output, StateReader,
-    actors::{Actor, Actors, Batch, WAKES_PER_TICK_MAX},
+    actors::{Accepted, Actor, Actors, Batch, WAKES_PER_TICK_MAX},
     outgoing::Outgoing,
     pins::Wait,
     proposer::Proposer,
@@ -315,6 +315,15 @@ impl Actor for Workflow {
         done.into_iter().filter_map(answer).collect()
     }
 
+    fn accepts(request: &Request) -> Accepted {
+        match request.inner() {
+            Request::Read { .. } => Accepted::Always,
+            Request::Import(import) if import.revision.is_some() => Accepted::WhileSuspended,
+            Request::Discard { .. } => Accepted::WhileSuspended,
+            _ => Accepted::WhileActive,
+        }
+    }
+
     fn wait_of(request: &Request) -> Option<Wait> {
         match request {
             Request::Watch { .. } | Request::PollUpdate { .. } => Some(Wait::Poll),
@@ -373,7 +382,9 @@ impl Actor for Workflow {
         for run in self.runs.values_mut() {
             run.leader_state.queries.retain(|_, query| query.call != call);
             // The update itself continues without its caller.
-            run.leader_state.update_waiters.retain(|waiter| waiter.call != call);
+            let LeaderState { update_waiters, disconnected, .. } = &mut run.leader_state;
+            disconnected.extend(update_waiters.extract_if(.., |it| it.call == call).map(|it| it.update_id));
+            disconnected.retain(|id| run.execution.updates.accepted.contains_key(id));
         }
     }
 

@@ -172,7 +172,7 @@ fn next(state: &Standalone, body: &ActivityBody, failure: Option<&Failure>, now:
         return Next::Stop(RetryState::CancelRequested);
     }
     if failure.is_some_and(is_schedule_timeout) {
-        return Next::Stop(RetryState::Timeout);
+        return Next::Stop(RetryState::NonRetryableFailure);
     }
     if body.reset.is_some() {
         return Next::Retry { after: Duration::ZERO };

@@ -21,6 +21,10 @@ pub fn describe() -> Typed<ScheduleRequest, Box<DescribeScheduleResponse>> {
     typed!(ScheduleRequest::Describe, Reply::Schedule(ScheduleReply::Described(described)) => described)
 }
 
+pub fn read() -> Typed<ScheduleRequest, Box<DescribeScheduleResponse>> {
+    typed!(ScheduleRequest::Read, Reply::Schedule(ScheduleReply::Described(described)) => described)
+}
+
 /// The reply has the times, and where the search ran out of budget, if it did.
 pub fn matching_times(
     after: Option<Time>,

@@ -131,6 +131,10 @@ impl Test {
     }
 
     fn holds(&self, value_type: ValueType, found: Option<&Value>) -> Option<bool> {
+        if let (ValueType::Keyword, Some(Value::List(items))) = (value_type, found) {
+            return Some(self.holds_for_several(items));
+        }
+
         // Whether the string, or any string of the list, passes.
         let any_text = |passes: &dyn Fn(&str) -> bool| match found {
             Some(Value::Text(text)) => Some(passes(text)),
@@ -155,6 +159,24 @@ impl Test {
             Test::ListHas { not, values } => any_text(&|text| values.contains(text))? != *not,
             Test::TextHas { not, words } => any_text(&|text| text_contains(text, words))? != *not,
         })
+    }
+
+    /// Tests a Keyword with several values as Elasticsearch does: one has to match, and for a negation none.
+    fn holds_for_several(&self, items: &[String]) -> bool {
+        let holds =
+            |item: &String| self.holds(ValueType::Keyword, Some(&Value::Text(item.clone()))) == Some(true);
+        let is_negation = match self {
+            Test::Compare { comparison, .. } => *comparison == Comparison::NotEqual,
+            Test::In { not, .. }
+            | Test::Between { not, .. }
+            | Test::StartsWith { not, .. }
+            | Test::Like { not, .. }
+            | Test::Contains { not, .. }
+            | Test::IsNull { not }
+            | Test::ListHas { not, .. }
+            | Test::TextHas { not, .. } => *not,
+        };
+        if is_negation { items.iter().all(holds) } else { items.iter().any(holds) }
     }
 }
 

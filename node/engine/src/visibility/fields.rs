@@ -213,7 +213,9 @@ fn attribute_value(name: &str, value_type: ValueType, row: &Row) -> Option<Value
         (ValueType::Bool, Json::Bool(value)) => Value::Bool(value),
         (ValueType::Datetime, Json::Text(text)) => Value::Int(datetime::parse(&text)?),
         (ValueType::KeywordList, Json::Text(text)) => Value::List(vec![text]),
-        (ValueType::KeywordList, Json::List(values)) if !values.is_empty() => {
+        (ValueType::KeywordList | ValueType::Keyword | ValueType::Text, Json::List(values))
+            if !values.is_empty() =>
+        {
             let text = |value: Json| if let Json::Text(text) = value { Some(text) } else { None };
             Value::List(values.into_iter().map(text).collect::<Option<_>>()?)
         }

@@ -2,6 +2,8 @@
 
 use std::{cmp::Ordering, collections::BTreeSet};
 
+use unicode_segmentation::UnicodeSegmentation as _;
+
 /// A value of a field. Datetimes, durations and statuses are integers.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
@@ -46,6 +48,8 @@ fn compare_int_double(int: i64, double: f64) -> Option<Ordering> {
 
 /// Whether a text contains one of the words of a query. A query word that itself consists of several,
 /// such as `hello-there`, must occur with its parts next to each other.
+///
+/// So it finds whatever both PostgreSQL and Elasticsearch find, and nothing that neither finds.
 pub(super) fn text_contains(text: &str, query: &str) -> bool {
     let words = words(text);
     let distinct: BTreeSet<&String> = words.iter().collect();
@@ -57,11 +61,11 @@ pub(super) fn text_contains(text: &str, query: &str) -> bool {
     })
 }
 
+/// Splits a text as Elasticsearch's standard tokenizer does: by Unicode's Annex 29, with each emoji as a word.
 fn words(text: &str) -> Vec<String> {
-    text.split(|c: char| !c.is_alphanumeric())
-        .filter(|word| !word.is_empty())
-        .map(str::to_lowercase)
-        .collect()
+    let is_emoji = |letter| matches!(letter, '\u{2600}'..='\u{27BF}' | '\u{1F000}'..='\u{1FAFF}');
+    let is_word = |part: &&str| part.chars().any(|letter| letter.is_alphanumeric() || is_emoji(letter));
+    text.split_word_bounds().filter(is_word).map(str::to_lowercase).collect()
 }
 
 #[cfg(test)]
@@ -93,7 +97,7 @@ mod tests {
 
     #[test]
     fn texts_are_found_by_word() {
-        let text = "Hello-there big World";
+        let text = "Hello-there big World orders_eu v1.2 a.example";
         let cases = [
             ("hello", true),
             ("WORLD", true),
@@ -102,6 +106,10 @@ mod tests {
             ("hello-there", true),
             ("hello-big", false),
             ("there-big-world", true),
+            ("orders", false),
+            ("orders_eu", true),
+            ("v1", false),
+            ("example", false),
             ("-", false),
             ("", false),
         ];

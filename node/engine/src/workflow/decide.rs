@@ -190,6 +190,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         | Request::UpdateWithStart { .. }
         | Request::Reset { .. }
         | Request::Import(_)
+        | Request::Discard { .. }
         | Request::Prefetched { .. }
         | Request::Batched { .. }
         | Request::Read { .. }

@@ -3,7 +3,11 @@
 //! It includes the started workflow task, waiting queries and admitted updates. After a leader change, the task is
 //! offered again and the old task token is rejected; the callers of queries retry.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use everlog_proto::api::{
     enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage,
@@ -38,6 +42,8 @@ pub struct LeaderState {
     pub updates: Vec<WaitingUpdate>,
     /// Callers that wait for an update to reach a stage.
     pub update_waiters: Vec<UpdateWaiter>,
+    /// Accepted updates of which a caller has disconnected.
+    pub disconnected: BTreeSet<String>,
     /// Updates that were not accepted when the run closed, each with its error.
     pub aborted: Vec<(String, Reject)>,
 }

@@ -103,6 +103,10 @@ pub enum Request {
     },
     /// Creates a run from a history that another server wrote.
     Import(Box<Import>),
+    /// Removes the copy of a run from a standby namespace, without telling its parent or children.
+    Discard {
+        run_id: String,
+    },
     UpdateOptions(Box<UpdateWorkflowExecutionOptionsRequest>),
     PauseWorkflow(Box<PauseWorkflowExecutionRequest>),
     UnpauseWorkflow(Box<UnpauseWorkflowExecutionRequest>),
@@ -219,8 +223,10 @@ pub struct Import {
     pub events: Vec<Event>,
     /// The attempts of pending activities, which the history does not include.
     pub activities: Vec<PendingActivityInfo>,
-    /// The search attributes registered in the namespace.
+    /// The search attributes that the run may have.
     pub attributes: BTreeSet<String>,
+    /// Set for a copy in a standby namespace.
+    pub revision: Option<everlog_state::workflow::execution::SourceRevision>,
 }
 
 /// The part of a reset's new run that has been decided so far.
@@ -283,8 +289,6 @@ pub struct Namespaces {
     pub rejected_attributes: BTreeMap<usize, String>,
     /// The ids of Nexus endpoints that commands name, by name.
     pub endpoints: BTreeMap<String, String>,
-    /// The task queues of the worker's deployment version.
-    pub queues: BTreeSet<String>,
 }
 
 /// A reset point that is resolved from the history.
@@ -435,6 +439,7 @@ impl Request {
             Request::UpdateWithStart { .. } => "update_with_start",
             Request::Reset { .. } => "reset",
             Request::Import(_) => "import",
+            Request::Discard { .. } => "discard",
             Request::UpdateOptions(_) => "update_options",
             Request::PauseWorkflow(_) => "pause_workflow",
             Request::UnpauseWorkflow(_) => "unpause_workflow",

@@ -99,6 +99,16 @@ impl<'a> Transaction<'a> {
         }
     }
 
+    /// Whether a child or a successor on this task queue inherits the run's version, which must then poll that queue.
+    pub fn passes_version_to(&self, queue: &str) -> bool {
+        queue == self.execution.task_queue()
+            || self
+                .execution
+                .versioning
+                .version()
+                .is_some_and(|version| (self.ctx.polls_queue)(version, queue))
+    }
+
     /// The current time on the run's clock.
     pub fn now(&self) -> Time {
         self.execution.run_time(self.ctx.now)

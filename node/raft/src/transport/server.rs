@@ -93,7 +93,7 @@ async fn forwarded(
         return status.into_http();
     }
     if metadata.get(FORWARDED).is_none() {
-        return Status::unimplemented("clients are served on another port").into_http();
+        return Status::unimplemented("clients are served on another port; call `api.listen`").into_http();
     }
 
     match peers.handlers() {

@@ -121,10 +121,10 @@ async fn commit(
 
     // Apply everything that earlier leaders have committed before deciding.
     group.read_index().await.map_err(|_| unavailable())?;
-    let limits = Limits::default();
-    let ctx = DecisionContext::new(context.clock.time(), everlog_common::random::seed(), &limits);
+    let now = context.clock.time();
     let view = context.cluster.borrow().clone();
-    let decided = cluster::decide(&view, &request, &ctx);
+    let seed = everlog_common::random::seed();
+    let decided = cluster::decide(&view, &request, &DecisionContext::new(now, seed, &Limits::default()));
     let has_changed = decided.as_ref().is_ok_and(|(records, _)| !records.is_empty());
 
     let mut event = audited.map(|audited| {
@@ -148,8 +148,8 @@ async fn commit(
             ));
         }
         if let Some(event) = event {
-            bytes = Envelope { at: ctx.now, events: audit_events(event, &reply), ..Envelope::default() }
-                .wrap(&bytes);
+            bytes =
+                Envelope { at: now, events: audit_events(event, &reply), ..Envelope::default() }.wrap(&bytes);
         }
 
         let payload = Payload::new(bytes);

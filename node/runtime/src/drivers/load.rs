@@ -204,8 +204,9 @@ impl Load {
         let mut sketches = self.lock(id.index());
         for Requested { key, is_workflow, is_read } in requests {
             let work = Work { reads: f64::from(*is_read), writes: f64::from(!*is_read), ..Work::default() };
-            if *is_workflow {
-                sketches.add(now, key, shard.workflow_type(key), &work);
+            // A workflow without a type does not exist.
+            if *is_workflow && let Some(workflow_type) = shard.workflow_type(key) {
+                sketches.add(now, key, Some(workflow_type), &work);
             } else {
                 sketches.add_to_namespace(now, &key.namespace_id, &work);
             }

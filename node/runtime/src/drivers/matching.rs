@@ -497,7 +497,7 @@ impl Driver {
         let mut deployments = self.context.machine.deployments().changes();
         let mut cluster = self.context.cluster.clone();
         let mut settings = Arc::new(BTreeMap::new());
-        let mut soft_deleted = Arc::default();
+        let mut suspended = Arc::default();
         let mut is_watching = true;
         let mut time_slice = TimeSlice::default();
 
@@ -523,9 +523,9 @@ impl Driver {
 
             let began = Instant::now();
             let latest = cluster.borrow_and_update().clone();
-            if !Arc::ptr_eq(&soft_deleted, &latest.soft_deleted) {
-                soft_deleted = latest.soft_deleted.clone();
-                self.close_where(|key| soft_deleted.contains(&key.namespace_id));
+            if !Arc::ptr_eq(&suspended, &latest.suspended) {
+                suspended = latest.suspended.clone();
+                self.close_where(|key| suspended.contains(&key.namespace_id));
             }
             if !Arc::ptr_eq(&settings, &latest.task_queues) {
                 let changed = changed_configs(&settings, &latest.task_queues, self.partition);

@@ -2,6 +2,8 @@
 //!
 //! Only the leader of a shard and the owner of a task queue count, so the sum over all nodes counts everything once.
 
+mod runs;
+
 use std::{sync::Arc, time::Duration};
 
 use everlog_api::grpc::metrics::ApiMetrics;
@@ -17,15 +19,15 @@ use everlog_engine::{
     shard::ShardMemory,
     workflow::nexus::Outcome,
 };
-use everlog_proto::api::{
-    enums::v1::{EventType, TimeoutType},
-    history::v1::history_event::Attributes,
-};
+use everlog_proto::api::enums::v1::EventType;
 use everlog_state::{
     entity::entry::{Entry, Part},
     schedule::record::{ScheduleChange, ScheduleRecord},
     semaphore::{SemaphoreChange, SemaphoreRecord},
-    workflow::record::{Change, Event, Record},
+    workflow::{
+        execution::Execution,
+        record::{Change, Record},
+    },
 };
 use everlog_types::{budget::interleave, id::NamespaceId, time::Time};
 use prometheus_client::metrics::{
@@ -35,36 +37,24 @@ use prometheus_client::metrics::{
     histogram::{Histogram, exponential_buckets},
 };
 
+use self::runs::RunMetrics;
+pub use self::runs::ends_activity;
 use super::state_machine::ClusterView;
 
 type Label = [(&'static str, &'static str); 1];
 
 const PERSISTENCE: Label = [("operation", "UpdateWorkflowExecution")];
 
-const CLOSE_EVENTS: [(EventType, &str); 6] = [
-    (EventType::WorkflowExecutionCompleted, "workflow_success"),
-    (EventType::WorkflowExecutionFailed, "workflow_failed"),
-    (EventType::WorkflowExecutionTimedOut, "workflow_timeout"),
-    (EventType::WorkflowExecutionTerminated, "workflow_terminate"),
-    (EventType::WorkflowExecutionCanceled, "workflow_cancel"),
-    (EventType::WorkflowExecutionContinuedAsNew, "workflow_continued_as_new"),
+/// The constant labels of Temporal's metrics.
+const HISTORY: Label = [("service_name", "history")];
+const SHARD_CONTROLLER: [(&str, &str); 2] = [HISTORY[0], ("operation", "ShardController")];
+const BACKLOG: [(&str, &str); 4] = [
+    ("service_name", "matching"),
+    ("operation", "TaskQueuePartitionManager"),
+    ("namespace_state", "active"),
+    ("partition", "0"),
 ];
-
-/// The events of commands that count as an `action`.
-const COMMANDS: [(EventType, &str); 8] = [
-    (EventType::ActivityTaskScheduled, "schedule_activity_command"),
-    (EventType::TimerStarted, "start_timer_command"),
-    (EventType::SignalExternalWorkflowExecutionInitiated, "signal_external_workflow_command"),
-    (EventType::MarkerRecorded, "record_marker_command"),
-    (EventType::WorkflowExecutionContinuedAsNew, "continue_as_new_command"),
-    (EventType::StartChildWorkflowExecutionInitiated, "child_workflow_command"),
-    (EventType::UpsertWorkflowSearchAttributes, "upsert_workflow_search_attributes_command"),
-    (EventType::WorkflowPropertiesModified, "modify_workflow_properties_command"),
-];
-const TIMEOUTS: [(TimeoutType, &str); 2] = [
-    (TimeoutType::ScheduleToStart, "schedule_to_start_timeout"),
-    (TimeoutType::StartToClose, "start_to_close_timeout"),
-];
+const PRIORITIES: [&str; 5] = ["1", "2", "3", "4", "5"];
 const INTERNAL: Label = [("operation", "NodeMessage")];
 const SCHEDULE_COUNTERS: [(&str, &str); 5] = [
     ("schedule_action_success", "Workflows that schedules started"),
@@ -80,9 +70,7 @@ const NAMESPACE_NAME: (&str, Value<'static>) = ("namespace_name", Value::ExactNa
 
 pub struct WorkMetrics {
     pub api: Arc<ApiMetrics>,
-    commands: [Counter; COMMANDS.len()],
-    timeouts: [Counter; TIMEOUTS.len()],
-    transitions: Counter,
+    runs: RunMetrics,
     /// For workflow tasks and for activity tasks.
     offered: [Counter; 2],
     started: [Counter; 2],
@@ -92,7 +80,6 @@ pub struct WorkMetrics {
     rpcs_failed: Counter,
     rpc_latency: Histogram,
     cluster: ClusterView,
-    closed: [LimitedFamily<Counter>; CLOSE_EVENTS.len()],
     commits: Family<Label, Counter>,
     commits_failed: Family<Label, Counter>,
     commit_latency: Durations<Label>,
@@ -112,14 +99,16 @@ pub struct WorkMetrics {
 
 impl WorkMetrics {
     pub fn new(metrics: &Metrics, cluster: ClusterView) -> WorkMetrics {
-        let counter = |name, help| metrics.add(name, help, Family::<Label, Counter>::default());
-        let gauge = |name, help| metrics.add(name, help, LimitedFamily::<Gauge>::default());
+        let counter =
+            |name, help| metrics.add_labeled(name, help, &HISTORY, Family::<Label, Counter>::default());
+        let gauge = |name, help, labels: &[_]| {
+            metrics.add_labeled(name, help, labels, LimitedFamily::<Gauge>::default())
+        };
         let named = |name, help| metrics.add(name, help, LimitedFamily::<Counter>::default());
         let histogram = |name, help| metrics.add(name, help, LimitedFamily::new(waits_histogram));
-        let single = |name, help| metrics.add(name, help, <Counter>::default());
+        let single = |name, help| metrics.add_labeled(name, help, &SHARD_CONTROLLER, <Counter>::default());
         let api = Arc::new(ApiMetrics::new(metrics));
-        let history = [("service_name", "history")];
-        let timer = [("operation", "TimerActiveTaskWorkflowTimeout")];
+        let of_schedules = [("service_name", "worker"), ("schedule_action", "start_workflow")];
 
         let changes = single("membership_changed_count", "Nodes that have joined or left");
         let view = cluster.clone();
@@ -131,11 +120,7 @@ impl WorkMetrics {
 
         WorkMetrics {
             cluster,
-            commands: COMMANDS
-                .map(|(_, name)| counter(name, "Commands of this kind").get_or_create_owned(&history)),
-            timeouts: TIMEOUTS
-                .map(|(_, name)| counter(name, "Workflow tasks that timed out").get_or_create_owned(&timer)),
-            transitions: single("state_transition_count_count", "State transitions of workflows"),
+            runs: RunMetrics::new(metrics),
             offered: ["AddWorkflowTask", "AddActivityTask"].map(|it| api.inner_requests("matching", it)),
             started: ["RecordWorkflowTaskStarted", "RecordActivityTaskStarted"]
                 .map(|it| api.inner_requests("history", it)),
@@ -147,34 +132,44 @@ impl WorkMetrics {
             rpcs_failed: counter("client_errors", "RPCs to other nodes that got no reply")
                 .get_or_create_owned(&INTERNAL),
             rpc_latency: metrics
-                .add("client_latency", "Latency of RPCs to other nodes, in seconds", durations())
+                .add_labeled(
+                    "client_latency",
+                    "Latency of RPCs to other nodes, in seconds",
+                    &HISTORY,
+                    durations(),
+                )
                 .get_or_create_owned(&INTERNAL),
-            closed: CLOSE_EVENTS.map(|(_, name)| named(name, "Runs that closed with this status")),
             commits: counter("persistence_requests", "Entries that shards proposed"),
             commits_failed: counter(
                 "persistence_errors",
                 "Proposals that failed or whose outcome is unknown",
             ),
-            commit_latency: metrics.add(
+            commit_latency: metrics.add_labeled(
                 "persistence_latency",
                 "Latency from proposing an entry to applying it, in seconds",
+                &HISTORY,
                 durations(),
             ),
-            waited: histogram(
+            waited: metrics.add_labeled(
                 "task_schedule_to_start_latency",
                 "Time that tasks waited for a worker, in seconds",
+                &HISTORY,
+                LimitedFamily::new(waits_histogram),
             ),
             unpolled: named("no_poller_tasks", "Tasks offered to queues without a recent poller"),
-            backlog: gauge("approximate_backlog_count", "Tasks waiting in a queue"),
+            backlog: gauge("approximate_backlog_count", "Tasks waiting in a queue", &BACKLOG),
             backlog_age: gauge(
                 "approximate_backlog_age_seconds",
                 "Age of the oldest task in a queue, in seconds",
+                &BACKLOG,
             ),
             backlog_unpolled: gauge(
                 "everlog_backlog_without_workers",
                 "Tasks waiting in a queue without pollers",
+                &[],
             ),
-            schedules: SCHEDULE_COUNTERS.map(|(name, help)| named(name, help)),
+            schedules: SCHEDULE_COUNTERS
+                .map(|(name, help)| metrics.add_labeled(name, help, &of_schedules, LimitedFamily::default())),
             schedule_delay: histogram("schedule_action_delay", "Delay of schedule actions, in seconds"),
             callbacks: named("callback_invocation_events", "Attempts to deliver a completion callback"),
             callback_latency: metrics.add(
@@ -205,14 +200,15 @@ impl WorkMetrics {
         }
     }
 
-    /// Counts the records of an entry that this node has proposed.
-    pub fn committed(&self, entry: &Entry) {
+    /// Counts the records of an entry that this node has proposed. `before` has the previous state of each run for
+    /// whose change [`ends_activity`] holds.
+    pub fn committed(&self, entry: &Entry, before: &[Arc<Execution>]) {
         let cluster = self.cluster.borrow().clone();
         for part in &entry.parts {
             match part {
                 Part::Workflow(changes) => {
                     for change in changes {
-                        self.run_changed(&cluster, change);
+                        self.run_changed(&cluster, change, before);
                     }
                 }
                 Part::Schedule(change) => self.schedule_changed(&cluster, entry.at, change),
@@ -222,36 +218,11 @@ impl WorkMetrics {
         }
     }
 
-    fn run_changed(&self, cluster: &Cluster, change: &Change) {
-        let namespace = || namespace_name(cluster, &change.run.workflow.namespace_id);
-        let mut actions = 0;
-        self.transitions.inc();
-
-        for record in &change.records {
-            let Record::Event(Event { event, .. }) = record else { continue };
-            let index_in =
-                |table: &[(EventType, &str)]| table.iter().position(|(it, _)| *it as i32 == event.event_type);
-            if let Some(end) = index_in(&CLOSE_EVENTS) {
-                let run = change.prepared.as_deref();
-                let labels = [
-                    NAMESPACE,
-                    ("operation", Value::Fixed("CompletionStats")),
-                    ("taskqueue", Value::Name(run.map_or(UNKNOWN, |run| run.task_queue()))),
-                    ("workflowType", Value::Name(run.map_or(UNKNOWN, |run| run.workflow_type()))),
-                    // Temporal's dashboard queries this label, although Temporal exports only the first.
-                    ("temporal_namespace", Value::Namespace),
-                ];
-                self.closed[end].with(namespace(), &labels, Counter::inc);
-            }
-
-            if let Some(command) = index_in(&COMMANDS) {
-                self.commands[command].inc();
-                actions += 1;
-            } else if let Some(Attributes::WorkflowTaskTimedOutEventAttributes(it)) = &event.attributes
-                && let Some(timeout) = TIMEOUTS.iter().position(|(kind, _)| *kind == it.timeout_type())
-            {
-                self.timeouts[timeout].inc();
-            }
+    fn run_changed(&self, cluster: &Cluster, change: &Change, before: &[Arc<Execution>]) {
+        if let Some(run) = &change.prepared {
+            let namespace = namespace_name(cluster, &change.run.workflow.namespace_id);
+            let before = before.iter().find(|it| *it.key() == change.run);
+            self.runs.count(&self.api, namespace, change, run, before.map(Arc::as_ref));
         }
 
         for event in change.records.iter().flat_map(Record::counted_events) {
@@ -263,10 +234,6 @@ impl WorkMetrics {
                 }
                 _ => {}
             }
-        }
-
-        if actions > 0 {
-            self.api.count_actions(namespace(), "RespondWorkflowTaskCompleted", actions);
         }
     }
 
@@ -361,12 +328,18 @@ impl WorkMetrics {
         }
         self.api.sample().tasks_started += 1;
 
+        let operation = if kind == QueueKind::Activity {
+            "RecordActivityTaskStarted"
+        } else {
+            "RecordWorkflowTaskStarted"
+        };
         let partition = Value::Fixed(if kind == QueueKind::Sticky { "__sticky__" } else { "__normal__" });
         let labels = [
             NAMESPACE,
             ("taskqueue", Value::Name(matched.task_queue())),
             task_type(kind),
             ("partition", partition),
+            ("operation", Value::Fixed(operation)),
         ];
         let namespace = namespace_name(&cluster, &matched.queue.namespace_id);
         self.waited.with(namespace, &labels, |it| it.observe(waited.as_secs_f64()));
@@ -389,38 +362,63 @@ impl WorkMetrics {
         }
     }
 
-    /// Replaces all backlogs. The versions of a queue count together.
+    /// Replaces all backlogs.
     pub fn set_backlogs(&self, mut backlogs: Vec<BacklogStats>) {
         backlogs.sort_unstable_by_key(|backlog| std::cmp::Reverse(backlog.age));
         let backlogs = interleave(backlogs, |backlog| backlog.queue.namespace_id.clone());
         let cluster = self.cluster.borrow().clone();
 
-        let report = |gauges: &LimitedFamily<Gauge>, update: fn(&Gauge, &BacklogStats) -> i64| {
+        let report = |gauges: &LimitedFamily<Gauge>, set: &dyn Fn(&Series<'_>, &BacklogStats)| {
             gauges.replace(|gauges| {
-                for backlog @ BacklogStats { queue, .. } in &backlogs {
-                    let labels = [
-                        NAMESPACE,
-                        ("taskqueue", Value::Name(&queue.name)),
-                        task_type(queue.kind),
-                        NAMESPACE_NAME,
-                        ("taskqueue_name", Value::ExactName(&queue.name)),
-                    ];
-                    gauges.with(namespace_name(&cluster, &queue.namespace_id), &labels, |it| {
-                        update(it, backlog)
-                    });
+                for backlog in &backlogs {
+                    let namespace = namespace_name(&cluster, &backlog.queue.namespace_id);
+                    set(&Series { gauges, namespace, queue: &backlog.queue }, backlog);
                 }
             });
         };
-        report(&self.backlog, |gauge, it| gauge.inc_by(it.tasks as i64));
-        report(&self.backlog_age, |gauge, it| gauge.set(gauge.get().max(it.age.as_secs() as i64)));
-        report(&self.backlog_unpolled, |gauge, it| {
-            gauge.inc_by(if it.is_polled { 0 } else { it.tasks as i64 })
+        report(&self.backlog, &|series, backlog| {
+            for (priority, tasks) in PRIORITIES.into_iter().zip(backlog.by_priority).filter(|it| it.1 > 0) {
+                series.update(Some(priority), |gauge| gauge.inc_by(tasks as i64));
+            }
+        });
+        report(&self.backlog_age, &|series, backlog| {
+            series.update(None, |gauge| gauge.set(gauge.get().max(backlog.age.as_secs() as i64)));
+        });
+        report(&self.backlog_unpolled, &|series, backlog| {
+            series
+                .update(None, |gauge| gauge.inc_by(if backlog.is_polled { 0 } else { backlog.tasks as i64 }));
         });
 
         let tasks = backlogs.iter().map(|it| it.tasks as u64).sum();
         let mut sample = self.api.sample();
         sample.backlog = tasks;
         sample.backlog_age = backlogs.first().map_or(Duration::ZERO, |oldest| oldest.age);
+    }
+}
+
+/// The place of a versioned queue in a gauge of backlogs.
+struct Series<'a> {
+    gauges: &'a LimitedFamily<Gauge>,
+    namespace: &'a str,
+    queue: &'a QueueKey,
+}
+
+impl Series<'_> {
+    fn update(&self, priority: Option<&'static str>, update: impl FnOnce(&Gauge) -> i64) {
+        let version = self.queue.version.as_deref();
+        let version_name = version.map_or_else(|| "__unversioned__".to_owned(), |version| version.colon());
+        let mut labels = vec![
+            NAMESPACE,
+            ("taskqueue", Value::Name(&self.queue.name)),
+            task_type(self.queue.kind),
+            ("worker_version", Value::Name(&version_name)),
+            ("worker_deployment_name", Value::Name(version.map_or("", |it| &it.deployment))),
+            ("worker_build_id", Value::Name(version.map_or("", |it| &it.build_id))),
+            NAMESPACE_NAME,
+            ("taskqueue_name", Value::ExactName(&self.queue.name)),
+        ];
+        labels.extend(priority.map(|priority| ("task_priority", Value::Fixed(priority))));
+        self.gauges.with(self.namespace, &labels, update);
     }
 }
 

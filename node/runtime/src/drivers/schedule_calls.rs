@@ -50,7 +50,7 @@ pub async fn send(context: &NodeContext, workflow: WorkflowKey, call: OutboundRe
         }
         let rate = || {
             let limit = context.dynamic.api(&start.namespace).schedule_start_rate;
-            limit.of_node(|| context.cluster.borrow().active_members().count()).calls_per_second
+            limit.map_or(0.0, |limit| limit / context.cluster.borrow().active_members().count().max(1) as f64)
         };
         context.schedule_starts.wait(&workflow.namespace_id, rate).await;
     }

@@ -47,6 +47,7 @@ use futures::{
 use tokio::{sync::oneshot, time::Instant};
 
 use self::wakes::{Turn, Wakes};
+use super::metrics::ends_activity;
 use super::{
     context::NodeContext,
     load::Requested,
@@ -55,6 +56,8 @@ use super::{
     messenger::Messenger,
     schedule_calls,
 };
+use everlog_engine::shard::StateReader as _;
+use everlog_state::{entity::entry::Part, workflow::execution::Execution};
 
 pub use prefetcher::Prefetcher;
 pub use world::NodeWorld;
@@ -162,7 +165,7 @@ impl Driver {
             tokio::select! {
                 biased;
                 Ok(()) = cluster.changed() => {
-                    let namespaces = cluster.borrow_and_update().soft_deleted.clone();
+                    let namespaces = cluster.borrow_and_update().suspended.clone();
                     self.input(Input::Suspend { namespaces });
                 }
                 changed = leadership.changed() => {
@@ -454,6 +457,7 @@ impl Driver {
         if !events.is_empty() {
             bytes = Envelope { at: entry.at, events, ..Envelope::default() }.wrap(&bytes);
         }
+        let before = self.states_for_metrics(&entry);
         let entry = Arc::new(entry);
         let payload = Payload { bytes: bytes.into(), prepared: Some(entry.clone()) };
 
@@ -471,7 +475,7 @@ impl Driver {
             let now = Instant::now();
             context.metrics.proposed(now - began, outcome.is_ok());
             if outcome.is_ok() {
-                context.metrics.committed(&entry);
+                context.metrics.committed(&entry, &before);
                 context.load.committed(now, shard, &entry);
             }
             (proposal, outcome)
@@ -481,6 +485,18 @@ impl Driver {
             committing = Box::pin(seats.hold(committing));
         }
         self.proposals.push_back(committing);
+    }
+
+    /// The stored states of the runs in which an entry ends an activity, whose type only they have.
+    fn states_for_metrics(&self, entry: &Entry) -> Vec<Arc<Execution>> {
+        let changes = entry
+            .parts
+            .iter()
+            .flat_map(|part| if let Part::Workflow(changes) = part { &changes[..] } else { &[] });
+        changes
+            .filter(|it| ends_activity(it))
+            .filter_map(|it| self.environment.world.execution(&it.run))
+            .collect()
     }
 
     fn until_wake(&self) -> Duration {

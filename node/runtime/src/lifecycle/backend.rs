@@ -64,7 +64,7 @@ use crate::{
         overrides,
     },
     services::{
-        deployments, drainage, time_series, top,
+        deployments, time_series, top,
         usage::{self, UsageMeter},
         visibility::{self, ListQuery},
         waits,
@@ -236,7 +236,7 @@ impl Shards for NodeBackend {
     async fn call(
         &self,
         shard: ShardId,
-        request: EntityRequest,
+        mut request: EntityRequest,
         deadline: Instant,
     ) -> Result<Reply, CallError> {
         // A workflow task completion may start activities eagerly, which needs the queues' concurrency limits.
@@ -251,8 +251,8 @@ impl Shards for NodeBackend {
             return Err(CallError::NotHere);
         }
 
-        if let EntityRequest::Deployment(key, request) = &request {
-            Box::pin(drainage::check_before(&self.context, key, request))
+        if let EntityRequest::Deployment(key, request) = &mut request {
+            Box::pin(deployments::check_removal(&self.context, key, request))
                 .await
                 .map_err(|_| CallError::NotHere)?;
         }

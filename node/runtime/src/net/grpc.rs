@@ -16,6 +16,7 @@ use tower::{Layer as _, Service as _};
 use super::calls::{self, Charged};
 use super::connections::Connections;
 use super::guard::Guard;
+use everlog_api::grpc::service::unknown_method;
 use everlog_common::{limits::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, remote::Remote, tenant::Tenant};
 use everlog_raft::transport::{
     CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
@@ -84,6 +85,8 @@ pub(crate) async fn serve(
     let service =
         service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip);
     let routes = api.add_service(service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX));
+    let unknown = async |uri: http::Uri| unknown_method(uri.path()).into_http::<axum::body::Body>();
+    let routes = Routes::from(routes.into_axum_router().fallback(unknown));
 
     let reporting = tokio::spawn(async move {
         let mut reported = None;

@@ -63,8 +63,8 @@ rpcs! {
 }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Matching) {
-    handlers.add(context, async |context, ChangeDeployment { key, request, audited }| {
-        drainage::check_before(&context, &key, &request).await?;
+    handlers.add(context, async |context, ChangeDeployment { key, mut request, audited }| {
+        check_removal(&context, &key, &mut request).await?;
         audit::on_behalf(audited, context.call((key, request))).await.map(drop)
     });
     handlers.add(context, async |context, AwaitRouting { key, revision }| {
@@ -75,6 +75,46 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Match
     handlers.add(matching, async |matching, DescribeVersionedQueue { queue, version }| {
         Ok(describe_local(&matching, queue.key().of_version(Some(version))).await)
     });
+}
+
+/// Checks the version that a request deletes, or chooses the one that it evicts from a full deployment: the oldest that
+/// could be deleted manually. Call it on the leader of shard 0.
+pub async fn check_removal(
+    context: &NodeContext,
+    key: &DeploymentKey,
+    request: &mut DeploymentRequest,
+) -> Result<(), Reject> {
+    let Some(state) = context.machine.deployments().read().get(key).cloned() else { return Ok(()) };
+    if let DeploymentRequest::DeleteVersion { build_id, skip_drainage: false, .. } = request
+        && state.is_unused(build_id)
+    {
+        return drainage::drains_again(context, key, build_id).await.map(drop);
+    }
+
+    let Some((added, evicted)) = request.added_version() else { return Ok(()) };
+    let limits = context.dynamic.limits(context.cluster.borrow().namespace_by_id(key.namespace_id())?);
+    if state.versions.contains_key(added) || state.versions.len() < limits.versions_in_deployment_max {
+        return Ok(());
+    }
+
+    for build_id in state.unused() {
+        if !is_polled(context, &state, build_id).await?
+            && !drainage::drains_again(context, key, build_id).await?
+        {
+            *evicted = Some(build_id.to_owned());
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn is_polled(context: &NodeContext, state: &DeploymentState, build_id: &str) -> Result<bool, Reject> {
+    for queue in &state.versions[build_id].queues {
+        if describe_queue(context, state.key.namespace_id(), &state.named(build_id), queue).await?.is_polled {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Registers a polling worker's version and task queue with its deployment. Sends nothing if they are known.
@@ -93,7 +133,8 @@ pub async fn register_poller(
     };
 
     let key = DeploymentKey::new(namespace_id, &version.deployment);
-    let request = DeploymentRequest::Polled { build_id: version.build_id.clone(), queue, others };
+    let request =
+        DeploymentRequest::Polled { build_id: version.build_id.clone(), queue, others, evicted: None };
     context
         .rpc
         .call_leader(ShardId::METADATA, ChangeDeployment { key, request, audited: audit::current_call() })

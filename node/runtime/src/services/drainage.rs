@@ -76,23 +76,24 @@ pub async fn watch(context: NodeContext) {
     }
 }
 
-/// Makes the versions that a request could remove drain again if they have workflows. Call it on the leader of shard 0.
-pub async fn check_before(
+/// Makes a version that is about to be removed drain again if it has workflows, and returns whether it has. Call it on
+/// the leader of shard 0.
+pub async fn drains_again(
     context: &NodeContext,
     key: &DeploymentKey,
-    request: &DeploymentRequest,
-) -> Result<(), Reject> {
-    let removable = || Some(request.may_remove(context.machine.deployments().read().get(key)?)?.to_owned());
-    while let Some(build_id) = removable()
-        && has_pinned_workflows(context, key, &build_id).await?
-    {
-        // In a task of its own, so that the audit log does not show this as the caller's change.
-        let context = context.clone();
-        let key = key.clone();
-        let recorded = tokio::spawn(async move { record(&context, &key, &build_id, true).await });
-        recorded.await.map_err(|error| Reject::Unavailable(error.to_string()))??;
+    build_id: &str,
+) -> Result<bool, Reject> {
+    if !has_pinned_workflows(context, key, build_id).await? {
+        return Ok(false);
     }
-    Ok(())
+
+    // In a task of its own, so that the audit log does not show this as the caller's change.
+    let context = context.clone();
+    let key = key.clone();
+    let build_id = build_id.to_owned();
+    let recorded = tokio::spawn(async move { record(&context, &key, &build_id, true).await });
+    recorded.await.map_err(|error| Reject::Unavailable(error.to_string()))??;
+    Ok(true)
 }
 
 /// The versions to check. `checks_all` includes the drained and inactive ones.
@@ -103,7 +104,7 @@ fn due(context: &NodeContext, checks_all: bool) -> Vec<(DeploymentKey, String)> 
     let directory = context.machine.deployments().read();
 
     let mut due = Vec::new();
-    for state in directory.all().filter(|state| !cluster.soft_deleted.contains(state.key.namespace_id())) {
+    for state in directory.all().filter(|state| !cluster.suspended.contains(state.key.namespace_id())) {
         let namespace = cluster.namespaces.get(state.key.namespace_id());
         let times = context.dynamic.drainage(namespace.map_or("", |it| &it.name));
         for (build_id, version) in &state.versions {

@@ -129,7 +129,7 @@ async fn expire_in(context: &NodeContext, shard: ShardId, block: BlockId) -> Res
     while has_more && context.router.is_leader(shard) && context.clock.is_certain() {
         has_more = false;
         for head in in_tables(context, move |tables| heads(tables, block)).await?.map_err(internal)? {
-            if context.cluster.borrow().soft_deleted.contains(&head.namespace_id) {
+            if context.cluster.borrow().suspended.contains(&head.namespace_id) {
                 continue;
             }
 

@@ -73,7 +73,7 @@ pub async fn wake_paused(context: NodeContext) {
 
         let cluster = context.cluster.borrow().clone();
         for (id, namespace) in cluster.namespaces.iter() {
-            if namespace.is_soft_deleted() {
+            if namespace.is_suspended() {
                 continue;
             }
 

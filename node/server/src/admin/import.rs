@@ -1,27 +1,35 @@
-//! Imports a workflow run from another server: validates its history as untrusted input, and hands it to its shard.
+//! Imports from another server. Each entity is validated as untrusted input, and then handed to its shard.
+//!
+//! A single run can be added to an active namespace. A whole [`namespace`] is copied while it is in standby, where a
+//! copy can be discarded and imported again. `everlog import` drives both.
 
-use std::{collections::BTreeMap, time::Duration};
+mod input;
+pub mod namespace;
+mod run;
+mod schedule;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use everlog_api::checks::{nesting, search_attributes::check_value};
 use everlog_common::audit::{current_call, on_behalf};
 use everlog_engine::{
-    cluster::{Cluster, custom_attributes},
-    shard::REQUEST_RECORDS_BYTES_MAX,
-    typed,
-    visibility::{ValueType, predefined_attributes},
-    workflow::decide::import::{EVENT_BYTES_MAX, Import, namespace_of},
-};
-use everlog_proto::{
-    api::{
-        history::v1::{HistoryEvent, history_event::Attributes},
-        workflow::v1::PendingActivityInfo,
+    base::{context::DecisionContext, limits::Limits},
+    cluster::{Cluster, Namespace, standby_warning},
+    deployment::{self, DeploymentKey, request::DeploymentRequest},
+    entity::EntityRequest,
+    schedule::{
+        ScheduleKey,
+        import::import as import_schedule,
+        request::ScheduleRequest,
+        transaction::{Compiled, ScheduleTransaction},
     },
-    cluster::ImportRunRequest,
+    workflow::{decide::import::begin, reply::Reply, request::Request},
+};
+use everlog_proto::cluster::{
+    ImportRequest, import_reply::Outcome, import_request::Change, imported_entity::Kind,
 };
 use everlog_raft_store::threads::spawn_blocking;
 use everlog_runtime::drivers::{
-    cluster,
     context::NodeContext,
     rpc::{Handlers, rpcs},
 };
@@ -30,211 +38,193 @@ use everlog_state::{
         audit::{AuditEvent, AuditedCall},
         reject::Reject,
     },
-    workflow::{apply::is_null, record::Event},
+    schedule::state::ScheduleState,
 };
-use everlog_types::key::WorkflowKey;
+use everlog_types::{id::ShardId, key::WorkflowKey};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of events of a run. A decoded event takes 2 KB of memory, however small its encoding.
-pub const EVENTS_MAX: usize = 1 << 17;
+use self::input::message;
+pub use self::run::{EVENTS_MAX, SCHEDULED_BY};
+
 const IMPORT_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// An [`ImportRunRequest`] for the leader of the run's shard. The reply is whether the run is new.
+/// A request for the leader of its entity's shard. The reply is an [`Outcome`].
 #[derive(Debug, Serialize, Deserialize)]
-struct ImportRun {
-    namespace: String,
-    source_namespace: String,
-    workflow_id: String,
-    run_id: String,
-    /// Decoded only after their number and size have been checked.
-    events: Vec<Bytes>,
-    activities: Vec<Bytes>,
+struct ImportEntity {
+    /// An encoded [`ImportRequest`].
+    request: Bytes,
     audited: Option<Box<AuditedCall>>,
 }
 
-rpcs! { ImportRun => bool; }
+rpcs! { ImportEntity => i32; }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(context, async |context, mut run: ImportRun| {
-        let cluster = metadata_with(&context, &run.namespace).await?;
-        let audited = run.audited.take();
-        let decoded = spawn_blocking(move || decode(&cluster, run)).await;
-        let (workflow, import) = decoded.map_err(|error| Reject::Internal(error.to_string()))??;
-        on_behalf(audited, context.ask(typed::workflow::import(Box::new(import)).to(workflow))).await
+    namespace::register(handlers, context);
+    handlers.add(context, async |context, ImportEntity { request, audited }| {
+        let request = ImportRequest::decode(request).map_err(|error| Reject::Internal(error.to_string()))?;
+        let cluster = metadata_for(&context, &request).await?;
+        let decoding = context.clone();
+        let decoded = spawn_blocking(move || decode(&decoding, &cluster, &request)).await;
+        let request = decoded.map_err(|error| Reject::Internal(error.to_string()))??;
+
+        let outcome = match on_behalf(audited, context.call(request)).await {
+            Ok(Reply::Imported { is_new: false }) => Outcome::Unchanged,
+            Ok(_) => Outcome::Changed,
+            Err(Reject::BusyWorkflow(_)) => Outcome::Busy,
+            Err(reject) => return Err(reject),
+        };
+        Ok(outcome.into())
     });
 }
 
-/// Imports a run. Returns false if it had been imported before.
-pub async fn import(context: &NodeContext, request: ImportRunRequest) -> Result<bool, Reject> {
-    let ImportRunRequest { namespace, source_namespace, workflow_id, run_id, events, pending_activities } =
-        request;
-    let cluster = metadata_with(context, &namespace).await?;
-    let shard = context.router.shard_of(&cluster.namespace(&namespace)?.id, &workflow_id);
+/// Returns an [`Outcome`].
+pub async fn import(context: &NodeContext, request: ImportRequest) -> Result<i32, Reject> {
+    if request.dry_run {
+        let context = context.clone();
+        let checked = spawn_blocking(move || check(&context, &request)).await;
+        return checked.map_err(|error| Reject::Internal(error.to_string()))?.map(i32::from);
+    }
+
+    let cluster = metadata_for(context, &request).await?;
+    let namespace_id = &cluster.namespace(&request.namespace)?.id;
+    let shard = match change(&request)? {
+        Change::Run(run) => context.router.shard_of(namespace_id, &run.workflow_id),
+        Change::Schedule(schedule) => context.router.shard_of(namespace_id, &schedule.schedule_id),
+        Change::Discard(entity) if entity.kind() != Kind::Deployment => {
+            context.router.shard_of(namespace_id, &entity.id)
+        }
+        Change::Deployment(_) | Change::Discard(_) => ShardId::METADATA,
+    };
 
     let audited = current_call().map(|audited| {
-        let event = AuditEvent { operation: "Import".into(), namespace: namespace.clone(), ..audited.event };
+        let operation = if matches!(request.change, Some(Change::Discard(_))) { "Discard" } else { "Import" };
+        let event =
+            AuditEvent { operation: operation.into(), namespace: request.namespace.clone(), ..audited.event };
         Box::new(AuditedCall { event, is_routine: false })
     });
-    let run = ImportRun {
-        namespace,
-        source_namespace,
-        workflow_id,
-        run_id,
-        events,
-        activities: pending_activities,
-        audited,
-    };
-    context.rpc.call_leader_within(shard, run, IMPORT_TIMEOUT).await
+    let request = request.encode_to_vec().into();
+    context.rpc.call_leader_within(shard, ImportEntity { request, audited }, IMPORT_TIMEOUT).await
 }
 
-/// The cluster metadata, refreshed if it lacks the namespace.
-async fn metadata_with(context: &NodeContext, namespace: &str) -> Result<std::sync::Arc<Cluster>, Reject> {
-    let is_known = context.cluster.borrow().namespace(namespace).is_ok();
-    if !is_known {
-        cluster::refresh(context).await?;
-    }
-    Ok(context.cluster.borrow().clone())
+fn change(request: &ImportRequest) -> Result<&Change, Reject> {
+    request.change.as_ref().ok_or_else(|| Reject::InvalidArgument("the request has no change".into()))
 }
 
-fn decode(cluster: &Cluster, run: ImportRun) -> Result<(WorkflowKey, Import), Reject> {
-    let invalid = |why: String| Reject::InvalidArgument(format!("invalid history: {why}"));
-    let own = cluster.namespace(&run.namespace)?;
+/// The cluster metadata, refreshed if it does not allow the request.
+async fn metadata_for(context: &NodeContext, request: &ImportRequest) -> Result<Arc<Cluster>, Reject> {
+    let cluster = context.cluster.borrow().clone();
+    if destination(&cluster, request).is_ok() { Ok(cluster) } else { namespace::refreshed(context).await }
+}
+
+/// The namespace of a request, if its state allows the request.
+fn destination<'a>(cluster: &'a Cluster, request: &ImportRequest) -> Result<&'a Namespace, Reject> {
+    let own = cluster.namespace(&request.namespace)?;
     if own.is_deleted() {
-        return Err(Reject::NamespaceNotFound { namespace: run.namespace });
-    }
-    if own.is_soft_deleted() {
-        return Err(Reject::FailedPrecondition(format!(
-            "namespace {} is soft-deleted; restore it first",
-            own.name
-        )));
+        return Err(Reject::NamespaceNotFound { namespace: own.name.clone() });
     }
 
-    uuid::Uuid::try_parse(&run.run_id).map_err(|_| invalid("its run id is not a UUID".into()))?;
-    let sizes = || run.events.iter().map(Bytes::len);
-    if run.events.len().max(run.activities.len()) > EVENTS_MAX
-        || sizes().sum::<usize>() > REQUEST_RECORDS_BYTES_MAX
-        || sizes().any(|size| size > EVENT_BYTES_MAX)
-    {
-        return Err(invalid("it is too large".into()));
-    }
-
-    let activity = |bytes: &Bytes| match nesting::depth_error_of::<PendingActivityInfo>(bytes) {
-        Some(fault) => Err(invalid(format!("an activity {fault}"))),
-        None => {
-            PendingActivityInfo::decode(&bytes[..]).map_err(|error| invalid(format!("an activity: {error}")))
-        }
+    let needs_standby = !matches!(change(request)?, Change::Run(run) if run.revision.is_none());
+    let obstacle = if own.is_soft_deleted() {
+        Some(format!("namespace {} is soft-deleted; restore it first", own.name))
+    } else if needs_standby {
+        (!own.is_standby()).then(|| format!("namespace {} is not in standby", own.name))
+    } else {
+        standby_warning(own)
     };
+    obstacle.map_or(Ok(own), |why| Err(Reject::FailedPrecondition(why)))
+}
 
-    let predefined = predefined_attributes().iter().map(|(name, kind)| ((*name).to_owned(), *kind));
-    let types: BTreeMap<String, ValueType> = custom_attributes(own).into_iter().chain(predefined).collect();
-    let event = |(at, bytes): (usize, &Bytes)| {
-        let mut event = read_event(bytes, &run.source_namespace, &types)
-            .map_err(|why| invalid(format!("event {}: {why}", at + 1)))?;
-        if let Some((name, id)) = namespace_of(&mut event) {
-            if *name == run.source_namespace {
-                name.clone_from(&own.name);
+fn decode(
+    context: &NodeContext,
+    cluster: &Cluster,
+    request: &ImportRequest,
+) -> Result<EntityRequest, Reject> {
+    let own = destination(cluster, request)?;
+    let limits = context.dynamic.limits(own);
+
+    Ok(match change(request)? {
+        Change::Run(given) => {
+            let import = run::decode(cluster, own, given)?;
+            (WorkflowKey::new(&own.id, &given.workflow_id), Request::Import(Box::new(import))).into()
+        }
+        Change::Schedule(given) => {
+            let import = schedule::decode(own, &limits, given).map_err(Reject::InvalidArgument)?;
+            (ScheduleKey::new(&own.id, &given.schedule_id), ScheduleRequest::Import(Box::new(import))).into()
+        }
+        Change::Deployment(given) => {
+            let import = decode_deployment(context, &given.description, &given.versions, &limits)?;
+            check_id(&given.name, &limits)?;
+            (DeploymentKey::new(&own.id, &given.name), import).into()
+        }
+        Change::Discard(entity) => {
+            check_id(&entity.id, &limits)?;
+            match entity.kind() {
+                Kind::Run => {
+                    check_id(&entity.run_id, &limits)?;
+                    (
+                        WorkflowKey::new(&own.id, &entity.id),
+                        Request::Discard { run_id: entity.run_id.clone() },
+                    )
+                        .into()
+                }
+                Kind::Schedule => (ScheduleKey::new(&own.id, &entity.id), ScheduleRequest::Discard).into(),
+                Kind::Deployment => {
+                    (DeploymentKey::new(&own.id, &entity.id), DeploymentRequest::Discard).into()
+                }
             }
-            let named = if name.is_empty() { &own.id } else { &cluster.namespace(name)?.id };
-            *id = named.to_string();
         }
-        Ok(Event::new(event))
-    };
-
-    let import = Import {
-        events: run.events.iter().enumerate().map(event).collect::<Result<_, Reject>>()?,
-        run_id: run.run_id,
-        activities: run.activities.iter().map(activity).collect::<Result<_, _>>()?,
-        attributes: types.keys().cloned().collect(),
-    };
-    Ok((WorkflowKey::new(&own.id, &run.workflow_id), import))
+    })
 }
 
-/// Decodes an event, with the checks that the API applies to a request.
-///
-/// `types` are those of the namespace's search attributes.
-fn read_event(
-    bytes: &[u8],
-    source_namespace: &str,
-    types: &BTreeMap<String, ValueType>,
-) -> Result<HistoryEvent, String> {
-    if let Some(fault) = nesting::depth_error_of::<HistoryEvent>(bytes) {
-        return Err(format!("it {fault}"));
-    }
-    let event = HistoryEvent::decode(bytes).map_err(|error| error.to_string())?;
-
-    // Values that were overwritten later are checked too, because a reset restores them.
-    let attributes = match &event.attributes {
-        Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => a.search_attributes.as_ref(),
-        Some(Attributes::UpsertWorkflowSearchAttributesEventAttributes(a)) => a.search_attributes.as_ref(),
-        Some(Attributes::StartChildWorkflowExecutionInitiatedEventAttributes(a))
-            if a.namespace.is_empty() || a.namespace == source_namespace =>
-        {
-            a.search_attributes.as_ref()
-        }
-        _ => None,
-    };
-
-    for (name, payload) in attributes.into_iter().flat_map(|all| &all.indexed_fields) {
-        if let Some(kind) = types.get(name)
-            && !is_null(payload)
-        {
-            check_value(name, *kind, payload).map_err(|status| status.message().to_owned())?;
-        }
-    }
-    Ok(event)
+fn decode_deployment(
+    context: &NodeContext,
+    description: &[u8],
+    versions: &[Bytes],
+    limits: &Limits,
+) -> Result<DeploymentRequest, Reject> {
+    let info = message(description).map_err(Reject::InvalidArgument)?;
+    // One more than the limit is enough for the rejection.
+    let versions = versions.iter().take(limits.versions_in_deployment_max.saturating_add(1));
+    let versions: Result<Vec<_>, String> = versions.map(|bytes| message(bytes)).collect();
+    deployment::import::request(
+        &info,
+        &versions.map_err(Reject::InvalidArgument)?,
+        limits,
+        context.clock.time(),
+    )
 }
 
-#[cfg(test)]
-mod tests {
-    use everlog_proto::api::{
-        common::v1::{Payload, SearchAttributes},
-        failure::v1::Failure,
-        history::v1::{
-            UpsertWorkflowSearchAttributesEventAttributes, WorkflowExecutionFailedEventAttributes,
-        },
+fn check_id(id: &str, limits: &Limits) -> Result<(), Reject> {
+    if id.is_empty() || id.len() > limits.id_bytes_max {
+        return Err(Reject::InvalidArgument("an id is empty or too long".into()));
+    }
+    Ok(())
+}
+
+/// Decides an import as if its entity did not exist, and drops the result.
+fn check(context: &NodeContext, request: &ImportRequest) -> Result<Outcome, Reject> {
+    let mut cluster = context.cluster.borrow().clone();
+    if let Some(prepared) = &request.prepared {
+        cluster = Arc::new(namespace::as_if_prepared(context, &cluster, prepared)?);
+    }
+
+    let limits = context.dynamic.limits(cluster.namespace(&request.namespace)?);
+    let ctx = DecisionContext::new(context.clock.time(), everlog_common::random::seed(), &limits);
+    let decided = match decode(context, &cluster, request)? {
+        EntityRequest::Workflow(key, Request::Import(import)) => {
+            begin(&ctx, key.run(&import.run_id), &import).map(drop)
+        }
+        EntityRequest::Schedule(key, ScheduleRequest::Import(import)) => {
+            let state = ScheduleState::fresh(key);
+            let compiled = Compiled::new(&state);
+            import_schedule(&mut ScheduleTransaction::new(&ctx, state, compiled, BTreeSet::new(), 0), &import)
+        }
+        _ => Ok(()),
     };
 
-    use super::*;
-
-    fn rejection(attributes: Attributes) -> String {
-        let bytes = HistoryEvent { attributes: Some(attributes), ..Default::default() }.encode_to_vec();
-        read_event(&bytes, "default", &[("Count".to_owned(), ValueType::Int)].into())
-            .err()
-            .unwrap_or_default()
-    }
-
-    #[test]
-    fn the_nesting_limit_allows_for_the_enclosing_response() {
-        let failed = |levels: usize| {
-            let failure = (0..levels).fold(None, |cause: Option<Failure>, _| {
-                Some(Failure { cause: cause.map(Box::new), ..Default::default() })
-            });
-            let failed = WorkflowExecutionFailedEventAttributes { failure, ..Default::default() };
-            rejection(Attributes::WorkflowExecutionFailedEventAttributes(failed))
-        };
-        assert_eq!(failed(80), "");
-        assert!(failed(98).contains("nested inside each other"));
-    }
-
-    #[test]
-    fn search_attributes_are_of_their_types() {
-        let upserted = |value: &str| {
-            let payload = Payload {
-                metadata: [("encoding".to_owned(), b"json/plain".to_vec())].into(),
-                data: value.as_bytes().to_vec(),
-                ..Default::default()
-            };
-            let search_attributes =
-                Some(SearchAttributes { indexed_fields: [("Count".to_owned(), payload)].into() });
-            let upsert = UpsertWorkflowSearchAttributesEventAttributes {
-                search_attributes,
-                workflow_task_completed_event_id: 4,
-            };
-            rejection(Attributes::UpsertWorkflowSearchAttributesEventAttributes(upsert))
-        };
-        assert_eq!(upserted("7"), "");
-        assert_eq!(upserted(""), "");
-        assert_eq!(upserted("true"), "invalid value for search attribute Count of type Int: true");
+    match decided {
+        Err(Reject::BusyWorkflow(_)) => Ok(Outcome::Busy),
+        decided => decided.map(|()| Outcome::Changed),
     }
 }

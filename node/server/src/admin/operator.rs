@@ -8,7 +8,10 @@ use std::sync::Arc;
 use everlog_api::status::{low_disk_space, of_reject};
 use everlog_common::{audit::on_behalf, remote::Remote};
 use everlog_engine::{
-    cluster::{ApiKey, Member, MemberState, NodeInfo, ObjectName, Request as Change},
+    cluster::{
+        ApiKey, Member, MemberState, NodeInfo, ObjectName, Request as Change, archival_warning,
+        standby_warning,
+    },
     typed,
 };
 use everlog_proto::cluster::{self as proto, member::State, metadata_object::Kind, operator_server};
@@ -69,6 +72,12 @@ impl operator_server::Operator for Operator {
                 .map(|it| proto::Configuration { voters: it.iter().copied().map(NodeId::get).collect() })
                 .collect(),
             feature_level: cluster.feature_level,
+            warnings: cluster
+                .namespaces
+                .values()
+                .flat_map(|it| [archival_warning(it), standby_warning(it)])
+                .flatten()
+                .collect(),
         }))
     }
 
@@ -257,13 +266,35 @@ impl operator_server::Operator for Operator {
         }))
     }
 
-    async fn import_run(&self, request: Request<proto::ImportRunRequest>) -> Replied<proto::ImportRunReply> {
-        if self.disk_space.is_low() {
+    async fn prepare_import(
+        &self,
+        request: Request<proto::PrepareImportRequest>,
+    ) -> Replied<proto::PrepareImportReply> {
+        audited(&request, import::namespace::prepare(&self.context, request.get_ref()))
+            .await
+            .map(Response::new)
+    }
+
+    async fn import(&self, request: Request<proto::ImportRequest>) -> Replied<proto::ImportReply> {
+        let frees_space = matches!(request.get_ref().change, Some(proto::import_request::Change::Discard(_)));
+        if self.disk_space.is_low() && !frees_space {
             return Err(low_disk_space());
         }
+
         let caller = caller(&request);
-        let imported = on_behalf(caller, import::import(&self.context, request.into_inner())).await;
-        Ok(Response::new(proto::ImportRunReply { is_new: imported.map_err(of_reject)? }))
+        let outcome = on_behalf(caller, import::import(&self.context, request.into_inner())).await;
+        Ok(Response::new(proto::ImportReply { outcome: outcome.map_err(of_reject)? }))
+    }
+
+    async fn list_imported(
+        &self,
+        request: Request<proto::ListImportedRequest>,
+    ) -> Replied<proto::ListImportedReply> {
+        import::namespace::list(&self.context, request.get_ref()).await.map(Response::new).map_err(of_reject)
+    }
+
+    async fn end_import(&self, request: Request<proto::EndImportRequest>) -> Replied<proto::Done> {
+        done(audited(&request, import::namespace::end(&self.context, request.get_ref())).await)
     }
 
     type BackupStream = BoxStream<'static, Result<proto::BackupChunk, Status>>;

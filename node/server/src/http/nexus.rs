@@ -244,7 +244,6 @@ impl NexusCall<'_> {
         let shared = self.shared;
         let headers = &self.head.headers;
         let limits = shared.dynamic.limits(namespace);
-        let api = shared.api(&namespace.name);
         if queue.is_empty() || queue.len() > limits.id_bytes_max {
             return Err(bad("invalid task queue"));
         }
@@ -257,8 +256,11 @@ impl NexusCall<'_> {
         };
         let within = within.ok_or_else(|| bad("invalid request timeout header"))?.min(WAIT_MAX);
 
-        let waiting =
-            shared.admission.waiting.try_acquire(&namespace.id, self.operation, api.waiting_calls_max);
+        let waiting = shared.admission.waiting.try_acquire(
+            &namespace.id,
+            self.operation,
+            shared.admission.waiting_calls_max(&namespace.name),
+        );
         let _waiting = waiting.ok_or_else(status::too_many_polls)?;
         let mut permit = shared.admission.in_flight.begin(self.tenant(namespace)?);
         let body = super::read(body, &mut permit).await?;

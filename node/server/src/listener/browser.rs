@@ -33,7 +33,11 @@ impl Protection {
 
 async fn protect(State(port): State<Protection>, request: Request, next: Next) -> Response {
     let mut response = if port.is_local && !text(request.headers(), "host").is_none_or(is_local_host) {
-        rejected(StatusCode::FORBIDDEN, 7, "Host not allowed")
+        rejected(
+            StatusCode::FORBIDDEN,
+            7,
+            "Host not allowed: a loopback port serves only localhost and IP addresses",
+        )
     } else if !request.method().is_safe() && is_cross_origin(request.headers()) {
         let why = "cross-site requests are not allowed; a proxy must pass on Host or set X-Forwarded-Host";
         rejected(StatusCode::FORBIDDEN, 7, why)

@@ -58,7 +58,6 @@ pub trait Item: Clone {
 
 impl Item for () {}
 impl Item for i64 {}
-impl Item for Option<i64> {}
 
 impl<T: Item> Item for Shared<T> {
     fn summary(&self) -> Summary {

@@ -30,6 +30,19 @@ pub struct Namespace {
     pub created: Time,
     /// The most recent restore after a soft deletion.
     pub restore: Option<Restore>,
+    /// Whether archival was asked for, of histories and of visibility records. There is none, so operators are warned.
+    pub wants_archival: [bool; 2],
+    /// Set if the namespace is a copy of one on another server.
+    pub import: Option<NamespaceImport>,
+}
+
+/// The migration of a namespace from another server.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct NamespaceImport {
+    /// The id of the namespace at the source.
+    pub source_id: String,
+    /// Until the cutover the copy can be read, and is changed only by imports.
+    pub is_standby: bool,
 }
 
 /// The restore of a namespace. It is complete once committed, because pending work is computed from the state.
@@ -68,11 +81,22 @@ impl Namespace {
             search_attributes: BTreeMap::new(),
             created,
             restore: None,
+            wants_archival: [false; 2],
+            import: None,
         }
     }
 
     pub fn is_soft_deleted(&self) -> bool {
         self.state == NamespaceState::SoftDeleted as i32
+    }
+
+    pub fn is_standby(&self) -> bool {
+        self.import.as_ref().is_some_and(|import| import.is_standby)
+    }
+
+    /// Whether its entities make no progress.
+    pub fn is_suspended(&self) -> bool {
+        self.is_soft_deleted() || self.is_standby()
     }
 
     pub fn is_deleted(&self) -> bool {

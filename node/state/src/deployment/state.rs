@@ -161,13 +161,12 @@ impl DeploymentState {
         matches!(self.status(build_id), Status::Drained | Status::Inactive | Status::Created)
     }
 
-    /// The version that a new one replaces at the limit: the oldest that is drained, or unused and never polled.
-    pub fn evictable(&self) -> Option<&str> {
-        let unneeded = self.versions.iter().filter(|(build_id, version)| {
-            self.is_unused(build_id)
-                && (version.queues.is_empty() || version.drainage_status() == VersionDrainageStatus::Drained)
-        });
-        unneeded.min_by_key(|(_, version)| version.create_time).map(|(build_id, _)| build_id.as_str())
+    /// The versions that a new one may replace at the limit, the oldest first, unless they have workers or workflows.
+    pub fn unused(&self) -> Vec<&str> {
+        let mut unused: Vec<_> =
+            self.versions.iter().filter(|(build_id, _)| self.is_unused(build_id)).collect();
+        unused.sort_by_key(|(_, version)| version.create_time);
+        unused.into_iter().map(|(build_id, _)| build_id.as_str()).collect()
     }
 
     pub fn status(&self, build_id: &str) -> Status {

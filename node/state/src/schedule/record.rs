@@ -10,8 +10,8 @@ use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
 
 use super::state::{
-    Action, Backfill, BufferedStart, Encoded, Flags, Launch, RECENT_ACTIONS_MAX, REQUEST_IDS_MAX, Running,
-    ScheduleKey, ScheduleState, Stop,
+    Action, Backfill, BufferedStart, Counts, Encoded, Flags, Launch, RECENT_ACTIONS_MAX, REQUEST_IDS_MAX,
+    Running, ScheduleKey, ScheduleState, Stop,
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -73,6 +73,19 @@ pub enum ScheduleRecord {
     },
     /// The retention period of a closed schedule is over.
     Purged,
+    /// Follows the creation of a copy.
+    Imported(Box<Past>),
+}
+
+/// The actions and counts of a schedule on another server.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Past {
+    pub update_time: Option<Time>,
+    pub counts: Counts,
+    pub recent: Vec<Action>,
+    pub running: Vec<Running>,
+    pub last_result: Option<Encoded>,
+    pub last_failure: Option<Encoded>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -224,6 +237,15 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
             state.wake = None;
         }
         ScheduleRecord::Purged => state.purged = true,
+        ScheduleRecord::Imported(past) => {
+            let Past { update_time, counts, recent, running, last_result, last_failure } = (**past).clone();
+            state.update_time = update_time;
+            state.counts = counts;
+            state.recent = recent;
+            state.running = running;
+            state.last_result = last_result;
+            state.last_failure = last_failure;
+        }
     }
 }
 

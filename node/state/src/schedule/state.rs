@@ -32,7 +32,7 @@ const SCHEDULE_VERSION: u8 = 1;
 /// Number of request ids of updates and patches that are kept for deduplication.
 pub(crate) const REQUEST_IDS_MAX: usize = 100;
 /// Number of recent actions that `DescribeSchedule` returns.
-pub(crate) const RECENT_ACTIONS_MAX: usize = 10;
+pub const RECENT_ACTIONS_MAX: usize = 10;
 
 /// A schedule is blocked once a running workflow has held up this many actions.
 const BLOCKED_ACTIONS_MIN: usize = 3;
@@ -301,7 +301,7 @@ impl ScheduleState {
         assert!(self.request_ids.len() <= REQUEST_IDS_MAX, "old request ids are dropped");
 
         let actions = self.counts.actions as usize;
-        assert_eq!(self.recent.len(), actions.min(RECENT_ACTIONS_MAX), "the latest actions are kept");
+        assert!(self.recent.len() <= actions.min(RECENT_ACTIONS_MAX), "only the latest actions are kept");
         assert!(self.running.len() <= actions, "an action has started each running workflow");
 
         let mut numbers = BTreeSet::new();

@@ -204,6 +204,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
             start::created(execution, request_id, user_metadata.as_ref())
         }
         R::Follows(run_id) => execution.origin.previous_run_id = run_id.clone(),
+        R::Copied(revision) => execution.origin.source_revision = Some(*revision),
         R::Recovered => execution.origin.has_recovered = true,
         R::RetainUntil(time) => execution.retain_until = Some(*time),
         R::ClockRolledBack(now) => execution.roll_back_clock(*now),
@@ -235,7 +236,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::AwaitsTransition => execution.tasks.awaits_transition = true,
         R::TaskEnded => execution.tasks.pending = None,
 
-        R::SignalRequest(id) => request::inherit_signal(execution, id),
+        R::SignalRequest { id, digest } => request::inherit_signal(execution, id, *digest),
         R::Command(id) => execution.requests.commands.push(*id),
         R::CancelRequest(id) => execution.requests.cancel_id = id.clone(),
         R::RequestAttached { request_id, event_type, event_id } => {

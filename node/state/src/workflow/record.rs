@@ -157,7 +157,10 @@ pub enum InternalRecord {
     /// A change of the activity with this scheduled event id.
     Activity(i64, ActivityRecord),
     /// The request id of a signal that the base run of a reset acknowledged.
-    SignalRequest(String),
+    SignalRequest {
+        id: String,
+        digest: u32,
+    },
     CancelRequest(String),
     RequestAttached {
         request_id: String,
@@ -265,6 +268,8 @@ pub enum InternalRecord {
     UpdateLongRunning {
         update_id: String,
     },
+    /// The run was copied into a standby namespace.
+    Copied(crate::workflow::execution::SourceRevision),
 }
 
 /// The records of one run in one log entry.

@@ -157,7 +157,9 @@ impl Versioning {
                 Inherited { pinned: version, manual_override, ..Inherited::default() }
             }
             VersioningBehavior::AutoUpgrade => {
-                let auto_upgrade = version.map(|version| (version, self.revision));
+                // Without a revision, an override has chosen the version, and no routing has.
+                let auto_upgrade =
+                    version.filter(|_| self.revision != 0).map(|version| (version, self.revision));
                 Inherited { auto_upgrade, ..Inherited::default() }
             }
             VersioningBehavior::Unspecified => Inherited::default(),

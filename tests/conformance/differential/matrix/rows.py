@@ -527,7 +527,7 @@ def adopt(c):
     c.step()
 
 
-@row("", {"cron": "the action of a schedule cannot have a cron schedule", "import": "schedules are not imported"})
+@row("", {"cron": "the action of a schedule cannot have a cron schedule", "import": "schedules move only with their whole namespace"})
 def schedule(c):
     def trigger(number):
         patch = {"trigger_immediately": {"scheduled_time": {"seconds": schedules.SUNDAY + number}}}

@@ -48,7 +48,7 @@ def rules(t):
 
 @script(seconds=28)
 def workers_of_the_older_kind(t):
-    """Polls with the older versioning return empty."""
+    """Polls with the older versioning get no task."""
     capabilities = {"build_id": "1", "use_versioning": True}
     t.poll(worker_version_capabilities=capabilities)
     t.poll_activity(worker_version_capabilities=capabilities)

@@ -25,7 +25,7 @@ use everlog_proto::{
             UpdateTaskQueueConfigRequest, update_task_queue_config_request::RateLimitUpdate,
         },
     },
-    cluster::{ImportRunRequest, operator_client::OperatorClient},
+    cluster::{ImportRequest, ImportedRun, import_request::Change, operator_client::OperatorClient},
     inspect::v1::{ExplainWorkflowRequest, inspect_service_client::InspectServiceClient},
 };
 use everlog_raft_store::threads::lock;
@@ -353,21 +353,23 @@ impl Pairs {
             {
                 started.workflow_id.clone_from(&workflow_id);
             }
-            let request = ImportRunRequest {
-                namespace: NAMESPACE.into(),
+            let run = ImportedRun {
                 source_namespace: NAMESPACE.into(),
-                workflow_id,
+                workflow_id: workflow_id.clone(),
                 run_id: run_id.clone(),
                 events: events.iter().map(|event| event.encode_to_vec().into()).collect(),
                 ..Default::default()
             };
+            let request = ImportRequest {
+                namespace: NAMESPACE.into(),
+                change: Some(Change::Run(run)),
+                ..Default::default()
+            };
             let import = async |node: usize| {
-                OperatorClient::new(self.peers[node % self.peers.len()].clone())
-                    .import_run(request.clone())
-                    .await
+                OperatorClient::new(self.peers[node % self.peers.len()].clone()).import(request.clone()).await
             };
             acknowledged(self.api.retry_at(0, Instant::now() + CALL_DEADLINE, import).await)?;
-            ids.insert(request.workflow_id);
+            ids.insert(workflow_id);
         }
         loop {
             if let Ok(listed) = list(&self.api, &prefix).await {

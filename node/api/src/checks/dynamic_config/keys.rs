@@ -32,6 +32,7 @@ pub(super) fn find(key: &str) -> Option<&'static Setting> {
 pub(super) const ALIASES: &[(&str, &str)] = &[
     ("component.callbacks.allowedAddresses", "callback.allowedAddresses"),
     ("limit.historyMaxPageSize", "frontend.historyMaxPageSize"),
+    ("nexusoperation.callback.endpoint.template", "component.nexusoperations.callback.endpoint.template"),
     ("system.maxCallbacksPerWorkflow", "callback.maxPerExecution"),
 ];
 
@@ -63,6 +64,7 @@ pub(super) const IGNORED: &[&str] = &[
     "history.hostLevelCacheMaxSize",
     "history.persistenceMaxQPS",
     "history.rps",
+    "matching.historyMaxPageSize",
     "matching.numTaskqueueReadPartitions",
     "matching.numTaskqueueWritePartitions",
     "matching.persistenceMaxQPS",
@@ -75,13 +77,21 @@ pub(super) const IGNORED: &[&str] = &[
     "frontend.enableActivityEagerExecution",
     "frontend.enableEagerWorkflowStart",
     "frontend.forceSearchAttributesCacheRefreshOnRead",
-    // Unimplemented features. Their calls are rejected, and no capability advertises them.
-    "frontend.workerVersioningDataAPIs",
-    "frontend.workerVersioningRuleAPIs",
+    // Parts of the versioning by build id that do nothing alone.
     "frontend.workerVersioningWorkflowAPIs",
-    "system.enableDeployments",
     "worker.buildIdScavengerEnabled",
     "worker.removableBuildIdDurationSinceDefault",
+];
+
+/// Switches of features that Everlog lacks, each with its replacement.
+pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
+    ("frontend.workerVersioningDataAPIs", "worker deployments"),
+    ("frontend.workerVersioningRuleAPIs", "worker deployments"),
+    ("system.enableDeployments", "worker deployments"),
+    ("system.enableReadFromHistoryArchival", "a longer retention period, or `everlog export`"),
+    ("system.enableReadFromVisibilityArchival", "a longer retention period, or `everlog export`"),
+    ("system.historyArchivalState", "a longer retention period, or `everlog export`"),
+    ("system.visibilityArchivalState", "a longer retention period, or `everlog export`"),
 ];
 
 /// Prefixes of the keys that restrict what users may do. Those that are not in `SETTINGS` are errors.
@@ -90,7 +100,6 @@ pub(super) const NOT_ENFORCED: &[&str] = &[
     "component.nexusoperations.disallowedHeaders",
     "component.nexusoperations.limit.",
     "frontend.MaxExecutionCountBatchOperationPerNamespace",
-    "frontend.globalNamespaceCount",
     "frontend.maxBadBinaries",
     "frontend.nexusRequestHeadersBlacklist",
     "limit.endpoint",
@@ -100,7 +109,6 @@ pub(super) const NOT_ENFORCED: &[&str] = &[
     "system.disallowQuery",
     "system.maxCallbacksPerUpdateID",
     "system.visibilityDisableOrderByClause",
-    "worker.batcherRPS",
 ];
 
 pub(super) fn is_unenforced_limit(key: &str) -> bool {
@@ -176,21 +184,25 @@ settings! {
     "frontend.searchAttributesNumberOfKeysLimit" => limits.search_attribute_keys_max: fatal_limit,
     "frontend.searchAttributesSizeOfValueLimit" => limits.search_attribute_value_bytes_max: fatal_limit,
     "frontend.searchAttributesTotalSizeLimit" => limits.search_attributes_bytes_max: fatal_limit,
-    "frontend.rps" for Cluster => api.total_rate.per_node: number,
+    "frontend.rps" for Cluster => api.total_rate.per_node: rate,
     "frontend.globalRPS" for Cluster => api.total_rate.per_cluster: number,
-    "frontend.namespaceRPS" => api.rate.per_node: number,
+    "frontend.namespaceRPS" => api.rate.per_node: rate,
     "frontend.globalNamespaceRPS" => api.rate.per_cluster: number,
     "frontend.namespaceBurstRatio" => api.rate.burst_seconds: number,
-    "frontend.namespaceRPS.visibility" => api.visibility_rate.per_node: number,
+    "frontend.namespaceRPS.visibility" => api.visibility_rate.per_node: rate,
     "frontend.globalNamespaceRPS.visibility" => api.visibility_rate.per_cluster: number,
     "frontend.namespaceBurstRatio.visibility" => api.visibility_rate.burst_seconds: number,
-    "worker.schedulerNamespaceStartWorkflowRPS" => api.schedule_start_rate.per_cluster: number,
+    "worker.schedulerNamespaceStartWorkflowRPS" => api.schedule_start_rate: positive_rate,
+    "worker.batcherRPS" => api.batch_rate: positive_rate,
+    "matching.priorityLevels" for TaskQueue => api.priority_levels: priority_levels,
+    "system.visibilityAllowList" => api.attribute_lists: boolean,
     "scheduler.tweakables" => limits.schedules: schedule_limits,
     "frontend.httpAllowedHosts" for Cluster => api.http_hosts: names,
     "frontend.callbackURLMaxLength" => api.callback_url_bytes_max: count,
     "frontend.callbackHeaderMaxLength" => api.callback_header_bytes_max: count,
     "frontend.sendRawWorkflowHistory" => api.raw_histories: boolean,
     "frontend.namespaceCount" => api.waiting_calls_max: count,
+    "frontend.globalNamespaceCount" => api.cluster_waiting_calls_max: count,
     "quota.openWorkflows" => api.open_workflows_max: count,
     "quota.storedBytes" => api.stored_bytes_max: count,
     "quota.connections" => api.connections_max: count,
@@ -206,6 +218,7 @@ settings! {
     "frontend.enableCancelWorkerPollsOnShutdown" => api.cancel_polls_on_shutdown: boolean,
     "history.longPollExpirationInterval" => api.history_poll_timeout: interval,
     "activity.longPollTimeout" => api.activity_poll_timeout: interval,
+    "nexusoperation.longPollTimeout" => api.operation_poll_timeout: interval,
     "activity.enableStandalone" => api.standalone_activities: boolean,
     "frontend.enableSchedules" => api.schedules: boolean,
     "frontend.enableBatcher" => api.batches: boolean,
@@ -221,7 +234,7 @@ settings! {
     "history.workflowTaskCompletionBufferTotalSizeLimit" for Cluster => api.all_completions_bytes_max: count,
     "history.workflowTaskCompletionBufferNamespaceRatio" => api.completions_namespace_ratio: number,
     "frontend.pollerAutoscalingAutoEnroll" => api.pollers_scale_by_default: boolean,
-    "system.enableTokenNamespaceEnforcement" => api.token_namespace_enforced: boolean,
+    "frontend.enableTokenNamespaceEnforcement" => api.token_namespace_enforced: boolean,
     "frontend.MaxConcurrentBatchOperationPerNamespace" => api.batches_max: count,
     "system.namespaceMinRetentionLocal" for Cluster => api.retention_min: interval,
     "retention.applyToClosedWorkflows" => api.retention_applies_to_closed: boolean,

@@ -2,8 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use everlog_common::limits::{BESIDE_PAYLOAD_BYTES, LARGE_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX};
 use everlog_engine::base::limits::Limits;
-use everlog_state::base::shared::Shared;
+use everlog_state::base::{fairness::PRIORITY_MAX, shared::Shared};
 
 use super::rate_limit::RateLimit;
 use crate::checks::addresses::AllowedAddress;
@@ -27,8 +28,14 @@ pub struct ApiLimits {
     pub visibility_rate: RateLimit,
     /// `frontend.rps` and `frontend.globalRPS`, for all namespaces together. Only the global value is used.
     pub total_rate: RateLimit,
-    /// `worker.schedulerNamespaceStartWorkflowRPS`
-    pub schedule_start_rate: RateLimit,
+    /// `worker.schedulerNamespaceStartWorkflowRPS`, for the whole cluster.
+    pub schedule_start_rate: Option<f64>,
+    /// `worker.batcherRPS`: the default and the limit of a batch's operations per second.
+    pub batch_rate: Option<f64>,
+    /// `matching.priorityLevels`. Only the default is accepted.
+    pub priority_levels: usize,
+    /// `system.visibilityAllowList`: a Keyword or Text attribute may have several values.
+    pub attribute_lists: bool,
     /// `frontend.httpAllowedHosts`: patterns in which `*` matches any text. Only the global value is used.
     pub http_hosts: Arc<[String]>,
     /// `frontend.callbackURLMaxLength`
@@ -39,6 +46,8 @@ pub struct ApiLimits {
     pub raw_histories: bool,
     /// `frontend.namespaceCount`: concurrent long polls per method.
     pub waiting_calls_max: usize,
+    /// `frontend.globalNamespaceCount`: the same for all nodes together. Unless it is zero, it overrides the former.
+    pub cluster_waiting_calls_max: usize,
     /// `quota.openWorkflows`. Zero means unlimited, as for the other quotas.
     pub open_workflows_max: usize,
     /// `quota.storedBytes`
@@ -67,6 +76,8 @@ pub struct ApiLimits {
     pub history_poll_timeout: Duration,
     /// `activity.longPollTimeout`
     pub activity_poll_timeout: Duration,
+    /// `nexusoperation.longPollTimeout`
+    pub operation_poll_timeout: Duration,
     /// `activity.enableStandalone`
     pub standalone_activities: bool,
     /// `frontend.enableSchedules`
@@ -97,7 +108,7 @@ pub struct ApiLimits {
     pub completions_namespace_ratio: f64,
     /// `frontend.pollerAutoscalingAutoEnroll`
     pub pollers_scale_by_default: bool,
-    /// `system.enableTokenNamespaceEnforcement`
+    /// `frontend.enableTokenNamespaceEnforcement`
     pub token_namespace_enforced: bool,
     /// `frontend.disableListVisibilityByFilter`
     pub list_by_filter_disabled: bool,
@@ -139,12 +150,16 @@ impl Default for ApiLimits {
             rate: RateLimit::unlimited(2.0),
             visibility_rate: RateLimit::unlimited(1.0),
             total_rate: RateLimit::unlimited(2.0),
-            schedule_start_rate: RateLimit::unlimited(0.0),
+            schedule_start_rate: None,
+            batch_rate: None,
+            priority_levels: PRIORITY_MAX as usize,
+            attribute_lists: false,
             http_hosts: ["*".to_owned()].into(),
             callback_url_bytes_max: 1000,
             callback_header_bytes_max: 8 << 10,
             raw_histories: false,
             waiting_calls_max: 10_000,
+            cluster_waiting_calls_max: 0,
             open_workflows_max: 0,
             stored_bytes_max: 0,
             connections_max: 0,
@@ -159,6 +174,7 @@ impl Default for ApiLimits {
             cancel_polls_on_shutdown: false,
             history_poll_timeout: Duration::from_secs(20),
             activity_poll_timeout: Duration::from_secs(20),
+            operation_poll_timeout: Duration::from_secs(20),
             standalone_activities: true,
             schedules: true,
             batches: true,
@@ -194,7 +210,23 @@ impl Default for ApiLimits {
     }
 }
 
+impl Settings {
+    /// The maximum size of a request. It is above Temporal's only if the blob size limit needs that.
+    pub fn request_bytes_max(&self) -> usize {
+        let needed = self.limits.blob_bytes_max.saturating_add(BESIDE_PAYLOAD_BYTES);
+        needed.clamp(REQUEST_BYTES_MAX, LARGE_REQUEST_BYTES_MAX)
+    }
+}
+
 impl ApiLimits {
+    /// The limit on the concurrent long polls of one method on a node, given the number of nodes.
+    pub fn waiting_calls_of_node(&self, nodes: impl FnOnce() -> usize) -> usize {
+        match self.cluster_waiting_calls_max {
+            0 => self.waiting_calls_max,
+            of_cluster => of_cluster.div_ceil(nodes().max(1)),
+        }
+    }
+
     /// Whether batches may operate on standalone activities.
     pub fn has_activity_batches(&self) -> bool {
         self.standalone_activities && self.activity_batches

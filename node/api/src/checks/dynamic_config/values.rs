@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use everlog_engine::base::limits::{RetryDefaults, ScheduleLimits};
+use everlog_state::base::fairness::PRIORITY_MAX;
 use everlog_types::time::DURATION_MAX;
 use serde_json::{Value, json};
 
@@ -17,9 +18,27 @@ pub(super) fn number(value: &Value) -> Result<f64, &'static str> {
     number.filter(|number: &f64| number.is_finite() && *number >= 0.0).ok_or("a non-negative number")
 }
 
+/// Parses a rate, or `null` for none.
+pub(super) fn rate(value: &Value) -> Result<Option<f64>, &'static str> {
+    if value.is_null() { Ok(None) } else { number(value).map(Some) }
+}
+
+/// Parses the rate of background work, which zero would stop forever.
+pub(super) fn positive_rate(value: &Value) -> Result<Option<f64>, &'static str> {
+    rate(value).ok().filter(|rate| *rate != Some(0.0)).ok_or("a positive number")
+}
+
+/// The stored tasks are ordered by five levels, so any other number would dispatch them in another order than asked.
+pub(super) fn priority_levels(value: &Value) -> Result<usize, &'static str> {
+    count(value).ok().filter(|levels| *levels == PRIORITY_MAX as usize).ok_or("5, the only supported number,")
+}
+
 pub(super) fn signed_count(value: &Value) -> Result<i64, &'static str> {
     let number = match value {
-        Value::Number(number) => number.as_i64(),
+        // YAML reads `1e6` as a float.
+        Value::Number(number) => {
+            number.as_i64().or_else(|| number.as_f64().filter(|it| it.fract() == 0.0).map(|it| it as i64))
+        }
         Value::String(text) => text.trim().replace('_', "").parse().ok(),
         _ => None,
     };
@@ -52,14 +71,21 @@ pub(super) fn retry_defaults(value: &Value) -> Result<RetryDefaults, &'static st
     if is_valid { Ok(defaults) } else { Err(EXPECTED) }
 }
 
+/// Parses a URL with placeholders, and removes the blanks in those.
 pub(super) fn url_template(value: &Value) -> Result<Arc<str>, &'static str> {
-    let is_known =
-        |text: &&str| !text.replace("{{.NamespaceName}}", "").replace("{{.NamespaceID}}", "").contains("{{");
-    value
-        .as_str()
-        .filter(is_known)
-        .map(Arc::from)
-        .ok_or("a URL whose only placeholders are {{.NamespaceName}} and {{.NamespaceID}}")
+    const EXPECTED: &str = "a URL whose only placeholders are {{.NamespaceName}} and {{.NamespaceID}}";
+
+    let mut parts = value.as_str().ok_or(EXPECTED)?.split("{{");
+    let mut template = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let (placeholder, rest) = part.split_once("}}").ok_or(EXPECTED)?;
+        let placeholder = placeholder.trim_matches([' ', '-']);
+        if ![".NamespaceName", ".NamespaceID"].contains(&placeholder) {
+            return Err(EXPECTED);
+        }
+        template.extend(["{{", placeholder, "}}", rest]);
+    }
+    Ok(template.into())
 }
 
 /// Parses `scheduler.tweakables`. Its other fields tune the internals of Temporal's scheduler.
@@ -88,7 +114,12 @@ pub(super) fn names(value: &Value) -> Result<Arc<[String]>, &'static str> {
 pub(super) fn boolean(value: &Value) -> Result<bool, &'static str> {
     match value {
         Value::Bool(boolean) => Ok(*boolean),
-        Value::String(text) => text.trim().parse().map_err(|_| "true or false"),
+        // The spellings of Go's `strconv.ParseBool`.
+        Value::String(text) => match text.trim() {
+            "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+            "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+            _ => Err("true or false"),
+        },
         _ => Err("true or false"),
     }
 }
@@ -203,6 +234,7 @@ to_value! {
     usize: |it| json!(it),
     i64: |it| json!(it),
     f64: |it| json!(it),
+    Option<f64>: |it| json!(it),
     str: |it| json!(it),
     [String]: |it| json!(it),
     Duration: |it| json!(format!("{}s", it.as_secs_f64())),

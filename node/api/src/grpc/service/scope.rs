@@ -6,7 +6,10 @@
 
 use std::sync::Arc;
 
-use everlog_engine::{cluster::Namespace, wait::rejections::Subject};
+use everlog_engine::{
+    cluster::{Namespace, standby_warning},
+    wait::rejections::Subject,
+};
 use everlog_proto::{
     api::{operatorservice::v1 as operator, workflowservice::v1::*},
     inspect::v1::*,
@@ -17,7 +20,7 @@ use everlog_types::{access::Role, id::NamespaceId, key::WorkflowKey};
 use tonic::{Code, Status};
 
 use crate::{
-    admission::{Candidate, NamespacePermits, rate::Class, request::ApiRequest},
+    admission::{Candidate, NamespacePermits, quota::Growth, rate::Class, request::ApiRequest},
     auth::{Caller, Requirement},
     backend::namespace_state,
     call::{Across, Call, Scope},
@@ -121,8 +124,23 @@ pub(super) async fn resolve(call: Call, request: &dyn ApiRequest) -> Result<Scop
         return Err(status::namespace_state(&namespace.name, namespace_state(&namespace), allowed));
     }
 
+    if let Some(why) =
+        standby_warning(&namespace).filter(|_| !is_served_in_standby(call.requirement, request))
+    {
+        return Err(Status::failed_precondition(why));
+    }
+
     let limits = shared.dynamic.limits(&namespace);
     Ok(Scope { call, namespace, limits, token })
+}
+
+/// A standby namespace can be read, and its workers can wait for the cutover.
+fn is_served_in_standby(requirement: Requirement, request: &dyn ApiRequest) -> bool {
+    match requirement {
+        Requirement::Role(Role::Read) => !request.waits(),
+        Requirement::Role(Role::Worker) => request.waits() || request.growth() == Growth::None,
+        _ => false,
+    }
 }
 
 /// Admits a call to its namespace. The caller must hold the permits until the call returns.

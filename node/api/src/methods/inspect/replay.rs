@@ -33,12 +33,11 @@ use tonic::Status;
 
 use crate::{
     backend::CallError,
-    call::{CallResult, Scope, encode},
+    call::{CallResult, LONG_POLL_MARGIN, Scope, encode},
     checks::validate,
     methods::{
         deployment::check_name,
         events::{first_page, read_page},
-        history::LONG_POLL_MARGIN,
         workflow::call_local,
     },
     replay::{CompletedTask, Outline, Verdict, summary},

@@ -1,6 +1,6 @@
 //! `ExplainWorkflow`, `ListProblems` and `ListConcurrencyLimits`.
 
-use everlog_engine::wait::problems::MIN_AGE_DEFAULT;
+use everlog_engine::{cluster::standby_warning, wait::problems::MIN_AGE_DEFAULT};
 use everlog_proto::{
     api::common::v1::WorkflowExecution,
     inspect::v1::{
@@ -36,7 +36,9 @@ pub(crate) async fn explain(across: Across, request: ExplainWorkflowRequest) -> 
     } else {
         return Err(Status::invalid_argument("Both a workflow and a schedule are set."));
     };
-    if let Some(note) = throttling(explanation.cause(), shared.api(&namespace.name).rate) {
+    if let Some(warning) = standby_warning(namespace) {
+        explanation.advice = format!("The {warning}.");
+    } else if let Some(note) = throttling(explanation.cause(), shared.api(&namespace.name).rate) {
         explanation.advice = format!("{} {note}", explanation.advice).trim_start().to_owned();
     }
     Ok(encode(&ExplainWorkflowResponse { explanation: Some(explanation) }))
@@ -50,8 +52,11 @@ fn throttling(cause: Cause, rate: RateLimit) -> Option<String> {
         return None;
     }
 
-    let limits = [("globalNamespaceRPS", rate.per_cluster), ("namespaceRPS", rate.per_node)];
-    let (key, limit) = limits.into_iter().find(|(_, limit)| *limit > 0.0)?;
+    let (key, limit) = if rate.per_cluster > 0.0 {
+        ("globalNamespaceRPS", rate.per_cluster)
+    } else {
+        ("namespaceRPS", rate.per_node?)
+    };
     Some(format!(
         "The namespace is throttled (frontend.{key} is {limit}), so calls of its workers and clients may be rejected."
     ))

@@ -173,6 +173,7 @@ impl Batch<RunChanges> {
             }
             Request::Reset { request, to } => self.reset(workflow, request, to.as_ref(), ctx, reader),
             Request::Import(import) => self.import(workflow, import, ctx, reader).map(Some),
+            Request::Discard { run_id } => self.discard(workflow, run_id, ctx, reader).map(Some),
             Request::Read { run_id } => {
                 let run_id = find_run(workflow, run_id, reader)?;
                 Ok(workflow.state(&run_id).map(Reply::State))
@@ -658,6 +659,7 @@ fn named_run(request: &Request) -> &str {
         | Request::Read { .. }
         | Request::Watch { .. }
         | Request::Import(..)
+        | Request::Discard { .. }
         | Request::UpdateWithStart { .. }
         | Request::Message(..)
         | Request::Wake

@@ -19,7 +19,7 @@ use super::{super::StateReader, Workflow, prefetch::HOPS_MAX};
 use crate::{
     base::dedup::{CLIENT_RETRY_MAX, CLOCK_SKEW_MAX, RUNS_CHECKED_MAX, creation_time},
     workflow::{
-        decide::{repeated_command, reset, start, update},
+        decide::{repeated_command, reset, signal, start, update},
         message::{Body, Message},
         reply::{Reply, UpdateReply},
         request::Request,
@@ -86,13 +86,13 @@ pub(super) fn answer(
     match request {
         Request::Start(request) => earlier.find_map(|run| start::repeated_of(&run, &request.request_id)),
         Request::SignalWithStart(request) if !request.request_id.is_empty() => {
-            let run = earlier.find(|run| run.requests.signal_ids.contains_key(&request.request_id))?;
+            let run = earlier.next()?;
             Some(start::signaled_already(&run))
         }
         Request::Signal(request)
             if !request.request_id.is_empty() && means_current(&request.workflow_execution) =>
         {
-            let run = earlier.find(|run| run.requests.signal_ids.contains_key(&request.request_id))?;
+            let run = earlier.next()?;
             Some(Reply::Signaled { run_id: run.run_id().to_owned() })
         }
         Request::Cancel(request)
@@ -200,8 +200,10 @@ fn knows(run: &Execution, request: &Request) -> bool {
             run.origin.request_id == request.request_id
                 || run.requests.attached.contains_key(&request.request_id)
         }
-        Request::SignalWithStart(request) => run.requests.signal_ids.contains_key(&request.request_id),
-        Request::Signal(request) => run.requests.signal_ids.contains_key(&request.request_id),
+        Request::SignalWithStart(it) => {
+            signal::has_received(run, &it.request_id, &it.signal_name, it.signal_input.as_ref())
+        }
+        Request::Signal(it) => signal::has_received(run, &it.request_id, &it.signal_name, it.input.as_ref()),
         Request::Cancel(request) => run.requests.cancel_id == request.request_id,
         Request::Once { id, .. } => run.requests.commands.contains(*id),
         Request::Reset { request, .. } => reset::repeated(run, request).is_some(),

@@ -67,8 +67,11 @@ fn merged(
     let activity = &body.activity;
     let mut start_delay = body.start_delay;
     if fields.contains("startDelay") {
-        let waits = activity.last_started_time.is_none() && activity.first_scheduled_time > now;
-        if !matches!(stage, Stage::Scheduled | Stage::Paused) || !waits {
+        let waits = match stage {
+            Stage::Scheduled => activity.first_scheduled_time > now,
+            stage => matches!(stage, Stage::Paused),
+        };
+        if !waits || activity.last_started_time.is_some() {
             return Err(Reject::FailedPrecondition(
                 "cannot update start_delay: the first activity attempt has already been dispatched".into(),
             ));

@@ -32,6 +32,7 @@ pub(in crate::standalone) fn time_out(tx: &mut Transaction<'_>) {
     let plain = Failure { source: String::new(), ..timed_out(kind) };
     let failure = described(tx, plain.clone());
     let retry_state = match kind {
+        TimeoutType::ScheduleToClose if tx.state.cancel.is_some() => RetryState::CancelRequested,
         TimeoutType::ScheduleToStart | TimeoutType::ScheduleToClose => RetryState::Timeout,
         _ => match end_attempt(tx, None, Some(&plain), Some(&failure)) {
             Ok(()) => return,

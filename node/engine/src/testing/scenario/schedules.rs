@@ -98,7 +98,7 @@ impl Scenario {
         Ok(reply)
     }
 
-    fn request_schedule(&mut self, id: &str, request: ScheduleRequest) -> Result<Reply, Reject> {
+    pub fn request_schedule(&mut self, id: &str, request: ScheduleRequest) -> Result<Reply, Reject> {
         let call = self.next_call();
         let key = ScheduleKey::new(&NAMESPACE.into(), id);
         self.input(Input::request(call, (key, request)));

@@ -71,6 +71,7 @@ pub fn start(
     };
     let task_timeout = start::task_timeout(duration(a.workflow_task_timeout.as_ref()), run_timeout, limits);
     let (time_skipping_config, time_skipping_state_propagation) = time_skipping::for_child(&tx.execution);
+    let is_in_namespace = namespace == task.namespaces.own;
     let initiated = StartChildWorkflowExecutionInitiatedEventAttributes {
         time_skipping_config,
         time_skipping_state_propagation,
@@ -111,8 +112,7 @@ pub fn start(
         Vec::new(),
     );
 
-    let is_outside_version = queue != tx.execution.task_queue() && !task.namespaces.queues.contains(&queue);
-    if is_outside_version && tx.execution.versioning.is_versioned() {
+    if tx.execution.versioning.is_versioned() && !(is_in_namespace && tx.passes_version_to(&queue)) {
         tx.record(InternalRecord::ChildOutsideVersion { initiated_event_id });
     }
     Ok(())

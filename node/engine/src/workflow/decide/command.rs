@@ -197,8 +197,7 @@ pub fn run(
                 close(tx, command, Attributes::WorkflowExecutionCanceledEventAttributes(attributes));
             }
             Attrs::ContinueAsNewWorkflowExecutionCommandAttributes(a) => {
-                let has_queue = |queue: &str| task.namespaces.queues.contains(queue);
-                continue_as_new::by_command(tx, command, a, completed_event_id, rejected, has_queue)?;
+                continue_as_new::by_command(tx, command, a, completed_event_id, rejected)?;
             }
             Attrs::ProtocolMessageCommandAttributes(a) => messages.command(tx, a)?,
         }

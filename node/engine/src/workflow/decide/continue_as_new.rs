@@ -34,7 +34,6 @@ pub fn by_command(
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
     completed_event_id: i64,
     rejected_attributes: Option<&str>,
-    has_queue: impl Fn(&str) -> bool,
 ) -> Result<(), BadCommand> {
     let next = validated(tx, a, rejected_attributes)?;
     let new_run_id = tx.ctx.run_id();
@@ -85,7 +84,7 @@ pub fn by_command(
         ..Default::default()
     };
     let mut started = inherited(tx, started);
-    put_versions(tx, a, has_queue, &mut started);
+    put_versions(tx, a, &mut started);
 
     tx.full_event(
         tx.now(),
@@ -103,11 +102,10 @@ pub fn by_command(
 fn put_versions(
     tx: &Transaction<'_>,
     a: &ContinueAsNewWorkflowExecutionCommandAttributes,
-    has_queue: impl Fn(&str) -> bool,
     started: &mut WorkflowExecutionStartedEventAttributes,
 ) {
     let queue = started.task_queue.as_ref().map_or("", |queue| &queue.name);
-    if queue != tx.execution.task_queue() && !has_queue(queue) {
+    if !tx.passes_version_to(queue) {
         return;
     }
 

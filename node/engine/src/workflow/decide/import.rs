@@ -24,6 +24,7 @@ use everlog_state::{
 };
 use everlog_types::{
     key::RunKey,
+    limits::{BESIDE_PAYLOAD_BYTES, PAYLOAD_BYTES_MAX},
     time::{Time, duration, set_duration},
 };
 use prost::Message as _;
@@ -45,8 +46,8 @@ use crate::{
 
 pub use crate::workflow::request::Import;
 
-/// Maximum size of an event: it must fit into a gRPC response.
-pub const EVENT_BYTES_MAX: usize = 4 << 20;
+/// Maximum size of an event: the start of a cron run, with its input and the previous result.
+pub const EVENT_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX + BESIDE_PAYLOAD_BYTES;
 /// Valid attempt numbers, far from overflow.
 const ATTEMPTS: std::ops::RangeInclusive<i32> = 0..=i32::MAX / 2;
 /// Valid event times in Unix seconds: 1970 to 2200.
@@ -74,6 +75,9 @@ pub fn begin(ctx: &DecisionContext<'_>, key: RunKey, import: &Import) -> Result<
 
     let user_metadata = first.event.user_metadata.clone().map(Proto);
     tx.record(InternalRecord::Created { request_id: import.run_id.clone(), user_metadata });
+    if let Some(revision) = import.revision {
+        tx.record(InternalRecord::Copied(revision));
+    }
     check_attributes(&tx.execution, import, limits)?;
     resolve_callbacks(&mut tx);
 
@@ -87,25 +91,13 @@ pub fn begin(ctx: &DecisionContext<'_>, key: RunKey, import: &Import) -> Result<
 
 /// Checks a repeated import. Fails with `AlreadyExists` if the source has new events that the imported run lacks.
 pub fn check_repeated(here: &[EncodedEvent], import: &Import) -> Result<(), Reject> {
-    use EventType::*;
     let is_missing = |(at, event): &(usize, &Event)| {
         let is_same = |known: &EncodedEvent| {
             let known = known.decode();
             (known.event.event_type, known.event.event_time)
                 == (event.event.event_type, event.event.event_time)
         };
-        // Both servers produce timer-driven events independently.
-        let is_timer_driven = matches!(
-            event_type(&event.event),
-            TimerFired
-                | WorkflowTaskScheduled
-                | WorkflowTaskTimedOut
-                | ActivityTaskStarted
-                | ActivityTaskTimedOut
-                | ChildWorkflowExecutionTimedOut
-                | WorkflowExecutionTimedOut
-        );
-        !is_timer_driven && !here.get(*at).is_some_and(is_same)
+        !is_timer_driven(&event.event) && !here.get(*at).is_some_and(is_same)
     };
 
     match import.events.iter().enumerate().find(is_missing) {
@@ -116,6 +108,21 @@ pub fn check_repeated(here: &[EncodedEvent], import: &Import) -> Result<(), Reje
             event_type(&event.event)
         ))),
     }
+}
+
+/// Whether a server writes such an event without a client or a worker. A copy of the run then gets it independently.
+pub fn is_timer_driven(event: &HistoryEvent) -> bool {
+    use EventType::*;
+    matches!(
+        event_type(event),
+        TimerFired
+            | WorkflowTaskScheduled
+            | WorkflowTaskTimedOut
+            | ActivityTaskStarted
+            | ActivityTaskTimedOut
+            | ChildWorkflowExecutionTimedOut
+            | WorkflowExecutionTimedOut
+    )
 }
 
 /// The state of the latest workflow task.
@@ -146,7 +153,8 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
         event.event_time.is_some_and(|time| SECONDS.contains(&time.seconds)),
         "its time is out of range",
     )?;
-    require(bytes <= EVENT_BYTES_MAX, "it is too large")?;
+    let bytes_max = limits.blob_bytes_max.saturating_mul(2).saturating_add(BESIDE_PAYLOAD_BYTES);
+    require(bytes <= bytes_max.clamp(4 << 20, EVENT_BYTES_MAX), "it is too large for limit.blobSize.error")?;
     require(
         is_open(finished_activity(event), &|id| execution.activities.contains_key(id))
             && is_open(finished_child(event), &|id| execution.children.contains_key(id))
@@ -168,8 +176,8 @@ fn check(execution: &Execution, task: Task, event: &Event, limits: &Limits) -> R
     let queue =
         |queue: &Option<TaskQueue>| check_id("task queue", queue.as_ref().map_or("", |it| &it.name), limits);
     let policy = |policy: &Option<RetryPolicy>| policy.as_ref().map_or(Ok(()), retry::validate);
-    let cron =
-        |text: &str| require(text.is_empty() || cron::check(text).is_ok(), "its cron schedule is invalid");
+    // A continue-as-new may have set one that is invalid. It has no next time.
+    let cron = |text: &str| require(text.len() <= cron::CRON_BYTES_MAX, "its cron schedule is too long");
     let is_pending = |id| execution.tasks.pending.as_ref().is_some_and(|task| task.scheduled_event_id == id);
     let step = |fits, next| {
         require(fits, "it does not match the state of the preceding workflow task").map(|()| next)
@@ -326,6 +334,19 @@ fn resume(tx: &mut Transaction<'_>, task: Task, import: &Import) -> Result<(), R
         return not_now("it has a Nexus operation or a callback, which only its source can complete");
     }
 
+    if is_versioned_by_build_id(&import.events) {
+        return not_now(
+            "it is versioned by build id, so here it could reach a worker with incompatible code",
+        );
+    }
+
+    // The source may have delivered these already, and this cluster would do so again.
+    let Execution { children, externals, .. } = &*tx.execution;
+    let is_sending = !externals.signals.is_empty() || children.values().any(|child| !child.is_started());
+    if is_sending && import.revision.is_some() {
+        return Err(Reject::BusyWorkflow("it is starting a child or sending a signal".into()));
+    }
+
     // A missing child may just not be imported yet, so it must not be treated as deleted.
     let children = tx.execution.children.clone();
     for (&initiated_event_id, _) in children.iter().filter(|(_, child)| child.may_have_closed) {
@@ -349,6 +370,22 @@ fn resume(tx: &mut Transaction<'_>, task: Task, import: &Import) -> Result<(), R
         Task::Started | Task::Completed => {}
     }
     Ok(())
+}
+
+/// Whether the last worker of a run, or else of its predecessor or parent, used versioning by build id.
+#[allow(deprecated, reason = "that kind of versioning is")]
+fn is_versioned_by_build_id(events: &[Event]) -> bool {
+    let said = events.iter().rev().find_map(|event| match &event.event.attributes {
+        Some(Attributes::WorkflowTaskCompletedEventAttributes(a)) => {
+            Some(a.versioning_behavior == 0 && a.worker_version.as_ref().is_some_and(|it| it.use_versioning))
+        }
+        Some(Attributes::WorkflowExecutionStartedEventAttributes(a)) => Some(
+            !a.inherited_build_id.is_empty()
+                || a.source_version_stamp.as_ref().is_some_and(|it| it.use_versioning),
+        ),
+        _ => None,
+    });
+    said.unwrap_or(false)
 }
 
 /// Restores an activity's attempt. A started attempt stays started until it times out, because it may be the only one

@@ -182,10 +182,10 @@ pub fn extend(
         // once there are more than a run may receive, or else repeated resets would accumulate them without a limit.
         let signal_ids = &base.execution.requests.signal_ids;
         let keeps_inherited = signal_ids.len() <= tx.ctx.limits.signals_max as usize;
-        for (id, _) in signal_ids.iter().filter(|(_, event_id)| keeps_inherited || event_id.is_some()) {
+        for (id, signal) in signal_ids.iter().filter(|(_, it)| keeps_inherited || it.event_id.is_some()) {
             if bytes < bytes_max && !tx.execution.requests.signal_ids.contains_key(id) {
                 bytes += id.len();
-                tx.record(InternalRecord::SignalRequest(id.clone()));
+                tx.record(InternalRecord::SignalRequest { id: id.clone(), digest: signal.digest });
             }
         }
 

@@ -1,11 +1,14 @@
 //! Signals: at most once per request id, in the order in which they were accepted.
 
 use everlog_proto::api::{
-    common::v1::WorkflowExecution,
+    common::v1::{Payloads, WorkflowExecution},
     history::v1::{WorkflowExecutionSignaledEventAttributes, history_event::Attributes},
     workflowservice::v1::SignalWorkflowExecutionRequest,
 };
-use everlog_state::base::reject::Reject;
+use everlog_state::{
+    base::reject::Reject,
+    workflow::execution::{Execution, SignalRequest},
+};
 use everlog_types::mutant::{self, Mutant};
 
 use crate::workflow::{
@@ -47,6 +50,15 @@ pub fn is_repeated(tx: &Transaction<'_>, request_id: &str) -> bool {
     !request_id.is_empty()
         && !mutant::is(Mutant::SignalDedupeLost)
         && tx.execution.requests.signal_ids.contains_key(request_id)
+}
+
+/// Whether a run has received this very signal. Within an open run the request id alone decides, as in Temporal; any
+/// other run must not take a different signal for a retry.
+pub fn has_received(run: &Execution, request_id: &str, name: &str, input: Option<&Payloads>) -> bool {
+    run.requests
+        .signal_ids
+        .get(request_id)
+        .is_some_and(|it| it.digest == SignalRequest::digest_of(name, input))
 }
 
 /// Checks that the run can accept another signal now.

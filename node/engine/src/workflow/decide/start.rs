@@ -144,7 +144,14 @@ pub fn signal_with_start<'a>(
     }
 
     // A duplicate request must not start a second run after the first has closed.
-    if signal::is_repeated(&current, &signal.request_id) {
+    if signal::is_repeated(&current, &signal.request_id)
+        && signal::has_received(
+            &current.execution,
+            &signal.request_id,
+            &signal.signal_name,
+            signal.input.as_ref(),
+        )
+    {
         let reply = signaled_already(&current.execution);
         return Ok(StartDecided { current: None, new: None, reply });
     }

@@ -187,10 +187,12 @@ fn execute(
     Ok(outcome)
 }
 
-/// Remembers the target version of which the worker was told, until the target is the run's own version again.
+/// Remembers the target version of which the worker was told, until the target is the run's own version again. An
+/// override makes the run forget it.
 fn record_target(tx: &mut Transaction<'_>, started: &StartedTask) {
     let versioning = &tx.execution.versioning;
     let notified = match &started.target {
+        _ if versioning.manual_override.is_some() => None,
         Some(target) if started.target_changed => Some(target.clone()),
         Some(target) if target.version == versioning.version => None,
         _ => return,
@@ -353,7 +355,10 @@ fn reject(
         ..Default::default()
     };
 
-    update::fail_sent(tx);
+    // The worker is not at fault for an event that it could not see, and its next task can serve the updates.
+    if !unhandled {
+        update::fail_sent(tx);
+    }
     workflow_task::end_attempt(tx, TaskEnd::Failed { cause: bad.cause }, Some(failed));
     if bad.terminates {
         terminate::end(tx, &text, None, SERVER_IDENTITY, Vec::new());

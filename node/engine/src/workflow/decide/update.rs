@@ -13,6 +13,8 @@ mod scenarios;
 mod wait;
 mod with_start;
 
+use std::{collections::BTreeSet, time::Duration};
+
 pub use callbacks::fail_not_reapplied;
 use everlog_proto::api::{
     enums::v1::UpdateWorkflowExecutionLifecycleStage as Stage, update::v1::Request as UpdateRequest,
@@ -41,6 +43,9 @@ pub use with_start::{WithStart, completed, final_reply, with_start};
 
 /// From this workflow task attempt on, new updates are rejected. Admitted ones are sent with each further attempt.
 const TASK_ATTEMPTS_BEFORE_REJECTION: i32 = 3;
+/// An update that nobody waits for is abandoned at this age. A leader knows of a disconnection for at least as long,
+/// unless it has been replaced.
+const ABANDONED_AFTER: Duration = Duration::from_secs(10);
 /// The size counted for an admitted update in addition to its request and twice its id.
 const WAITING_BYTES: usize = 55;
 
@@ -117,7 +122,7 @@ fn check_capacity(tx: &Transaction<'_>, request: &UpdateRequest) -> Result<(), R
     let limits = tx.ctx.limits;
     let in_flight = tx.leader_state.updates.len() + tx.execution.updates.accepted.len();
     let max = limits.updates_in_flight_max;
-    if max > 0 && in_flight >= max {
+    if max > 0 && in_flight >= max && in_flight - abandoned(tx) >= max {
         return Err(Reject::TooManyUpdates(format!(
             "limit on number of concurrent in-flight updates has been reached ({max})"
         )));
@@ -132,6 +137,17 @@ fn check_capacity(tx: &Transaction<'_>, request: &UpdateRequest) -> Result<(), R
         )));
     }
     Ok(())
+}
+
+/// The number of accepted updates whose callers have gone. They do not count as in flight, or the former subscribers of
+/// an idle stream would lock out the next one.
+fn abandoned(tx: &Transaction<'_>) -> usize {
+    let known = &tx.leader_state;
+    let awaited: BTreeSet<&String> = known.update_waiters.iter().map(|waiter| &waiter.update_id).collect();
+    let unawaited = tx.execution.updates.accepted.iter().filter(|(id, _)| !awaited.contains(id));
+    unawaited
+        .filter(|(id, it)| known.disconnected.contains(*id) || it.time + ABANDONED_AFTER <= tx.now())
+        .count()
 }
 
 fn check_total(tx: &Transaction<'_>) -> Result<(), Reject> {

@@ -53,7 +53,7 @@ pub(super) fn running(cluster: &Cluster) -> Vec<JobId> {
         run_id: batch.run_id.clone(),
     };
     let running = cluster.batches.values().filter(|batch| batch.is_running());
-    running.filter(|batch| !cluster.soft_deleted.contains(&batch.namespace_id)).map(id).collect()
+    running.filter(|batch| !cluster.suspended.contains(&batch.namespace_id)).map(id).collect()
 }
 
 /// The result of the previous [`Action`].
@@ -349,7 +349,7 @@ mod tests {
     fn a_batch_waits_while_its_namespace_is_soft_deleted() {
         let mut cluster = cluster_with_batch(0..1);
         assert_eq!(running(&cluster).len(), 1);
-        Arc::make_mut(&mut cluster.soft_deleted).insert("namespace".into());
+        Arc::make_mut(&mut cluster.suspended).insert("namespace".into());
         assert!(running(&cluster).is_empty());
     }
 

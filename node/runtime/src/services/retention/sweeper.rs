@@ -183,8 +183,7 @@ impl Sweeper {
     }
 
     fn list(&mut self, observed: &Observed<'_>, namespace_id: NamespaceId, after: Vec<u8>) -> Action {
-        let namespace =
-            observed.cluster.namespace_by_id(&namespace_id).ok().filter(|it| !it.is_soft_deleted());
+        let namespace = observed.cluster.namespace_by_id(&namespace_id).ok().filter(|it| !it.is_suspended());
         let Some(cutoff) =
             namespace.and_then(|it| observed.now.since(Time(0)).checked_sub(observed.period(it)))
         else {

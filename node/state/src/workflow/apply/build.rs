@@ -60,8 +60,12 @@ fn record_build(
     build_id: &str,
 ) {
     let has_no_version = attributes.deployment_version.is_none() && !build_id.is_empty();
-    if has_no_version && execution.builds.latest != build_id {
-        execution.builds.latest = build_id.to_owned();
+    if let Some(stamp) = attributes.worker_version.as_ref().filter(|stamp| !stamp.build_id.is_empty())
+        && (&execution.builds.latest, execution.builds.is_latest_versioned)
+            != (&stamp.build_id, stamp.use_versioning)
+    {
+        execution.builds.latest.clone_from(&stamp.build_id);
+        execution.builds.is_latest_versioned = stamp.use_versioning;
     }
 
     let is_unversioned = attributes.versioning_behavior == VersioningBehavior::Unspecified as i32;

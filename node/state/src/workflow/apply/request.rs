@@ -7,7 +7,9 @@ use everlog_types::time::Time;
 
 use crate::{
     base::event::event_type,
-    workflow::execution::{AttachedRequest, Cancellation, Execution, LAST_SIGNALS_MAX, ReceivedSignal, kept},
+    workflow::execution::{
+        AttachedRequest, Cancellation, Execution, LAST_SIGNALS_MAX, ReceivedSignal, SignalRequest, kept,
+    },
 };
 
 pub(super) fn signaled(execution: &mut Execution, name: &str, time: Time) {
@@ -39,7 +41,9 @@ pub(super) fn index(execution: &mut Execution, event: &HistoryEvent) {
             None => return,
         },
         Some(Attributes::WorkflowExecutionSignaledEventAttributes(a)) if !a.request_id.is_empty() => {
-            execution.requests.signal_ids.insert(a.request_id.clone(), Some(event.event_id));
+            let digest = SignalRequest::digest_of(&a.signal_name, a.input.as_ref());
+            let signal = SignalRequest { event_id: Some(event.event_id), digest };
+            execution.requests.signal_ids.insert(a.request_id.clone(), signal);
             return;
         }
         _ => return,
@@ -55,8 +59,8 @@ pub(super) fn attach(execution: &mut Execution, request_id: &str, event_type: i3
     execution.requests.attached.insert(request_id.to_owned(), attached);
 }
 
-pub(super) fn inherit_signal(execution: &mut Execution, request_id: &str) {
+pub(super) fn inherit_signal(execution: &mut Execution, request_id: &str, digest: u32) {
     if !execution.requests.signal_ids.contains_key(request_id) {
-        execution.requests.signal_ids.insert(request_id.to_owned(), None);
+        execution.requests.signal_ids.insert(request_id.to_owned(), SignalRequest { event_id: None, digest });
     }
 }

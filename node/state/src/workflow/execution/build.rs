@@ -11,6 +11,8 @@ pub struct Builds {
     pub reset_points: Vec<Proto<ResetPointInfo>>,
     /// The build id that completed the latest workflow task, if the worker sent one.
     pub latest: String,
+    /// Whether that worker uses versioning.
+    pub is_latest_versioned: bool,
     /// The builds that completed tasks of this run, as values of the `BuildIds` search attribute.
     pub all: Vec<String>,
 }

@@ -1,7 +1,9 @@
 //! The requests that a run has received: their ids for deduplication, and the latest ones for `everlog why`.
 
+use everlog_proto::api::common::v1::Payloads;
 use everlog_types::time::Time;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::base::{
     dedup::RecentCommands,
@@ -12,8 +14,8 @@ use crate::base::{
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Requests {
     pub signal_count: i64,
-    /// The request ids of signals, each with its event id: 0 while the event is buffered, `None` if a reset dropped it.
-    pub signal_ids: Trie<String, Option<i64>>,
+    /// The signals that have a request id, by that.
+    pub signal_ids: Trie<String, SignalRequest>,
     /// Request ids attached to this run, each with its event.
     pub attached: Trie<String, AttachedRequest>,
     /// The last signal of each of the names that were used last, the newest first.
@@ -67,3 +69,22 @@ pub struct AttachedRequest {
 }
 
 impl Item for AttachedRequest {}
+
+/// A signal that a retry must not repeat.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct SignalRequest {
+    /// 0 while the event is buffered, `None` if a reset dropped it.
+    pub event_id: Option<i64>,
+    /// See [`SignalRequest::digest_of`].
+    pub digest: u32,
+}
+
+impl SignalRequest {
+    /// The hash of a signal's name and arguments, which tells a retry from another signal with the same request id.
+    pub fn digest_of(name: &str, input: Option<&Payloads>) -> u32 {
+        let payloads = input.into_iter().flat_map(|input| &input.payloads);
+        payloads.fold(xxh3_64(name.as_bytes()), |hash, payload| xxh3_64_with_seed(&payload.data, hash)) as u32
+    }
+}
+
+impl Item for SignalRequest {}

@@ -29,6 +29,16 @@ pub struct Origin {
     pub priority: Option<Proto<Priority>>,
     /// The run is a retry, and has run for so long that the earlier failures are no longer a problem.
     pub has_recovered: bool,
+    /// Set if the run was copied into a standby namespace.
+    pub source_revision: Option<SourceRevision>,
+}
+
+/// How far a run had advanced on another server when it was copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceRevision {
+    pub history_length: i64,
+    /// Also counts the changes that add no event, such as heartbeats.
+    pub state_transitions: i64,
 }
 
 impl Execution {

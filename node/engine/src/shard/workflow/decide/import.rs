@@ -1,4 +1,4 @@
-//! Imports a run, and determines its position among the runs of its workflow id.
+//! Imports a run, and determines its position among the runs of its workflow id. Discards the copy of one.
 
 use everlog_state::{
     base::reject::Reject,
@@ -111,5 +111,27 @@ impl Batch<RunChanges> {
             self.begin(workflow, new);
         }
         Ok(Reply::Imported { is_new: true })
+    }
+
+    pub(super) fn discard(
+        &mut self,
+        workflow: &mut Workflow,
+        run_id: &str,
+        ctx: &DecisionContext<'_>,
+        reader: &dyn StateReader,
+    ) -> Result<Reply, Reject> {
+        let Some(run) = workflow.load(run_id, reader).filter(|run| !run.execution.deleted) else {
+            return Ok(Reply::Done);
+        };
+        if run.execution.origin.source_revision.is_none() {
+            return Err(Reject::FailedPrecondition("the run is not a copy: it exists only here".into()));
+        }
+
+        let mut tx = Transaction::new(ctx, run.execution.clone(), run.leader_state.clone());
+        tx.record(InternalRecord::Deleted);
+        self.accept(workflow, tx, false);
+        // The commit then evicts the run, so that it can be imported again.
+        workflow.current.take_if(|current| **current == *run_id);
+        Ok(Reply::Done)
     }
 }

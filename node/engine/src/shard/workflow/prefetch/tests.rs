@@ -159,6 +159,7 @@ fn a_prefetched_import_reads_no_history() {
     let tables = scenario("start order; take order; finish order complete").tables;
     let run = tables.executions().remove(0);
     let import = Import {
+        revision: None,
         run_id: run.run_id().to_owned(),
         events: tables.history(run.key()).into_iter().map(Event::new).collect(),
         activities: Default::default(),

@@ -475,10 +475,10 @@ fn requests_are_deduplicated_against_earlier_runs() {
         finish order complete
         signal order paid request=2
         start  order request=1
-        signal-with-start order request=3
+        signal-with-start order signal=again request=3
         ",
         expect![[r#"
-            ! signal-with-start order request=3: not started
+            ! signal-with-start order signal=again request=3: not started
             -- order
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q

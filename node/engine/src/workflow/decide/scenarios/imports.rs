@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use everlog_proto::api::history::v1::{HistoryEvent, history_event::Attributes};
-use everlog_state::{base::reject::Reject, workflow::record::Event};
+use everlog_state::{
+    base::reject::Reject,
+    workflow::{execution::SourceRevision, record::Event},
+};
 use everlog_types::time::Time;
 use prost::Message as _;
 
@@ -41,6 +44,7 @@ pub(super) fn export(scenario: &Scenario) -> Vec<(String, Import)> {
             events: scenario.tables.history(run.key()).into_iter().map(Event::new).collect(),
             activities: run.activities.values().map(|it| pending_info(it, Time(0))).collect(),
             attributes: run.visible.search_attributes.keys().cloned().collect(),
+            revision: None,
         };
         (run.workflow_id().to_owned(), import)
     });
@@ -123,6 +127,88 @@ fn imported_run_continues_as_it_would_at_its_source() {
         assert!(!output.contains("! "), "{before}; {after}: {output}");
         assert_eq!(target.end(), output, "{before}; {after}");
     }
+}
+
+/// Replaces all runs of a suspended scenario.
+fn copy(source: &Scenario, standby: &mut Scenario) {
+    for run in standby.tables.executions() {
+        let discard = Request::Discard { run_id: run.run_id().to_owned() };
+        standby.request(run.workflow_id(), discard).unwrap();
+    }
+    assert!(standby.tables.executions().is_empty());
+
+    for (id, run) in export(source) {
+        assert_eq!(import(standby, (id, with_revision(run))), Ok(true));
+    }
+}
+
+fn with_revision(run: Import) -> Import {
+    let revision = SourceRevision { history_length: run.events.len() as i64, state_transitions: 1 };
+    Import { revision: Some(revision), ..run }
+}
+
+#[test]
+fn a_copy_that_was_replaced_continues_as_it_would_at_its_source() {
+    let waiting = "start w; take w; finish w activity=a timer=t,60s";
+    let parent = "start w; take w; finish w child=c; take w; finish w";
+    for (before, meanwhile, after) in [
+        (waiting, "take-activity w; complete-activity w a", "take w; finish w; wait 61s"),
+        (waiting, "signal w go; take w; finish w complete", "start w request=2"),
+        (waiting, "pause-workflow w", "unpause-workflow w; wait 61s"),
+        (waiting, "signal w go; take w; finish w; reset w 4", "take w; finish w complete"),
+        (parent, "take c; finish c complete", "take w; finish w complete"),
+        (parent, "signal c go", "terminate w"),
+    ] {
+        let (mut source, mut standby) = (scenario(before), scenario("soft-delete"));
+        copy(&source, &mut standby);
+        run_lines(&mut source, meanwhile);
+        run_lines(&mut standby, "new-leader");
+        copy(&source, &mut standby);
+
+        run_lines(&mut source, after);
+        run_lines(&mut standby, &format!("restore; {after}"));
+        assert_eq!(standby.outlines(), source.outlines(), "{meanwhile}");
+
+        // The runs are in the order of their ids, which differ for new ones.
+        let runs = |output: String| output.split("-- ").map(str::to_owned).collect::<BTreeSet<_>>();
+        assert_eq!(runs(standby.end()), runs(source.end()), "{meanwhile}");
+    }
+}
+
+#[test]
+fn a_copy_is_inert_until_the_cutover() {
+    let mut standby = scenario("soft-delete");
+    copy(&scenario("start w; take w; finish w child=c timer=t,60s"), &mut standby);
+    let copied = standby.tables.executions();
+
+    run_lines(&mut standby, "wait 100s; new-leader; signal w go; take c; wait 100s");
+    assert!(standby.request("w", Request::Read { run_id: String::new() }).is_ok());
+    assert_eq!(standby.tables.executions(), copied);
+
+    run_lines(&mut standby, "restore; wait 1s");
+    assert!(standby.end().contains("TimerFired"));
+}
+
+#[test]
+fn only_a_copy_in_standby_is_discarded() {
+    let (id, run) = export(&scenario("start w")).remove(0);
+    let discard = || Request::Discard { run_id: run.run_id.clone() };
+
+    let mut own = scenario("start w; soft-delete");
+    assert!(matches!(own.request(&id, discard()), Err(Reject::FailedPrecondition(_))));
+
+    let mut active = scenario("soft-delete");
+    import(&mut active, (id.clone(), with_revision(run.clone()))).unwrap();
+    run_lines(&mut active, "restore");
+    assert!(active.request(&id, discard()).is_err());
+    assert_eq!(active.tables.executions().len(), 1);
+}
+
+#[test]
+fn a_run_with_a_message_in_flight_is_not_copied() {
+    let (id, run) = export(&scenario("start w; take w; drop-messages; finish w child=c")).remove(0);
+    let imported = import(&mut scenario("soft-delete"), (id, with_revision(run)));
+    assert!(matches!(imported, Err(Reject::BusyWorkflow(_))), "{imported:?}");
 }
 
 #[test]

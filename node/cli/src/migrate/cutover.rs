@@ -1,0 +1,229 @@
+//! Moves a whole namespace: passes while the source is live, and then the cutover.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, bail, ensure};
+use clap::Args;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::{
+    destination::{Destination, Outcome},
+    settings, source,
+    standby::{Pass, Standby},
+    workers::Queues,
+};
+use crate::{client::Client, events::duration, output::Output, print_error};
+
+/// The time after which a source's lists are expected to show a run.
+const LIST_DELAY: Duration = Duration::from_secs(2);
+/// The time after which a pass has usually met all task queues.
+const QUEUES_DELAY: Duration = Duration::from_millis(200);
+/// A cutover makes this many rounds before it gives up, however long they take.
+const ROUNDS_MIN: usize = 2;
+const REASONS_SHOWN_MAX: usize = 3;
+
+#[derive(Debug, Args)]
+pub(super) struct Cutover {
+    /// Make passes until the source is quiet, and then activate the namespace. Stop its clients and workers first.
+    #[arg(long = "cutover", id = "cutover", conflicts_with_all = ["files", "query", "workflow_id", "dry_run", "discard"])]
+    is_wanted: bool,
+    /// How long the cutover waits for the source to become quiet.
+    #[arg(long, requires = "cutover", default_value = "30s", value_parser = duration, value_name = "DURATION")]
+    wait: Duration,
+    /// Cut over although some runs, schedules or deployments were rejected. They stay at the source.
+    #[arg(long, requires = "cutover")]
+    skip_rejected: bool,
+    /// Do not look for workers at the source, because you know that they have stopped.
+    #[arg(long, requires = "cutover")]
+    ignore_pollers: bool,
+}
+
+pub(super) async fn run(
+    source: &Client,
+    destination: &Destination,
+    options: &Cutover,
+    output: Output,
+) -> Result<()> {
+    let namespace = &destination.namespace;
+    if !destination.prepare(&settings::preparation(source, namespace).await?).await? {
+        let text = format!("namespace {namespace} is active: it has already been cut over from this source");
+        ensure!(options.is_wanted, "{text}");
+        output.result(json!({ "state": "active" }), text);
+        return Ok(());
+    }
+
+    let began = Instant::now();
+    let standby = Standby::open(source, destination).await?;
+    let pass = if options.is_wanted {
+        until_quiet(&standby, source, options).await?
+    } else {
+        standby.pass(Default::default()).await?
+    };
+    let history_bytes = standby.end_progress();
+
+    for (entity, why) in &pass.rejected {
+        print_error(&format!("{entity}: {why}"));
+    }
+    let is_complete = pass.rejected.is_empty() || options.skip_rejected;
+    let is_active = options.is_wanted && is_complete;
+    if is_active {
+        destination.end(standby.contents()).await?;
+    }
+    report(&standby, &pass, history_bytes, namespace, is_active.then(|| began.elapsed()), output);
+
+    ensure!(
+        is_complete,
+        "some entities were rejected; resolve that at the source, or cut over with --skip-rejected"
+    );
+    if is_active {
+        output.note(fencing_advice(&source.namespace));
+        import_late_runs(&standby, &pass, source, destination).await?;
+    }
+    Ok(())
+}
+
+/// Repeats rounds of a pass and its confirmation, until that finds no change but those of timers. Returns the last
+/// confirmation, with the counts of all passes.
+async fn until_quiet(standby: &Standby<'_>, source: &Client, options: &Cutover) -> Result<Pass> {
+    let live_workers = async |queues: &Queues| {
+        if options.ignore_pollers { Ok(Vec::new()) } else { queues.live_workers(source).await }
+    };
+
+    let began = Instant::now();
+    let mut last = Pass::default();
+    let mut rounds = 0;
+    loop {
+        // Both waits overlap with the pass.
+        let probe = async {
+            sleep(QUEUES_DELAY).await;
+            let queues = standby.queues();
+            (live_workers(&queues).await, queues)
+        };
+        let (pass, (workers, probed), ()) =
+            tokio::join!(standby.pass(last.missing), probe, sleep(LIST_DELAY));
+        let pass = pass?;
+        let mut reasons =
+            if probed.covers(&pass.queues) { workers? } else { live_workers(&pass.queues).await? };
+
+        let copied = last.copied + pass.copied;
+        let discarded = last.discarded + pass.discarded;
+        last = standby.confirm(&pass).await?;
+        last.copied += copied;
+        last.discarded += discarded;
+        rounds += 1;
+
+        reasons.append(&mut last.changes);
+        if reasons.is_empty() {
+            return Ok(last);
+        }
+
+        let more = reasons.split_off(reasons.len().min(REASONS_SHOWN_MAX)).len();
+        reasons.extend((more > 0).then(|| format!("and {more} more")));
+        let why = format!("the source is not quiet: {}", reasons.join("; "));
+        if rounds >= ROUNDS_MIN && began.elapsed() >= options.wait {
+            bail!(
+                "{why}. Stop its clients and workers, and repeat the command; the copy is still in standby"
+            );
+        }
+        print_error(&format!("{why}; trying again"));
+    }
+}
+
+/// `took` is the duration of a successful cutover.
+fn report(
+    standby: &Standby<'_>,
+    pass: &Pass,
+    history_bytes: u64,
+    namespace: &str,
+    took: Option<Duration>,
+    output: Output,
+) {
+    let contents = standby.contents();
+    let busy =
+        pass.missing.values().map(|run_ids| run_ids.len()).sum::<usize>().saturating_sub(pass.rejected.len());
+    let json = json!({
+        "state": if took.is_some() { "active" } else { "standby" },
+        "cutover_seconds": took.map(|took| took.as_secs_f64()),
+        "imported": pass.copied,
+        "discarded": pass.discarded,
+        "busy": busy,
+        "rejected": pass.rejected,
+        "history_bytes": history_bytes,
+        "open_runs": contents.open_runs,
+        "closed_runs": contents.closed_runs,
+        "schedules": contents.schedules,
+        "deployments": contents.deployments,
+    });
+
+    let counts = [(pass.discarded, "discarded"), (busy, "busy"), (pass.rejected.len(), "rejected")];
+    let others: String = counts
+        .iter()
+        .filter(|(count, _)| *count > 0)
+        .map(|(count, what)| format!(", {count} {what}"))
+        .collect();
+    let state = match took {
+        Some(took) => format!(
+            "is active after {:.1} s; its workers and clients can use this cluster",
+            took.as_secs_f64()
+        ),
+        None => {
+            "is in standby; repeat this command to catch up, and end with --cutover or --discard".to_owned()
+        }
+    };
+    let text = format!(
+        "runs: {} imported{others}\ncopy: open runs {}, closed runs {}, schedules {}, deployments {}\n\
+         namespace {namespace} {state}",
+        pass.copied, contents.open_runs, contents.closed_runs, contents.schedules, contents.deployments
+    );
+    output.result(json, text);
+}
+
+fn fencing_advice(namespace: &str) -> String {
+    format!(
+        "The source is unchanged, so a forgotten worker would run the same workflows there. Revoke the credentials of \
+         {namespace:?} at the source, or block it in the dynamic configuration:\n  \
+         frontend.namespaceRPS: [{{value: 0, constraints: {{namespace: {namespace:?}}}}}]"
+    )
+}
+
+/// Imports the workflows that a client started before the cutover, but that the source has listed only after it.
+async fn import_late_runs(
+    standby: &Standby<'_>,
+    pass: &Pass,
+    source: &Client,
+    destination: &Destination,
+) -> Result<()> {
+    sleep(LIST_DELAY).await;
+    let listed = match source::list_all(source, &standby.recent_runs().unwrap_or_default()).await {
+        Ok(listed) => listed,
+        Err(error) => {
+            print_error(&format!(
+                "the cutover is complete, but the source was not listed once more: {error:#}"
+            ));
+            return Ok(());
+        }
+    };
+
+    for run in listed {
+        let id = &run.execution.workflow_id;
+        // This cluster starts the others itself.
+        if run.is_scheduled
+            || run.parent.is_some()
+            || standby.has_workflow(id)
+            || pass.missing.contains_key(id)
+        {
+            continue;
+        }
+
+        print_error(&format!(
+            "{run} has appeared at the source since the last pass; check that all clients have stopped"
+        ));
+        if let Outcome::Rejected(why) =
+            destination.import_run(&source::read(source, &run.execution).await?, None).await?
+        {
+            bail!("the namespace is active, but lacks {run}: {why}");
+        }
+    }
+    Ok(())
+}
