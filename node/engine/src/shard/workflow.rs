@@ -156,7 +156,7 @@ impl Run {
         // Whether a query is offered to the sticky queue, if at all.
         let stickiness = |id: &u64| match leader_state.queries.get(id)?.state {
             QueryState::Direct { sticky } => Some(sticky),
-            QueryState::Buffered | QueryState::Attached => None,
+            _ => None,
         };
 
         // After a change of the version, all tasks are offered again to its workers.
@@ -380,7 +380,9 @@ impl Actor for Workflow {
     fn cancel_call(&mut self, call: Call) {
         self.watchers.retain(|watcher| watcher.call != call);
         for run in self.runs.values_mut() {
-            run.leader_state.queries.retain(|_, query| query.call != call);
+            if let Some((id, _)) = run.leader_state.queries.iter().find(|(_, query)| query.call == call) {
+                run.leader_state.remove_query(*id);
+            }
             // The update itself continues without its caller.
             let LeaderState { update_waiters, disconnected, .. } = &mut run.leader_state;
             disconnected.extend(update_waiters.extract_if(.., |it| it.call == call).map(|it| it.update_id));

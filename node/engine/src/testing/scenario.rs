@@ -42,6 +42,7 @@ use expect_test::Expect;
 use super::{MemoryTables, Written};
 use crate::{
     base::limits::Limits,
+    entity::Entity,
     entity::open::OpenEntities,
     schedule::outbound::OutboundRequest,
     shard::{Call, Input, Output, STEP_BYTES, Shard, prefetch},
@@ -208,6 +209,7 @@ impl Scenario {
             "query" => self.query(id, &words),
             "send-update" | "poll-update" | "update-with-start" => self.update(verb, id, &words),
             "take-query" => self.take_query(id),
+            "cancel-query" => self.cancel_query(id, &words),
             "answer-query" => self.answer_query(id, &words),
             "wait" => {
                 self.wait(duration(id));
@@ -734,10 +736,20 @@ impl Scenario {
         match self.replies.remove(&call) {
             Some(reply) => reply,
             None => {
-                self.queries.insert(format!("{id} {name}"), call);
+                let caller = word(words, "by").map(|caller| format!(" by {caller}")).unwrap_or_default();
+                self.queries.insert(format!("{id} {name}{caller}"), call);
                 Ok(Reply::Done)
             }
         }
+    }
+
+    /// Disconnects the caller of a query.
+    fn cancel_query(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {
+        let name = format!("{id} {} by {}", words[1], word(words, "by").unwrap_or_default());
+        let call = self.queries.remove(&name).ok_or_else(|| Reject::Internal("no such query".into()))?;
+        let entity = Entity::Workflow(WorkflowKey::new(&NAMESPACE.into(), id));
+        self.input(Input::CancelCall { call, entity });
+        Ok(Reply::Done)
     }
 
     fn open_query_ids(&self) -> Vec<String> {

@@ -62,6 +62,8 @@ pub struct WaitingQuery {
     pub deadline: Time,
     /// The time at which it was last offered as a direct query task.
     pub offered: Time,
+    /// The time at which a worker first got its direct query task.
+    pub started: Option<Time>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,6 +74,35 @@ pub enum QueryState {
     Attached,
     /// Offered as a direct query task, on the sticky or the normal queue.
     Direct { sticky: bool },
+    /// Becomes direct when a worker has answered an equal query, or at this time. Later ones can share it meanwhile.
+    Held { until: Time },
+    /// Gets the answer of the equal query with this id, whose task had not started when this one arrived.
+    Sharing { with: u64 },
+}
+
+impl QueryState {
+    /// Whether the query waits for a workflow task, or is in one.
+    pub fn needs_workflow_task(self) -> bool {
+        matches!(self, QueryState::Buffered | QueryState::Attached)
+    }
+}
+
+impl LeaderState {
+    /// Removes a query. The first of those that share it takes its place, with a task of its own.
+    pub fn remove_query(&mut self, id: u64) -> Option<WaitingQuery> {
+        let removed = self.queries.remove(&id)?;
+        let mut sharing =
+            self.queries.iter_mut().filter(|(_, it)| it.state == QueryState::Sharing { with: id });
+
+        if let Some((successor_id, successor)) = sharing.next() {
+            successor.state = removed.state;
+            successor.offered = removed.offered;
+            for (_, query) in sharing {
+                query.state = QueryState::Sharing { with: *successor_id };
+            }
+        }
+        Some(removed)
+    }
 }
 
 /// An admitted update that is not yet accepted.

@@ -122,7 +122,10 @@ pub fn wake_at_of_leader(execution: &Execution, leader_state: &LeaderState, now:
         Some(task) if !mutant::is(Mutant::StartedTaskNeverTimesOut) => Some(task.deadline),
         _ => None,
     };
-    let queries = leader_state.queries.values().map(|query| query.deadline);
+    let queries = leader_state.queries.values().map(|query| match query.state {
+        QueryState::Held { until } => until.min(query.deadline),
+        _ => query.deadline,
+    });
     let queries = queries.chain(sticky_query_deadline(execution, leader_state)).min();
     let leader = LeaderView { now, has_started_task: leader_state.started.is_some() };
     let updates = updates_wake_at(execution, leader_state, now);

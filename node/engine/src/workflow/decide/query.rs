@@ -2,6 +2,8 @@
 //!
 //! A query must see every event acknowledged before it. So it is dispatched directly only if no workflow task is
 //! pending; otherwise it is buffered and attached to the next workflow task (service/history/api/queryworkflow/api.go).
+//!
+//! Equal direct queries share one task, if they all arrive before it starts: its answer is then recent enough for each.
 
 #[allow(clippy::disallowed_types, reason = "the API's messages have this map")]
 use std::collections::HashMap as ApiMap;
@@ -41,6 +43,12 @@ pub const TIMED_OUT: &str = "query timed out before a worker could process it";
 /// From this workflow task attempt on, new queries are rejected. Those that wait already keep waiting.
 const TASK_ATTEMPTS_BEFORE_REJECTION: i32 = 3;
 
+/// A worker answers the queries of a run one after another. So a query waits up to this long for the answer to an equal
+/// one, which delays it little and lets others join it.
+const HOLD_MAX: Duration = Duration::from_millis(50);
+/// Maximum total size of the copies of one answer. The queries beyond it get another task.
+const SHARED_BYTES_MAX: usize = 4 << 20;
+
 pub fn query(
     tx: &mut Transaction<'_>,
     call: u64,
@@ -65,18 +73,18 @@ pub fn query(
 
     let direct =
         tx.execution.has_completed_task() && (!tx.execution.is_running() || tx.workflow_task().is_none());
-    let buffered = tx.leader_state.queries.values().filter(|q| !matches!(q.state, QueryState::Direct { .. }));
+    let buffered = tx.leader_state.queries.values().filter(|q| q.state.needs_workflow_task());
     if !direct && buffered.count() >= tx.ctx.limits.buffered_queries_max {
         return Err(Reject::BusyWorkflow(
             "consistent query buffer is full, cannot accept new consistent queries".into(),
         ));
     }
 
-    let state = if direct { direct_state(tx) } else { QueryState::Buffered };
+    let state = if direct { shared_state(tx, query) } else { QueryState::Buffered };
     let name = tx.ctx.uuid().into();
     let query = Arc::new(query.clone());
     let offered = tx.now();
-    wait(tx, WaitingQuery { name, call, query, replay: None, state, deadline, offered })
+    wait(tx, WaitingQuery { name, call, query, replay: None, state, deadline, offered, started: None })
 }
 
 /// Dispatches a replay. It covers only completed workflow tasks, so neither a pending task nor a pause delays it.
@@ -90,6 +98,7 @@ pub fn replay(tx: &mut Transaction<'_>, call: u64, replay: &Replay, timeout_ms: 
         state: QueryState::Direct { sticky: false },
         deadline: tx.now() + Duration::from_millis(timeout_ms),
         offered: tx.now(),
+        started: None,
     };
     wait(tx, waiting)
 }
@@ -141,6 +150,37 @@ fn check_attempt(tx: &Transaction<'_>) -> Result<(), Reject> {
 /// worker's cache up to date.
 fn direct_state(tx: &Transaction<'_>) -> QueryState {
     QueryState::Direct { sticky: tx.execution.tasks.sticky.is_some() && !tx.execution.is_paused() }
+}
+
+/// The state of a new query that needs no workflow task, given the equal ones that wait.
+fn shared_state(tx: &Transaction<'_>, query: &WorkflowQuery) -> QueryState {
+    let direct = direct_state(tx);
+    let mut state = direct;
+
+    for (id, other) in &tx.leader_state.queries {
+        let has_task = other.state == direct || matches!(other.state, QueryState::Held { .. });
+        if !has_task || other.replay.is_some() || *other.query != *query {
+            continue;
+        }
+        match other.started.map(|at| at + HOLD_MAX) {
+            None => return QueryState::Sharing { with: *id },
+            Some(until) if until > tx.now() => state = QueryState::Held { until },
+            Some(_) => {}
+        }
+    }
+    state
+}
+
+/// Offers the held queries that `is_due` selects.
+fn release_held(tx: &mut Transaction<'_>, is_due: impl Fn(&WorkflowQuery, Time) -> bool) {
+    let state = direct_state(tx);
+    let now = tx.now();
+    for query in tx.leader_state.queries.values_mut() {
+        if matches!(query.state, QueryState::Held { until } if is_due(&query.query, until)) {
+            query.state = state;
+            query.offered = now;
+        }
+    }
 }
 
 /// Attaches the buffered queries to the workflow task that is being started.
@@ -211,7 +251,7 @@ pub fn unblock(tx: &mut Transaction<'_>) {
     let ids: Vec<u64> = tx.leader_state.queries.keys().copied().collect();
     for id in ids {
         let query = tx.leader_state.queries.get_mut(&id).expect("each query is visited once");
-        if matches!(query.state, QueryState::Direct { .. }) {
+        if !query.state.needs_workflow_task() {
             continue;
         }
         if ready {
@@ -261,8 +301,13 @@ fn answer_of(
 
 /// Starts a direct query task for a poller.
 pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided {
-    let Some(query) = tx.leader_state.queries.get(&request.query) else { return Ok(Some(Reply::TaskGone)) };
+    let now = tx.now();
+    let Some(query) = tx.leader_state.queries.get_mut(&request.query) else {
+        return Ok(Some(Reply::TaskGone));
+    };
     let QueryState::Direct { sticky } = query.state else { return Ok(Some(Reply::TaskGone)) };
+    query.started.get_or_insert(now);
+    let query = &tx.leader_state.queries[&request.query];
 
     let execution = &tx.execution;
     let key = execution.key().clone();
@@ -324,7 +369,6 @@ pub fn answer(
         return Ok(Some(Reply::Done));
     }
 
-    let query = tx.leader_state.queries.remove(&id).expect("the query is waiting");
     let outcome = answer_of(
         tx,
         request.completed_type(),
@@ -332,7 +376,17 @@ pub fn answer(
         &request.error_message,
         &request.failure,
     );
-    tx.answers.push((query.call, outcome));
+
+    let copies_max = SHARED_BYTES_MAX / prost::Message::encoded_len(request).max(1);
+    let sharing =
+        tx.leader_state.queries.extract_if(.., |_, it| it.state == QueryState::Sharing { with: id });
+    for (_, query) in sharing.take(copies_max) {
+        tx.answers.push((query.call, outcome.clone()));
+    }
+
+    let answered = tx.leader_state.remove_query(id).expect("the query is waiting");
+    tx.answers.push((answered.call, outcome));
+    release_held(tx, |query, _| *query == *answered.query);
     Ok(Some(Reply::Done))
 }
 
@@ -353,7 +407,7 @@ pub fn no_poller(tx: &mut Transaction<'_>, id: u64, sticky: bool) -> Decided {
     if sticky {
         to_normal_queue(tx, id);
     } else if tx.leader_state.queries.get(&id).is_some_and(waits)
-        && let Some(query) = tx.leader_state.queries.remove(&id)
+        && let Some(query) = tx.leader_state.remove_query(id)
     {
         tx.answers.push((query.call, Err(Reject::FailedPrecondition(NO_POLLER.into()))));
     }
@@ -372,9 +426,10 @@ pub fn wake(tx: &mut Transaction<'_>) {
     let expired: Vec<u64> =
         tx.leader_state.queries.iter().filter(|(_, q)| q.deadline <= now).map(|(id, _)| *id).collect();
     for id in expired {
-        let query = tx.leader_state.queries.remove(&id).expect("an expired query is waiting");
+        let query = tx.leader_state.remove_query(id).expect("an expired query is waiting");
         tx.answers.push((query.call, Err(Reject::DeadlineExceeded(TIMED_OUT.into()))));
     }
+    release_held(tx, |_, until| until <= now);
 
     if pending::sticky_query_deadline(&tx.execution, &tx.leader_state).is_some_and(|at| at <= now) {
         for id in Vec::from_iter(tx.leader_state.queries.keys().copied()) {

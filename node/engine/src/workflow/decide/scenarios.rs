@@ -18,6 +18,7 @@ mod matrix;
 mod nexus;
 mod pauses;
 mod resets;
+mod shared_queries;
 mod soft_delete;
 mod sticky;
 mod time_skipping;
