@@ -12,7 +12,10 @@ pub struct RaftMessage {
     pub id: u64,
     #[prost(uint64, tag = "2")]
     pub group: u64,
-    #[prost(oneof = "raft_message::Body", tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
+    #[prost(
+        oneof = "raft_message::Body",
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+    )]
     pub body: ::core::option::Option<raft_message::Body>,
 }
 /// Nested message and enum types in `RaftMessage`.
@@ -43,6 +46,47 @@ pub mod raft_message {
         /// The reply is an AppendReply.
         #[prost(message, tag = "12")]
         Notice(super::Notice),
+        /// These two cover several groups, so `group` is not used.
+        #[prost(message, tag = "13")]
+        Heartbeat(super::Heartbeat),
+        #[prost(message, tag = "14")]
+        HeartbeatReply(super::HeartbeatReply),
+    }
+}
+/// Announces that the sender is the leader of some groups, and requests a confirmation of that.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Heartbeat {
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<heartbeat::Group>,
+}
+/// Nested message and enum types in `Heartbeat`.
+pub mod heartbeat {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Group {
+        #[prost(uint64, tag = "1")]
+        pub group: u64,
+        #[prost(uint64, tag = "2")]
+        pub term: u64,
+        /// A quorum has confirmed the leader recently. Otherwise the heartbeat does not delay an election.
+        #[prost(bool, tag = "3")]
+        pub has_quorum: bool,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HeartbeatReply {
+    /// In the order of the request.
+    #[prost(message, repeated, tag = "1")]
+    pub groups: ::prost::alloc::vec::Vec<heartbeat_reply::Group>,
+}
+/// Nested message and enum types in `HeartbeatReply`.
+pub mod heartbeat_reply {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Group {
+        /// The receiver follows the sender in that term, and has voted for no later leader.
+        #[prost(bool, tag = "1")]
+        pub is_confirmed: bool,
+        #[prost(uint64, tag = "2")]
+        pub commit_index: u64,
     }
 }
 /// The speed and the load of a node, as it has measured them in the last seconds.
@@ -70,6 +114,9 @@ pub struct NodeReport {
     /// Work has waited in its admission queue.
     #[prost(bool, tag = "8")]
     pub is_overloaded: bool,
+    /// The use of its cpu or of its memory for task queues, whichever is higher.
+    #[prost(uint32, tag = "9")]
+    pub load_percent: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {

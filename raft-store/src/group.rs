@@ -117,7 +117,8 @@ impl LogStore {
         (log.purged.map(|log_id| log_id.index), log.last.map(|log_id| log_id.index))
     }
 
-    pub(crate) fn vote(&self) -> Option<VoteOf<Types>> {
+    /// The latest durable vote. It changes before any other node learns of a new one.
+    pub fn vote(&self) -> Option<VoteOf<Types>> {
         self.lock().vote
     }
 

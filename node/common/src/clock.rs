@@ -14,7 +14,7 @@ use std::{
 };
 
 use everlog_types::time::Time;
-use tokio::time::Instant;
+use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 /// A time or a signed difference of times, in nanoseconds.
 pub type Nanos = i64;
@@ -61,6 +61,14 @@ pub fn nanos(duration: Duration) -> Nanos {
     Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX)
 }
 
+/// Returns a timer for a periodic check, which first fires after one period. Unlike repeated sleeps it keeps its phase,
+/// so checks that start together share their wake-ups.
+pub fn ticks(period: Duration) -> Interval {
+    let mut ticks = tokio::time::interval_at(Instant::now() + period, period);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    ticks
+}
+
 impl Clock {
     fn new(simulated: Option<Nanos>) -> Clock {
         let at_origin = simulated.unwrap_or_else(wall);
@@ -93,6 +101,11 @@ impl Clock {
         let now =
             self.elapsed() + state.at_origin.load(Ordering::Relaxed) + state.skipped.load(Ordering::Relaxed);
         Time(state.latest.fetch_max(now, Ordering::Relaxed).max(now))
+    }
+
+    /// Whether the clock is [simulated](Clock::simulated). Measurements of the real machine then mean nothing.
+    pub fn is_simulated(&self) -> bool {
+        self.state.simulated.is_some()
     }
 
     /// Whether data may be deleted based on this time.

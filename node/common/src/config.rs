@@ -147,9 +147,10 @@ pub struct Raft {
     pub shards: u64,
     /// The replication factor of a new cluster, 3 or 5. `everlog cluster replicas` changes it later.
     pub replicas: u8,
-    /// The interval of a leader's heartbeats.
+    /// The interval of the heartbeat that a node sends to each peer, for all shards that it leads.
     pub heartbeat_ms: u64,
-    /// A follower campaigns after `election_max_ms` without a heartbeat, plus a random time between the two values.
+    /// A follower campaigns after `election_max_ms` without a heartbeat, plus a random time between the two values,
+    /// plus eight round trips to the leader.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     /// The limits of one AppendEntries request, in entries and in bytes.
@@ -165,6 +166,9 @@ pub struct Raft {
     pub lag_entries_max: u64,
     /// The interval of leader balancing. 0 disables it.
     pub balance_ms: u64,
+    /// Leaders gather on one node, until that uses this much of its cores (at most four count), or of its memory for
+    /// task queues. 0 always spreads them.
+    pub spread_load_percent: u32,
     /// A node is slow if it adds this much latency to a call, and four times as much as its peers. 0 disables that.
     pub slow_node_ms: u64,
     /// The interval of the consistency check between replicas. 0 disables it.
@@ -292,8 +296,8 @@ impl Default for MetricsPort {
 }
 
 impl Default for Raft {
-    /// openraft grants a leader a lease of `election_max_ms`, and starts the election timeout after it. So these values
-    /// replace a silent leader in 1.3 to 1.6 seconds, and tolerate six missed heartbeats.
+    /// A heartbeat grants the leader a lease of `election_max_ms`, and the election timeout starts after it. So these
+    /// values replace a silent leader in 1.3 to 1.6 seconds, and tolerate six missed heartbeats.
     fn default() -> Self {
         Self {
             shards: 16,
@@ -308,6 +312,7 @@ impl Default for Raft {
             snapshot_bytes_per_second: 100 << 20,
             lag_entries_max: 40_000,
             balance_ms: 2_000,
+            spread_load_percent: 60,
             slow_node_ms: 100,
             consistency_check_ms: 60_000,
         }

@@ -40,6 +40,11 @@ pub fn jitter(duration: Duration) -> Duration {
     duration.mul_f64(draw(|rng| rng.random_range(0.75..1.25)))
 }
 
+/// Returns a duration from `min` to `max`.
+pub fn between(min: Duration, max: Duration) -> Duration {
+    draw(|rng| rng.random_range(min..=max))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

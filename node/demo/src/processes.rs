@@ -159,7 +159,8 @@ async fn wait(running: &mut Running) -> anyhow::Result<ExitStatus> {
     }
 }
 
-/// The configuration file shared by all nodes: the shards and the peer list.
+/// The configuration file shared by all nodes. Leaders are spread, so that every node has some to lose.
 fn configuration(nodes: &[Addresses], shards: usize) -> String {
-    format!("bootstrap_expect = {}\nraft.shards = {shards}\n{}", nodes.len(), peer_list(nodes))
+    let raft = format!("raft.shards = {shards}\nraft.spread_load_percent = 0");
+    format!("bootstrap_expect = {}\n{raft}\n{}", nodes.len(), peer_list(nodes))
 }

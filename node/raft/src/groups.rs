@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use everlog_common::clock;
 use everlog_raft_store::{Machine, Member, StateMachine, Store, threads::spawn_blocking};
 use everlog_types::id::{NodeId, ShardId};
 use prometheus_client::metrics::gauge::Gauge;
@@ -31,15 +32,19 @@ mod bounded;
 mod compare;
 mod connection;
 mod divergence;
+mod election;
 mod failover;
 mod group;
+mod heartbeat;
 mod inbox;
+mod liveness;
 mod membership;
 mod network;
 mod observer;
 mod pipeline;
 mod propose;
 mod purge;
+mod read;
 mod recovery;
 mod refill;
 mod snapshot;
@@ -49,14 +54,17 @@ mod timeline;
 mod trust;
 mod wire;
 
-pub use balance::{accepts_leadership, balance, transfer_all_leadership, transfer_leadership_to};
+pub use balance::{
+    Demand, Load, accepts_leadership, balance, transfer_all_leadership, transfer_leadership_to,
+};
 pub use bootstrap::{Bootstrap, Obstacles, activate_groups, bootstrap, is_superseded};
 pub use compare::check_consistency;
 pub use failover::fail_over;
-pub use group::{Group, Leadership, ReadError, TransferError};
+pub use group::{Group, Leadership, TransferError};
 pub use membership::{Membership, Step, Wanted};
 pub use observer::inform_observers;
 pub use propose::{Applied, Proposal, ProposeError};
+pub use read::ReadError;
 pub use recovery::{Recovery, recover};
 pub use refill::{refill_damaged, yield_damaged_leadership};
 pub use step_down::step_down_when_unhealthy;
@@ -100,8 +108,8 @@ pub enum Error {
     Log(#[source] everlog_raft_store::Error),
 }
 
-/// A leader that has lost its quorum pauses for this many maximum election timeouts. openraft requires at least two.
-const QUIET_ELECTIONS: u64 = 3;
+/// openraft's leader lease: a century. The module `election` ends it.
+const LIBRARY_LEASE_MS: u64 = 100 * 365 * 24 * 3_600_000;
 
 const LOG_LEADERS_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 
@@ -144,11 +152,22 @@ impl Groups {
             starting.push((log, spawn_raft(me, library.clone(), network, bounded, state)));
         }
 
+        let timers = liveness::Timers::new(config);
         let mut groups = Vec::new();
         for (group, (log, started)) in ShardId::all(config.shards).zip(starting) {
             let failed = |source| Error::Start { group, source };
             let raft = started.await.map_err(|died| failed(died.into()))?.map_err(failed)?;
-            groups.push(Group::new(group, me, raft, log, store.tables(), machine.clone(), metrics));
+            groups.push(Group::new(
+                group,
+                me,
+                raft,
+                log,
+                store.tables(),
+                machine.clone(),
+                peers.clone(),
+                timers.clone(),
+                metrics,
+            ));
         }
         store.opened();
 
@@ -162,6 +181,8 @@ impl Groups {
 
         let all = Arc::downgrade(&groups.inner);
         transfers.attach(all.clone());
+        tokio::spawn(heartbeat::run(all.clone(), peers.clone(), timers.clone()));
+        tokio::spawn(election::run(all.clone(), timers));
         tokio::spawn(purge::purge(all, Arc::downgrade(store), transfers, config.snapshot_keep_entries));
         groups.report(metrics);
         Ok(groups)
@@ -231,8 +252,9 @@ impl Groups {
     /// Logs leader changes, one line per interval. Never returns.
     pub async fn log_leaders(&self) {
         let mut before = vec![None; self.inner.len()];
+        let mut ticks = clock::ticks(LOG_LEADERS_EVERY);
         loop {
-            tokio::time::sleep(LOG_LEADERS_EVERY).await;
+            ticks.tick().await;
 
             let mut shards_by_node = BTreeMap::<NodeId, Vec<ShardId>>::new();
             for (group, before) in self.iter().zip(&mut before) {
@@ -322,7 +344,7 @@ fn openraft_config(config: &config::Raft) -> Result<openraft::Config, Error> {
         cluster_name: "everlog".to_owned(),
         heartbeat_interval: config.heartbeat_ms,
         election_timeout_min: config.election_min_ms,
-        election_timeout_max: config.election_max_ms,
+        election_timeout_max: LIBRARY_LEASE_MS,
         max_payload_entries: config.append_entries_max,
         replication_lag_threshold: config.lag_entries_max,
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(config.snapshot_entries),
@@ -332,10 +354,8 @@ fn openraft_config(config: &config::Raft) -> Result<openraft::Config, Error> {
         enable_pre_vote: Some(true),
         // A restarted leader would campaign at once, before this node knows whether it can trust its log.
         enable_leader_restore: Some(false),
-        // A leader without a quorum pauses its heartbeats, and then retries. Otherwise the followers that still receive
-        // them could not elect another leader.
-        quorum_loss_probe_interval: Some(QUIET_ELECTIONS * config.election_max_ms),
-        // Enabled once the node is trusted.
+        // The modules `heartbeat` and `election` replace these timers.
+        enable_tick: false,
         enable_elect: false,
         // A member that has lost entries receives them again. `connection.rs` detects the loss.
         allow_log_reversion: Some(true),

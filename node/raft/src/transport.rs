@@ -32,11 +32,13 @@ use fencing::Fencing;
 
 mod connection;
 mod fencing;
+mod latency;
 mod link;
 mod route;
 mod server;
 
 pub use connection::{CONNECTION_WINDOW_BYTES, Dialer, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, endpoint};
+pub(crate) use latency::SPARE_DELAY;
 pub use link::{Link, LinkError, Priority};
 pub use server::{Inbox, PeerService, routes};
 
@@ -168,7 +170,8 @@ struct Inner {
     identity: Identity,
     dialer: Dialer,
     clock: Clock,
-    metrics: Metrics,
+    /// Not the whole registry, which refers to the groups, and so to this.
+    sent: link::SentMessages,
     table: Mutex<BTreeMap<NodeId, Arc<Peer>>>,
     handlers: RwLock<Option<Handlers>>,
     is_cut_off: watch::Sender<bool>,
@@ -237,7 +240,7 @@ impl Peers {
             identity,
             dialer,
             clock,
-            metrics,
+            sent: metrics.raft.link_messages.clone(),
             table: Mutex::default(),
             handlers: RwLock::default(),
             is_cut_off: watch::Sender::default(),
@@ -284,8 +287,7 @@ impl Peers {
         }
 
         let channel = self.inner.dialer.channel(address)?;
-        let link =
-            Link::start(self.inner.identity.clone(), node, channel.clone(), self.inner.metrics.clone());
+        let link = Link::start(self.inner.identity.clone(), node, channel.clone(), self.inner.sent.clone());
         table.insert(node, Arc::new(Peer { address: address.to_owned(), source, channel, link }));
         Ok(())
     }
@@ -293,6 +295,26 @@ impl Peers {
     /// Returns the Raft streams to a node.
     pub fn link(&self, node: NodeId) -> Result<Link, Error> {
         Ok(self.peer(node)?.link.clone())
+    }
+
+    /// See [`Link::grace`]. Zero for this node, and for an unknown one.
+    pub fn grace(&self, node: NodeId) -> Duration {
+        self.peer(node).map_or(Duration::ZERO, |peer| peer.link.grace())
+    }
+
+    /// Whether no quorum of this node usually waits for a peer; see [`latency`].
+    pub(crate) fn is_spare(&self, node: NodeId) -> bool {
+        self.peer(node).is_ok_and(|peer| peer.link.is_spare())
+    }
+
+    /// Chooses the spares by the latest latencies.
+    fn choose_spares(&self, voters: &BTreeSet<Vec<NodeId>>) {
+        let table = self.table().clone();
+        let latency = |node| table.get(&node).map_or(Duration::MAX, |peer| peer.link.append_latency());
+        let needed = latency::fastest_quorums(self.identity().node_id, voters, latency);
+        for (node, peer) in &table {
+            peer.link.set_spare(!needed.contains(node));
+        }
     }
 
     /// Whether the Raft stream to a node has been up for at least this long. True for this node.
@@ -305,6 +327,14 @@ impl Peers {
         match self.link(node) {
             Ok(link) if link.wait_until_up().await => {}
             _ => std::future::pending().await,
+        }
+    }
+
+    /// See [`Link::process_exited`]. A node without an address never exits.
+    pub async fn process_exited(&self, node: NodeId) {
+        match self.link(node) {
+            Ok(link) => link.process_exited().await,
+            Err(_) => std::future::pending().await,
         }
     }
 
@@ -454,8 +484,8 @@ impl Peers {
     pub async fn status(&self, node: NodeId) -> Result<proto::StatusReply, Status> {
         let peer = self.peer(node)?;
         let mut client = connection::admin_over(peer.channel.clone());
-        let reply =
-            connection::within(STATUS_TIMEOUT, client.status(proto::StatusRequest {})).await?.into_inner();
+        let timeout = STATUS_TIMEOUT + peer.link.grace();
+        let reply = connection::within(timeout, client.status(proto::StatusRequest {})).await?.into_inner();
 
         if reply.node_id != node.get() {
             return Err(Status::failed_precondition(format!(

@@ -25,6 +25,7 @@ use std::{
 };
 
 use anyhow::anyhow;
+use everlog_common::clock;
 use everlog_common::{
     admission::AdmissionQueue,
     clock::Clock,
@@ -94,6 +95,8 @@ pub struct Node {
     pub disk_space: DiskSpace,
     pub memory: Memory,
     pub admission: AdmissionQueue,
+    /// The inputs of leader balancing.
+    pub demand: watch::Sender<groups::Demand>,
     /// The `Admin` gRPC service.
     pub admin: Admin,
     /// Becomes true when the shutdown begins.
@@ -242,7 +245,7 @@ fn node_tasks<'a>(
 
     tasks.add_monitor("cluster bootstrap", groups::bootstrap(bootstrap).err_into().and_then(|_| pending()));
     tasks.add_monitor("recovery", groups::recover(recovery).map(|error| Err(error.into())));
-    tasks.add_monitor("peer monitor", peer_monitor::watch(dir, groups, peers, node_health).err_into());
+    tasks.add_monitor("peer monitor", peer_monitor::watch(node).err_into());
     tasks.add_monitor("feature level", watch_feature_level(dir, &node.identity).map(Err));
     tasks.add_monitor("store", watch_store(store, dir.path()).map(Err));
     tasks.add_monitor("raft", watch_raft(node).map(Err));
@@ -259,7 +262,7 @@ fn node_tasks<'a>(
             config.data_dir.clone(),
             config.store.free_bytes_min,
             groups.clone(),
-            peers.clone(),
+            config.node_id,
             metrics,
         ),
     );
@@ -279,11 +282,10 @@ fn node_tasks<'a>(
     );
     if config.raft.balance_ms > 0 {
         let every = Duration::from_millis(config.raft.balance_ms);
-        let is_overloaded = || node.admission.is_cluster_overloaded();
         let stopping = node.stopping.clone();
         tasks.add(
             "leader balancing",
-            groups::balance(config.node_id, groups.clone(), peers.clone(), every, is_overloaded, stopping),
+            groups::balance(groups.clone(), peers.clone(), every, node.demand.subscribe(), stopping),
         );
     }
     if config.raft.consistency_check_ms > 0 {
@@ -357,6 +359,7 @@ fn root_cause(node: &Node, error: anyhow::Error) -> anyhow::Error {
 /// this build does not support the level.
 async fn watch_feature_level(dir: &DataDir, identity: &Identity) -> anyhow::Error {
     let mut persisted = dir.feature_level();
+    let mut ticks = clock::ticks(WATCH_INTERVAL);
     loop {
         if identity.feature_level() > persisted {
             persisted = identity.feature_level();
@@ -364,18 +367,19 @@ async fn watch_feature_level(dir: &DataDir, identity: &Identity) -> anyhow::Erro
                 return error.into();
             }
         }
-        tokio::time::sleep(WATCH_INTERVAL).await;
+        ticks.tick().await;
     }
 }
 
 /// Returns when a Raft group or a connection to a peer has died. The whole node then exits: its responses could not be
 /// trusted, and the other nodes take over immediately.
 async fn watch_raft(node: &Node) -> anyhow::Error {
+    let mut ticks = clock::ticks(WATCH_INTERVAL);
     loop {
         if let Some(error) = raft_failure(node) {
             return error;
         }
-        tokio::time::sleep(WATCH_INTERVAL).await;
+        ticks.tick().await;
     }
 }
 

@@ -6,6 +6,7 @@ pub mod disk_space;
 use std::{ops::Range, path::Path, sync::Arc, time::Duration};
 
 use anyhow::Context as _;
+use everlog_common::clock;
 use everlog_common::{config::Config, random};
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{
@@ -70,6 +71,7 @@ pub async fn close_store(store: &Arc<Store>, dir: &Path) -> anyhow::Result<()> {
 /// Returns when the store has failed: immediately on a permanent fault, and after [`DISK_FULL_TIMEOUT`] on a full disk.
 pub(crate) async fn watch_store(store: &Store, dir: &Path) -> anyhow::Error {
     let mut full_since: Option<Instant> = None;
+    let mut ticks = clock::ticks(WATCH_INTERVAL);
     loop {
         match store.fault() {
             None => full_since = None,
@@ -80,7 +82,7 @@ pub(crate) async fn watch_store(store: &Store, dir: &Path) -> anyhow::Error {
                 }
             }
         }
-        tokio::time::sleep(WATCH_INTERVAL).await;
+        ticks.tick().await;
     }
 }
 

@@ -52,7 +52,7 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
                 [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
 
   --server     the Everlog binary to measure, such as an older one (default: build one)
-  --servers    everlog-1, everlog-3, temporal, restate-1, restate-3 (default: the first four;
+  --servers    everlog-1, everlog-3, temporal, restate-1, restate-3 (default: all;
                with --size, everlog-1 and restate-1)
   --scenarios  by name, such as hello-c1 (default: all; `none` lists them)
   --seconds    measured time of a run (default 8)
@@ -285,7 +285,9 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
     if options.subjects.is_empty() {
         let (everlog, restate) = (Kind::Everlog { nodes: 1 }, Kind::Restate { nodes: 1 });
         options.subjects = match options.campaign {
-            None => vec![everlog, Kind::Everlog { nodes: 3 }, Kind::Temporal, restate],
+            None => {
+                vec![everlog, Kind::Everlog { nodes: 3 }, Kind::Temporal, restate, Kind::Restate { nodes: 3 }]
+            }
             Some(Campaign::Size(_)) => vec![everlog, restate],
             Some(Campaign::Aged) => vec![everlog, Kind::Temporal],
             Some(_) => vec![everlog],

@@ -107,10 +107,13 @@ class Processes(contextlib.ExitStack):
             print(f"{process.args[0]} ignored SIGTERM:\n{self.tails()}", file=sys.stderr)
 
     def run(self, *command, code=0):
-        """The output of a command, which must exit with `code`."""
+        """The output of a command, which must exit with `code`. With None, its standard output, however it exits."""
         done = subprocess.run(
             command, capture_output=True, text=True, cwd=self.directory, env=self.env, timeout=WAIT_SECONDS_MAX
         )
+        if code is None:
+            return done.stdout
+
         output = done.stdout + done.stderr
         assert done.returncode == code, f"{command} exited with {done.returncode}:\n{output}"
         return output
@@ -161,15 +164,26 @@ class Node:
         self.api, self.peer, self.metrics = free_address(), free_address(), free_address()
         self.data = cluster.directory / self.name / "data"
         self.settings = [*SETTINGS, f"name={self.name}"]
-        self.settings += [f"{port}.listen={getattr(self, port)}" for port in ("api", "peer", "metrics")]
+        self.settings += self.listen_settings()
         self.env = {}
+        self.on_host = contextlib.nullcontext
+
+    def listen_settings(self):
+        return [f"{port}.listen={getattr(self, port)}" for port in ("api", "peer", "metrics")]
+
+    def move_to(self, address, on_host):
+        """Gives the node another IP address. It is started within the context `on_host()`."""
+        self.api, self.peer, self.metrics = (f"{address}:{port}" for port in (7233, 7333, 7433))
+        self.settings += self.listen_settings()
+        self.on_host = on_host
 
     def options(self):
         return ["--data-dir", self.data, *(f"--set={it}" for it in self.settings)]
 
     def start(self):
         command = (self.cluster.binary, "server", *self.options())
-        self.process = self.cluster.spawn(self.name, *command, env=self.env)
+        with self.on_host():
+            self.process = self.cluster.spawn(self.name, *command, env=self.env)
 
     def kill(self):
         kill(self.process)

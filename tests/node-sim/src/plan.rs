@@ -292,6 +292,8 @@ fn config(random: &mut StdRng, nodes: usize) -> Config {
         snapshot_keep_entries: one_of(random, &[0, 5, 50]),
         lag_entries_max: 2 * snapshot_entries,
         balance_ms: one_of(random, &[0, 2_000]),
+        // A simulated node has no load, so its leaders either always spread or always gather.
+        spread_load_percent: one_of(random, &[0, 0, 60]),
         consistency_check_ms: 3_000,
         ..Raft::default()
     };

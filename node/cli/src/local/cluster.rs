@@ -106,10 +106,12 @@ impl LocalCluster {
     pub(crate) async fn run<T>(self: &Arc<Self>, work: impl Future<Output = Result<T>>) -> Result<T> {
         let (stop, stopping) = watch::channel(false);
         let mut nodes = JoinSet::new();
-        for index in 0..self.nodes.len() {
+        for (index, node) in self.nodes.iter().enumerate() {
+            // Started here, so that the nodes are listed in order.
+            let child = self.start(node)?;
             let cluster = self.clone();
             let stopping = stopping.clone();
-            nodes.spawn(async move { cluster.supervise(&cluster.nodes[index], stopping).await });
+            nodes.spawn(async move { cluster.supervise(&cluster.nodes[index], child, stopping).await });
         }
 
         let fails = async {
@@ -149,15 +151,19 @@ impl LocalCluster {
         }
     }
 
-    /// Runs one node, and restarts it, until `stopping` becomes true.
-    async fn supervise(&self, node: &Node, mut stopping: watch::Receiver<bool>) -> Result<()> {
+    /// Watches the process of a node, and restarts it, until `stopping` becomes true.
+    async fn supervise(
+        &self,
+        node: &Node,
+        mut child: Child,
+        mut stopping: watch::Receiver<bool>,
+    ) -> Result<()> {
         let id = node.config.node_id;
         let mut starts = 0;
         let mut failures = 0;
         loop {
             starts += 1;
             let started = Instant::now();
-            let mut child = self.start(node)?;
             // `wait` closes the child's stdin, which would shut the node down.
             let mut pipe = child.stdin.take().context("a node has no standard input")?;
 
@@ -192,6 +198,7 @@ impl LocalCluster {
                 () = tokio::time::sleep(RESTART_DELAY * (1 << failures)) => {}
                 () = wait_until_set(&mut stopping) => return Ok(()),
             }
+            child = self.start(node)?;
         }
     }
 

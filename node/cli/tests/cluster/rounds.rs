@@ -27,6 +27,7 @@ use futures::future::join_all;
 
 const ROUNDS: &str = "everlog_rounds_waited_total";
 const ENTRIES: &str = "everlog_log_entries_total";
+const MESSAGES: &str = "everlog_raft_link_messages_total";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const STEPS: u64 = 5;
 const SIGNALS: u64 = 20;
@@ -75,6 +76,29 @@ async fn an_activity_step_waits_for_two_rounds() -> Result<()> {
     let program = ["a1"; STEPS as usize].join(" ");
     run_to_the_end(&api, &recorder, &program).await?;
     expect("five activity steps", rounds(&cluster).await? - before, 1 + 2 * STEPS + 1)?;
+    cluster.passed()
+}
+
+/// One node leads all shards, so no task travels between nodes.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn an_activity_step_is_four_messages_between_nodes() -> Result<()> {
+    let (cluster, api, recorder) = stable_cluster().await?;
+    let program = ["a1"; STEPS as usize].join(" ");
+    run_to_the_end(&api, &recorder, &program).await?;
+    let counts = async || {
+        let internal = cluster.total(MESSAGES, "\"internal\"").await?;
+        anyhow::Ok((cluster.total(MESSAGES, "\"append\"").await?, internal))
+    };
+
+    let before = counts().await?;
+    run_to_the_end(&api, &recorder, &program).await?;
+    let after = counts().await?;
+
+    // Two entries for each step and two more, each to two followers. One of them may still be due from before.
+    let appends = after.0 - before.0;
+    ensure!((2 * STEPS..=2 * (2 * STEPS + 2) + 1).contains(&appends), "{appends} requests with entries");
+    expect("offers and starts of tasks", after.1 - before.1, 0)?;
     cluster.passed()
 }
 

@@ -82,6 +82,36 @@ dimensions! {
     age: Unit::Age;
 }
 
+/// The counts include the test's client, and the debug assertions. Lower a limit when its count falls.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_step_and_a_query_stay_within_their_allocations() {
+    const STEP: &str = "$take_sticky ; $complete_sticky $schedule_activity activity_id: $new task_queue { name: 'w' } } } ; \
+                        $take_activity ; RespondActivityTaskCompleted";
+    const QUERY: &str = "QueryWorkflow $execution query { query_type: 'q' } & $take_sticky ; \
+                         RespondQueryTaskCompleted completed_type: QUERY_RESULT_TYPE_ANSWERED";
+    let _alone = ALONE.lock().await;
+    let node = Node::start().await;
+    let least_allocations = async |calls| {
+        let mut least = u64::MAX;
+        for _ in 0..2 * ROUNDS_MAX {
+            least = least.min(node.run(calls).await[5]);
+        }
+        least
+    };
+
+    node.run("StartWorkflowExecution workflow_id: $w workflow_type { name: 'W' } task_queue { name: 'w' }")
+        .await;
+    // A sticky queue gets tasks once it has been polled.
+    node.run("$take_sticky ; $complete_sticky & await quiet ; $take ; $complete_sticky ; $signal").await;
+    node.run("$signal").await;
+    let step = least_allocations(STEP).await;
+    node.run("$take_sticky ; $complete_sticky").await;
+    let query = least_allocations(QUERY).await;
+    node.stop().await;
+
+    assert!(step <= 880 && query <= 420, "{step} allocations for a step, and {query} for a query");
+}
+
 async fn check(dimension: &str, unit: Unit) {
     let _alone = ALONE.lock().await;
     let (small, large) = (filled(unit, N).await, filled(unit, 4 * N).await);

@@ -1,14 +1,18 @@
 //! Leader balancing, and leadership transfer before a shutdown.
 //!
-//! Each shard prefers the voter that the fewest lower-numbered shards prefer. A leader transfers a shard to the
-//! preferred voter if that one has been reachable for a while, is caught up, and is not draining. It moves one shard at
-//! a time, so that writes to the others continue.
+//! A leader transfers its shard to a voter that suits it better, by these criteria in order:
 //!
-//! During a partial partition, a voter that reaches more of the others takes precedence over the preferred one. Nothing
-//! moves while a leader is new or a node has just returned: after a failure, serving comes first, and one election
-//! should not be followed by another. A transfer stalls its shard, so under overload only a gross imbalance is
-//! corrected, and slowly.
+//! 1. **Connectivity.** During a partial partition, the voter that reaches most of the others.
+//! 2. **Zone.** The earliest of the zones that the operator prefers.
+//! 3. **Load.** Under light load, the node that leads the most shards: tasks then need no messages between nodes, and
+//!    entries share their frames and syncs. A busy node gives shards away, until they are spread evenly.
+//!
+//! Only a voter that has been reachable for a while, is caught up and is healthy qualifies. Shards move one at a time,
+//! so that writes to the others continue, and not while their leader is new: after a failure, serving comes first. A
+//! transfer stalls its shard, so under overload only those that promise relief are made, and slowly.
 
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use everlog_proto::cluster::{RowCondition, StatusReply};
@@ -29,22 +33,39 @@ const PEER_DOWN_MIN: Duration = Duration::from_secs(3);
 const LEAD_MIN: Duration = Duration::from_secs(5);
 /// Pause for a group after a failed transfer.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(30);
-/// Under overload, a node transfers at most one shard in this time.
-const OVERLOAD_PAUSE: Duration = Duration::from_secs(60);
 
-/// Transfers leadership to the preferred nodes, checking about once per `every`, until `stop` becomes true.
+/// The inputs of balancing that come from outside Raft.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Demand {
+    /// The nodes of each zone in which leaders should be, best first.
+    pub zones: Vec<BTreeSet<NodeId>>,
+    pub load: Load,
+    /// Work waits in the admission queue of some node.
+    pub is_overloaded: bool,
+}
+
+/// The load, as this node sees it. No node sees a light load while another sees a heavy one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Load {
+    /// One node could carry the load of all, so leaders gather.
+    Light,
+    /// Leaders stay where they are.
+    #[default]
+    Moderate,
+    /// This node is busy, so it spreads its leaders.
+    Heavy,
+}
+
+/// Transfers leadership to better nodes, checking about once per `every`, until `stop` becomes true.
 pub async fn balance(
-    me: NodeId,
     groups: Groups,
     peers: Peers,
     every: Duration,
-    is_overloaded: impl Fn() -> bool,
+    demand: watch::Receiver<Demand>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let mut leading: Vec<Option<Instant>> = vec![None; groups.iter().count()];
-    let mut paused_until: Vec<Option<Instant>> = vec![None; leading.len()];
-    // The start of the overload, or the last transfer during it.
-    let mut calm_at = Instant::now();
+    // By group, while this node is its leader: the earliest time of a transfer.
+    let mut movable_at = BTreeMap::<ShardId, Instant>::new();
 
     loop {
         tokio::select! {
@@ -52,42 +73,144 @@ pub async fn balance(
             () = wait_until_set(&mut stop) => return,
         }
 
-        if !is_overloaded() {
-            calm_at = Instant::now();
-        }
-
-        for (at, (group, preferred)) in groups.iter().zip(preferred(&groups)).enumerate() {
-            if !group.leadership().borrow().is_me {
-                leading[at] = None;
+        let mut round = Round::new(&groups, &peers, demand.borrow().clone());
+        for group in groups.iter() {
+            if !group.current_leadership().is_me {
+                movable_at.remove(&group.id());
                 continue;
             }
-            let since = *leading[at].get_or_insert_with(Instant::now);
-            if since.elapsed() < LEAD_MIN || paused_until[at].is_some_and(|until| Instant::now() < until) {
+            let now = Instant::now();
+            if now < *movable_at.entry(group.id()).or_insert(now + LEAD_MIN) {
                 continue;
             }
 
-            let Some(to) = better_leader(me, group, preferred, &peers).await else { continue };
-            if is_overloaded() {
-                if calm_at.elapsed() < OVERLOAD_PAUSE || 2 * led_by(&groups, to) >= led_by(&groups, me) {
-                    continue;
-                }
-                calm_at = Instant::now();
-            }
-
+            let Some(to) = round.better_leader(group).await else { continue };
             match group.transfer_leader(to).await {
-                Ok(()) => {
-                    tracing::debug!(
-                        group = group.id().get(),
-                        to = to.get(),
-                        "leadership transferred to the preferred node"
-                    )
-                }
+                Ok(()) => tracing::debug!(group = group.id().get(), to = to.get(), "leader balanced"),
                 Err(error) => {
                     tracing::warn!(group = group.id().get(), to = to.get(), %error, "leader balancing failed");
-                    paused_until[at] = Some(Instant::now() + PAUSE_AFTER_FAILURE);
+                    movable_at.insert(group.id(), Instant::now() + PAUSE_AFTER_FAILURE);
                 }
             }
+
+            if round.ranking.demand.is_overloaded {
+                break;
+            }
+            round = Round::new(&groups, &peers, demand.borrow().clone());
         }
+    }
+}
+
+/// The facts on which transfers are decided. They are valid until the next transfer.
+struct Round<'a> {
+    peers: &'a Peers,
+    ranking: Ranking,
+    /// The statuses that were requested; `None` for a node that did not reply.
+    statuses: BTreeMap<NodeId, Option<StatusReply>>,
+}
+
+impl<'a> Round<'a> {
+    fn new(groups: &Groups, peers: &'a Peers, demand: Demand) -> Self {
+        let shards = groups.iter().map(|group| (group.voters(), group.current_leadership().leader));
+        let ranking = Ranking::new(peers.identity().node_id, demand, shards);
+        Self { peers, ranking, statuses: BTreeMap::new() }
+    }
+
+    /// Returns the best voter that qualifies, if it is better than this node.
+    async fn better_leader(&mut self, group: &Group) -> Option<NodeId> {
+        let me = group.me();
+        let voters = group.voters();
+        let unreached = voters.iter().filter(|voter| self.peers.down_for(**voter, PEER_DOWN_MIN)).count();
+        let own = (unreached, self.ranking.rank(group.id(), me));
+
+        let mut better = Vec::new();
+        for to in voters.iter().copied().filter(|to| *to != me) {
+            let rank = self.ranking.rank(group.id(), to);
+            if (0, rank) >= own || !self.peers.up_for(to, PEER_UP_MIN) || group.check_transfer(to).is_err() {
+                continue;
+            }
+
+            let Some(status) = self.status(to).await.filter(|status| may_lead(status, group.id())) else {
+                continue;
+            };
+            let is_unreached =
+                |voter: &&NodeId| **voter != to && !status.reachable_peers.contains(&voter.get());
+            better.push(((voters.iter().filter(is_unreached).count(), rank), to));
+        }
+
+        better.into_iter().min().filter(|(best, _)| *best < own).map(|(_, to)| to)
+    }
+
+    async fn status(&mut self, node: NodeId) -> Option<&StatusReply> {
+        if !self.statuses.contains_key(&node) {
+            self.statuses.insert(node, self.peers.status(node).await.ok());
+        }
+        self.statuses[&node].as_ref()
+    }
+}
+
+/// Orders the voters of each shard by zone and load. Sans-IO.
+struct Ranking {
+    me: NodeId,
+    demand: Demand,
+    /// The number of shards that each node leads.
+    led: BTreeMap<NodeId, usize>,
+    /// By shard: its leader if leaders are spread evenly.
+    even: Vec<Option<NodeId>>,
+}
+
+/// The lowest is the best. Only a lower rank than the leader's causes a transfer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    zone: usize,
+    load: Fit,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    /// The node is where an even spread has the shard.
+    Even,
+    /// Leaders gather on the node with the most shards, and then on that with the lowest id.
+    Gathering(Reverse<usize>, NodeId),
+    Indifferent,
+}
+
+impl Ranking {
+    /// `shards` has the voters and the leader of each shard.
+    fn new(me: NodeId, demand: Demand, shards: impl Iterator<Item = (Vec<NodeId>, Option<NodeId>)>) -> Self {
+        let mut ranking = Self { me, demand, led: BTreeMap::new(), even: Vec::new() };
+        let mut shares = BTreeMap::<NodeId, usize>::new();
+
+        for (voters, leader) in shards {
+            if let Some(leader) = leader {
+                *ranking.led.entry(leader).or_default() += 1;
+            }
+
+            let share = |voter: &NodeId| shares.get(voter).copied().unwrap_or_default();
+            let even = voters.into_iter().min_by_key(|voter| (ranking.zone(*voter), share(voter)));
+            if let Some(even) = even {
+                *shares.entry(even).or_default() += 1;
+            }
+            ranking.even.push(even);
+        }
+        ranking
+    }
+
+    fn zone(&self, node: NodeId) -> usize {
+        let zones = &self.demand.zones;
+        zones.iter().position(|zone| zone.contains(&node)).unwrap_or(zones.len())
+    }
+
+    fn rank(&self, shard: ShardId, node: NodeId) -> Rank {
+        let led = |node| self.led.get(&node).copied().unwrap_or_default();
+        let is_worthwhile = !self.demand.is_overloaded || 2 * led(node) < led(self.me);
+
+        let load = match self.demand.load {
+            Load::Light if !self.demand.is_overloaded => Fit::Gathering(Reverse(led(node)), node),
+            Load::Heavy if self.even[shard.index()] == Some(node) && is_worthwhile => Fit::Even,
+            _ => Fit::Indifferent,
+        };
+        Rank { zone: self.zone(node), load }
     }
 }
 
@@ -118,49 +241,6 @@ pub async fn transfer_leadership_to(group: &Group, peers: &Peers, suits: impl Fn
     }
 }
 
-/// Returns a voter that would be a better leader than this node: first by connectivity, then by preference.
-async fn better_leader(me: NodeId, group: &Group, preferred: NodeId, peers: &Peers) -> Option<NodeId> {
-    let voters = group.voters();
-    let unreached = voters.iter().filter(|voter| peers.down_for(**voter, PEER_DOWN_MIN)).count();
-
-    // The lowest tuple wins.
-    let mut best = (unreached, me != preferred, me);
-    for to in voters.iter().copied().filter(|to| *to != me && (*to == preferred || unreached > 0)) {
-        if !peers.up_for(to, PEER_UP_MIN) || group.check_transfer(to).is_err() {
-            continue;
-        }
-
-        let Ok(status) = peers.status(to).await else { continue };
-        if may_lead(&status, group.id()) {
-            let unreached = voters
-                .iter()
-                .filter(|voter| **voter != to && !status.reachable_peers.contains(&voter.get()))
-                .count();
-            best = best.min((unreached, to != preferred, to));
-        }
-    }
-
-    // On a tie this node stays the leader.
-    let (unreached_by_best, is_not_preferred, to) = best;
-    let is_better = (unreached_by_best, is_not_preferred) < (unreached, me != preferred);
-    is_better.then_some(to)
-}
-
-fn led_by(groups: &Groups, node: NodeId) -> usize {
-    groups.iter().filter(|group| group.current_leadership().leader == Some(node)).count()
-}
-
-/// Returns the preferred leader of each group.
-fn preferred(groups: &Groups) -> Vec<NodeId> {
-    let mut chosen: Vec<NodeId> = Vec::new();
-    for group in groups.iter() {
-        let led = |voter: &NodeId| chosen.iter().filter(|leader| *leader == voter).count();
-        // Before the bootstrap a group has no voters, and no leader that could act on this.
-        chosen.push(group.voters().into_iter().min_by_key(led).unwrap_or_default());
-    }
-    chosen
-}
-
 /// Whether a node answers, is part of the cluster, is not draining, recovering or unhealthy, and has intact rows of a
 /// shard.
 pub async fn accepts_leadership(peers: &Peers, node: NodeId, shard: ShardId) -> bool {
@@ -180,4 +260,60 @@ pub(super) fn is_eligible(status: &StatusReply) -> bool {
 /// The condition of another node's rows of a shard.
 pub(super) fn row_condition(status: &StatusReply, shard: ShardId) -> RowCondition {
     status.groups.get(shard.index()).map_or(RowCondition::Suspended, |view| view.rows())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets the leaders of 12 shards on three nodes transfer until none wants to. Returns how many each node leads.
+    fn balanced(leaders: [u64; 12], demand: &Demand, available: &[u64]) -> [usize; 3] {
+        let voters = [1, 2, 3].map(NodeId::new);
+        let mut leaders = leaders.map(NodeId::new);
+
+        for _ in 0..2 * leaders.len() {
+            let transfer = ShardId::all(12).find_map(|shard| {
+                let me = leaders[shard.index()];
+                let shards = leaders.iter().map(|leader| (voters.to_vec(), Some(*leader)));
+                let ranking = Ranking::new(me, demand.clone(), shards);
+                let best = available.iter().map(|to| (ranking.rank(shard, NodeId::new(*to)), *to)).min()?;
+                (best.0 < ranking.rank(shard, me)).then_some((shard, NodeId::new(best.1)))
+            });
+            match transfer {
+                Some((shard, to)) => leaders[shard.index()] = to,
+                None => return voters.map(|voter| leaders.iter().filter(|leader| **leader == voter).count()),
+            }
+        }
+        panic!("the leaders keep moving: {leaders:?}");
+    }
+
+    const MOSTLY_ON_2: [u64; 12] = [1, 1, 1, 2, 2, 2, 2, 2, 3, 3, 3, 3];
+    const ALL: &[u64] = &[1, 2, 3];
+
+    #[test]
+    fn leaders_gather_stay_or_spread_by_the_load() {
+        let under = |load| Demand { load, ..Demand::default() };
+        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Light), ALL), [0, 12, 0]);
+        assert_eq!(balanced([3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 1], &under(Load::Light), ALL), [12, 0, 0]);
+        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Moderate), ALL), [3, 5, 4]);
+        assert_eq!(balanced([2; 12], &under(Load::Heavy), ALL), [4, 4, 4]);
+    }
+
+    #[test]
+    fn under_overload_only_a_gross_imbalance_is_corrected() {
+        let under = |load| Demand { load, is_overloaded: true, ..Demand::default() };
+        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Light), ALL), [3, 5, 4]);
+        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Heavy), ALL), [3, 5, 4]);
+        assert_eq!(balanced([1; 12], &under(Load::Heavy), ALL), [6, 3, 3]);
+    }
+
+    #[test]
+    fn the_first_zone_with_an_available_voter_leads_at_any_load() {
+        let zones = [3, 1].map(|node| BTreeSet::from([NodeId::new(node)])).to_vec();
+        for load in [Load::Light, Load::Moderate, Load::Heavy] {
+            let demand = Demand { zones: zones.clone(), load, is_overloaded: false };
+            assert_eq!(balanced(MOSTLY_ON_2, &demand, ALL), [0, 0, 12]);
+            assert_eq!(balanced([2; 12], &demand, &[1, 2]), [12, 0, 0]);
+        }
+    }
 }

@@ -1,8 +1,8 @@
 //! Fast failover: a leader whose process has exited is replaced without an election timeout.
 //!
 //! Silence proves nothing, so it needs the timeout. But if the stream to a node breaks and a reconnect gets
-//! "connection refused", its process is gone. Each follower that sees this drops the leader's lease, and they campaign
-//! one after another, in an order that differs by group.
+//! "connection refused", its process is gone. Each follower that sees this ends the leader's lease, and they campaign
+//! one after another, in the order of their ids.
 //!
 //! They start with a pre-vote, so a mistaken follower cannot depose a leader that a quorum still follows. Safety does
 //! not depend on this module, or on any lease.
@@ -16,7 +16,7 @@ use crate::transport::Peers;
 
 /// Delay before the first follower campaigns, so that the others notice the exit too.
 const NOTICED_WITHIN: Duration = Duration::from_millis(40);
-/// Time that each follower gets for its election.
+/// Time that each follower gets for its election, besides the grace period for distant peers.
 const ELECTION_SLOT: Duration = Duration::from_millis(80);
 /// Number of attempts, with exponential backoff. The ordinary election timeouts keep running.
 const ROUNDS: u32 = 6;
@@ -33,9 +33,9 @@ async fn watch(group: &Group, peers: &Peers) {
     loop {
         let leader = leadership.borrow_and_update().leader;
         let replacing = async {
-            if let Some((leader, link)) = leader.and_then(|leader| Some((leader, peers.link(leader).ok()?))) {
-                link.process_exited().await;
-                replace(group, leader).await;
+            if let Some(leader) = leader {
+                peers.process_exited(leader).await;
+                replace(group, leader, peers).await;
             }
             std::future::pending().await
         };
@@ -48,16 +48,16 @@ async fn watch(group: &Group, peers: &Peers) {
     }
 }
 
-async fn replace(group: &Group, leader: NodeId) {
+async fn replace(group: &Group, leader: NodeId, peers: &Peers) {
     let mut others = group.voters();
     others.retain(|voter| *voter != leader);
-    let Some(index) = others.iter().position(|voter| *voter == group.me()) else { return };
-    let rank = (index as u64 + group.id().group()) % others.len() as u64;
+    let Some(rank) = others.iter().position(|voter| *voter == group.me()) else { return };
+    let slot = ELECTION_SLOT + others.iter().map(|voter| peers.grace(*voter)).max().unwrap_or_default() / 2;
 
-    group.drop_lease(leader).await;
-    tokio::time::sleep(NOTICED_WITHIN + ELECTION_SLOT * rank as u32).await;
+    group.end_lease(leader);
+    tokio::time::sleep(NOTICED_WITHIN + slot * rank as u32).await;
     for round in 0..ROUNDS {
         group.campaign().await;
-        tokio::time::sleep(ELECTION_SLOT * ((others.len() as u32) << round)).await;
+        tokio::time::sleep(slot * ((others.len() as u32) << round)).await;
     }
 }

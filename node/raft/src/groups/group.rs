@@ -1,11 +1,11 @@
-//! A handle to one Raft group: proposals, linearizable reads, leadership and its transfer.
+//! A handle to one Raft group: proposals, leadership and its transfer.
 //!
 //! A background task derives [`Leadership`] from openraft's metrics. While openraft hangs on the disk, a view set from
 //! outside overrides it, until openraft reaches a later term.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -16,27 +16,24 @@ use everlog_raft_store::{
 };
 use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::impls::ProgressResponder;
-use openraft::raft::TransferLeaderRequest;
 use openraft::storage::RaftStateMachine as _;
 use openraft::type_config::alias::SnapshotOf;
-use openraft::{Instant as _, ReadPolicy, ServerState};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::liveness::{Liveness, Timers};
 use super::propose::{Applied, Pending, Proposal, ProposeError};
 use super::trust::Trust;
 use super::{C, wire};
+use crate::transport::Peers;
 use everlog_common::limits::ENTRY_BYTES_MAX;
 use everlog_common::metrics::{Metrics, ShardLabel};
 
-/// Maximum wait of a confirmed read for this node to apply the read index.
-const READ_APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum wait for a quorum to confirm the leader. openraft normally gives up earlier.
-const READ_CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum duration of a leadership transfer.
+/// Maximum duration of a leadership transfer, besides the grace period of its target.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time before a transfer in which workers finish short tasks, and the shard persists the starts of the others.
 const WIND_DOWN: Duration = Duration::from_millis(150);
@@ -74,8 +71,9 @@ struct Inner {
     one_transfer: tokio::sync::Mutex<()>,
     rows_lock: tokio::sync::RwLock<AtomicU64>,
     noticed: Mutex<Option<Instant>>,
-    /// Time of the last message from the leader. openraft's own lease is not renewed once it was dropped.
-    followed: Mutex<Option<Instant>>,
+    peers: Peers,
+    timers: Timers,
+    liveness: Mutex<Liveness>,
     proposals: Counter,
     failed: Counter,
     pending: Gauge,
@@ -119,19 +117,6 @@ impl Drop for TransferGuard<'_> {
     }
 }
 
-/// Why a read could not be confirmed. Nothing was read.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
-    #[error("not the leader; the leader is {leader:?}")]
-    NotLeader { leader: Option<NodeId> },
-    #[error("a quorum did not confirm this leader in time")]
-    NoQuorum,
-    #[error("this node is too far behind to read")]
-    Behind,
-    #[error("the group has stopped on this node")]
-    Fatal,
-}
-
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
     #[error("this node is not the leader of group {group}; the leader is {leader:?}")]
@@ -160,6 +145,8 @@ impl Group {
         log: LogStore,
         tables: Tables,
         machine: Arc<dyn Machine>,
+        peers: Peers,
+        timers: Timers,
         metrics: &Metrics,
     ) -> Self {
         let label = ShardLabel { shard: id.group() };
@@ -168,7 +155,7 @@ impl Group {
         let (view_override, overridden) = watch::channel(None);
         tokio::spawn(follow_leadership(id, me, raft.clone(), tables.clone(), overridden, publish, changes));
 
-        let group = Self {
+        Self {
             inner: Arc::new(Inner {
                 id,
                 me,
@@ -184,15 +171,15 @@ impl Group {
                 one_transfer: Default::default(),
                 rows_lock: Default::default(),
                 noticed: Mutex::default(),
-                followed: Mutex::default(),
+                liveness: Mutex::new(Liveness::new(&timers)),
+                peers,
+                timers,
                 proposals: metrics.raft.proposals.get_or_create(&label).clone(),
                 failed: metrics.raft.proposals_failed.get_or_create(&label).clone(),
                 pending: metrics.raft.proposals_pending.get_or_create(&label).clone(),
                 read_indexes: metrics.raft.read_indexes.get_or_create(&label).clone(),
             }),
-        };
-        tokio::spawn(pause_tick_when_alone(Arc::downgrade(&group.inner)));
-        group
+        }
     }
 
     pub fn id(&self) -> ShardId {
@@ -217,6 +204,11 @@ impl Group {
             // It could be appended here, but not replicated.
             return Proposal::rejected(ProposeError::NotProposed("it is too large"), inner.failed.clone());
         }
+        let was_without_quorum = self.liveness().quorum_lost_in == Some(term);
+        if was_without_quorum && !self.check_quorum(term) {
+            let error = ProposeError::NotProposed("the leader has lost its quorum");
+            return Proposal::rejected(error, inner.failed.clone());
+        }
 
         let (responder, answer) = ProgressResponder::complete_only();
         let write =
@@ -236,41 +228,6 @@ impl Group {
         }
     }
 
-    /// Confirms with a quorum that this node is still the leader, then waits until it has applied everything that was
-    /// committed before the call (read index). A read after that is linearizable. One call can serve a batch of reads,
-    /// and concurrent calls share a round of messages.
-    pub async fn read_index(&self) -> Result<u64, ReadError> {
-        let inner = &*self.inner;
-        inner.read_indexes.inc();
-        // A recovering node may wrongly consider itself the only voter.
-        if self.trust() == Trust::None {
-            return Err(ReadError::NoQuorum);
-        }
-
-        let confirm = inner.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-        let confirmed = match tokio::time::timeout(READ_CONFIRM_TIMEOUT, confirm).await {
-            Ok(Ok(confirmed)) => confirmed,
-            Ok(Err(openraft::errors::RaftError::APIError(error))) => {
-                use openraft::errors::LinearizableReadError;
-                return Err(match error {
-                    LinearizableReadError::ForwardToLeader(forward) => {
-                        ReadError::NotLeader { leader: forward.leader_id.map(NodeId::new) }
-                    }
-                    LinearizableReadError::QuorumNotEnough(_) => ReadError::NoQuorum,
-                });
-            }
-            Ok(Err(openraft::errors::RaftError::Fatal(_))) => return Err(ReadError::Fatal),
-            Err(_) => return Err(ReadError::NoQuorum),
-        };
-
-        let index = confirmed.read_log_id().index();
-        match confirmed.try_await_ready(&inner.raft, Some(READ_APPLY_TIMEOUT)).await {
-            Ok(Ok(_)) if self.has_applied(index) => Ok(index),
-            Ok(_) => Err(ReadError::Behind),
-            Err(_) => Err(ReadError::Fatal),
-        }
-    }
-
     /// Returns the current leader, without subscribing to changes.
     pub fn current_leadership(&self) -> Leadership {
         *self.inner.leadership.borrow()
@@ -285,7 +242,6 @@ impl Group {
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
         let group = self.inner.id;
         let _one_at_a_time = self.inner.one_transfer.lock().await;
-        let seen = *self.inner.leadership.borrow();
         self.check_transfer(to)?;
         if to == self.inner.me {
             return Ok(());
@@ -293,6 +249,8 @@ impl Group {
 
         let _guard = self.wind_down().await;
         self.check_transfer(to)?;
+        let seen = self.current_leadership();
+        self.liveness().transfer = Some((seen.term, Instant::now()));
         self.inner
             .raft
             .trigger()
@@ -302,7 +260,14 @@ impl Group {
 
         let mut leadership = self.inner.leadership.clone();
         let moved = leadership.wait_for(|now| now.term > seen.term && now.leader.is_some());
-        match tokio::time::timeout(TRANSFER_TIMEOUT, moved).await {
+        let moved = tokio::time::timeout(TRANSFER_TIMEOUT + self.inner.peers.grace(to), moved);
+        let moved = tokio::select! {
+            biased;
+            moved = moved => moved,
+            () = self.inner.peers.process_exited(to) => return Err(TransferError::Unwilling { to }),
+        };
+
+        match moved {
             Ok(Ok(now)) if now.leader == Some(to) => Ok(()),
             Ok(Ok(now)) if now.leader != Some(self.inner.me) => Ok(()),
             Ok(Ok(_)) | Err(_) => Err(TransferError::Timeout { group, to }),
@@ -335,14 +300,10 @@ impl Group {
         *self.inner.transfer_phase.borrow() == TransferPhase::Closed
     }
 
-    /// Sets whether this node may campaign. Returns false if its heartbeats stay off, because it has resigned.
-    pub(super) fn set_eligible(&self, may_be_elected: bool) -> bool {
-        let sends_heartbeats = !self.has_resigned();
+    /// Sets whether this node is healthy enough to campaign.
+    pub(super) fn set_eligible(&self, may_be_elected: bool) {
         self.inner.is_healthy.store(may_be_elected, Ordering::Relaxed);
-        let runtime = self.inner.raft.runtime_config();
-        runtime.elect(self.may_campaign());
-        runtime.heartbeat(sends_heartbeats);
-        sends_heartbeats
+        self.update_elections();
     }
 
     /// Steps down, and asks a voter to take over. This does not wait for the disk. If openraft does, the missing
@@ -352,50 +313,11 @@ impl Group {
         // Final for this term: proposals may be in flight, and a leader that resumed would serve without knowing their
         // outcome.
         self.override_leadership(Leadership { leader: None, term, is_me: false });
-        self.inner.raft.runtime_config().heartbeat(false);
+        self.liveness().transfer = Some((term, Instant::now()));
 
         let trigger = self.inner.raft.trigger();
         // If this times out, the heartbeats are off all the same.
         let _ = tokio::time::timeout(RESIGN_TIMEOUT, trigger.transfer_leader(to.get())).await;
-    }
-
-    /// Lets this follower vote for other candidates, until it receives from `leader` again.
-    pub(super) async fn drop_lease(&self, leader: NodeId) {
-        let vote = self.vote();
-        if vote.committed && wire::vote_node(&vote) == leader {
-            *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            // openraft drops a lease only for a transfer. A transfer from the leader to itself has no other effect.
-            let transfer = TransferLeaderRequest::new(vote, leader.get(), None);
-            // This fails only if the group has stopped, which makes the node exit.
-            let _ = self.inner.raft.handle_transfer_leader(transfer).await;
-        }
-    }
-
-    /// Renews the lease on receiving entries or a heartbeat with this vote.
-    pub(super) fn renew_lease(&self, vote: &openraft::type_config::alias::VoteOf<C>) {
-        if *vote == self.vote() {
-            *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
-        }
-    }
-
-    /// Whether this follower has received from its leader too recently to grant a pre-vote.
-    pub(super) fn has_lease(&self) -> bool {
-        let lease = Duration::from_millis(self.inner.raft.config().election_timeout_min);
-        let followed = *self.inner.followed.lock().unwrap_or_else(PoisonError::into_inner);
-        followed.is_some_and(|at| at.elapsed() < lease)
-    }
-
-    /// Starts a pre-vote now, if this node may campaign and has no leader with a lease.
-    pub(super) async fn campaign(&self) {
-        if self.may_campaign() {
-            let _ = self.inner.raft.trigger().elect(true).await;
-        }
-    }
-
-    /// Whether this node has resigned in the latest term that openraft knows.
-    fn has_resigned(&self) -> bool {
-        let term = self.inner.raft.metrics().borrow_watched().current_term;
-        self.inner.view_override.borrow().is_some_and(|view| view.leader.is_none() && view.overrides(term))
     }
 
     /// Overrides openraft's view of the leader, unless an override of this term or a later one exists.
@@ -420,6 +342,7 @@ impl Group {
             return Err(TransferError::NotLeader { group, leader });
         }
 
+        let is_responsive = self.is_responsive(to, TRANSFER_SILENCE_MAX);
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to.get()) {
@@ -436,11 +359,7 @@ impl Group {
             return Err(TransferError::Behind { group, to, lag });
         }
 
-        let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(&to.get())).cloned().flatten();
-        match acknowledged {
-            Some(at) if at.elapsed() <= TRANSFER_SILENCE_MAX => Ok(()),
-            _ => Err(TransferError::Silent { to }),
-        }
+        if is_responsive { Ok(()) } else { Err(TransferError::Silent { to }) }
     }
 
     /// Returns the other voters, the most advanced first.
@@ -463,8 +382,9 @@ impl Group {
     /// Returns the voters, sorted by id.
     pub fn voters(&self) -> Vec<NodeId> {
         let metrics = self.inner.raft.metrics();
-        let mut voters: Vec<NodeId> =
-            metrics.borrow_watched().membership_config.membership().voter_ids().map(NodeId::new).collect();
+        let metrics = metrics.borrow_watched();
+        let configurations = metrics.membership_config.membership().get_joint_config();
+        let mut voters: Vec<NodeId> = configurations.iter().flatten().copied().map(NodeId::new).collect();
         voters.sort_unstable();
         voters.dedup();
         voters
@@ -573,13 +493,6 @@ impl Group {
         self.inner.raft.trigger().purge_log(upto).await.map_err(|_| ProposeError::Fatal)
     }
 
-    /// Returns the time since a quorum last acknowledged this leader; `None` on other nodes.
-    pub fn quorum_age(&self) -> Option<Duration> {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.last_quorum_acked.as_ref().map(|at| at.elapsed())
-    }
-
     /// Whether this node is an observer of the group: it has none of its rows.
     pub fn is_observer(&self) -> bool {
         self.inner.tables.is_metadata_only(self.inner.id.group())
@@ -596,7 +509,7 @@ impl Group {
     }
 
     /// Whether the rows may be read, and reflect the entry at an index.
-    fn has_applied(&self, index: u64) -> bool {
+    pub(super) fn has_applied(&self, index: u64) -> bool {
         self.has_rows() && self.inner.tables.applied(self.inner.id.group()) >= Some(index)
     }
 
@@ -699,16 +612,32 @@ impl Group {
         *self.inner.trust.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn may_campaign(&self) -> bool {
+    pub(super) fn may_campaign(&self) -> bool {
         // A leader acts on the cluster's metadata, except for the one that has to get it refilled.
         let lacks_metadata =
             self.inner.id != ShardId::METADATA && self.inner.tables.is_suspended(ShardId::METADATA.group());
         self.trust() == Trust::Full && self.inner.is_healthy.load(Ordering::Relaxed) && !lacks_metadata
     }
 
-    /// Starts or stops the elections, after a change of the metadata's suspension.
+    /// Checks the election timer, after a change of anything that [`may_campaign`](Self::may_campaign) reads.
     pub(super) fn update_elections(&self) {
-        self.inner.raft.runtime_config().elect(self.may_campaign());
+        self.inner.timers.eligibility.notify_one();
+    }
+
+    pub(super) fn liveness(&self) -> MutexGuard<'_, Liveness> {
+        self.inner.liveness.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn timers(&self) -> &Timers {
+        &self.inner.timers
+    }
+
+    pub(super) fn peers(&self) -> &Peers {
+        &self.inner.peers
+    }
+
+    pub(super) fn count_read(&self) {
+        self.inner.read_indexes.inc();
     }
 
     pub(super) fn log(&self) -> &LogStore {
@@ -717,7 +646,7 @@ impl Group {
 
     pub(super) fn set_trust(&self, trust: Trust) {
         *self.inner.trust.lock().unwrap_or_else(PoisonError::into_inner) = trust;
-        self.inner.raft.runtime_config().elect(self.may_campaign());
+        self.update_elections();
     }
 
     pub(super) fn raft(&self) -> &Raft {
@@ -734,33 +663,6 @@ impl Group {
 /// `None` if a row is unreadable.
 fn hash_rows(view: &View, ranges: Vec<KeyRange>) -> Option<Bytes> {
     Some(Bytes::copy_from_slice(&view.hash(ranges).ok()?.to_be_bytes()))
-}
-
-/// Disables openraft's heartbeat timer while the leader is the only member, so that an idle node does not wake up.
-async fn pause_tick_when_alone(group: Weak<Inner>) {
-    let watched = group.upgrade().map(|inner| (inner.leadership.clone(), inner.raft.server_metrics()));
-    let Some((mut leadership, mut server)) = watched else { return };
-    loop {
-        let is_me = leadership.borrow_and_update().is_me;
-        // A strong handle across the wait would keep the group alive.
-        match group.upgrade() {
-            None => return,
-            Some(inner) => {
-                let group = Group { inner };
-                let is_alone = is_me && group.members().len() == 1;
-                group.inner.raft.runtime_config().tick(!is_alone);
-            }
-        }
-
-        // Wait for a change of the members or the leader. On a follower, `server` changes with every heartbeat.
-        let changed = tokio::select! {
-            changed = leadership.changed() => changed.is_ok(),
-            changed = server.changed(), if is_me => changed.is_ok(),
-        };
-        if !changed {
-            return;
-        }
-    }
 }
 
 /// Publishes [`Leadership`]. This node counts as the leader once it has applied the first entry of its term.

@@ -8,16 +8,21 @@ use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use openraft::raft::AppendError;
 use tonic::{Status, Streaming};
 
 use super::trust::{RECOVERING, Trust};
-use super::{Group, Groups, compare, observer, snapshot, wire};
+use super::{Group, Groups, compare, heartbeat, observer, snapshot, wire};
 use crate::transport::Inbox;
 
 impl Inbox for Groups {
     fn handle(&self, from: NodeId, group: ShardId, body: Body) -> BoxFuture<'static, Body> {
         if self.is_closed() {
             return futures::future::ready(Body::Rejected("the node has stopped".to_owned())).boxed();
+        }
+        if let Body::Heartbeat(request) = &body {
+            let reply = heartbeat::answer(&self.inner, from, request);
+            return futures::future::ready(Body::HeartbeatReply(reply)).boxed();
         }
         let Ok(group) = self.get(group) else {
             let why = format!("group {group} does not exist here");
@@ -67,21 +72,19 @@ async fn answer(from: NodeId, group: &Group, body: Body) -> Result<Body, String>
         Body::Append(append) => {
             let request = wire::parse_append(append).map_err(malformed)?;
             group.check_entries(&request).await?;
-            group.renew_lease(&request.vote);
-            observer::append(group, request).await.map(wire::append_reply)
+
+            let vote = request.vote;
+            let reply = observer::append(group, request).await?;
+            if !matches!(reply, Err(AppendError::HigherVote(_))) {
+                group.follow(vote);
+            }
+            Ok(wire::append_reply(reply))
         }
         Body::Notice(notice) => observer::handle_notice(group, notice).await,
         Body::Vote(vote) => {
-            let pre_vote = vote.pre_vote;
+            let is_pre_vote = vote.pre_vote;
             let request = wire::parse_vote_request(vote).map_err(malformed)?;
-            let may_elect = trust.may_elect(request.last_log_id.as_ref());
-
-            // A member that may not vote still reports its own vote, so that an outdated candidate gives up.
-            let is_without_effect = pre_vote || !may_elect;
-            let reply =
-                if is_without_effect { raft.pre_vote(request).await } else { raft.vote(request).await };
-            let mut reply = reply.map_err(|error| stopped(&error))?;
-            reply.vote_granted &= may_elect && !(pre_vote && group.has_lease());
+            let reply = group.answer_vote(request, is_pre_vote).await.map_err(|error| stopped(&error))?;
             Ok(wire::vote_reply(reply))
         }
         Body::Transfer(transfer) => {
@@ -94,6 +97,8 @@ async fn answer(from: NodeId, group: &Group, body: Body) -> Result<Body, String>
         | Body::TransferReply(_)
         | Body::Rejected(_)
         | Body::Internal(_)
-        | Body::Probe(_) => Err(format!("node {from} sent a reply instead of a request")),
+        | Body::Heartbeat(_)
+        | Body::HeartbeatReply(_)
+        | Body::Probe(_) => Err(format!("node {from} sent a message that is not a request to a group")),
     }
 }

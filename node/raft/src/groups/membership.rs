@@ -15,7 +15,7 @@ use everlog_raft_store::Member;
 use everlog_types::id::{NodeId, ShardId};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::Precondition;
-use openraft::{ChangeMembers, EntryPayload, Instant as _};
+use openraft::{ChangeMembers, EntryPayload};
 
 use super::Group;
 use crate::transport::Peers;
@@ -117,18 +117,20 @@ impl Group {
     /// Returns this node and the members that lag by at most `lag_max` entries and have answered within `silence_max`.
     /// Only the leader knows of others.
     pub fn caught_up(&self, lag_max: u64, silence_max: Duration) -> BTreeSet<NodeId> {
-        let metrics = self.raft().metrics();
-        let metrics = metrics.borrow_watched();
-        let last = metrics.last_log_index.unwrap_or_default();
-        let is_responsive = |node: &u64| {
-            let acknowledged = metrics.heartbeat.as_ref().and_then(|all| all.get(node)?.as_ref());
-            acknowledged.is_some_and(|at| at.elapsed() <= silence_max)
-        };
+        let mut caught_up = BTreeSet::from([self.me()]);
+        {
+            let metrics = self.raft().metrics();
+            let metrics = metrics.borrow_watched();
+            let last = metrics.last_log_index.unwrap_or_default();
+            for (node, matched) in metrics.replication.iter().flatten() {
+                if matched.is_some_and(|matched| matched.index + lag_max >= last) {
+                    caught_up.insert(NodeId::new(*node));
+                }
+            }
+        }
 
-        let caught_up = metrics.replication.iter().flatten().filter(|(node, matched)| {
-            is_responsive(node) && matched.is_some_and(|matched| matched.index + lag_max >= last)
-        });
-        caught_up.map(|(node, _)| *node).chain([metrics.id]).map(NodeId::new).collect()
+        caught_up.retain(|node| self.is_responsive(*node, silence_max));
+        caught_up
     }
 
     pub fn membership(&self) -> Membership {

@@ -30,8 +30,9 @@ use crate::transport::{Peers, Priority, Source};
 const PIPELINE_DEPTH: usize = 32;
 /// The timeout of AppendEntries as a multiple of the heartbeat timeout: 1.5 seconds by default.
 const APPEND_TIMEOUT: u32 = 10;
-/// Maximum delay before a follower is sent a new commit index. No caller waits for it: reads go to the leader.
-const COMMIT_TIMEOUT: Duration = Duration::from_millis(25);
+/// Maximum delay before a follower is sent a new commit index. No caller waits for it: reads go to the leader. Under
+/// load it travels with later entries.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(150);
 /// The timeout of a large request grows at this rate.
 const APPEND_BYTES_PER_SECOND_MIN: usize = 4 << 20;
 /// Maximum time for which replication waits for a node's connection, before it reports the node as unreachable.

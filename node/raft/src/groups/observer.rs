@@ -8,16 +8,19 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
+use everlog_common::clock;
 use everlog_proto::cluster::{Notice, raft_message::Body};
 use everlog_raft_store::SnapshotData;
 use everlog_types::id::NodeId;
-use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures::stream::{FuturesUnordered, select_all, unfold};
+use futures::{FutureExt as _, StreamExt as _};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
+use tokio::sync::watch;
 
-use super::{C, Group, Groups, trust::Trust, wire};
-use crate::transport::{Peers, Priority};
+use super::{C, Group, Groups, Leadership, trust::Trust, wire};
+use crate::transport::{LinkError, Peers, Priority};
 
 const NOTICE_EVERY: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,55 +29,64 @@ const QUORUM_AGE_MAX: Duration = Duration::from_secs(2);
 
 /// Sends notices to the observers of all groups. Group 0 has none. Never returns.
 pub async fn inform_observers(groups: &Groups, peers: &Peers) {
-    join_all(groups.iter().skip(1).map(|group| inform(group, groups, peers))).await;
-    // There may be no other group.
-    std::future::pending().await
-}
-
-/// Sends the notices of one group. Followers do so too: an observer may reach the leader only through them.
-async fn inform(group: &Group, groups: &Groups, peers: &Peers) {
-    let mut leadership = group.leadership();
     let mut answers = FuturesUnordered::new();
-    let mut due = tokio::time::interval(NOTICE_EVERY);
-    due.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut due = clock::ticks(NOTICE_EVERY);
+    let changes = |group: &Group| {
+        let id = group.id();
+        let next = move |mut leadership: watch::Receiver<Leadership>| async move {
+            leadership.changed().await.ok().map(|()| (id, leadership))
+        };
+        Box::pin(unfold(group.leadership(), next))
+    };
+    let mut changed = select_all(groups.iter().skip(1).map(changes));
 
     loop {
-        tokio::select! {
-            _ = due.tick() => {}
-            Ok(()) = leadership.changed() => {}
-            Some(answer) = answers.next() => {
-                if let Ok(Body::AppendReply(reply)) = answer
-                    && let Ok(Err(AppendError::HigherVote(higher))) = wire::parse_append_reply(reply)
-                    && !higher.committed
-                    && group.leadership().borrow().is_me
-                {
-                    // The observer has voted in a higher term, so only a new election can reach it.
-                    let last = group.raft().data_metrics().borrow_watched().last_log;
-                    group.promise(higher, last).await;
-                }
+        let only = tokio::select! {
+            _ = due.tick() => None,
+            Some(id) = changed.next() => Some(id),
+            Some((group, answer)) = answers.next() => {
+                handle_answer(group, answer);
                 continue;
             }
-        }
+        };
 
-        let members = group.membership();
-        let observers: Vec<NodeId> =
-            groups.members().into_keys().filter(|node| !members.has(*node)).collect();
-        if observers.is_empty() || !members.voters.contains(&peers.identity().node_id) {
-            continue;
+        let nodes: Vec<NodeId> = groups.members().into_keys().collect();
+        for group in groups.iter().skip(1).filter(|group| only.is_none_or(|id| id == group.id())) {
+            let Some((notice, observers)) = notice_of(group, groups, &nodes) else { continue };
+            for link in observers.into_iter().flat_map(|node| peers.link(node)) {
+                let body = Body::Notice(notice.clone());
+                let answer = link.request(Priority::Control, group.id(), body, ANSWER_TIMEOUT);
+                answers.push(answer.map(move |answer| (group, answer)));
+            }
         }
+    }
+}
 
-        let position = groups.store().position(group.id().group());
-        let has_quorum =
-            members.voters.len() == 1 || group.quorum_age().is_some_and(|age| age <= QUORUM_AGE_MAX);
-        let notice = Notice { header: wire::snapshot_header(&group.vote(), &position).ok(), has_quorum };
-        for link in observers.into_iter().flat_map(|node| peers.link(node)) {
-            answers.push(link.request(
-                Priority::Control,
-                group.id(),
-                Body::Notice(notice.clone()),
-                ANSWER_TIMEOUT,
-            ));
-        }
+/// Returns a group's notice and its observers among `nodes`, if it has any and this node is a voter. Followers send
+/// notices too: an observer may reach the leader only through them.
+fn notice_of(group: &Group, groups: &Groups, nodes: &[NodeId]) -> Option<(Notice, Vec<NodeId>)> {
+    let members = group.raft().metrics().borrow_watched().membership_config.clone();
+    let is_observer = |node: &NodeId| members.membership().get_node(&node.get()).is_none();
+    let observers: Vec<NodeId> = nodes.iter().copied().filter(is_observer).collect();
+    if observers.is_empty() || !group.voters().contains(&group.me()) {
+        return None;
+    }
+
+    let position = groups.store().position(group.id().group());
+    let header = wire::snapshot_header(&group.vote(), &position).ok();
+    Some((Notice { header, has_quorum: group.has_quorum_within(QUORUM_AGE_MAX) }, observers))
+}
+
+fn handle_answer(group: &Group, answer: Result<Body, LinkError>) {
+    if let Ok(Body::AppendReply(reply)) = answer
+        && let Ok(Err(AppendError::HigherVote(higher))) = wire::parse_append_reply(reply)
+        && !higher.committed
+        && group.current_leadership().is_me
+    {
+        // The observer has voted in a higher term, so only a new election can reach it.
+        let last = group.raft().data_metrics().borrow_watched().last_log;
+        let group = group.clone();
+        tokio::spawn(async move { group.promise(higher, last).await });
     }
 }
 

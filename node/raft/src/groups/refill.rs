@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use everlog_common::clock;
 use everlog_proto::cluster::{RowCondition, StatusReply};
 use everlog_types::id::{NodeId, ShardId};
 
@@ -40,8 +41,9 @@ impl Groups {
 /// A damaged replica campaigns like any other, because its log may be the only one that can win.
 pub async fn yield_damaged_leadership(groups: &Groups, peers: &Peers) {
     let mut has_metadata = None;
+    let mut ticks = clock::ticks(POLL_EVERY);
     loop {
-        tokio::time::sleep(POLL_EVERY).await;
+        ticks.tick().await;
         let had_metadata = has_metadata.replace(groups.inner[0].has_rows());
         if had_metadata != has_metadata {
             groups.iter().for_each(Group::update_elections);

@@ -30,8 +30,9 @@ pub async fn step_down_when_unhealthy(groups: Groups, peers: Peers, node_health:
         let grade = node_health.grade();
         // This node's log may be the only one that can win an election. It then wins, and transfers.
         let may_campaign = grade == Grade::Healthy || (grade == Grade::Unhealthy && is_needed);
-        // Keep polling groups whose heartbeats are off, or they would stay off in a later term.
-        let silent = groups.iter().filter(|group| !group.set_eligible(may_campaign)).count();
+        for group in groups.iter() {
+            group.set_eligible(may_campaign);
+        }
 
         if grade == Grade::Unable {
             let others = peers.statuses().await;
@@ -47,9 +48,8 @@ pub async fn step_down_when_unhealthy(groups: Groups, peers: Peers, node_health:
         }
 
         was = grade;
-        let is_stable = grade == Grade::Healthy && silent == 0;
         tokio::select! {
-            () = tokio::time::sleep(POLL_EVERY), if !is_stable => {}
+            () = tokio::time::sleep(POLL_EVERY), if grade != Grade::Healthy => {}
             () = node_health.changed_from(grade) => {}
         }
     }

@@ -1,6 +1,6 @@
 //! Conversions between openraft's types and the wire format.
 //!
-//! The messages are those of `cluster.proto`. A membership and the position of a snapshot travel in them as bincode of
+//! The messages are those of `peer.proto`. A membership and the position of a snapshot travel in them as bincode of
 //! the structs that the store writes. The payload of a received entry is not copied: it stays a slice of its frame.
 
 use bytes::Bytes;

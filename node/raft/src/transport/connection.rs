@@ -25,9 +25,11 @@ const OPERATOR_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2 keepalive: the interval of pings on an idle connection, and their timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// HTTP/2 flow-control windows, per stream and per connection.
-pub const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-pub const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The HTTP/2 flow-control window of a stream. It allows the default rate of a snapshot, 100 MiB/s, up to a round trip
+/// of 160 ms.
+pub const STREAM_WINDOW_BYTES: u32 = 16 << 20;
+/// The window of a connection, which the three streams of a link cannot exhaust.
+pub const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 /// Maximum size of the metadata of a request or reply, on the API port and the peer port. A larger one fails only its
 /// call, unless a single header crosses the limit: that closes the connection.
 pub const HEADERS_BYTES_MAX: u32 = 8 << 20;

@@ -4,9 +4,9 @@
 //! interleaves the streams of a connection. The third stream carries the short internal requests that every task needs,
 //! for which a gRPC call each would cost more than the work.
 //!
-//! Requests that are ready together are batched into one frame, which makes the heartbeats of many groups cheap. A
-//! request is queued when [`Link::request`] is called, not when its future is polled, so a group's requests keep the
-//! order of the calls. Replies are matched by id, and each request has its own timeout.
+//! Requests that are ready together are batched into one frame. A request is queued when [`Link::request`] is called,
+//! not when its future is polled, so a group's requests keep the order of the calls. Replies are matched by id, and
+//! each request has its own timeout, to which the link adds a [grace period](Link::grace) for the distance.
 //!
 //! While the node is unreachable, requests fail immediately: Raft retries anyway, and a queue of old messages would
 //! delay new ones. The same holds for a node that answers nothing, not even requests that need no disk. Otherwise a
@@ -14,20 +14,24 @@
 //! detects this for all three.
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use everlog_proto::cluster::{LinkFrame, NodeReport, RaftMessage, raft_message::Body};
 use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
+use prometheus_client::metrics::{counter::Counter, family::Family};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
+use super::latency::{SPARE_DELAY, Samples};
 use super::{Identity, connection};
 use everlog_common::limits::FRAME_BYTES_FULL;
-use everlog_common::metrics::{KindLabel, Metrics};
+use everlog_common::metrics::KindLabel;
 use everlog_common::random;
 
 /// Maximum number of queued requests per stream. More means that the peer does not read.
@@ -50,6 +54,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(1);
 const BLOCKED_POLL_EVERY: Duration = Duration::from_millis(50);
 /// The timeout for opening a stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The counters of requests, by kind.
+pub(super) type SentMessages = Family<KindLabel, Counter>;
 
 #[derive(Debug, thiserror::Error, Clone)]
 pub enum LinkError {
@@ -77,6 +84,17 @@ pub struct Link {
     control: StreamHandle,
     entries: StreamHandle,
     internal: StreamHandle,
+    latency: Arc<Latency>,
+}
+
+/// The measurements that the handles and the tasks of a link share.
+#[derive(Default)]
+struct Latency {
+    /// The time to the reply to a probe.
+    round_trips: Samples,
+    /// The time to the acknowledgement of entries, which includes the peer's sync.
+    appends: Samples,
+    is_spare: AtomicBool,
 }
 
 /// A handle to one stream.
@@ -106,16 +124,19 @@ struct Outgoing {
 }
 
 impl Link {
-    pub(super) fn start(me: Identity, node: NodeId, channel: Channel, metrics: Metrics) -> Self {
-        let stream = |control: Option<&StreamHandle>| {
+    pub(super) fn start(me: Identity, node: NodeId, channel: Channel, sent: SentMessages) -> Self {
+        let latency = Arc::new(Latency::default());
+        let stream = |priority, control: Option<&StreamHandle>| {
             let (outgoing, requests) = mpsc::channel(QUEUE_MAX);
             let (publish, state) = watch::channel(LinkState::down("not tried yet".to_owned()));
             let task = Task {
                 me: me.clone(),
                 node,
                 channel: channel.clone(),
-                metrics: metrics.clone(),
+                sent: sent.clone(),
                 requests,
+                priority,
+                latency: latency.clone(),
                 state: publish,
                 control: control.map(|stream| stream.state.clone()),
                 incarnation: None,
@@ -127,8 +148,32 @@ impl Link {
             StreamHandle { node, outgoing, state }
         };
 
-        let control = stream(None);
-        Self { entries: stream(Some(&control)), internal: stream(Some(&control)), control }
+        let control = stream(Priority::Control, None);
+        let entries = stream(Priority::Entries, Some(&control));
+        let internal = stream(Priority::Internal, Some(&control));
+        Self { control, entries, internal, latency }
+    }
+
+    /// Returns the time to add to a timeout that was chosen for a local network. It grows with the measured round trip.
+    pub fn grace(&self) -> Duration {
+        self.latency.round_trips.grace()
+    }
+
+    /// Returns the usual time until the node has acknowledged entries.
+    pub(super) fn append_latency(&self) -> Duration {
+        if !self.is_up() {
+            return Duration::MAX;
+        }
+        // While there are no entries, the distance decides.
+        self.latency.appends.median().max(self.latency.round_trips.median())
+    }
+
+    pub(super) fn is_spare(&self) -> bool {
+        self.latency.is_spare.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_spare(&self, is_spare: bool) {
+        self.latency.is_spare.store(is_spare, Ordering::Relaxed);
     }
 
     /// Queues a request immediately. The future resolves to its reply. Requests of one priority keep their order.
@@ -145,6 +190,7 @@ impl Link {
             Priority::Internal => &self.internal,
         };
         let node = stream.node;
+        let timeout = timeout + self.grace();
         let (answer, answered) = oneshot::channel();
         let queued = stream.outgoing.try_send(Outgoing { group, body, answer });
 
@@ -229,8 +275,10 @@ struct Task {
     me: Identity,
     node: NodeId,
     channel: Channel,
-    metrics: Metrics,
+    sent: SentMessages,
     requests: mpsc::Receiver<Outgoing>,
+    priority: Priority,
+    latency: Arc<Latency>,
     state: watch::Sender<LinkState>,
     /// The state of the control stream, if this is another stream. It is up only while that one is.
     control: Option<watch::Receiver<LinkState>>,
@@ -356,8 +404,13 @@ impl Task {
         let mut reserved = None;
         let mut silent_since: Option<Instant> = None;
         let mut last_received = Instant::now();
+        let mut stopwatch = Stopwatch::default();
+        let mut control = self.control.clone();
         let mut check = tokio::time::interval(SILENCE_CHECK_EVERY);
         check.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Requests to a spare accumulate until this timer fires.
+        let mut batching = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
+        let mut is_batching = false;
 
         loop {
             tokio::select! {
@@ -371,6 +424,9 @@ impl Task {
                         silent_since = None;
                         last_received = Instant::now();
                         for RaftMessage { id, body, .. } in frame.messages {
+                            if let Some(elapsed) = stopwatch.stop(id) {
+                                self.samples().record(elapsed);
+                            }
                             // The request may have been cancelled.
                             if let (Some(answer), Some(body)) = (waiting.remove(&id), body) {
                                 let _ = answer.send(Ok(body));
@@ -384,20 +440,39 @@ impl Task {
                     Ok(permit) => reserved = Some(permit),
                     Err(_) => return End::Lost("the stream was closed".to_owned()),
                 },
-                request = self.requests.recv(), if reserved.is_some() => {
+                () = &mut batching, if is_batching => is_batching = false,
+                request = self.requests.recv(), if reserved.is_some() && !is_batching => {
                     let Some(first) = request else { return End::Unused };
                     let frame = self.next_frame(first, &mut next_id, &mut waiting);
                     let mut bodies = frame.messages.iter().filter_map(|message| message.body.as_ref());
                     if self.control.is_none() && bodies.any(needs_no_disk) {
                         silent_since.get_or_insert_with(Instant::now);
                     }
+                    if let Some(timed) = frame.messages.iter().find(|message| is_timed(message)) {
+                        stopwatch.start(timed.id);
+                    }
                     reserved.take().expect("this branch runs only with a permit").send(frame);
+
+                    // A backlog is sent without delay.
+                    let is_spare = self.priority == Priority::Entries && self.latency.is_spare.load(Ordering::Relaxed);
+                    if is_spare && self.requests.is_empty() {
+                        batching.as_mut().reset(Instant::now() + SPARE_DELAY);
+                        is_batching = true;
+                    }
                 }
-                _ = check.tick() => {
+                () = changed(&mut control) => {
                     if let Some(why) = self.blocker() {
                         return End::Lost(why);
                     }
-                    if silent_since.is_some_and(|since| since.elapsed() > SILENCE_MAX) {
+                }
+                _ = check.tick(), if control.is_none() || stopwatch.is_running() => {
+                    // A peer whose disk hangs must not keep the latency that it had before.
+                    if control.is_some() && let Some(elapsed) = stopwatch.overdue() {
+                        self.latency.appends.record(elapsed);
+                    }
+
+                    let silence_max = SILENCE_MAX + self.latency.round_trips.grace();
+                    if silent_since.is_some_and(|since| since.elapsed() > silence_max) {
                         return End::Lost("the node is not responding".to_owned());
                     }
                     // On the entries stream a probe would queue behind large frames, and a slow network would seem
@@ -406,6 +481,7 @@ impl Task {
                     if may_probe && last_received.elapsed() > PROBE_AFTER && let Some(reserved) = reserved.take() {
                         let body = Some(Body::Probe(NodeReport::default()));
                         let probe = RaftMessage { id: next_id, group: 0, body };
+                        stopwatch.start(next_id);
                         next_id += 1;
                         reserved.send(LinkFrame { messages: vec![probe] });
                         silent_since = Some(Instant::now());
@@ -417,6 +493,11 @@ impl Task {
                 waiting.retain(|_, answer| !answer.is_closed());
             }
         }
+    }
+
+    /// The measurements of this stream.
+    fn samples(&self) -> &Samples {
+        if self.priority == Priority::Control { &self.latency.round_trips } else { &self.latency.appends }
     }
 
     /// Batches the queued requests into a frame.
@@ -432,7 +513,7 @@ impl Task {
         while let Some(Outgoing { group, body, answer }) = next.take() {
             if !answer.is_closed() {
                 bytes += size(&body);
-                self.metrics.raft.link_messages.get_or_create(&KindLabel { kind: kind(&body) }).inc();
+                self.sent.get_or_create(&KindLabel { kind: kind(&body) }).inc();
                 let replaced = waiting.insert(*next_id, answer);
                 debug_assert!(replaced.is_none(), "the ids of a session are unique");
                 messages.push(RaftMessage { id: *next_id, group: group.group(), body: Some(body) });
@@ -464,6 +545,48 @@ impl Task {
     }
 }
 
+/// Times one request of a stream at a time.
+#[derive(Default)]
+struct Stopwatch(Option<(u64, Instant)>);
+
+impl Stopwatch {
+    fn start(&mut self, id: u64) {
+        self.0.get_or_insert_with(|| (id, Instant::now()));
+    }
+
+    fn stop(&mut self, id: u64) -> Option<Duration> {
+        self.0.take_if(|(timed, _)| *timed == id).map(|(_, at)| at.elapsed())
+    }
+
+    fn is_running(&self) -> bool {
+        self.0.is_some()
+    }
+
+    /// The time so far, if that exceeds the interval of the checks.
+    fn overdue(&self) -> Option<Duration> {
+        self.0.map(|(_, at)| at.elapsed()).filter(|elapsed| *elapsed > SILENCE_CHECK_EVERY)
+    }
+}
+
+/// Whether the time to a message's reply measures the link: that of a probe or of entries.
+fn is_timed(message: &RaftMessage) -> bool {
+    match &message.body {
+        Some(Body::Probe(_)) => true,
+        Some(Body::Append(append)) => !append.entries.is_empty(),
+        _ => false,
+    }
+}
+
+/// Resolves when the state of the control stream changes, if this is another stream.
+async fn changed(control: &mut Option<watch::Receiver<LinkState>>) {
+    if let Some(control) = control
+        && control.changed().await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}
+
 fn reject(request: Outgoing, node: NodeId, why: &str) {
     let _ = request.answer.send(Err(LinkError::Down { node, why: why.to_owned() }));
 }
@@ -489,17 +612,13 @@ pub(super) fn size(body: &Body) -> usize {
 
 /// Whether the other node can reply without its disk.
 fn needs_no_disk(body: &Body) -> bool {
-    match body {
-        Body::Append(append) => append.entries.is_empty(),
-        Body::Vote(vote) => vote.pre_vote,
-        Body::Probe(_) => true,
-        _ => false,
-    }
+    matches!(body, Body::Probe(_) | Body::Heartbeat(_))
 }
 
 fn kind(body: &Body) -> &'static str {
     match body {
-        Body::Append(append) if append.entries.is_empty() => "heartbeat",
+        Body::Heartbeat(_) => "heartbeat",
+        Body::Append(append) if append.entries.is_empty() => "empty_append",
         Body::Append(_) => "append",
         Body::Vote(vote) if vote.pre_vote => "pre_vote",
         Body::Vote(_) => "vote",
@@ -507,7 +626,11 @@ fn kind(body: &Body) -> &'static str {
         Body::Probe(_) => "probe",
         Body::Notice(_) => "notice",
         Body::Internal(_) => "internal",
-        Body::AppendReply(_) | Body::VoteReply(_) | Body::TransferReply(_) | Body::Rejected(_) => "answer",
+        Body::AppendReply(_)
+        | Body::HeartbeatReply(_)
+        | Body::VoteReply(_)
+        | Body::TransferReply(_)
+        | Body::Rejected(_) => "answer",
     }
 }
 

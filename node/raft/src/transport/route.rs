@@ -62,7 +62,7 @@ impl Peers {
         }
     }
 
-    /// Keeps `is_cut_off` up to date until the peers are dropped.
+    /// Keeps `is_cut_off` and the spares up to date until the peers are dropped.
     pub(super) async fn watch_quorum(peers: Weak<Inner>) {
         while let Some(inner) = peers.upgrade() {
             let peers = Peers { inner };
@@ -78,6 +78,8 @@ impl Peers {
             if groups.is_empty() {
                 groups.insert(all);
             }
+            peers.choose_spares(&groups);
+
             // Before bootstrap there is no quorum to lose.
             let is_cut_off = groups.iter().all(|voters| 2 * lost_of(voters) >= voters.len())
                 && peers.identity().cluster_id().is_some();

@@ -83,6 +83,13 @@ impl Cluster {
         self.disks.insert(id, self.disks[&id].survivor());
     }
 
+    /// Stops the groups of a node. Its port stays open until the result is dropped.
+    pub(crate) fn silence(&mut self, id: u64) -> Node {
+        let node = self.nodes.remove(&id).expect("a running node");
+        self.run(node.groups.shutdown());
+        node
+    }
+
     pub(crate) fn node(&self, id: u64) -> &Node {
         &self.nodes[&id]
     }

@@ -1,5 +1,6 @@
 //! Elections, fast failover, leadership transfer and balancing.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -52,6 +53,71 @@ fn a_leader_that_has_exited_is_replaced_without_an_election_timeout() {
     }
     cluster.kill(leader);
     assert!(cluster.propose_anywhere(0, "after").term > term);
+}
+
+#[test]
+fn one_node_takes_over_all_idle_groups_of_a_silent_leader() {
+    const SHARDS: u64 = 16;
+    let mut cluster = Cluster::start(3, |config| config.raft.shards = SHARDS);
+    cluster.run_for(Duration::from_secs(20));
+    let (silent, _) = cluster.leader(0);
+
+    let began = cluster.now();
+    let _open_port = cluster.silence(silent);
+    let leaders: BTreeSet<u64> = (0..SHARDS).map(|shard| cluster.leader(shard).0).collect();
+
+    assert!(cluster.now() - began < Duration::from_millis(1_700));
+    assert!(cluster.now() - began > Duration::from_secs(1), "the followers have waited for the timeout");
+    assert_eq!(leaders.len(), 1);
+}
+
+/// openraft would leave the old leader unable to write, and unwilling to vote.
+#[test]
+fn a_leader_steps_down_when_the_target_of_its_transfer_dies() {
+    let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
+    let (leader, term) = cluster.leader(0);
+    let group = cluster.group(leader, 0);
+    let target = cluster.other(&[leader]);
+    cluster.run_for(Duration::from_secs(1));
+    cluster.kill(target);
+
+    let outcome = cluster.run(group.transfer_leader(NodeId::new(target)));
+    assert!(!matches!(outcome, Err(TransferError::Silent { .. })), "the transfer has begun");
+    assert!(cluster.propose_anywhere(0, "after").term > term);
+}
+
+#[test]
+fn a_follower_that_has_voted_again_confirms_no_read() {
+    let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
+    let (leader, term) = cluster.leader(0);
+    let follower = cluster.other(&[leader]);
+    let candidate = cluster.other(&[leader, follower]);
+    cluster.run_for(Duration::from_secs(1));
+
+    let send = |cluster: &Cluster, from, body| {
+        let link = cluster.peers(from).link(NodeId::new(follower)).expect("known");
+        cluster.run(link.request(Priority::Control, ShardId::new(0), body, TIMEOUT)).expect("a reply")
+    };
+    let confirms = |cluster: &Cluster| {
+        let groups = vec![proto::heartbeat::Group { group: 0, term, has_quorum: false }];
+        let reply = send(cluster, leader, Body::Heartbeat(proto::Heartbeat { groups }));
+        matches!(reply, Body::HeartbeatReply(reply) if reply.groups[0].is_confirmed)
+    };
+    assert!(confirms(&cluster));
+
+    let vote = Body::Vote(proto::VoteRequest {
+        vote: Some(proto::Vote { term: term + 1, node: candidate, committed: false }),
+        last_log_id: Some(proto::LogId { term, node: leader, index: 100 }),
+        transfer_from: Some(proto::Vote { term, node: leader, committed: true }),
+        pre_vote: false,
+    });
+    assert!(matches!(
+        send(&cluster, candidate, vote),
+        Body::VoteReply(proto::VoteReply { granted: true, .. })
+    ));
+    cluster.kill(candidate);
+
+    assert!(!confirms(&cluster));
 }
 
 /// The follower dials its leader through a proxy, which exits.
@@ -137,8 +203,17 @@ fn leadership_is_not_transferred_to_a_node_that_cannot_accept_it() {
 
 #[test]
 fn leaders_are_spread_over_the_nodes() {
-    let cluster = Cluster::start(3, |config| config.raft.balance_ms = 200);
+    let cluster =
+        Cluster::start(3, |config| (config.raft.balance_ms, config.raft.spread_load_percent) = (200, 0));
     cluster.wait_until("each shard has its preferred leader", || {
         (0..3).all(|group| cluster.group(group + 1, group).leadership().borrow().is_me)
     });
+}
+
+#[test]
+fn leaders_gather_on_one_node_under_light_load() {
+    let cluster = Cluster::start(3, |config| config.raft.balance_ms = 200);
+    cluster.run(cluster.group(1, 1).transfer_leader(NodeId::new(2))).expect("transferred");
+    assert_eq!(cluster.leader(1).0, 2);
+    cluster.wait_until("the shard has returned", || cluster.leader(1).0 == 1);
 }

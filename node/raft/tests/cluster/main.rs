@@ -4,6 +4,7 @@
 
 mod harness;
 mod leadership;
+mod messages;
 mod node;
 mod recovery;
 mod replication;

@@ -13,7 +13,7 @@ use everlog_common::{
 use everlog_proto::cluster as proto;
 use everlog_raft::{
     data_dir::DataDir,
-    groups::{self, Bootstrap, Groups, Recovery},
+    groups::{self, Bootstrap, Demand, Groups, Load, Recovery},
     health::NodeHealth,
     transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source},
 };
@@ -39,6 +39,7 @@ pub(crate) struct Node {
     pub(crate) groups: Groups,
     pub(crate) peers: Peers,
     pub(crate) machine: Arc<Counting>,
+    pub(crate) metrics: Metrics,
     host: Host,
     tasks: JoinSet<()>,
 }
@@ -78,8 +79,8 @@ impl Node {
             transport::routes(&peers, Arc::new(groups.clone()), admin(&dir, &groups, &peers, &config));
         let mut tasks = JoinSet::new();
         tasks.spawn(serve(host.bind(config.peer.listen)?.listen()?, routes));
-        tasks.spawn(run(config, dir.clone(), groups.clone(), peers.clone(), metrics));
-        Ok(Node { dir, store, groups, peers, machine, host, tasks })
+        tasks.spawn(run(config, dir.clone(), groups.clone(), peers.clone(), metrics.clone()));
+        Ok(Node { dir, store, groups, peers, machine, metrics, host, tasks })
     }
 
     /// Stops the node without notice to its peers. Returns the result of closing its store.
@@ -110,6 +111,8 @@ async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, me
     let recovery = Recovery { remembered, dir: dir.clone(), groups: groups.clone(), peers: peers.clone() };
     let (balance, compare) =
         (Duration::from_millis(raft.balance_ms), Duration::from_millis(raft.consistency_check_ms));
+    let load = if raft.spread_load_percent == 0 { Load::Heavy } else { Load::Light };
+    let (_demand, demand) = watch::channel(Demand { load, ..Demand::default() });
     tokio::select! {
         Err(error) = groups::bootstrap(bootstrap) => panic!("{error}"),
         error = groups::recover(recovery) => panic!("{error}"),
@@ -118,7 +121,7 @@ async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, me
         () = groups::yield_damaged_leadership(&groups, &peers) => {}
         () = groups::fail_over(&groups, &peers) => {}
         () = groups::check_consistency(groups.clone(), peers.clone(), compare, &metrics) => {}
-        () = groups::balance(me, groups.clone(), peers.clone(), balance, || false, stopping),
+        () = groups::balance(groups.clone(), peers.clone(), balance, demand, stopping),
             if !balance.is_zero() => {}
     }
 }

@@ -65,7 +65,7 @@ pub fn shards_where(
 
 /// Whether the shard has a usable leader: this node with a live quorum, or a reachable peer.
 fn has_leader(group: &Group, peers: &Peers) -> bool {
-    let leadership = *group.leadership().borrow();
+    let leadership = group.current_leadership();
     match leadership.leader {
         None => false,
         Some(leader) if leader != peers.identity().node_id => {
@@ -74,6 +74,6 @@ fn has_leader(group: &Group, peers: &Peers) -> bool {
             is_live && peers.up_for(leader, Duration::ZERO)
         }
         Some(_) if !leadership.is_me => false,
-        Some(_) => group.voters().len() == 1 || group.quorum_age().is_some_and(|age| age <= LIVENESS_TIMEOUT),
+        Some(_) => group.has_quorum_within(LIVENESS_TIMEOUT),
     }
 }

@@ -28,7 +28,10 @@ use everlog_types::{
 };
 use futures::future::{join_all, join3};
 use serde::{Deserialize, Serialize};
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
 use self::plan::{Change, GroupConfig, Transition, View};
 use crate::drivers::{
@@ -43,6 +46,9 @@ use crate::drivers::{
 pub const NO_QUORUM: &str = "this node cannot reach a quorum. Start the other nodes; if they are lost permanently, see \
                              `everlog cluster recover --help`";
 const RECONCILE_EVERY: Duration = Duration::from_millis(250);
+/// The interval once the cluster metadata has not changed for `IDLE_AFTER`.
+const IDLE_RECONCILE_EVERY: Duration = Duration::from_secs(2);
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 /// Consecutive failures of the reconciliation after which a warning is logged.
 const WARN_AFTER_FAILURES: usize = 40;
 /// Safe for every change: a repeated join replaces the first one, and the others are idempotent.
@@ -169,6 +175,34 @@ async fn live_nodes(context: &NodeContext) -> Vec<NodeId> {
     live
 }
 
+/// Paces a loop of the [`Reconciler`]: fast after a change of the cluster metadata, and slow otherwise.
+struct Pace {
+    cluster: ClusterView,
+    changed_at: Instant,
+}
+
+impl Pace {
+    fn new(context: &NodeContext) -> Pace {
+        Pace { cluster: context.cluster.clone(), changed_at: Instant::now() }
+    }
+
+    /// Keeps the pace fast, because the loop has work.
+    fn hurry(&mut self) {
+        self.changed_at = Instant::now();
+    }
+
+    async fn wait(&mut self) {
+        if self.changed_at.elapsed() < IDLE_AFTER {
+            sleep(RECONCILE_EVERY).await;
+            if self.cluster.borrow_and_update().has_changed() {
+                self.hurry();
+            }
+        } else if let Ok(Ok(())) = timeout(IDLE_RECONCILE_EVERY, self.cluster.changed()).await {
+            self.hurry();
+        }
+    }
+}
+
 /// The background task that reconciles this node with the member list.
 pub struct Reconciler {
     pub context: NodeContext,
@@ -190,6 +224,7 @@ impl Reconciler {
     async fn track_members(&self) {
         let mut saved = BTreeMap::new();
         let mut is_failing = false;
+        let mut pace = Pace::new(&self.context);
         loop {
             let cluster = self.context.cluster.borrow().clone();
             self.connect(&cluster);
@@ -206,7 +241,7 @@ impl Reconciler {
                     }
                 }
             }
-            sleep(RECONCILE_EVERY).await;
+            pace.wait().await;
         }
     }
 
@@ -250,9 +285,10 @@ impl Reconciler {
         let me = describe(&self.config);
         // After a crash, this node's copy of the list may be stale or empty until a leader reaches it.
         let mut is_confirmed = context.peers.known().is_empty();
+        let mut pace = Pace::new(context);
 
         loop {
-            sleep(RECONCILE_EVERY).await;
+            pace.wait().await;
             // While this node is unreachable, its peers may have learned another address for it.
             is_confirmed &= self.node_health.check(Cause::Network).is_ok();
             if is_confirmed
@@ -261,6 +297,7 @@ impl Reconciler {
                 continue;
             }
 
+            pace.hurry();
             let announce = |node| context.rpc.call(node, AnnounceMember(me.clone()));
             for reply in join_all(context.peers.reached().into_iter().chain([me.id]).map(announce)).await {
                 if let Err(Reject::FailedPrecondition(why) | Reject::InvalidArgument(why)) = reply {
@@ -273,25 +310,28 @@ impl Reconciler {
 
     async fn reconfigure(&self) {
         let mut failures = 0;
+        let mut pace = Pace::new(&self.context);
         loop {
-            let result = self.step_groups().await.and(self.record_progress().await);
+            let has_steps = !self.steps(&BTreeSet::new()).is_empty();
+            let stepped = if has_steps { self.step_groups().await } else { Ok(()) };
+            let result = stepped.and(self.record_progress().await);
+            if has_steps || result.is_err() {
+                pace.hurry();
+            }
+
             failures = if result.is_ok() { 0 } else { failures + 1 };
             if failures == WARN_AFTER_FAILURES
                 && let Err(error) = result
             {
                 tracing::warn!(?error, "a membership change is stuck; see `everlog cluster status`");
             }
-            sleep(RECONCILE_EVERY).await;
+            pace.wait().await;
         }
     }
 
     /// Takes the next step in each group that this node leads.
     async fn step_groups(&self) -> Result<(), Reject> {
         let context = &self.context;
-        if self.steps(&BTreeSet::new()).is_empty() {
-            return Ok(());
-        }
-
         let statuses = context.peers.statuses().await;
         let is_healthy = |node: &NodeId| {
             statuses.get(node).is_some_and(|it| {
@@ -317,11 +357,15 @@ impl Reconciler {
 
     fn steps(&self, unhealthy: &BTreeSet<NodeId>) -> Vec<(&Group, Step)> {
         let cluster = self.context.cluster.borrow().clone();
+        let mut led = self.context.groups.iter().filter(|group| group.current_leadership().is_me).peekable();
+        if led.peek().is_none() {
+            return Vec::new();
+        }
+
         let view = view(&self.context, &cluster);
         let step = |group: &Group| {
             group.membership().next_step(&view.wanted(group.id(), unhealthy)?, self.context.me())
         };
-        let led = self.context.groups.iter().filter(|group| group.leadership().borrow().is_me);
         led.filter_map(|group| Some((group, step(group)?))).collect()
     }
 

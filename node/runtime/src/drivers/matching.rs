@@ -17,7 +17,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -146,7 +146,8 @@ enum Message {
     /// Reads the queues at the current time.
     Read(Box<dyn FnOnce(&Queues, Time) + Send + Sync>),
     Backlogs {
-        reply: oneshot::Sender<Vec<BacklogStats>>,
+        /// With the memory of the queues, in bytes.
+        reply: oneshot::Sender<(Vec<BacklogStats>, usize)>,
     },
     Summaries {
         /// The namespace ids, and the name of the queues if only one is wanted.
@@ -429,16 +430,23 @@ impl Matching {
         summaries
     }
 
-    /// Updates the backlog metrics from all partitions. Runs forever.
-    pub async fn report_backlogs(self) {
+    /// Updates the backlog metrics from all partitions, and the part of its memory that the fullest one uses. Runs
+    /// forever.
+    pub async fn report_backlogs(self, memory: MemoryBudget, used_percent: Arc<AtomicU32>) {
         loop {
             let mut backlogs = Vec::new();
+            let mut fullest_bytes = 0;
             for inbox in self.inboxes.iter() {
                 let (reply, response) = oneshot::channel();
                 inbox.send_reserved(Message::Backlogs { reply }).await;
-                backlogs.extend(response.await.unwrap_or_default());
+                let (of_partition, bytes) = response.await.unwrap_or_default();
+                backlogs.extend(of_partition);
+                fullest_bytes = fullest_bytes.max(bytes);
             }
+
             self.context.metrics.set_backlogs(backlogs);
+            let percent = 100 * fullest_bytes * PARTITIONS / memory.queue_bytes();
+            used_percent.store(percent as u32, Ordering::Relaxed);
             tokio::time::sleep(REPORT_EVERY).await;
         }
     }
@@ -612,7 +620,7 @@ impl Driver {
             }
             Message::Read(read) => read(&self.queues, now),
             Message::Backlogs { reply } => {
-                let _ = reply.send(self.queues.backlogs(now).collect());
+                let _ = reply.send((self.queues.backlogs(now).collect(), self.queues.bytes()));
             }
             Message::Summaries { selection, reply } => {
                 let (namespace_ids, name) = &*selection;

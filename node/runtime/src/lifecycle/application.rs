@@ -20,7 +20,10 @@ use everlog_common::{
     net::{Network, OsNetwork},
 };
 use everlog_engine::shard::ShardMemory;
-use everlog_raft::{groups::Leadership, transport};
+use everlog_raft::{
+    groups::{Demand, Leadership},
+    transport,
+};
 use everlog_raft_store::Machine;
 use everlog_types::id::{ShardId, SlotId};
 use tokio::sync::watch;
@@ -149,8 +152,11 @@ impl Everlog {
         tasks.spawn("history limit", history_limit::wake_paused(context()));
         tasks.spawn("history repair", history_repair::run(context()));
         tasks.spawn("membership", reconciler.run(node.stopping.clone()));
+        tasks.spawn("leader zones", follow_leader_zones(context(), node.demand.clone()));
         tasks.spawn("lost tasks", matching::return_lost_tasks(context()));
-        tasks.spawn("backlog metrics", matching.clone().report_backlogs());
+        let backlogs =
+            matching.clone().report_backlogs(node.memory.budget, node.memory.queue_percent.clone());
+        tasks.spawn("backlog metrics", backlogs);
         tasks.spawn("drainage", drainage::watch(context()));
         tasks.spawn("limit metrics", limit_metrics::report(context(), metrics.clone()));
         tasks.spawn("problem metrics", waits::report_problems(context(), metrics.clone()));
@@ -471,5 +477,22 @@ async fn follow_leader(
         for shard in &context.shards {
             shard.queues_moved(slots.clone());
         }
+    }
+}
+
+/// Passes the nodes of the zones in `cluster.leaderZones` to leader balancing. Runs forever.
+async fn follow_leader_zones(context: NodeContext, demand: watch::Sender<Demand>) {
+    let mut cluster = context.cluster.clone();
+    // The settings are installed before the cluster's view changes.
+    cluster.mark_changed();
+
+    while cluster.changed().await.is_ok() {
+        let view = cluster.borrow_and_update().clone();
+        let nodes_of = |zone: &String| {
+            let members = view.active_members().filter(|member| member.info.zone == *zone);
+            members.map(|member| member.info.id).collect()
+        };
+        let zones = context.dynamic.settings("").leader_zones.iter().map(nodes_of).collect();
+        demand.send_modify(|demand| demand.zones = zones);
     }
 }

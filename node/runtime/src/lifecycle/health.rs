@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use everlog_common::clock;
 use everlog_proto::cluster::StatusReply;
 use everlog_raft::{
     groups::{Group, Groups},
@@ -168,12 +169,18 @@ impl Coverage {
     pub(super) async fn compare(&self, groups: &Groups, peers: &Peers) {
         let all = groups.iter().count();
         let mut serving_since = None;
+        let mut ticks = clock::ticks(COMPARE_INTERVAL);
         loop {
-            let before = shards_served(groups, peers).len();
-            let others = if before < all { peers.statuses().await } else { BTreeMap::new() };
-            // Sampled before and after the requests, so that a leader change between them does not count as a
-            // difference.
-            let mine: Vec<u64> = shards_served(groups, peers).into_iter().map(ShardId::group).collect();
+            let mut mine = shards_served(groups, peers);
+            let before = mine.len();
+            let mut others = BTreeMap::new();
+            if before < all {
+                others = peers.statuses().await;
+                // Sampled again, so that a leader change during the requests does not count as a difference.
+                mine = shards_served(groups, peers);
+            }
+
+            let mine: Vec<u64> = mine.into_iter().map(ShardId::group).collect();
             let served = before.max(mine.len());
             let most = most_served(&others, peers.identity().node_id, &mine);
 
@@ -185,7 +192,7 @@ impl Coverage {
                     served == all || serving_since.is_some_and(|since| since.elapsed() >= START_TIMEOUT);
             }
 
-            tokio::time::sleep(COMPARE_INTERVAL).await;
+            ticks.tick().await;
         }
     }
 

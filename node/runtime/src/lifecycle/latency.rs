@@ -2,24 +2,30 @@
 //!
 //! The [`detector`] compares the reports, and a node that is much slower than the others declares itself unhealthy. The
 //! admission queue learns from them how long a commit takes without queueing, and what the other queues observe.
+//! Leader balancing learns the [`load`].
 
 mod detector;
+mod load;
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    sync::atomic::Ordering,
     time::Duration,
 };
 
 use everlog_common::{admission::Conditions, metrics::KindLabel};
 use everlog_proto::cluster::NodeReport;
 use everlog_raft::health::{Cause, Grade};
-use everlog_raft_store::{Store, threads::spawn_blocking};
+use everlog_raft_store::{Store, platform, threads::spawn_blocking};
 use everlog_types::id::NodeId;
 use futures::future::join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use tokio::time::{Instant, sleep};
 
-use self::detector::{Detector, Latency};
+use self::{
+    detector::{Detector, Latency},
+    load::{Classifier, cpu_percent},
+};
 use super::Node;
 
 /// The interval of measurements and reports.
@@ -27,6 +33,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// The wait for a thread is sampled by the lateness of a timer with this period, which is shorter than that of a cpu
 /// limit in Linux.
 const TIMER_PERIOD: Duration = Duration::from_millis(25);
+/// A node that uses little cpu and has not waited for it samples less often. That still finds long stalls.
+const IDLE_TIMER_PERIOD: Duration = Duration::from_millis(125);
+const IDLE_CPU_PERCENT: u32 = 5;
+const IDLE_WAIT_MAX: Duration = Duration::from_millis(1);
 /// A reported latency is the median of this many intervals.
 const RECENT_SAMPLES: usize = 7;
 /// The round trip without queueing is the lowest decile of this many.
@@ -99,11 +109,20 @@ pub(super) async fn monitor(node: &Node) {
     let mut cpu = Samples::default();
     let mut disk = Disk::default();
     let mut peers = BTreeMap::<NodeId, Peer>::new();
+    let mut classifier = Classifier::new(node.config.raft.spread_load_percent);
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut is_idle = false;
 
     loop {
+        let began = Instant::now();
+        let used_before = cpu_time(node);
         let others: Vec<NodeId> = node.peers.known().into_iter().map(|(id, _)| id).collect();
         // A single node has nothing to compare its processor with, and should not wake up for it.
-        let period = if others.is_empty() { INTERVAL } else { TIMER_PERIOD };
+        let period = match (others.is_empty(), is_idle) {
+            (true, _) => INTERVAL,
+            (false, true) => IDLE_TIMER_PERIOD,
+            (false, false) => TIMER_PERIOD,
+        };
         // In a task of its own, because this one may run outside the runtime's workers.
         let waiting = tokio::spawn(mean_wait_for_thread(period));
         let ((), ()) = tokio::join!(probe(node, &others, &mut peers), disk.sample(&node.store));
@@ -118,9 +137,30 @@ pub(super) async fn monitor(node: &Node) {
 
         let healthy = peers.values().filter(|peer| peer.report.is_healthy);
         let of_peers = healthy.map(|peer| latency_of(&peer.report)).collect();
-        set_health(node, detector.observe(Instant::now(), own, of_peers, others.len() + 1));
-        publish(node, own, &peers);
+        let nodes = others.len() + 1;
+        let led = node.groups.iter().filter(|group| group.current_leadership().is_me).count();
+        let has_excess = led > node.groups.iter().count().div_ceil(nodes);
+        let cpu_percent = cpu_percent(cpu_time(node).saturating_sub(used_before), began.elapsed(), cores);
+        let compared = own.without_own_load(cpu_percent, has_excess);
+        set_health(node, detector.observe(Instant::now(), compared, of_peers, nodes));
+
+        is_idle = cpu_percent < IDLE_CPU_PERCENT && cpu.median() < IDLE_WAIT_MAX;
+
+        // Task queues are on the leaders of their shards, so their memory is a reason to spread too.
+        let load_percent = cpu_percent.max(node.memory.queue_percent.load(Ordering::Relaxed));
+        publish(node, own, load_percent, &peers);
+
+        let of_peers: Vec<u32> = peers.values().map(|peer| peer.report.load_percent).collect();
+        node.demand.send_modify(|demand| {
+            demand.load = classifier.observe(Instant::now(), load_percent, &of_peers);
+            demand.is_overloaded = node.admission.is_cluster_overloaded();
+        });
     }
+}
+
+/// The cpu time that this process has used. Zero in a simulation, and where the system does not report it.
+fn cpu_time(node: &Node) -> Duration {
+    if node.clock.is_simulated() { Duration::ZERO } else { platform::cpu_time().unwrap_or_default() }
 }
 
 /// The mean time for which a task that becomes ready during the next interval waits for a thread.
@@ -171,7 +211,7 @@ fn set_health(node: &Node, slowness: Option<&str>) {
 }
 
 /// Offers this node's report to its peers, and passes what all reports say to its admission queue.
-fn publish(node: &Node, own: Latency, peers: &BTreeMap<NodeId, Peer>) {
+fn publish(node: &Node, own: Latency, load_percent: u32, peers: &BTreeMap<NodeId, Peer>) {
     // A commit does not wait for a node that is unhealthy.
     let healthy = || peers.values().filter(|peer| peer.report.is_healthy);
     let farthest = healthy().map(|peer| peer.round_trips.percentile(KEPT_SAMPLES, 10)).max();
@@ -185,6 +225,7 @@ fn publish(node: &Node, own: Latency, peers: &BTreeMap<NodeId, Peer>) {
         is_shared,
         has_backlog,
         is_overloaded,
+        load_percent,
     };
     node.peers.set_report(report);
 

@@ -9,7 +9,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Duration,
 };
@@ -22,6 +22,9 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Shedding begins above this percentage of the limit. The rest is for admitted work and the kernel's buffers.
 const HIGH_PERCENT: u64 = 85;
+/// Far below the limit there is more time to react.
+const FAR_BELOW_PERCENT: u64 = 10;
+const FAR_BELOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Shedding ends immediately below this percentage.
 const LOW_PERCENT: u64 = 80;
 /// Shedding never pauses above this percentage.
@@ -36,11 +39,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(120);
 pub struct Memory {
     pub budget: MemoryBudget,
     is_low: Arc<AtomicBool>,
+    /// The part of its memory that the fullest partition of the task queues uses.
+    pub queue_percent: Arc<AtomicU32>,
 }
 
 impl Memory {
     pub(super) fn new(budget: MemoryBudget) -> Memory {
-        Memory { budget, is_low: Arc::default() }
+        Memory { budget, is_low: Arc::default(), queue_percent: Arc::default() }
     }
 
     /// Whether new work is rejected.
@@ -70,7 +75,9 @@ impl Memory {
                 _ => {}
             }
             shedding.set(i64::from(is_low));
-            tokio::time::sleep(POLL_INTERVAL).await;
+
+            let is_far_below = resident_bytes < limit_bytes / 100 * FAR_BELOW_PERCENT;
+            tokio::time::sleep(if is_far_below { FAR_BELOW_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 }

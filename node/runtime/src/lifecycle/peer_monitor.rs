@@ -9,11 +9,12 @@ use everlog_proto::cluster::{StatusReply, StatusRequest};
 use everlog_types::id::NodeId;
 
 use everlog_raft::{
-    data_dir::{self, DataDir},
-    groups::{self, Groups},
-    health::{Cause, Grade, NodeHealth},
+    data_dir, groups,
+    health::{Cause, Grade},
     transport::{self, Peers, Source},
 };
+
+use super::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,12 +23,8 @@ const FAILURES_MIN: u64 = 5;
 
 /// Returns once this node has been removed from the cluster and has persisted that. Raft does not notify a removed
 /// member, so it has to poll.
-pub(super) async fn watch(
-    dir: &DataDir,
-    groups: &Groups,
-    peers: &Peers,
-    node_health: &NodeHealth,
-) -> Result<(), data_dir::Error> {
+pub(super) async fn watch(node: &Node) -> Result<(), data_dir::Error> {
+    let Node { dir, groups, peers, node_health, disk_space, .. } = node;
     let me = peers.identity().node_id;
     let mut unresponsive = BTreeMap::<NodeId, u64>::new();
     let mut unreached = 0;
@@ -43,6 +40,8 @@ pub(super) async fn watch(
         }
         groups::follow_timeline(dir, groups, peers, &statuses)?;
         groups::refill_damaged(groups, peers, &statuses);
+        let low = statuses.iter().filter(|(_, status)| status.low_disk_space);
+        disk_space.set_low_peers(low.map(|(node, _)| *node).collect());
 
         let expected = if dir.initialized() { peers.known() } else { Vec::new() };
         for (node, address) in expected {

@@ -9,6 +9,7 @@
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
+use everlog_common::clock;
 use everlog_common::{
     config::Config,
     metrics::{HealthChecks, Metrics},
@@ -240,8 +241,9 @@ impl Opening<'_> {
 /// Replaces the segments of the log whenever the scrub has found a bad record, which the next start would reject. Never
 /// returns.
 pub(super) async fn watch_log(store: &Store) {
+    let mut ticks = clock::ticks(LOG_CHECK_INTERVAL);
     loop {
-        tokio::time::sleep(LOG_CHECK_INTERVAL).await;
+        ticks.tick().await;
         if store.is_log_damaged() {
             match store.replace_log().await {
                 Ok(()) => tracing::info!("replaced the damaged log"),

@@ -188,6 +188,7 @@ impl Startup {
 
         let node = Node {
             admission,
+            demand: watch::Sender::default(),
             config: config.clone(),
             clock: clock.clone(),
             metrics: metrics.clone(),

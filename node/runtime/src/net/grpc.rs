@@ -1,16 +1,21 @@
 //! The gRPC servers of the API port and the peer port.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use axum::extract::{Request, State};
+use axum::middleware::{self, Next};
+use axum::response::Response;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
-use tonic_health::ServingStatus;
+use tonic_health::{ServingStatus, server::HealthReporter};
 use tower::{Layer as _, Service as _};
 
 use super::calls::{self, Charged};
@@ -22,8 +27,10 @@ use everlog_raft::transport::{
     CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, TARGET,
 };
 
-/// Interval at which readiness is copied to the gRPC health service.
+/// The gRPC health service answers a check with the readiness of at most this long ago.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(100);
+/// Interval at which the readiness of a ready node is evaluated for the streams that watch it.
+const WATCHED_HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// The service names that clients health-check. The empty name is the server as a whole.
 const HEALTH_SERVICES: [&str; 3] = [
     "",
@@ -44,7 +51,9 @@ const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// h2 closes a connection whose small unread frames exceed half of its window, at 256 bytes each.
 const CONNECTION_CALLS_MAX: u32 = 20_000;
-const _: () = assert!(CONNECTION_CALLS_MAX * 256 < CONNECTION_WINDOW_BYTES / 2);
+const _: () = assert!(CONNECTION_CALLS_MAX * 256 < CLIENT_WINDOW_BYTES / 2);
+/// The HTTP/2 flow-control window of a client connection.
+const CLIENT_WINDOW_BYTES: u32 = 16 << 20;
 /// Maximum number of streams that a client has reset before the node accepted them. More count as a rapid reset attack.
 const PENDING_RESETS_MAX: usize = 500;
 /// Maximum number of frames for already reset streams over the life of a connection. More close the connection.
@@ -57,7 +66,7 @@ pub(crate) fn grpc(keepalive_interval: Duration, keepalive_timeout: Duration) ->
         .timer(TokioTimer::new())
         .keep_alive_interval(keepalive_interval)
         .keep_alive_timeout(keepalive_timeout)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_connection_window_size(CLIENT_WINDOW_BYTES)
         .max_header_list_size(HEADERS_BYTES_MAX);
     http
 }
@@ -84,23 +93,14 @@ pub(crate) async fn serve(
     // Temporal's SDKs compress all requests.
     let service =
         service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip);
-    let routes = api.add_service(service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX));
+    let service = service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX);
+    let readiness = Arc::new(Readiness { checks: health, reporter, reported: Mutex::default() });
+    let refresh = middleware::from_fn_with_state(readiness.clone(), refresh_readiness);
+    let health = Routes::new(service).into_axum_router().route_layer(refresh).reset_fallback();
     let unknown = async |uri: http::Uri| unknown_method(uri.path()).into_http::<axum::body::Body>();
-    let routes = Routes::from(routes.into_axum_router().fallback(unknown));
+    let routes = Routes::from(api.into_axum_router().merge(health).fallback(unknown));
 
-    let reporting = tokio::spawn(async move {
-        let mut reported = None;
-        loop {
-            let status = if health.ready().0 { ServingStatus::Serving } else { ServingStatus::NotServing };
-            // Each report is sent to every `Watch` stream.
-            if reported.replace(status) != Some(status) {
-                for name in HEALTH_SERVICES {
-                    reporter.set_service_status(name, status).await;
-                }
-            }
-            tokio::time::sleep(HEALTH_INTERVAL).await;
-        }
-    });
+    let reporting = tokio::spawn(readiness.report_periodically(stopping.clone()));
 
     let service = StripPeerHeaders.layer(Guard::new(stopping).layer(routes.prepare()));
     let handler = move |request: http::Request<_>| {
@@ -117,12 +117,59 @@ pub(crate) async fn serve(
     reporting.abort();
 }
 
+/// Copies this node's readiness to the gRPC health service.
+struct Readiness {
+    checks: HealthChecks,
+    reporter: HealthReporter,
+    /// The last status, and when it was evaluated.
+    reported: Mutex<Option<(ServingStatus, Instant)>>,
+}
+
+impl Readiness {
+    async fn refresh(&self, age_max: Duration) -> ServingStatus {
+        let mut reported = self.reported.lock().await;
+        if let Some((status, _)) = reported.filter(|(_, at)| at.elapsed() < age_max) {
+            return status;
+        }
+
+        let status = if self.checks.ready().0 { ServingStatus::Serving } else { ServingStatus::NotServing };
+        // Each report is sent to every `Watch` stream.
+        if reported.is_none_or(|(before, _)| before != status) {
+            for name in HEALTH_SERVICES {
+                self.reporter.set_service_status(name, status).await;
+            }
+        }
+        *reported = Some((status, Instant::now()));
+        status
+    }
+
+    async fn report_periodically(self: Arc<Self>, mut stopping: watch::Receiver<bool>) {
+        loop {
+            let is_serving = self.refresh(Duration::ZERO).await == ServingStatus::Serving;
+            tokio::select! {
+                () = sleep(if is_serving { WATCHED_HEALTH_INTERVAL } else { HEALTH_INTERVAL }) => {}
+                Ok(()) = stopping.changed() => {}
+            }
+        }
+    }
+}
+
+async fn refresh_readiness(
+    State(readiness): State<Arc<Readiness>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    readiness.refresh(HEALTH_INTERVAL).await;
+    next.run(request).await
+}
+
 /// Serves the peer port until `stop` becomes true.
 pub(crate) async fn serve_peers(connections: Connections, routes: Routes, stop: watch::Receiver<bool>) {
     let mut http = grpc(PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT);
     // One connection carries Raft traffic and all forwarded calls of a node, which has already limited them.
     http.http2()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(None)
         .max_pending_accept_reset_streams(usize::MAX)
         .max_local_error_reset_streams(None);
@@ -176,7 +223,6 @@ where
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use tonic::{Code, Request};

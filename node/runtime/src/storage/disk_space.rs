@@ -6,6 +6,7 @@
 //! more.
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::{
         Arc, Mutex, PoisonError,
@@ -18,14 +19,12 @@ use everlog_types::id::NodeId;
 use prometheus_client::metrics::gauge::Gauge;
 
 use everlog_common::metrics::Metrics;
-use everlog_raft::{
-    groups::{Group, Groups},
-    transport::Peers,
-};
+use everlog_raft::groups::{Group, Groups};
 use everlog_raft_store::{
     disk::{self, Space},
     threads::spawn_blocking,
 };
+use tokio::sync::watch;
 
 /// Frequent enough for a disk that fills at a few hundred megabytes per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,6 +46,8 @@ struct Inner {
     is_low_locally: AtomicBool,
     is_low: AtomicBool,
     local: Mutex<Space>,
+    /// The peers that have reported a nearly full disk.
+    low_peers: watch::Sender<BTreeSet<NodeId>>,
 }
 
 /// The free space below which new work is rejected, given the setting `store.free_bytes_min`.
@@ -72,19 +73,23 @@ impl DiskSpace {
         self.inner.is_low_locally.load(Ordering::Relaxed)
     }
 
+    pub fn set_low_peers(&self, peers: BTreeSet<NodeId>) {
+        self.inner.low_peers.send_if_modified(|before| std::mem::replace(before, peers.clone()) != peers);
+    }
+
     /// Whether new work is rejected.
     pub fn is_low(&self) -> bool {
         self.inner.is_low.load(Ordering::Relaxed)
     }
 }
 
-/// Polls the local disk and the other nodes' statuses. Never returns.
+/// Polls the local disk, and combines that with the reports of the peers. Never returns.
 pub async fn watch(
     disk_space: DiskSpace,
     dir: PathBuf,
     reserve_bytes: u64,
     groups: Groups,
-    peers: Peers,
+    me: NodeId,
     metrics: &Metrics,
 ) {
     let gauge = |name: &str, help: &str| metrics.add(name, help, <Gauge>::default());
@@ -94,6 +99,7 @@ pub async fn watch(
         gauge("everlog_rejecting_new_work", "1 while new work is rejected, since the disks are nearly full");
 
     let mut is_warned = false;
+    let mut low_peers = disk_space.inner.low_peers.subscribe();
     loop {
         let path = dir.clone();
         let was_low = disk_space.is_low_locally();
@@ -123,11 +129,9 @@ pub async fn watch(
         }
 
         // A node that does not respond is assumed to have space.
-        let others = peers.statuses().await;
-        let has_space = |node: &&NodeId| match others.get(node) {
-            Some(status) => !status.low_disk_space,
-            None => **node != peers.identity().node_id || !disk_space.is_low_locally(),
-        };
+        let mut low = low_peers.borrow_and_update().clone();
+        low.extend(disk_space.is_low_locally().then_some(me));
+        let has_space = |node: &&NodeId| !low.contains(node);
         let mut shards = groups.iter().map(Group::voters).filter(|voters| !voters.is_empty());
         let is_low = shards.any(|voters| 2 * voters.iter().filter(has_space).count() <= voters.len());
 
@@ -139,7 +143,7 @@ pub async fn watch(
             }
         }
         rejecting.set(i64::from(is_low));
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let _ = tokio::time::timeout(POLL_INTERVAL, low_peers.changed()).await;
     }
 }
 

@@ -18,7 +18,7 @@ use super::{kind::Kind, peers::Peers};
 use crate::process::{kill_tree, output};
 
 const START_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time for leaders to be balanced over the nodes after the start. The balancer begins after 5 s, in rounds of 2 s.
+/// Time for any balancing of leaders after the start. The balancer begins after 5 s, in rounds of 2 s.
 const SETTLE: Duration = Duration::from_secs(11);
 const RESTATE_SETTLE: Duration = Duration::from_secs(8);
 

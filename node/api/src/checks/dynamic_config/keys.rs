@@ -134,6 +134,7 @@ macro_rules! settings {
 
 settings! {
     "log.level" for Cluster => log_level: log_filter,
+    "cluster.leaderZones" for Cluster => leader_zones: names,
     "limit.blobSize.error" => limits.blob_bytes_max: fatal_limit,
     "limit.blobSize.warn" => limits.blob_bytes_warn: count,
     "limit.mutableStateActivityFailureSize.error" => limits.activity_failure_bytes_max: count,

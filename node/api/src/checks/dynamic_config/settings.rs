@@ -16,6 +16,8 @@ pub struct Settings {
     pub api: Shared<ApiLimits>,
     /// `log.level`; empty if each node uses its own.
     pub log_level: Arc<str>,
+    /// `cluster.leaderZones`: the zones in which leaders should be, best first.
+    pub leader_zones: Arc<[String]>,
 }
 
 /// Limits and feature flags that the API enforces, as opposed to the engine's [`Limits`].

@@ -9,6 +9,8 @@ use tokio::time::Instant;
 
 /// A call waits for a thread at least this often on each node.
 const CPU_WEIGHT: u32 = 4;
+/// A node that uses this much of its cores waits for them because of its own work.
+const SATURATED_PERCENT: u32 = 75;
 /// A slow node has this many times the latency of the quorum. To recover, it must be below half of that, or below half
 /// of the threshold.
 const FACTOR: u32 = 4;
@@ -35,6 +37,13 @@ pub(super) struct Latency {
 impl Latency {
     pub(super) fn by_resource(self) -> [(&'static str, Duration); 3] {
         [("cpu", self.cpu), ("disk", self.disk), ("network", self.network)]
+    }
+
+    /// Leaves out the wait for a thread if the node fills its cores with more than its share of the leaders. Any other
+    /// node would be as slow with all of them, so balancing spreads them instead.
+    pub(super) fn without_own_load(self, cpu_percent: u32, has_excess_leaders: bool) -> Latency {
+        let is_saturated = has_excess_leaders && cpu_percent >= SATURATED_PERCENT;
+        if is_saturated { Latency { cpu: Duration::ZERO, ..self } } else { self }
     }
 
     fn total(&self) -> Duration {
@@ -170,6 +179,18 @@ mod tests {
             observer.why.as_ref().is_some_and(|why| why.contains("its cpu: a task waits for a thread 40ms"))
         );
         assert_eq!(observer.changes_after(throttled, &[disk(1)]), Some(1), "it is needed again");
+    }
+
+    #[test]
+    fn a_node_that_is_saturated_by_all_leaders_is_not_slow() {
+        let waiting = Latency { cpu: Duration::from_millis(40), ..disk(2) };
+        let slow_after = |cpu_percent, has_excess| {
+            Observer::new().changes_after(waiting.without_own_load(cpu_percent, has_excess), &[disk(1); 2])
+        };
+
+        assert_eq!(slow_after(95, true), None);
+        assert_eq!(slow_after(95, false), Some(9), "its peers manage the same share");
+        assert_eq!(slow_after(10, true), Some(9), "something else takes its cores");
     }
 
     #[test]

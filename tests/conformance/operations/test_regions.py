@@ -1,0 +1,153 @@
+"""docs/regions.md: three nodes with 80 ms between them, and 1 % packet loss."""
+
+import asyncio
+import datetime
+import json
+import os
+import shutil
+import socket
+import statistics
+import threading
+import time
+import uuid
+
+import pytest
+from harness.cluster import WAIT_SECONDS_MAX, Cluster, until
+from harness.regions import Regions
+from harness.report import show
+from temporalio import activity, workflow
+from temporalio.client import Client
+from temporalio.worker import Worker
+
+ROUND_TRIP = 0.08
+LOSS = 0.01
+ZONES = {1: "west", 2: "east", 3: "north"}
+SHARDS = 16
+STEADY_SECONDS = 60
+RESUME_SECONDS_MAX = 10
+CLIENTS = 8
+MEGABYTE = 1_000_000
+REFILL_MEGABYTES = 200
+
+
+@activity.defn
+async def step() -> None:
+    pass
+
+
+@workflow.defn(sandboxed=False)
+class Step:
+    @workflow.run
+    async def run(self) -> None:
+        await workflow.execute_activity(step, start_to_close_timeout=datetime.timedelta(seconds=5))
+
+
+@pytest.fixture
+def regions():
+    with Regions(len(ZONES), ROUND_TRIP, LOSS) as regions:
+        yield regions
+
+
+@pytest.fixture
+def cluster(everlog, regions):
+    with Cluster(everlog) as cluster:
+        for node in cluster.nodes:
+            node.move_to(regions.address(node.id), lambda host=node.id: regions.inside(host))
+            node.settings.append(f"zone={ZONES[node.id]}")
+        cluster.env["EVERLOG_PEER"] = cluster.nodes[0].peer
+        yield cluster
+
+
+def leaders(cluster) -> dict[int, tuple[int, int]]:
+    """For each shard, its leader and term. The command fails while a node is down."""
+    nodes = json.loads(cluster.everlog("cluster", "status", "--json", code=None))["nodes"]
+    shards = ((node["node"], shard) for node in nodes for shard in node.get("shards") or ())
+    return {shard["shard"]: (node, shard["term"]) for node, shard in shards if shard["serving"]}
+
+
+def await_leader(cluster, node: int):
+    until(lambda: [leader for leader, _ in leaders(cluster).values()], [node] * SHARDS, f"node {node} to lead")
+
+
+async def run_workflows(client, count: int) -> list[float]:
+    """Runs workflows at once, and returns their durations."""
+
+    async def timed():
+        began = time.monotonic()
+        await client.execute_workflow(Step.run, id=uuid.uuid4().hex, task_queue="steps")
+        return time.monotonic() - began
+
+    return await asyncio.wait_for(asyncio.gather(*(timed() for _ in range(count))), WAIT_SECONDS_MAX)
+
+
+def test_leaders_stay_in_their_zone_until_it_is_cut_off(cluster, regions):
+    cluster.bootstrap(f"raft.shards={SHARDS}", "insecure=true")
+    cluster.everlog("config", "set", "cluster.leaderZones", '["east", "north"]')
+    await_leader(cluster, 2)
+
+    async def steady():
+        client = await Client.connect(cluster.nodes[1].api)
+        durations = []
+        async with Worker(client, task_queue="steps", workflows=[Step], activities=[step]):
+            end = time.monotonic() + STEADY_SECONDS
+            while time.monotonic() < end:
+                durations += await run_workflows(client, CLIENTS)
+        show(f"a workflow of one activity: median {statistics.median(durations):.2f} s, at most {max(durations):.2f} s")
+
+    async def cut_off():
+        client = await Client.connect(cluster.nodes[0].api)
+        async with Worker(client, task_queue="steps", workflows=[Step], activities=[step]):
+            await run_workflows(client, CLIENTS)
+            regions.isolated.value = 2
+            # So many that they are on nearly all shards.
+            resumed = max(await run_workflows(client, 3 * SHARDS))
+        show(f"all workflows completed within {resumed:.1f} s of the cut")
+        assert resumed < RESUME_SECONDS_MAX
+
+    before = leaders(cluster)
+    asyncio.run(steady())
+    assert leaders(cluster) == before, "a needless election"
+
+    asyncio.run(cut_off())
+    await_leader(cluster, 3)
+    regions.isolated.value = 0
+    await_leader(cluster, 2)
+
+    cluster.everlog("cluster", "drain", "2")
+    await_leader(cluster, 3)
+
+
+def plain_tcp_rate(regions, megabytes: int) -> float:
+    """The megabytes per second of one connection between two regions."""
+    with regions.inside(3):
+        listener = socket.create_server((regions.address(3), 0))
+    with regions.inside(1):
+        sender = socket.create_connection(listener.getsockname())
+
+    began = time.monotonic()
+    with listener, sender, listener.accept()[0] as receiver:
+        threading.Thread(target=sender.sendall, args=(bytes(megabytes * MEGABYTE),), daemon=True).start()
+        remaining = megabytes * MEGABYTE
+        while remaining:
+            remaining -= len(receiver.recv(MEGABYTE))
+    return megabytes / (time.monotonic() - began)
+
+
+def test_a_node_is_refilled_across_regions(cluster, regions):
+    # The log is short, so the data must travel as a snapshot.
+    cluster.bootstrap("raft.shards=1", "store.log_bytes_max=33554432", "insecure=true")
+    leader, _, lost = cluster.nodes
+    for number in range(REFILL_MEGABYTES):
+        leader.start_workflow(f"order-{number}", input={"payloads": [{"data": os.urandom(MEGABYTE)}]})
+    before = leaders(cluster)
+
+    lost.kill()
+    shutil.rmtree(lost.data)
+    began = time.monotonic()
+    lost.start()
+    lost.until_ready()
+    rate = REFILL_MEGABYTES / (time.monotonic() - began)
+
+    cluster.everlog("cluster", "hashes")
+    assert leaders(cluster) == before, "a needless election"
+    show(f"refill: {rate:.1f} MB/s; one plain TCP connection: {plain_tcp_rate(regions, REFILL_MEGABYTES):.1f} MB/s")
