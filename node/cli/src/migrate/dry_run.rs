@@ -12,7 +12,7 @@ use everlog_proto::{
 use super::{
     destination::{Destination, Outcome},
     settings,
-    source::{Run, try_call},
+    source::{Run, call_optional},
     workers::{Queues, describe_queue},
 };
 use crate::{client::Client, output::Output};
@@ -65,7 +65,7 @@ pub(super) async fn rejections(
     Ok(rejections)
 }
 
-/// The features that the source uses, and that stay behind. A source that rejects a call does not have its feature.
+/// The features that the source uses, and that stay behind.
 pub(super) async fn of_namespace(source: &Client, queues: &Queues) -> Result<Vec<String>> {
     let namespace = || source.namespace.clone();
     let mut differences = Vec::new();
@@ -79,10 +79,10 @@ pub(super) async fn of_namespace(source: &Client, queues: &Queues) -> Result<Vec
     let query = "ExecutionStatus = 'Running'".to_owned();
     let request = CountActivityExecutionsRequest { namespace: namespace(), query: query.clone() };
     let activities: CountActivityExecutionsResponse =
-        try_call(source, "CountActivityExecutions", &request).await.unwrap_or_default();
+        call_optional(source, "CountActivityExecutions", &request).await?;
     let request = CountNexusOperationExecutionsRequest { namespace: namespace(), query };
     let operations: CountNexusOperationExecutionsResponse =
-        try_call(source, "CountNexusOperationExecutions", &request).await.unwrap_or_default();
+        call_optional(source, "CountNexusOperationExecutions", &request).await?;
     for (count, what) in
         [(activities.count, "standalone activities"), (operations.count, "standalone Nexus operations")]
     {
@@ -98,26 +98,25 @@ pub(super) async fn of_namespace(source: &Client, queues: &Queues) -> Result<Vec
                 "task queue {name:?}: its limits and weights are not copied; set them after the cutover"
             ));
         }
-        if kind == TaskQueueType::Workflow && has_build_id_rules(source, name).await {
+        if kind == TaskQueueType::Workflow && has_build_id_rules(source, name).await? {
             differences.push(format!("task queue {name:?}: it is versioned by build id, which Everlog rejects; use worker deployments"));
         }
     }
     Ok(differences)
 }
 
-async fn has_build_id_rules(source: &Client, queue: &str) -> bool {
+async fn has_build_id_rules(source: &Client, queue: &str) -> Result<bool> {
     let namespace = source.namespace.clone();
     let task_queue = queue.to_owned();
 
     let request =
         GetWorkerVersioningRulesRequest { namespace: namespace.clone(), task_queue: task_queue.clone() };
     let rules: GetWorkerVersioningRulesResponse =
-        try_call(source, "GetWorkerVersioningRules", &request).await.unwrap_or_default();
+        call_optional(source, "GetWorkerVersioningRules", &request).await?;
     let request = GetWorkerBuildIdCompatibilityRequest { namespace, task_queue, max_sets: 1 };
     let sets: GetWorkerBuildIdCompatibilityResponse =
-        try_call(source, "GetWorkerBuildIdCompatibility", &request).await.unwrap_or_default();
+        call_optional(source, "GetWorkerBuildIdCompatibility", &request).await?;
 
-    !rules.assignment_rules.is_empty()
-        || !rules.compatible_redirect_rules.is_empty()
-        || !sets.major_version_sets.is_empty()
+    let has_rules = !rules.assignment_rules.is_empty() || !rules.compatible_redirect_rules.is_empty();
+    Ok(has_rules || !sets.major_version_sets.is_empty())
 }

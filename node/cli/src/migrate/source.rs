@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     fmt, fs,
     path::{Path, PathBuf},
+    sync::Once,
     time::{Duration, Instant},
 };
 
@@ -29,6 +30,7 @@ use tonic::{Code, Status};
 
 use crate::{
     client::{Client, TIMEOUT},
+    print_error,
     replay::files_in,
 };
 
@@ -121,6 +123,8 @@ impl Source {
 /// Lists the user's runs that match a condition, which may be empty. The list may lag behind the runs.
 pub(super) async fn list_all(client: &Client, condition: &str) -> Result<Vec<Listed>> {
     const DIVIDED: &str = "TemporalNamespaceDivision IS NOT NULL";
+    // A cutover lists several times.
+    static WARNING: Once = Once::new();
 
     let mut infos = list_pages(client, condition).await.map_err(unreadable)?;
 
@@ -128,7 +132,14 @@ pub(super) async fn list_all(client: &Client, condition: &str) -> Result<Vec<Lis
     let query =
         if condition.is_empty() { DIVIDED.to_owned() } else { format!("{DIVIDED} AND ({condition})") };
     let divided = match list_pages(client, &query).await {
-        Err(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) => Vec::new(),
+        Err(status) if is_unsupported(&status) => {
+            let warning = format!(
+                "runs that set TemporalNamespaceDivision may be left out, since the source does not list them: {}",
+                status.message()
+            );
+            WARNING.call_once(|| print_error(&warning));
+            Vec::new()
+        }
         listed => listed.map_err(unreadable)?,
     };
     let is_of_user = |name: &str| !name.is_empty() && !name.starts_with("temporal-sys-");
@@ -317,6 +328,24 @@ pub(super) async fn find<R: Response>(
         Err(status) if status.code() == Code::NotFound => Ok(None),
         answer => answer.map(Some).map_err(unreadable),
     }
+}
+
+/// Like [`call`], with an empty response if the source does not have the feature.
+pub(super) async fn call_optional<R: Response>(
+    client: &Client,
+    method: &str,
+    request: &impl Request,
+) -> Result<R> {
+    match try_call(client, method, request).await {
+        Err(status) if is_unsupported(&status) => Ok(R::default()),
+        answer => answer.map_err(unreadable),
+    }
+}
+
+/// Whether the source rejects a kind of call, instead of having failed this one. Temporal denies disabled features.
+fn is_unsupported(status: &Status) -> bool {
+    use Code::{FailedPrecondition, InvalidArgument, PermissionDenied, Unimplemented};
+    matches!(status.code(), Unimplemented | PermissionDenied | InvalidArgument | FailedPrecondition)
 }
 
 pub(super) fn unreadable(status: Status) -> anyhow::Error {

@@ -18,7 +18,8 @@ use everlog_proto::{
         workflowservice::v1::DescribeScheduleResponse,
     },
     cluster::{
-        EndImportRequest, ImportedDeployment, SourceRevision, import_request::Change, imported_entity::Kind,
+        EndImportRequest, ImportedDeployment, ImportedEntity, SourceRevision, import_request::Change,
+        imported_entity::Kind,
     },
 };
 use everlog_types::time::Time;
@@ -504,7 +505,18 @@ fn involves_another_workflow(event: &HistoryEvent) -> bool {
 
 /// Removes the whole copy, and activates the empty namespace. Returns the numbers of runs, schedules and
 /// deployments.
+///
+/// A run that is not a copy stays. That is an error, which is returned after the activation.
 pub(super) async fn discard(destination: &Destination) -> Result<[usize; 3]> {
+    let kept = RefCell::new(Vec::new());
+    let discard = async |entity: ImportedEntity| {
+        let id = entity.id.clone();
+        if let Outcome::Rejected(why) = destination.import(Change::Discard(entity)).await? {
+            kept.borrow_mut().push(format!("{id:?}: {why}"));
+        }
+        Ok(())
+    };
+
     let mut counts = [0; 3];
     for (kind, count) in [Kind::Run, Kind::Schedule, Kind::Deployment].into_iter().zip(&mut counts) {
         let (entities, is_standby) = destination.list(kind, "").await?;
@@ -515,12 +527,13 @@ pub(super) async fn discard(destination: &Destination) -> Result<[usize; 3]> {
         );
 
         *count = entities.len();
-        // A run that is not a copy stays.
-        for_each(entities, async |entity| destination.import(Change::Discard(entity)).await.map(drop))
-            .await?;
+        for_each(entities, &discard).await?;
     }
 
     destination.end(EndImportRequest { is_discarded: true, ..Default::default() }).await?;
+
+    let kept = kept.take();
+    anyhow::ensure!(kept.is_empty(), "the namespace is active, but not empty: {}", kept.join("; "));
     Ok(counts)
 }
 
