@@ -791,9 +791,14 @@ impl Scenario {
 
     fn answer_query(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {
         let token = self.token(&format!("{id}?"))?;
+        let mut result = payloads(words.get(1).copied().unwrap_or("x"));
+        if let Some(bytes) = word(words, "padding") {
+            result.payloads[0].metadata.insert("padding".into(), vec![0; bytes.parse().expect("a number")]);
+        }
+
         let request = RespondQueryTaskCompletedRequest {
             completed_type: QueryResultType::Answered as i32,
-            query_result: Some(payloads(words.get(1).copied().unwrap_or("x"))),
+            query_result: Some(result),
             ..Default::default()
         };
         self.request(id, Request::AnswerQuery { token, request: Box::new(request) })

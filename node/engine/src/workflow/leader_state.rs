@@ -64,6 +64,12 @@ pub struct WaitingQuery {
     pub offered: Time,
     /// The time at which a worker first got its direct query task.
     pub started: Option<Time>,
+    /// The length of the history when it arrived. A task that was offered before a later event may be on the sticky
+    /// queue of a worker that never saw that event.
+    pub history_length: i64,
+    /// The id and the nonce of the first task that started while this query shared it. That task's answer still counts
+    /// after its own caller has left.
+    pub shared_task: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,9 +97,12 @@ impl LeaderState {
     /// Removes a query. The first of those that share it takes its place, with a task of its own.
     pub fn remove_query(&mut self, id: u64) -> Option<WaitingQuery> {
         let removed = self.queries.remove(&id)?;
+        if matches!(removed.state, QueryState::Sharing { .. }) {
+            return Some(removed);
+        }
+
         let mut sharing =
             self.queries.iter_mut().filter(|(_, it)| it.state == QueryState::Sharing { with: id });
-
         if let Some((successor_id, successor)) = sharing.next() {
             successor.state = removed.state;
             successor.offered = removed.offered;

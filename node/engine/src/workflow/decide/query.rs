@@ -81,10 +81,19 @@ pub fn query(
     }
 
     let state = if direct { shared_state(tx, query) } else { QueryState::Buffered };
-    let name = tx.ctx.uuid().into();
-    let query = Arc::new(query.clone());
-    let offered = tx.now();
-    wait(tx, WaitingQuery { name, call, query, replay: None, state, deadline, offered, started: None })
+    let waiting = WaitingQuery {
+        call,
+        name: tx.ctx.uuid().into(),
+        query: Arc::new(query.clone()),
+        replay: None,
+        state,
+        deadline,
+        offered: tx.now(),
+        started: None,
+        history_length: tx.execution.history_length(),
+        shared_task: None,
+    };
+    wait(tx, waiting)
 }
 
 /// Dispatches a replay. It covers only completed workflow tasks, so neither a pending task nor a pause delays it.
@@ -99,6 +108,8 @@ pub fn replay(tx: &mut Transaction<'_>, call: u64, replay: &Replay, timeout_ms: 
         deadline: tx.now() + Duration::from_millis(timeout_ms),
         offered: tx.now(),
         started: None,
+        history_length: tx.execution.history_length(),
+        shared_task: None,
     };
     wait(tx, waiting)
 }
@@ -159,7 +170,8 @@ fn shared_state(tx: &Transaction<'_>, query: &WorkflowQuery) -> QueryState {
 
     for (id, other) in &tx.leader_state.queries {
         let has_task = other.state == direct || matches!(other.state, QueryState::Held { .. });
-        if !has_task || other.replay.is_some() || *other.query != *query {
+        let is_current = other.history_length == tx.execution.history_length();
+        if !has_task || !is_current || other.replay.is_some() || *other.query != *query {
             continue;
         }
         match other.started.map(|at| at + HOLD_MAX) {
@@ -307,12 +319,18 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
     };
     let QueryState::Direct { sticky } = query.state else { return Ok(Some(Reply::TaskGone)) };
     query.started.get_or_insert(now);
-    let query = &tx.leader_state.queries[&request.query];
 
-    let execution = &tx.execution;
-    let key = execution.key().clone();
     let id = request.query;
     let nonce = query.call;
+    for other in tx.leader_state.queries.values_mut() {
+        if other.state == (QueryState::Sharing { with: id }) {
+            other.shared_task.get_or_insert((id, nonce));
+        }
+    }
+
+    let query = &tx.leader_state.queries[&id];
+    let execution = &tx.execution;
+    let key = execution.key().clone();
     let started = tx.leader_state.started.as_ref().map(|task| &task.version);
     let (task, previous_started_event_id, to) = match &query.replay {
         Some(replay) if replay.candidate.executes(execution, started) => {
@@ -360,10 +378,11 @@ pub fn answer(
         return Err(Reject::InvalidArgument("Invalid TaskToken.".into()));
     };
 
-    let waits = tx.leader_state.queries.get(&id).is_some_and(|query| query.call == nonce);
-    if !waits {
+    let copies_max = SHARED_BYTES_MAX / prost::Message::encoded_len(request).max(1);
+    let recipients: Vec<u64> = recipients(tx, id, nonce).take(1 + copies_max).collect();
+    let Some((first, others)) = recipients.split_first() else {
         return Err(Reject::NotFound("query task not found, or already expired".into()));
-    }
+    };
     if request.completed_type() == QueryResultType::Unspecified {
         // Neither an answer nor a failure: the caller keeps waiting.
         return Ok(Some(Reply::Done));
@@ -377,17 +396,30 @@ pub fn answer(
         &request.failure,
     );
 
-    let copies_max = SHARED_BYTES_MAX / prost::Message::encoded_len(request).max(1);
-    let sharing =
-        tx.leader_state.queries.extract_if(.., |_, it| it.state == QueryState::Sharing { with: id });
-    for (_, query) in sharing.take(copies_max) {
+    // A query that is left over inherits this time. The worker has just answered, so its sticky timeout starts anew.
+    let now = tx.now();
+    tx.leader_state.queries.get_mut(first).expect("a recipient is waiting").offered = now;
+
+    for other in others {
+        let query = tx.leader_state.remove_query(*other).expect("a recipient is waiting");
         tx.answers.push((query.call, outcome.clone()));
     }
 
-    let answered = tx.leader_state.remove_query(id).expect("the query is waiting");
+    let answered = tx.leader_state.remove_query(*first).expect("a recipient is waiting");
     tx.answers.push((answered.call, outcome));
     release_held(tx, |query, _| *query == *answered.query);
     Ok(Some(Reply::Done))
+}
+
+/// The ids of the queries that the task with this id and nonce answers, oldest first.
+fn recipients(tx: &Transaction<'_>, task: u64, nonce: u64) -> impl Iterator<Item = u64> {
+    let queries = &tx.leader_state.queries;
+    let has_caller = queries.get(&task).is_some_and(|query| query.call == nonce);
+
+    queries.iter().filter_map(move |(id, query)| {
+        let waits_for_task = has_caller && (*id == task || query.state == QueryState::Sharing { with: task });
+        (waits_for_task || query.shared_task == Some((task, nonce))).then_some(*id)
+    })
 }
 
 /// Moves a query from the sticky queue to the normal one, where any worker can answer it by replay.

@@ -128,13 +128,11 @@ fn the_others_get_a_task_of_their_own_when_the_first_caller_leaves() {
         query        order state by=c
         take-query   order
         cancel-query order state by=a
-        answer-query order unwanted
         take-query   order
         answer-query order two
         ",
         expect![[r#"
             order: query with events 1..=4
-            ! NotFound: query task not found, or already expired
             order: query with events 1..=4
             query order state by b: two
             query order state by c: two
@@ -190,6 +188,219 @@ fn a_leader_change_fails_all_that_share_or_are_held() {
             query order state by a: ! Unavailable("the leader of this workflow's shard is changing, please retry")
             query order state by b: ! Unavailable("the leader of this workflow's shard is changing, please retry")
             query order state by c: ! Unavailable("the leader of this workflow's shard is changing, please retry")
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+        "#]],
+    );
+}
+
+/// Otherwise callers that leave one after another, each before its task is answered, would starve the rest.
+#[test]
+fn an_answer_counts_for_the_others_after_the_first_caller_has_left() {
+    check(
+        "
+        start        order
+        take         order
+        finish       order
+        query        order state by=a
+        query        order state by=b
+        query        order state by=c
+        take-query   order
+        cancel-query order state by=a
+        query        order state by=d
+        answer-query order one
+        take-query   order
+        answer-query order two
+        ",
+        expect![[r#"
+            order: query with events 1..=4
+            query order state by b: one
+            query order state by c: one
+            order: query with events 1..=4
+            query order state by d: two
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+        "#]],
+    );
+}
+
+#[test]
+fn a_query_does_not_share_a_task_of_the_previous_sticky_worker() {
+    check(
+        "
+        start        order
+        take         order
+        finish       order sticky=old
+        query        order state by=a
+        signal       order
+        no-poller    order
+        take         order queue=q
+        finish       order sticky=new
+        query        order state by=b
+        take-query   order
+        answer-query order fresh
+        ",
+        expect![[r#"
+            order: query with events 1..=0
+            query order state by b: fresh
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionSignaled signal
+            6 WorkflowTaskScheduled on old
+            7 WorkflowTaskStarted
+            8 WorkflowTaskCompleted
+        "#]],
+    );
+}
+
+#[test]
+fn a_query_after_a_reset_shares_nothing_with_the_old_run() {
+    check(
+        "
+        start        order
+        take         order
+        finish       order
+        query        order state by=a
+        query        order state by=b
+        reset        order 4
+        query        order state by=c
+        take-query   order
+        answer-query order old
+        take         order
+        finish       order answer=new
+        ",
+        expect![[r#"
+            order: query with events 1..=5
+            query order state by a: old
+            query order state by b: old
+            order: task carries 1 queries
+            query order state by c: new
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskFailed ResetWorkflow "again"
+            5 WorkflowTaskScheduled on q
+            6 WorkflowTaskStarted
+            7 WorkflowTaskCompleted
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionTerminated "again"
+        "#]],
+    );
+}
+
+#[test]
+fn a_query_after_continue_as_new_shares_nothing_with_the_old_run() {
+    check(
+        "
+        start        order
+        take         order
+        finish       order
+        query        order state by=a
+        query        order state by=b
+        signal       order
+        take         order
+        finish       order again
+        wait         1s
+        query        order state by=c
+        take-query   order
+        answer-query order old
+        take         order
+        finish       order answer=new
+        ",
+        expect![[r#"
+            order: query with events 1..=9
+            query order state by a: old
+            query order state by b: old
+            order: task carries 1 queries
+            query order state by c: new
+            -- order
+            1 WorkflowExecutionStarted continued
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            -- order
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionSignaled signal
+            6 WorkflowTaskScheduled on q
+            7 WorkflowTaskStarted
+            8 WorkflowTaskCompleted
+            9 WorkflowExecutionContinuedAsNew
+        "#]],
+    );
+}
+
+#[test]
+fn a_pause_rejects_only_later_queries() {
+    check(
+        "
+        start        order
+        take         order
+        finish       order
+        query        order state by=a
+        take-query   order
+        query        order state by=b
+        query        order state by=c
+        pause-workflow order
+        query        order state by=d
+        answer-query order one
+        take-query   order
+        answer-query order two
+        ",
+        expect![[r#"
+            order: query with events 1..=4
+            ! query        order state by=d: rejected 8
+            query order state by a: one
+            order: query with events 1..=5
+            query order state by b: two
+            query order state by c: two
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 WorkflowExecutionPaused
+        "#]],
+    );
+}
+
+#[test]
+fn a_large_answer_has_few_copies_and_the_sticky_worker_answers_the_rest() {
+    check(
+        "
+        start        order
+        take         order
+        finish       order sticky=mine
+        query        order state by=a
+        query        order state by=b
+        query        order state by=c
+        query        order state by=d
+        take-query   order
+        wait         4s
+        answer-query order one padding=2000000
+        wait         4s
+        take-query   order
+        answer-query order two
+        ",
+        expect![[r#"
+            order: query with events 1..=0
+            query order state by a: one
+            query order state by b: one
+            query order state by c: one
+            order: query with events 1..=0
+            query order state by d: two
             1 WorkflowExecutionStarted
             2 WorkflowTaskScheduled on q
             3 WorkflowTaskStarted
