@@ -34,7 +34,7 @@ use crate::{
         DataDir, balancer,
         cluster::{LocalCluster, Supervision},
         setup::Setup,
-        target::{Faults, Processes},
+        target::{Faults, Processes, spread_leaders},
     },
     output::Output,
     user_process::UserProcess,
@@ -215,6 +215,7 @@ impl Trial<'_> {
             config.api.listen = addresses.api.parse()?;
             config.peer.listen = addresses.peer.parse()?;
             config.metrics.listen = addresses.metrics.parse()?;
+            spread_leaders(config);
             Ok(())
         })?;
         data.remember(NODES)?;

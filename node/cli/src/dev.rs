@@ -28,7 +28,7 @@ use crate::{
         balancer::{self, Port},
         cluster::{self, LocalCluster, Supervision},
         setup::Setup,
-        target::{Faults, Processes},
+        target::{Faults, Processes, spread_leaders},
     },
     reload::Hangups,
     run_node, runtime, start_log, stopped,
@@ -119,6 +119,9 @@ pub(crate) fn run(options: Options) -> Result<()> {
     let mut ports = Ports { options: &options, nodes, reserved: Vec::new() };
     let front = ports.front()?;
     let configs = options.setup.configs(&data, nodes, |node, config| {
+        if options.chaos {
+            spread_leaders(config);
+        }
         ports.assign(config, &front, if is_supervisor { node } else { 0 })
     })?;
     drop(ports);
