@@ -71,9 +71,10 @@ jobs:
           save-if: ${{ matrix.part == 'slow' }}
       - if: startsWith(matrix.part, 'release-') || matrix.part == 'documents' || matrix.part == 'operations'
         uses: ./.github/actions/setup-release
-      - if: ${{ !startsWith(matrix.part, 'release-') }}
+      - if: ${{ !startsWith(matrix.part, 'release-') && matrix.part != 'operations' }}
         run: cargo x ci ${{ matrix.part }}
-      - if: startsWith(matrix.part, 'release-')
+      # These create network namespaces.
+      - if: startsWith(matrix.part, 'release-') || matrix.part == 'operations'
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo x ci ${{ matrix.part }}
       - if: failure()
         uses: actions/upload-artifact@v4

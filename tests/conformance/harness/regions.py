@@ -77,6 +77,8 @@ class Regions(contextlib.ExitStack):
 
         commands = ["link set lo up", f"link set {name} up mtu {MTU} txqueuelen 10000"]
         commands.append(f"address add {self.address(host)}/24 dev {name}")
+        # As docs/regions.md advises, whatever the machine's default is.
+        commands.append(f"route replace {self.subnet}.0/24 dev {name} congctl bbr")
         subprocess.run(["ip", "-batch", "-"], input="\n".join(commands), text=True, check=True)
         return device
 

@@ -13,12 +13,13 @@ def until_advised(site, advice, *options):
 
 
 @pytest.mark.own_cluster
-def test_cluster_is_not_formed(site):
+def test_cluster_is_not_bootstrapped(site):
     node = site.nodes[0]
     node.settings += ["node_id=1", f"peers=[{{id=1,peer='{node.peer}',api='{node.api}'}}]", "bootstrap_expect=0"]
     node.secure()
     node.start()
-    until_advised(site, "everlog cluster init")
+    until_advised(site, "not bootstrapped; `everlog cluster status`")
+    assert "everlog cluster init" in site.run(site.binary, "cluster", "status", code=1)
 
 
 def test_certificate_is_not_an_operators(site):

@@ -54,7 +54,9 @@ def test_login(t, everlog):
     log_in("writer")
     t.page.locator("button:enabled", has_text="Request Cancellation").locator("visible=true").first.wait_for()
     t.act("Terminate")
-    t.confirm()
+    with t.page.expect_response(lambda response: "/terminate" in response.url) as termination:
+        t.confirm()
+    assert termination.value.ok, termination.value.text()
     site.until_recorded(principal="jwt:writer", operation="TerminateWorkflowExecution", outcome="done")
     t.open("/everlog")
     t.see("1 of 1 nodes ready")

@@ -24,3 +24,14 @@ async fn all_invariants_hold_without_faults() -> Result<()> {
     load.conclude(Some(&cluster)).await?;
     cluster.passed()
 }
+
+/// Other tests spread their leaders unconditionally. Here the node must measure its use of the cores.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn leaders_spread_under_load() -> Result<()> {
+    let cluster = Cluster::start_with(&["raft.spread_load_percent=1"]).await?;
+    let load = Load::start(cluster.api()?);
+    cluster.wait_balanced().await?;
+    load.conclude(Some(&cluster)).await?;
+    cluster.passed()
+}

@@ -51,9 +51,10 @@ async fn metrics_count_everything_once() -> Result<()> {
         served += &metrics::get(&node.addresses.metrics, "/metrics").await?.1;
     }
     let expressions = ALERTS.lines().filter_map(|line| line.trim().strip_prefix("expr:"));
-    let words =
-        expressions.flat_map(|line| line.split(|letter: char| !letter.is_alphabetic() && letter != '_'));
-    let names = words.filter(|word| word.contains('_') && !word.ends_with("_name"));
+    let unquoted = expressions.flat_map(|line| line.split('"').step_by(2));
+    let words = unquoted.flat_map(|line| line.split(|letter: char| !letter.is_alphabetic() && letter != '_'));
+    let is_function = |word: &str| ALERTS.contains(&format!("{word}("));
+    let names = words.filter(|word| word.contains('_') && !word.ends_with("_name") && !is_function(word));
     for name in names {
         ensure!(served.contains(&format!("# TYPE {name} ")), "an alert uses {name}, which no node serves");
     }
