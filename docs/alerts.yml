@@ -26,6 +26,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "Some shards are under-replicated. `everlog cluster status` lists them."
+      - alert: EverlogSettingsIgnored
+        expr: max(everlog_cluster_check_failing{check="settings"}) == 1
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "A preferred zone has no node, or a node's settings do not apply. See `everlog cluster status`."
       - alert: EverlogCredentialExpiring
         expr: everlog_expiry_timestamp_seconds - time() < 30 * 86400
         labels: { severity: warning }

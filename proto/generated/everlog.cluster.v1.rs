@@ -117,6 +117,9 @@ pub struct NodeReport {
     /// The use of its cpu or of its memory for task queues, whichever is higher.
     #[prost(uint32, tag = "9")]
     pub load_percent: u32,
+    /// The value of `raft.spread_load_percent` in its configuration.
+    #[prost(uint32, tag = "10")]
+    pub spread_load_percent: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {

@@ -179,6 +179,7 @@ struct Inner {
     report: watch::Sender<proto::NodeReport>,
     /// The voters of each group. While this is empty, all nodes count.
     voters: Mutex<BTreeSet<Vec<NodeId>>>,
+    leader_zones: Mutex<LeaderZones>,
 }
 
 /// The handlers of requests from other nodes.
@@ -234,6 +235,17 @@ impl From<Error> for Status {
     }
 }
 
+/// The nodes of each zone in which leaders should be, best first.
+#[derive(Clone, Debug, Default)]
+pub struct LeaderZones(pub Vec<BTreeSet<NodeId>>);
+
+impl LeaderZones {
+    /// The position of a node's zone. The nodes of all other zones share the last one.
+    pub(crate) fn rank(&self, node: NodeId) -> usize {
+        self.0.iter().position(|zone| zone.contains(&node)).unwrap_or(self.0.len())
+    }
+}
+
 impl Peers {
     pub fn new(identity: Identity, dialer: Dialer, clock: Clock, metrics: Metrics) -> Self {
         let inner = Arc::new(Inner {
@@ -246,6 +258,7 @@ impl Peers {
             is_cut_off: watch::Sender::default(),
             report: watch::Sender::default(),
             voters: Mutex::default(),
+            leader_zones: Mutex::default(),
         });
         tokio::spawn(Self::watch_quorum(Arc::downgrade(&inner)));
         Self { inner }
@@ -267,6 +280,14 @@ impl Peers {
     /// Sets the voters of each group, from which [`Peers::cut_off`] computes quorums.
     pub fn set_voters(&self, voters: BTreeSet<Vec<NodeId>>) {
         *self.inner.voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
+    }
+
+    pub fn set_leader_zones(&self, zones: LeaderZones) {
+        *self.inner.leader_zones.lock().unwrap_or_else(PoisonError::into_inner) = zones;
+    }
+
+    pub(crate) fn leader_zones(&self) -> LeaderZones {
+        self.inner.leader_zones.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sets a node's address, unless a source of higher precedence has set it.
@@ -303,7 +324,7 @@ impl Peers {
     }
 
     /// Whether no quorum of this node usually waits for a peer; see [`latency`].
-    pub(crate) fn is_spare(&self, node: NodeId) -> bool {
+    pub fn is_spare(&self, node: NodeId) -> bool {
         self.peer(node).is_ok_and(|peer| peer.link.is_spare())
     }
 

@@ -4,7 +4,7 @@ use std::{
     fs::{self, File},
     io::IoSliceMut,
     num::NonZeroU64,
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
@@ -54,12 +54,20 @@ pub fn resident_memory() -> Option<ResidentMemory> {
 
 /// The processor time that this process has used, if the system reports it.
 pub fn cpu_time() -> Option<Duration> {
-    const TICK: Duration = Duration::from_millis(10);
-    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    cpu_time_in(&fs::read_to_string("/proc/self/stat").ok()?)
+}
+
+fn cpu_time_in(stat: &str) -> Option<Duration> {
+    const TICK_MILLIS: u64 = 10;
     // The name may have spaces. After it, `utime` and `stime` are the 12th and 13th field (proc_pid_stat(5)).
     let mut ticks =
-        stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(|field| field.parse::<u32>().ok());
-    Some(TICK * ticks.next()?? + TICK * ticks.next()??)
+        stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(|field| field.parse::<u64>().ok());
+    Some(Duration::from_millis(TICK_MILLIS * (ticks.next()?? + ticks.next()??)))
+}
+
+/// The cpu limit of this process in cores, if it has one. The standard library rounds it to at least one core.
+pub fn cpu_limit_cores() -> Option<f64> {
+    limit_cores(|path| fs::read_to_string(path).ok())
 }
 
 /// The memory that this process can use, if the system reports it.
@@ -73,40 +81,88 @@ fn bytes_of(text: &str, name: &str) -> Option<u64> {
     kibibytes.parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// The minimum of the physical memory and the limits of the process's cgroup and its ancestors. In a container the
-/// cgroup's own path may not exist; its limit is then at the root.
+/// The minimum of the physical memory and the limits of the process's cgroups.
 fn available_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let mut limits =
-        Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(|text| bytes_of(&text, "MemTotal:")));
+    let physical = read(Path::new("/proc/meminfo")).and_then(|text| bytes_of(&text, "MemTotal:"));
+
+    let limit_of = |cgroup: PathBuf| {
+        // Without a limit, the file contains `max` in version 2 and a huge number in version 1.
+        let text =
+            read(&cgroup.join("memory.max")).or_else(|| read(&cgroup.join("memory.limit_in_bytes")))?;
+        text.trim().parse::<u64>().ok()
+    };
+    cgroups(&read, "memory").into_iter().filter_map(limit_of).chain(physical).min()
+}
+
+/// The lowest cpu quota of the process's cgroups, divided by its period.
+fn limit_cores(read: impl Fn(&Path) -> Option<String>) -> Option<f64> {
+    let limit_of = |cgroup: PathBuf| {
+        let read = |name| read(&cgroup.join(name));
+        // Without a limit, the quota is `max` in version 2 and -1 in version 1.
+        let text =
+            read("cpu.max").or_else(|| Some(read("cpu.cfs_quota_us")? + &read("cpu.cfs_period_us")?))?;
+        let mut micros = text.split_whitespace().map(|word| word.parse::<u32>().ok().map(f64::from));
+        Some(micros.next()?? / micros.next()??)
+    };
+    cgroups(&read, "cpu").into_iter().filter_map(limit_of).min_by(f64::total_cmp)
+}
+
+/// The directories of the process's cgroup and its ancestors, for one controller. In a container the cgroup's own path
+/// may not exist; its limit is then at the root.
+fn cgroups(read: impl Fn(&Path) -> Option<String>, controller: &str) -> Vec<PathBuf> {
+    let mount = Path::new("/sys/fs/cgroup");
+    let mut directories = Vec::new();
 
     for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
-        let (root, file, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            ["0", "", cgroup] => ("/sys/fs/cgroup", "memory.max", cgroup),
-            [_, controllers, cgroup] if controllers.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", cgroup)
+        let (root, cgroup) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            ["0", "", cgroup] => (mount.to_owned(), cgroup),
+            [_, names, cgroup] if names.split(',').any(|name| name == controller) => {
+                (mount.join(controller), cgroup)
             }
             _ => continue,
         };
-
-        for cgroup in Path::new(cgroup.trim_start_matches('/')).ancestors() {
-            // Without a limit, the file contains `max` in version 2 and a huge number in version 1.
-            let limit = read(&Path::new(root).join(cgroup).join(file));
-            limits.extend(limit.and_then(|text| text.trim().parse::<u64>().ok()));
-        }
+        directories.extend(Path::new(cgroup.trim_start_matches('/')).ancestors().map(|it| root.join(it)));
     }
-    limits.into_iter().min()
+    directories
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn available(cgroup: &str, files: &[(&str, &str)]) -> Option<u64> {
+    fn reader(cgroup: &str, files: &[(&str, &str)]) -> impl Fn(&Path) -> Option<String> {
         let of_proc = [("/proc/meminfo", "MemTotal:  8 kB\nMemFree:  1 kB\n"), ("/proc/self/cgroup", cgroup)];
-        available_bytes(|path| {
+        move |path| {
             let found = of_proc.iter().chain(files).find(|(name, _)| Path::new(name) == path);
             found.map(|(_, text)| (*text).to_owned())
-        })
+        }
+    }
+
+    fn available(cgroup: &str, files: &[(&str, &str)]) -> Option<u64> {
+        available_bytes(reader(cgroup, files))
+    }
+
+    #[test]
+    fn a_cpu_limit_can_be_a_fraction_of_a_core() {
+        let pod =
+            [("/sys/fs/cgroup/pod/cpu.max", "50000 100000\n"), ("/sys/fs/cgroup/cpu.max", "max 100000\n")];
+        assert_eq!(limit_cores(reader("0::/pod\n", &pod)), Some(0.5));
+        assert_eq!(limit_cores(reader("0::/\n", &pod)), None);
+
+        for (quota, cores) in [("150000\n", Some(1.5)), ("-1\n", None)] {
+            let files = [
+                ("/sys/fs/cgroup/cpu/cpu.cfs_quota_us", quota),
+                ("/sys/fs/cgroup/cpu/cpu.cfs_period_us", "100000\n"),
+            ];
+            assert_eq!(limit_cores(reader("5:cpu,cpuacct:/docker/a\n", &files)), cores);
+        }
+    }
+
+    /// Four busy cores reach 2^32 ticks after four months.
+    #[test]
+    fn cpu_time_is_read_for_years() {
+        let stat = "7 (a b) S 1 7 7 0 -1 0 0 0 0 0 50000000000 100 0 0";
+        assert_eq!(cpu_time_in(stat), Some(Duration::from_secs(500_000_001)));
     }
 
     #[test]

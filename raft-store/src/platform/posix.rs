@@ -34,6 +34,10 @@ pub fn cpu_time() -> Option<Duration> {
     None
 }
 
+pub fn cpu_limit_cores() -> Option<f64> {
+    None
+}
+
 pub fn available_memory_bytes() -> Option<u64> {
     None
 }

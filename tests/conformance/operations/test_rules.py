@@ -70,6 +70,7 @@ FAULTS = [
     *(("NodeNotReady", {check(name): 1}) for name in CHECKS[:4]),
     ("ShardWithoutLeader", {LEADERS: 1}),
     ("UnderReplicated", {REPLICAS: 1}),
+    ("SettingsIgnored", {'everlog_cluster_check_failing check="settings"': 1}),
     ("CredentialExpiring", {EXPIRY: 29 * 86400}),
     ("DataDamaged", {"everlog_store_damaged": 1}),
     ("ErasureOverdue", {"everlog_store_erased_timestamp_seconds": -86400}),

@@ -44,6 +44,11 @@ async fn settings_apply_to_all_nodes() -> Result<()> {
     }
     admin::rejected(run("config set frontend.rps 1 --namespace default").await, "whole cluster")?;
 
+    run(r#"config set cluster.leaderZones ["eats"]"#).await?;
+    admin::rejected(run("cluster status").await, r#"the zone "eats", which has no member"#)?;
+    run("cluster status --ignore settings,replicas").await?;
+    run("config unset cluster.leaderZones").await?;
+
     let client = Client::new(cluster.api()?, "full", 1);
     client.start("waits", "full", "").await?;
     client.signal("full", 1).await?;

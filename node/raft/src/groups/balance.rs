@@ -12,7 +12,7 @@
 //! transfer stalls its shard, so under overload only those that promise relief are made, and slowly.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use everlog_proto::cluster::{RowCondition, StatusReply};
@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::{Group, Groups, TransferError};
-use crate::transport::Peers;
+use crate::transport::{LeaderZones, Peers};
 use everlog_common::random;
 use everlog_common::wait_until_set;
 
@@ -29,16 +29,17 @@ use everlog_common::wait_until_set;
 const PEER_UP_MIN: Duration = Duration::from_secs(5);
 /// A voter counts as unreachable after this time, when connectivity is compared.
 const PEER_DOWN_MIN: Duration = Duration::from_secs(3);
+/// The wait before a transfer to a voter with a worse rank, but better connectivity. The peers of a node that returns
+/// reach it one after another, each after its backoff.
+const DETOUR_AFTER: Duration = Duration::from_secs(2);
 /// Minimum time as leader before a transfer.
 const LEAD_MIN: Duration = Duration::from_secs(5);
 /// Pause for a group after a failed transfer.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(30);
 
-/// The inputs of balancing that come from outside Raft.
+/// The load that balancing reacts to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demand {
-    /// The nodes of each zone in which leaders should be, best first.
-    pub zones: Vec<BTreeSet<NodeId>>,
     pub load: Load,
     /// Work waits in the admission queue of some node.
     pub is_overloaded: bool,
@@ -66,6 +67,8 @@ pub async fn balance(
 ) {
     // By group, while this node is its leader: the earliest time of a transfer.
     let mut movable_at = BTreeMap::<ShardId, Instant>::new();
+    // By group: since when the best voter has been one with a worse rank than this node's.
+    let mut detour_since = BTreeMap::<ShardId, Instant>::new();
 
     loop {
         tokio::select! {
@@ -74,6 +77,7 @@ pub async fn balance(
         }
 
         let mut round = Round::new(&groups, &peers, demand.borrow().clone());
+        let earlier_detours = std::mem::take(&mut detour_since);
         for group in groups.iter() {
             if !group.current_leadership().is_me {
                 movable_at.remove(&group.id());
@@ -85,6 +89,14 @@ pub async fn balance(
             }
 
             let Some(to) = round.better_leader(group).await else { continue };
+            if round.ranking.rank(group.id(), to) > round.ranking.rank(group.id(), group.me()) {
+                let since = earlier_detours.get(&group.id()).copied().unwrap_or(now);
+                detour_since.insert(group.id(), since);
+                if now < since + DETOUR_AFTER {
+                    continue;
+                }
+            }
+
             match group.transfer_leader(to).await {
                 Ok(()) => tracing::debug!(group = group.id().get(), to = to.get(), "leader balanced"),
                 Err(error) => {
@@ -112,7 +124,7 @@ struct Round<'a> {
 impl<'a> Round<'a> {
     fn new(groups: &Groups, peers: &'a Peers, demand: Demand) -> Self {
         let shards = groups.iter().map(|group| (group.voters(), group.current_leadership().leader));
-        let ranking = Ranking::new(peers.identity().node_id, demand, shards);
+        let ranking = Ranking::new(peers.identity().node_id, peers.leader_zones(), demand, shards);
         Self { peers, ranking, statuses: BTreeMap::new() }
     }
 
@@ -152,10 +164,11 @@ impl<'a> Round<'a> {
 /// Orders the voters of each shard by zone and load. Sans-IO.
 struct Ranking {
     me: NodeId,
+    zones: LeaderZones,
     demand: Demand,
     /// The number of shards that each node leads.
     led: BTreeMap<NodeId, usize>,
-    /// By shard: its leader if leaders are spread evenly.
+    /// By shard: its leader if leaders are spread evenly over the nodes whose zones have the rank of this node's.
     even: Vec<Option<NodeId>>,
 }
 
@@ -177,8 +190,13 @@ enum Fit {
 
 impl Ranking {
     /// `shards` has the voters and the leader of each shard.
-    fn new(me: NodeId, demand: Demand, shards: impl Iterator<Item = (Vec<NodeId>, Option<NodeId>)>) -> Self {
-        let mut ranking = Self { me, demand, led: BTreeMap::new(), even: Vec::new() };
+    fn new(
+        me: NodeId,
+        zones: LeaderZones,
+        demand: Demand,
+        shards: impl Iterator<Item = (Vec<NodeId>, Option<NodeId>)>,
+    ) -> Self {
+        let mut ranking = Self { me, zones, demand, led: BTreeMap::new(), even: Vec::new() };
         let mut shares = BTreeMap::<NodeId, usize>::new();
 
         for (voters, leader) in shards {
@@ -187,18 +205,15 @@ impl Ranking {
             }
 
             let share = |voter: &NodeId| shares.get(voter).copied().unwrap_or_default();
-            let even = voters.into_iter().min_by_key(|voter| (ranking.zone(*voter), share(voter)));
+            // A better zone gets a shard anyway, unless it is unavailable.
+            let is_equal = |voter: &NodeId| ranking.zones.rank(*voter) == ranking.zones.rank(me);
+            let even = voters.into_iter().filter(is_equal).min_by_key(share);
             if let Some(even) = even {
                 *shares.entry(even).or_default() += 1;
             }
             ranking.even.push(even);
         }
         ranking
-    }
-
-    fn zone(&self, node: NodeId) -> usize {
-        let zones = &self.demand.zones;
-        zones.iter().position(|zone| zone.contains(&node)).unwrap_or(zones.len())
     }
 
     fn rank(&self, shard: ShardId, node: NodeId) -> Rank {
@@ -210,19 +225,24 @@ impl Ranking {
             Load::Heavy if self.even[shard.index()] == Some(node) && is_worthwhile => Fit::Even,
             _ => Fit::Indifferent,
         };
-        Rank { zone: self.zone(node), load }
+        Rank { zone: self.zones.rank(node), load }
     }
 }
 
-/// Transfers each leadership of this node to the most advanced voter that accepts it. Best effort.
+/// Transfers each leadership of this node; see [`transfer_leadership_to`]. Best effort.
 pub async fn transfer_all_leadership(groups: &Groups, peers: &Peers) {
     let leading = groups.iter().filter(|group| group.leadership().borrow().is_me);
     futures::future::join_all(leading.map(|group| transfer_leadership_to(group, peers, |_| true))).await;
 }
 
-/// Transfers one leadership to the most advanced voter that satisfies `suits` and accepts it. Best effort.
+/// Transfers one leadership to a voter that satisfies `suits` and accepts it: the most advanced one in the best zone.
+/// Best effort.
 pub async fn transfer_leadership_to(group: &Group, peers: &Peers, suits: impl Fn(&NodeId) -> bool) {
-    for to in group.successors().into_iter().filter(suits) {
+    let zones = peers.leader_zones();
+    let mut successors = group.successors();
+    successors.sort_by_key(|node| zones.rank(*node));
+
+    for to in successors.into_iter().filter(suits) {
         if group.check_transfer(to).is_err() || !accepts_leadership(peers, to, group.id()).await {
             continue;
         }
@@ -267,7 +287,12 @@ mod tests {
     use super::*;
 
     /// Lets the leaders of 12 shards on three nodes transfer until none wants to. Returns how many each node leads.
-    fn balanced(leaders: [u64; 12], demand: &Demand, available: &[u64]) -> [usize; 3] {
+    fn balanced_in(
+        zones: &LeaderZones,
+        leaders: [u64; 12],
+        demand: &Demand,
+        available: &[u64],
+    ) -> [usize; 3] {
         let voters = [1, 2, 3].map(NodeId::new);
         let mut leaders = leaders.map(NodeId::new);
 
@@ -275,7 +300,7 @@ mod tests {
             let transfer = ShardId::all(12).find_map(|shard| {
                 let me = leaders[shard.index()];
                 let shards = leaders.iter().map(|leader| (voters.to_vec(), Some(*leader)));
-                let ranking = Ranking::new(me, demand.clone(), shards);
+                let ranking = Ranking::new(me, zones.clone(), demand.clone(), shards);
                 let best = available.iter().map(|to| (ranking.rank(shard, NodeId::new(*to)), *to)).min()?;
                 (best.0 < ranking.rank(shard, me)).then_some((shard, NodeId::new(best.1)))
             });
@@ -287,33 +312,44 @@ mod tests {
         panic!("the leaders keep moving: {leaders:?}");
     }
 
+    fn balanced(leaders: [u64; 12], demand: &Demand) -> [usize; 3] {
+        balanced_in(&LeaderZones::default(), leaders, demand, ALL)
+    }
+
     const MOSTLY_ON_2: [u64; 12] = [1, 1, 1, 2, 2, 2, 2, 2, 3, 3, 3, 3];
     const ALL: &[u64] = &[1, 2, 3];
 
     #[test]
     fn leaders_gather_stay_or_spread_by_the_load() {
         let under = |load| Demand { load, ..Demand::default() };
-        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Light), ALL), [0, 12, 0]);
-        assert_eq!(balanced([3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 1], &under(Load::Light), ALL), [12, 0, 0]);
-        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Moderate), ALL), [3, 5, 4]);
-        assert_eq!(balanced([2; 12], &under(Load::Heavy), ALL), [4, 4, 4]);
+        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Light)), [0, 12, 0]);
+        assert_eq!(balanced([3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 1], &under(Load::Light)), [12, 0, 0]);
+        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Moderate)), [3, 5, 4]);
+        assert_eq!(balanced([2; 12], &under(Load::Heavy)), [4, 4, 4]);
     }
 
     #[test]
     fn under_overload_only_a_gross_imbalance_is_corrected() {
-        let under = |load| Demand { load, is_overloaded: true, ..Demand::default() };
-        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Light), ALL), [3, 5, 4]);
-        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Heavy), ALL), [3, 5, 4]);
-        assert_eq!(balanced([1; 12], &under(Load::Heavy), ALL), [6, 3, 3]);
+        let under = |load| Demand { load, is_overloaded: true };
+        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Light)), [3, 5, 4]);
+        assert_eq!(balanced(MOSTLY_ON_2, &under(Load::Heavy)), [3, 5, 4]);
+        assert_eq!(balanced([1; 12], &under(Load::Heavy)), [6, 3, 3]);
     }
 
     #[test]
     fn the_first_zone_with_an_available_voter_leads_at_any_load() {
-        let zones = [3, 1].map(|node| BTreeSet::from([NodeId::new(node)])).to_vec();
+        let zones = LeaderZones([3, 1].map(|node| [NodeId::new(node)].into()).to_vec());
         for load in [Load::Light, Load::Moderate, Load::Heavy] {
-            let demand = Demand { zones: zones.clone(), load, is_overloaded: false };
-            assert_eq!(balanced(MOSTLY_ON_2, &demand, ALL), [0, 0, 12]);
-            assert_eq!(balanced([2; 12], &demand, &[1, 2]), [12, 0, 0]);
+            let demand = Demand { load, is_overloaded: false };
+            assert_eq!(balanced_in(&zones, MOSTLY_ON_2, &demand, ALL), [0, 0, 12]);
+            assert_eq!(balanced_in(&zones, [2; 12], &demand, &[1, 2]), [12, 0, 0]);
         }
+    }
+
+    #[test]
+    fn leaders_spread_while_the_preferred_zone_is_down() {
+        let zones = LeaderZones(vec![[NodeId::new(3)].into()]);
+        let demand = Demand { load: Load::Heavy, is_overloaded: false };
+        assert_eq!(balanced_in(&zones, [2; 12], &demand, &[1, 2]), [6, 6, 0]);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Silence proves nothing, so it needs the timeout. But if the stream to a node breaks and a reconnect gets
 //! "connection refused", its process is gone. Each follower that sees this ends the leader's lease, and they campaign
-//! one after another, in the order of their ids.
+//! one after another, in the order of their zones and ids.
 //!
 //! They start with a pre-vote, so a mistaken follower cannot depose a leader that a quorum still follows. Safety does
 //! not depend on this module, or on any lease.
@@ -49,8 +49,11 @@ async fn watch(group: &Group, peers: &Peers) {
 }
 
 async fn replace(group: &Group, leader: NodeId, peers: &Peers) {
+    let zones = peers.leader_zones();
     let mut others = group.voters();
     others.retain(|voter| *voter != leader);
+    others.sort_by_key(|voter| zones.rank(*voter));
+
     let Some(rank) = others.iter().position(|voter| *voter == group.me()) else { return };
     let slot = ELECTION_SLOT + others.iter().map(|voter| peers.grace(*voter)).max().unwrap_or_default() / 2;
 

@@ -15,6 +15,7 @@ use everlog_proto::cluster::{Heartbeat, HeartbeatReply, heartbeat, heartbeat_rep
 use everlog_types::id::{NodeId, ShardId};
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use openraft::Instant as _;
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::type_config::alias::VoteOf;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -41,11 +42,20 @@ pub(super) async fn run(all: Weak<Vec<Group>>, peers: Peers, timers: Timers) {
 
         let mut by_peer = BTreeMap::<NodeId, Vec<Announcement>>::new();
         for group in groups.iter() {
-            let Some(claim) = group.claim() else { continue };
+            let Some(claim) = group.claim() else {
+                // In a later term, no voter would seem to have this index at first.
+                commit_indexes.remove(&group.id());
+                continue;
+            };
             group.liveness().election_reset_at = Some(Instant::now());
 
             let commit_index = group.commit_index();
-            let is_idle = commit_indexes.insert(group.id(), commit_index) == Some(commit_index);
+            let previous = commit_indexes.insert(group.id(), commit_index);
+            for link in group.voters_without(previous).into_iter().flat_map(|voter| peers.link(voter)) {
+                link.report_lag();
+            }
+
+            let is_idle = previous == Some(commit_index);
             let announcement = Announcement { claim, idle_at: is_idle.then_some(commit_index) };
             for member in group.other_members() {
                 by_peer.entry(member).or_default().push(announcement);
@@ -133,7 +143,8 @@ impl Group {
     fn claim(&self) -> Option<heartbeat::Group> {
         let leadership = self.current_leadership();
         let term = leadership.term;
-        if leadership.leader != Some(self.me()) || self.liveness().transfer_began(term).is_some() {
+        let is_leader = leadership.leader == Some(self.me()) && self.has_leader_role();
+        if !is_leader || self.liveness().transfer_began(term).is_some() {
             return None;
         }
         Some(heartbeat::Group { group: self.id().group(), term, has_quorum: self.check_quorum(term) })
@@ -148,13 +159,16 @@ impl Group {
 
     /// Whether this node is the leader, and a quorum has acknowledged that within this time.
     pub fn has_quorum_within(&self, age_max: Duration) -> bool {
-        let (leader, membership) = {
-            let metrics = self.raft().metrics();
-            let metrics = metrics.borrow_watched();
-            (metrics.current_leader, metrics.membership_config.clone())
-        };
+        let membership = self.raft().metrics().borrow_watched().membership_config.clone();
         let configurations = membership.membership().get_joint_config();
-        leader == Some(self.me().get()) && is_quorum(configurations, |node| self.is_responsive(node, age_max))
+        self.has_leader_role() && is_quorum(configurations, |node| self.is_responsive(node, age_max))
+    }
+
+    /// A leader that has committed its own removal becomes a learner, although openraft still names it as the leader.
+    fn has_leader_role(&self) -> bool {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id)
     }
 
     /// Whether a member has acknowledged a heartbeat or entries of this leader within this time.
@@ -181,6 +195,15 @@ impl Group {
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.nodes().map(|(id, _)| NodeId::new(*id));
         members.filter(|member| *member != self.me()).collect()
+    }
+
+    /// Returns the voters that have not acknowledged the entry at an index, such as one that waits for a snapshot.
+    fn voters_without(&self, index: Option<u64>) -> Vec<NodeId> {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = |voter: &u64| Some(metrics.replication.as_ref()?.get(voter)?.as_ref()?.index);
+        let voters = metrics.membership_config.membership().get_joint_config().iter().flatten();
+        voters.filter(|voter| matched(voter) < index).copied().map(NodeId::new).collect()
     }
 
     fn commit_index(&self) -> u64 {

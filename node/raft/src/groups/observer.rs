@@ -86,7 +86,8 @@ fn handle_answer(group: &Group, answer: Result<Body, LinkError>) {
         // The observer has voted in a higher term, so only a new election can reach it.
         let last = group.raft().data_metrics().borrow_watched().last_log;
         let group = group.clone();
-        tokio::spawn(async move { group.promise(higher, last).await });
+        // The group may hang on its disk. The next notice repeats this.
+        tokio::spawn(tokio::time::timeout(ANSWER_TIMEOUT, async move { group.promise(higher, last).await }));
     }
 }
 

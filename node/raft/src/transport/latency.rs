@@ -18,6 +18,8 @@ const SAMPLES: usize = 5;
 const GRACE_ROUND_TRIPS: u32 = 8;
 /// A longer round trip is a fault, and not a distance.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
+/// The latency of a peer that lags. It is worse than any that is measured, and better than being unreachable.
+const LAGGING: Duration = Duration::from_hours(24);
 
 /// The latest times to a reply on one stream, oldest first.
 #[derive(Debug, Default)]
@@ -28,6 +30,11 @@ impl Samples {
         let mut samples = self.lock();
         samples.rotate_left(1);
         samples[SAMPLES - 1] = sample;
+    }
+
+    /// Makes the median that of a lagging peer, until most samples are new.
+    pub(super) fn invalidate(&self) {
+        self.lock().fill(LAGGING);
     }
 
     /// The grace period for these round trips. It uses the shortest, to leave out queueing and retransmissions.

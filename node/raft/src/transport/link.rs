@@ -168,6 +168,11 @@ impl Link {
         self.latency.appends.median().max(self.latency.round_trips.median())
     }
 
+    /// Records that the node lacks committed entries. However fast it was, it completes no quorum now.
+    pub(crate) fn report_lag(&self) {
+        self.latency.appends.invalidate();
+    }
+
     pub(super) fn is_spare(&self) -> bool {
         self.latency.is_spare.load(Ordering::Relaxed)
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use everlog_common::net::Network as _;
 use everlog_proto::cluster::{self as proto, raft_message::Body};
-use everlog_raft::groups::TransferError;
-use everlog_raft::transport::Priority;
+use everlog_raft::groups::{Step, TransferError, transfer_all_leadership};
+use everlog_raft::transport::{LeaderZones, Priority, Source};
 use everlog_types::id::{NodeId, ShardId};
 
 use crate::harness::{Cluster, TIMEOUT};
@@ -84,6 +84,24 @@ fn a_leader_steps_down_when_the_target_of_its_transfer_dies() {
     let outcome = cluster.run(group.transfer_leader(NodeId::new(target)));
     assert!(!matches!(outcome, Err(TransferError::Silent { .. })), "the transfer has begun");
     assert!(cluster.propose_anywhere(0, "after").term > term);
+}
+
+/// openraft transfers the leadership of a removed leader once, to a voter of its choice.
+#[test]
+fn a_leader_that_has_removed_itself_is_replaced_although_its_successor_dies() {
+    for successor in [2, 3, 4] {
+        let mut cluster = Cluster::start(4, |config| config.raft.replicas = 5);
+        let (leader, term) = cluster.leader(1);
+        assert_eq!(leader, 1);
+
+        let others = Step::SetVoters([2, 3, 4].map(NodeId::new).into());
+        cluster.run(cluster.group(leader, 1).change_members(others, cluster.peers(leader))).expect("changed");
+        // The choice follows after 150 ms, and falls on a voter that has acknowledged the change.
+        cluster.run_for(Duration::from_millis(50));
+        cluster.kill(successor);
+
+        cluster.wait_until("another node is the leader", || cluster.leader(1).1 > term);
+    }
 }
 
 #[test]
@@ -216,4 +234,54 @@ fn leaders_gather_on_one_node_under_light_load() {
     cluster.run(cluster.group(1, 1).transfer_leader(NodeId::new(2))).expect("transferred");
     assert_eq!(cluster.leader(1).0, 2);
     cluster.wait_until("the shard has returned", || cluster.leader(1).0 == 1);
+}
+
+/// Balancing is off here. It would correct another choice only after seconds, and with a second pause.
+#[test]
+fn the_preferred_zone_takes_over_from_a_leader_that_stops_or_dies() {
+    for (preferred, is_killed) in [(2, false), (3, false), (2, true), (3, true)] {
+        let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
+        assert_eq!(cluster.leader(0).0, 1);
+        for id in cluster.ids() {
+            cluster.peers(id).set_leader_zones(LeaderZones(vec![[NodeId::new(preferred)].into()]));
+        }
+        cluster.run_for(Duration::from_secs(2));
+
+        if is_killed {
+            cluster.kill(1);
+        } else {
+            cluster.run(transfer_all_leadership(&cluster.node(1).groups, cluster.peers(1)));
+        }
+        assert_eq!(cluster.leader(0).0, preferred);
+    }
+}
+
+#[test]
+fn a_leader_leaves_its_zone_only_for_a_link_that_stays_broken() {
+    let mut cluster = Cluster::start(3, |config| (config.raft.shards, config.raft.balance_ms) = (1, 200));
+    for id in cluster.ids() {
+        cluster.peers(id).set_leader_zones(LeaderZones(vec![[NodeId::new(1)].into()]));
+    }
+    let returning = NodeId::new(3);
+    let route = |cluster: &Cluster, address| {
+        cluster
+            .run(async { cluster.peers(1).learn(returning, address, Source::Configuration) })
+            .expect("valid");
+    };
+
+    cluster.kill(3);
+    route(&cluster, "10.0.1.3:7333");
+    cluster.run_for(Duration::from_secs(10));
+    let before = cluster.leader(0);
+    assert_eq!(before.0, 1);
+
+    cluster.start_node(3);
+    cluster
+        .wait_until("the follower reaches it", || cluster.peers(2).up_for(returning, Duration::from_secs(1)));
+    route(&cluster, "10.0.0.3:7333");
+    cluster.run_for(Duration::from_secs(10));
+    assert_eq!(cluster.leader(0), before);
+
+    route(&cluster, "10.0.1.3:7333");
+    cluster.wait_until("the node that reaches all is the leader", || cluster.leader(0).0 == 2);
 }

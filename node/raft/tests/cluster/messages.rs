@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use everlog_common::metrics::KindLabel;
+use everlog_proto::cluster::{NodeReport, raft_message::Body};
+use everlog_raft::transport::Priority;
+use everlog_types::id::{NodeId, ShardId};
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, TIMEOUT};
 
 const SHARDS: u64 = 32;
 /// The time after which the messages that an election or an entry causes have been sent.
@@ -93,4 +96,23 @@ fn either_follower_makes_a_quorum() {
         cluster.run(cluster.group(leader, 1).read_index()).expect("confirmed");
         assert!(cluster.now() - began < Duration::from_millis(100));
     }
+}
+
+#[test]
+fn a_spare_gets_its_entries_in_batches() {
+    let cluster = quiet_cluster();
+    // A probe stands in for entries: it needs no disk, and so no simulated time.
+    let time_of_two = |node| {
+        let link = cluster.peers(1).link(node).expect("known");
+        let began = cluster.now();
+        for _ in 0..2 {
+            let probe = Body::Probe(NodeReport::default());
+            cluster.run(link.request(Priority::Entries, ShardId::METADATA, probe, TIMEOUT)).expect("a reply");
+        }
+        cluster.now() - began
+    };
+
+    let mut followers = [2, 3].map(NodeId::new);
+    followers.sort_by_key(|node| cluster.peers(1).is_spare(*node));
+    assert_eq!(followers.map(|node| time_of_two(node) >= Duration::from_millis(10)), [false, true]);
 }

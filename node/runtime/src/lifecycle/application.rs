@@ -20,10 +20,7 @@ use everlog_common::{
     net::{Network, OsNetwork},
 };
 use everlog_engine::shard::ShardMemory;
-use everlog_raft::{
-    groups::{Demand, Leadership},
-    transport,
-};
+use everlog_raft::{groups::Leadership, transport};
 use everlog_raft_store::Machine;
 use everlog_types::id::{ShardId, SlotId};
 use tokio::sync::watch;
@@ -152,7 +149,7 @@ impl Everlog {
         tasks.spawn("history limit", history_limit::wake_paused(context()));
         tasks.spawn("history repair", history_repair::run(context()));
         tasks.spawn("membership", reconciler.run(node.stopping.clone()));
-        tasks.spawn("leader zones", follow_leader_zones(context(), node.demand.clone()));
+        tasks.spawn("leader zones", follow_leader_zones(context()));
         tasks.spawn("lost tasks", matching::return_lost_tasks(context()));
         let backlogs =
             matching.clone().report_backlogs(node.memory.budget, node.memory.queue_percent.clone());
@@ -227,7 +224,7 @@ impl Application for Everlog {
         let initialized = initialized(view.clone(), self.bootstrap.clone());
         node.health.check("namespaces", initialized.clone());
         node.health.check("joined", membership::has_joined(view.clone(), node.config.node_id));
-        watch_health(&node, &view);
+        watch_health(&node, &view, self.dynamic());
 
         let Document { values, warnings, .. } = dynamic_config(&node.config)?;
         for warning in [warnings, node.config.security_warnings()].concat() {
@@ -404,7 +401,7 @@ impl Application for Everlog {
 }
 
 /// Adds the cluster health checks that depend on the cluster metadata.
-fn watch_health(node: &Node, view: &ClusterView) {
+fn watch_health(node: &Node, view: &ClusterView, dynamic: Arc<DynamicConfig>) {
     let groups = node.groups.clone();
     let peers = node.peers.clone();
     let cluster = view.clone();
@@ -417,7 +414,11 @@ fn watch_health(node: &Node, view: &ClusterView) {
     });
 
     let cluster = view.clone();
-    node.cluster_health.check("settings", move || settings::check_files(&cluster.borrow()));
+    node.cluster_health.check("settings", move || {
+        let cluster = cluster.borrow().clone();
+        settings::check_files(&cluster)?;
+        settings::check_leader_zones(&cluster, &dynamic.settings("").leader_zones)
+    });
 
     let cluster = view.clone();
     node.expiry.add(move || {
@@ -480,8 +481,8 @@ async fn follow_leader(
     }
 }
 
-/// Passes the nodes of the zones in `cluster.leaderZones` to leader balancing. Runs forever.
-async fn follow_leader_zones(context: NodeContext, demand: watch::Sender<Demand>) {
+/// Passes the nodes of the zones in `cluster.leaderZones` to the Raft layer. Runs forever.
+async fn follow_leader_zones(context: NodeContext) {
     let mut cluster = context.cluster.clone();
     // The settings are installed before the cluster's view changes.
     cluster.mark_changed();
@@ -493,6 +494,6 @@ async fn follow_leader_zones(context: NodeContext, demand: watch::Sender<Demand>
             members.map(|member| member.info.id).collect()
         };
         let zones = context.dynamic.settings("").leader_zones.iter().map(nodes_of).collect();
-        demand.send_modify(|demand| demand.zones = zones);
+        context.peers.set_leader_zones(transport::LeaderZones(zones));
     }
 }

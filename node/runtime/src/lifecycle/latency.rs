@@ -109,8 +109,8 @@ pub(super) async fn monitor(node: &Node) {
     let mut cpu = Samples::default();
     let mut disk = Disk::default();
     let mut peers = BTreeMap::<NodeId, Peer>::new();
-    let mut classifier = Classifier::new(node.config.raft.spread_load_percent);
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let mut classifier = Classifier::default();
+    let cores = cores();
     let mut is_idle = false;
 
     loop {
@@ -148,14 +148,20 @@ pub(super) async fn monitor(node: &Node) {
 
         // Task queues are on the leaders of their shards, so their memory is a reason to spread too.
         let load_percent = cpu_percent.max(node.memory.queue_percent.load(Ordering::Relaxed));
-        publish(node, own, load_percent, &peers);
+        let report = publish(node, own, load_percent, &peers);
 
-        let of_peers: Vec<u32> = peers.values().map(|peer| peer.report.load_percent).collect();
+        let of_peers: Vec<NodeReport> = peers.values().map(|peer| peer.report).collect();
         node.demand.send_modify(|demand| {
-            demand.load = classifier.observe(Instant::now(), load_percent, &of_peers);
+            demand.load = classifier.observe(Instant::now(), &report, &of_peers);
             demand.is_overloaded = node.admission.is_cluster_overloaded();
         });
     }
+}
+
+/// The cores that this process can use. A cpu limit may leave it less than one.
+fn cores() -> f64 {
+    let whole = std::thread::available_parallelism().map_or(1, usize::from) as f64;
+    platform::cpu_limit_cores().map_or(whole, |limit| limit.min(whole))
 }
 
 /// The cpu time that this process has used. Zero in a simulation, and where the system does not report it.
@@ -210,8 +216,9 @@ fn set_health(node: &Node, slowness: Option<&str>) {
     node.node_health.set(Cause::Slow, slowness.map(|why| (Grade::Unhealthy, why.to_owned())));
 }
 
-/// Offers this node's report to its peers, and passes what all reports say to its admission queue.
-fn publish(node: &Node, own: Latency, load_percent: u32, peers: &BTreeMap<NodeId, Peer>) {
+/// Offers this node's report to its peers, and passes what all reports say to its admission queue. Returns
+/// the report.
+fn publish(node: &Node, own: Latency, load_percent: u32, peers: &BTreeMap<NodeId, Peer>) -> NodeReport {
     // A commit does not wait for a node that is unhealthy.
     let healthy = || peers.values().filter(|peer| peer.report.is_healthy);
     let farthest = healthy().map(|peer| peer.round_trips.percentile(KEPT_SAMPLES, 10)).max();
@@ -226,6 +233,7 @@ fn publish(node: &Node, own: Latency, load_percent: u32, peers: &BTreeMap<NodeId
         has_backlog,
         is_overloaded,
         load_percent,
+        spread_load_percent: node.config.raft.spread_load_percent,
     };
     node.peers.set_report(report);
 
@@ -240,4 +248,5 @@ fn publish(node: &Node, own: Latency, load_percent: u32, peers: &BTreeMap<NodeId
     let of_peers =
         peers.values().map(|peer| conditions(peer.report)).fold(Conditions::default(), Conditions::or);
     node.admission.set_environment(of_peers, Duration::from_micros(base_micros).min(REPORT_KEPT));
+    report
 }

@@ -1,6 +1,6 @@
 //! Keeps the nodes' dynamic configuration equal: at startup, and when an operator changes it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use everlog_common::audit::on_behalf;
 use everlog_engine::{
@@ -139,4 +139,16 @@ pub fn check_files(cluster: &Cluster) -> Result<(), String> {
         "the [dynamic] section of nodes {nodes:?} does not apply, because another node's changed later; see \
          `everlog config list`, and restart them with the same section or none"
     ))
+}
+
+/// Fails if one of the zones in `cluster.leaderZones` has no member.
+pub fn check_leader_zones(cluster: &Cluster, zones: &[String]) -> Result<(), String> {
+    let existing: BTreeSet<&String> = cluster.active_members().map(|member| &member.info.zone).collect();
+    match zones.iter().find(|zone| !existing.contains(zone)) {
+        None => Ok(()),
+        Some(zone) => Err(format!(
+            "cluster.leaderZones names the zone {zone:?}, which has no member; the members are in {existing:?}. \
+             Correct the setting, or restart a node with that zone"
+        )),
+    }
 }

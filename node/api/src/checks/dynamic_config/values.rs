@@ -108,7 +108,9 @@ pub(super) fn schedule_limits(value: &Value) -> Result<ScheduleLimits, &'static 
 }
 
 pub(super) fn names(value: &Value) -> Result<Arc<[String]>, &'static str> {
-    serde_json::from_value::<Vec<String>>(value.clone()).map(Arc::from).map_err(|_| "a list of names")
+    serde_json::from_value::<Vec<String>>(value.clone())
+        .map(Arc::from)
+        .map_err(|_| r#"a list such as '["a", "b"]'"#)
 }
 
 pub(super) fn boolean(value: &Value) -> Result<bool, &'static str> {

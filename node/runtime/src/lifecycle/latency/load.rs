@@ -2,23 +2,24 @@
 
 use std::time::Duration;
 
+use everlog_proto::cluster::NodeReport;
 use everlog_raft::groups::Load;
 use tokio::time::Instant;
 
 /// No more cores count towards a node's capacity. Beyond them single tasks saturate, such as a connection to a peer.
-const CORES_MAX: usize = 4;
+const CORES_MAX: f64 = 4.0;
 /// A node is busy once it has been above the threshold for this long.
 const BUSY_AFTER: Duration = Duration::from_secs(3);
 /// After a node was busy, leaders do not gather for this long, since bursts tend to recur.
 const GATHER_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// The cpu time that a node with so many cores has used in an interval, in percent of its capacity.
-pub(super) fn cpu_percent(used: Duration, interval: Duration, cores: usize) -> u32 {
-    (100.0 * used.div_duration_f64(interval) / cores.clamp(1, CORES_MAX) as f64) as u32
+pub(super) fn cpu_percent(used: Duration, interval: Duration, cores: f64) -> u32 {
+    (100.0 * used.div_duration_f64(interval) / cores.min(CORES_MAX)) as u32
 }
 
+#[derive(Default)]
 pub(super) struct Classifier {
-    threshold_percent: u32,
     /// Since when this node has been above the threshold.
     above_since: Option<Instant>,
     /// Since when the busiest node has been.
@@ -28,27 +29,28 @@ pub(super) struct Classifier {
 }
 
 impl Classifier {
-    pub(super) fn new(threshold_percent: u32) -> Classifier {
-        Classifier { threshold_percent, above_since: None, any_above_since: None, busy_at: None }
-    }
+    /// Takes the latest reports of this node and of its peers.
+    pub(super) fn observe(&mut self, now: Instant, own: &NodeReport, peers: &[NodeReport]) -> Load {
+        // With a threshold for each node, one would gather the leaders that another spreads.
+        let healthy = peers.iter().filter(|peer| peer.is_healthy);
+        let threshold = healthy.map(|peer| peer.spread_load_percent).fold(own.spread_load_percent, u32::min);
+        let loads = || peers.iter().map(|peer| peer.load_percent);
 
-    /// Takes the load of this node and of its peers, each in percent of its capacity.
-    pub(super) fn observe(&mut self, now: Instant, own: u32, peers: &[u32]) -> Load {
         let is_busy = |since: &mut Option<Instant>, percent: u32| {
-            *since = (percent >= self.threshold_percent).then(|| since.unwrap_or(now));
+            *since = (percent >= threshold).then(|| since.unwrap_or(now));
             since.is_some_and(|since| now >= since + BUSY_AFTER)
         };
 
-        if is_busy(&mut self.any_above_since, peers.iter().copied().fold(own, u32::max)) {
+        if is_busy(&mut self.any_above_since, loads().fold(own.load_percent, u32::max)) {
             self.busy_at = Some(now);
         }
-        if is_busy(&mut self.above_since, own) {
+        if is_busy(&mut self.above_since, own.load_percent) {
             return Load::Heavy;
         }
 
-        let total = peers.iter().copied().fold(own, u32::saturating_add);
+        let total = loads().fold(own.load_percent, u32::saturating_add);
         let was_busy = self.busy_at.is_some_and(|at| now < at + GATHER_AFTER);
-        if total < self.threshold_percent && !was_busy { Load::Light } else { Load::Moderate }
+        if total < threshold && !was_busy { Load::Light } else { Load::Moderate }
     }
 }
 
@@ -56,12 +58,30 @@ impl Classifier {
 mod tests {
     use super::*;
 
+    fn report(load_percent: u32) -> NodeReport {
+        NodeReport { load_percent, spread_load_percent: 60, is_healthy: true, ..NodeReport::default() }
+    }
+
+    #[test]
+    fn the_lowest_threshold_of_the_healthy_nodes_applies() {
+        let load_beside = |peer| {
+            let mut classifier = Classifier::default();
+            let began = Instant::now();
+            classifier.observe(began, &report(20), &[peer]);
+            classifier.observe(began + BUSY_AFTER, &report(20), &[peer])
+        };
+
+        assert_eq!(load_beside(report(5)), Load::Light);
+        assert_eq!(load_beside(NodeReport { spread_load_percent: 0, ..report(5) }), Load::Heavy);
+        assert_eq!(load_beside(NodeReport::default()), Load::Light, "the peer is starting");
+    }
+
     #[test]
     fn leaders_spread_soon_and_gather_late() {
-        let mut classifier = Classifier::new(60);
+        let mut classifier = Classifier::default();
         let began = Instant::now();
         let mut at = |second, own, peers: [u32; 2]| {
-            classifier.observe(began + Duration::from_secs(second), own, &peers)
+            classifier.observe(began + Duration::from_secs(second), &report(own), &peers.map(report))
         };
 
         assert_eq!(at(0, 30, [10, 10]), Load::Light);
@@ -81,6 +101,6 @@ mod tests {
     #[test]
     fn a_large_machine_counts_as_four_cores() {
         let second = Duration::from_secs(1);
-        assert_eq!([1, 2, 64].map(|cores| cpu_percent(second, second, cores)), [100, 50, 25]);
+        assert_eq!([0.5, 1.0, 2.0, 64.0].map(|cores| cpu_percent(second, second, cores)), [200, 100, 50, 25]);
     }
 }
