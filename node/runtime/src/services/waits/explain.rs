@@ -29,7 +29,11 @@ use futures::{FutureExt as _, future::BoxFuture};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{gather, limits, problems, rejections, workers};
+use super::{
+    gather, limits,
+    problems::{self, WITHOUT_QUEUES},
+    rejections, workers,
+};
 use crate::drivers::{
     barrier,
     context::NodeContext,
@@ -310,7 +314,7 @@ impl<'a> Walk<'a> {
             let shards: Vec<_> = self.context.router.shards().collect();
             let namespace_ids = BTreeSet::from([self.namespace.id.clone()]);
             let (groups, _) =
-                problems::gather_groups(self.context, &shards, &namespace_ids, Duration::MAX, &[]).await;
+                problems::gather_groups(self.context, &shards, &namespace_ids, WITHOUT_QUEUES, &[]).await;
             self.holders = Some(groups.holders(&self.namespace.id));
         }
         self.holders.as_deref().unwrap_or_default()

@@ -33,6 +33,8 @@ use crate::drivers::{
 };
 
 const METRICS_INTERVAL: Duration = Duration::from_secs(15);
+/// A minimum age that no queue reaches. The search then reads only the index, whatever the number of queues.
+pub(super) const WITHOUT_QUEUES: Duration = Duration::MAX;
 
 /// Requests the problems of a shard's entities, and of the task queues that it owns.
 #[derive(Debug, Serialize, Deserialize)]
@@ -171,6 +173,10 @@ async fn find(
         if namespace_ids.contains(quarantine.entity.named().1) {
             found.add_quarantine(&quarantine);
         }
+    }
+
+    if min_age == WITHOUT_QUEUES {
+        return Ok(found);
     }
 
     let mut queues = Found::default();
