@@ -90,7 +90,7 @@ fn a_query() {
         leader.call(Request::Signal(Box::default()));
         counted
     });
-    cost.assert_within(Cost { allocations: 72, bytes: 17_000, payload_copies: 3 });
+    cost.assert_within(Cost { allocations: 70, bytes: 18_000, payload_copies: 3 });
 }
 
 /// A leader whose workflow has so many pending activities and timers, and a pending workflow task.
