@@ -111,6 +111,7 @@ fn imported_run_continues_as_it_would_at_its_source() {
         (parent, "terminate w"),
         (&*format!("{parent}; signal w go; take w; finish w; reset w 13"), "take c; finish c complete"),
         ("start w; pause-workflow w; signal w go", "unpause-workflow w; take w"),
+        (activity, "query w state by=a; query w state by=b; take-query w; answer-query w shared"),
     ] {
         // The two clocks agree.
         let waited = before.find("wait").map_or("", |at| &before[at..]);
