@@ -5,7 +5,9 @@
 //! work that one node admits raises the latency on all, and so displaces their new work.
 //!
 //! A target is *tight*, a few times the latency of an idle cluster, for all work while several namespaces are active,
-//! and for new work while an overload has left running work with a backlog.
+//! and for new work while an overload has left running work with a backlog. If one of several namespaces overloads the
+//! cluster, the target of new work is *strict*: the tight one without its fixed slack, which on a fast machine is the
+//! time of several calls. Running work keeps the slack, because it would complete only half as much without it.
 
 use std::time::Duration;
 
@@ -14,8 +16,9 @@ use tokio::time::Instant;
 
 use super::work::{Priority, Work};
 
-/// The tight target is this many times the base latency, plus [`TIGHT_SLACK`] for computing.
+/// The strict target is this many times the base latency.
 const BASE_FACTOR: u32 = 3;
+/// The tight target exceeds the strict one by this, for computing.
 const TIGHT_SLACK: Duration = Duration::from_millis(4);
 /// The loose targets exceed the tight one by this. Both are well below an election timeout.
 const LOOSE_SLACK: Duration = Duration::from_millis(400);
@@ -242,8 +245,12 @@ impl Limits {
         self.own_conditions(now).or(self.of_peers)
     }
 
+    fn strict_target(&self) -> Duration {
+        BASE_FACTOR * self.base_latency
+    }
+
     fn tight_target(&self) -> Duration {
-        BASE_FACTOR * self.base_latency + TIGHT_SLACK
+        self.strict_target() + TIGHT_SLACK
     }
 
     fn set_targets(&mut self, now: Instant) {
@@ -256,8 +263,11 @@ impl Limits {
             self.all.drop_unused(SHARED_IDLE_SEATS_MAX);
         }
 
-        // A backlog alone only shows that workers are few, and it may be that of another namespace.
-        let yields = conditions.has_backlog && conditions.is_overloaded && !conditions.is_shared;
-        self.new.target = if yields { tight } else { tight + NEW_LOOSE_SLACK };
+        self.new.target = match conditions {
+            Conditions { is_overloaded: true, is_shared: true, .. } => self.strict_target(),
+            // A backlog alone only shows that workers are few.
+            Conditions { is_overloaded: true, has_backlog: true, .. } => tight,
+            _ => tight + NEW_LOOSE_SLACK,
+        };
     }
 }

@@ -95,7 +95,7 @@ impl<W: Waiter> Scheduler<W> {
         let namespace = self.namespaces.get(&work.namespace_id).unwrap_or(&idle);
 
         let overtakes = namespace.queues[..=work.priority as usize].iter().any(Option::is_some);
-        if overtakes || !namespace.is_within_limits(work.priority, &mut self.limits) {
+        if overtakes || !namespace.is_within_limits(work.priority, self.held, &mut self.limits) {
             return None;
         }
         self.has_seat_for(&work.namespace_id, 1).then(|| self.grant(work.clone()))
@@ -142,7 +142,7 @@ impl<W: Waiter> Scheduler<W> {
             }
 
             let namespace = self.namespaces.get_mut(&namespace_id).expect("a ready namespace is known");
-            let Some((work, waiter, since)) = namespace.pop(&mut self.limits, now) else {
+            let Some((work, waiter, since)) = namespace.pop(self.held, &mut self.limits, now) else {
                 self.update(&namespace_id);
                 continue;
             };
@@ -187,7 +187,8 @@ impl<W: Waiter> Scheduler<W> {
     fn update(&mut self, namespace_id: &NamespaceId) {
         let namespace = self.namespaces.get_mut(namespace_id).expect("only a known namespace changes");
         let mut waiting = Priority::ALL.into_iter().filter(|it| namespace.queues[*it as usize].is_some());
-        let is_ready = waiting.any(|priority| namespace.is_within_limits(priority, &mut self.limits));
+        let is_ready =
+            waiting.any(|priority| namespace.is_within_limits(priority, self.held, &mut self.limits));
 
         let held = namespace.held();
         if is_ready && namespace.rank.is_some_and(|(ranked, _)| ranked == held) {
@@ -235,14 +236,16 @@ impl<W: Waiter> Namespace<W> {
     }
 
     /// Whether the seats that the namespace holds allow more work of a priority.
-    fn is_within_limits(&self, priority: Priority, limits: &mut Limits) -> bool {
+    fn is_within_limits(&self, priority: Priority, held_by_all: usize, limits: &mut Limits) -> bool {
         // Slow background work must not keep new work waiting.
         let held = match priority {
             Priority::Heartbeat | Priority::Finish | Priority::Continue => 0,
             Priority::New => self.held[priority as usize],
             Priority::Background => self.held_by_new_work(),
         };
-        if held >= limits.new.seats() {
+        // The limit also falls if the work of other namespaces causes the latency. That must not take this one's share.
+        let held_by_others = held_by_all - self.held();
+        if held >= limits.new.seats() && held > held_by_others {
             limits.new.observe_reached();
             return false;
         }
@@ -259,12 +262,12 @@ impl<W: Waiter> Namespace<W> {
     }
 
     /// Removes the waiter whose turn it is. Returns `None` if there is none, or if it has gone.
-    fn pop(&mut self, limits: &mut Limits, now: Instant) -> Option<(Work, W, Instant)> {
+    fn pop(&mut self, held_by_all: usize, limits: &mut Limits, now: Instant) -> Option<(Work, W, Instant)> {
         let order = |priority: Priority| {
             let queue = self.queues[priority as usize].as_ref()?;
             // Starved priorities go first, in the order in which they became so.
             let starved_at = now.min(queue.served_at + STARVED_AFTER);
-            self.is_within_limits(priority, limits).then_some((starved_at, priority))
+            self.is_within_limits(priority, held_by_all, limits).then_some((starved_at, priority))
         };
         let (_, priority) = Priority::ALL.into_iter().filter_map(order).min()?;
 

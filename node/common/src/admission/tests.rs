@@ -88,6 +88,17 @@ async fn one_namespace_uses_the_whole_cluster_until_another_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backfill_delays_another_namespace_in_proportion_on_a_fast_machine() {
+    let cluster = Cluster::new();
+    cluster.queue.set_environment(Conditions { is_shared: true, ..Conditions::default() }, MILLISECOND);
+    let backfill = cluster.flood("backfill", Priority::New, 2_000);
+    assert_eq!(rates([&backfill]).await, [1_000]);
+
+    let latency = cluster.worst_latency("shop", Priority::New).await;
+    assert!(latency <= 5 * MILLISECOND, "{latency:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_sudden_burst_does_not_take_the_seats_that_were_idle() {
     let cluster = Cluster::new();
     cluster.worst_latency("shop", Priority::New).await;
