@@ -59,11 +59,12 @@ class Account:
 
 
 def evict(directory):
-    """Drops the files from the page cache."""
+    """Drops the files from the page cache. The node may delete files and directories meanwhile."""
     os.sync()
-    for path in pathlib.Path(directory).rglob("*"):
-        with contextlib.suppress(FileNotFoundError, IsADirectoryError), open(path, "rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError), open(os.path.join(parent, name), "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 async def read_seconds(handle, directory):
