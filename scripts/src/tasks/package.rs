@@ -45,6 +45,11 @@ const EXCLUDED: [&str; 7] = [
     "protox",
 ];
 
+struct Crate {
+    name: String,
+    version: String,
+}
+
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let is_full = match arguments {
         [] => true,
@@ -59,7 +64,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     output(&mut workspace.cargo(["fetch"]))?;
 
     let (crates, project, target) = (root.join("crates"), root.join("project"), root.join("target"));
-    let patches = unpack(workspace, &root, &crates)?;
+    let published = published_crates(workspace)?;
+    let patches = unpack(workspace, &published, &root, &crates)?;
     new_project(workspace, &patches)?.write(&project)?;
     let offline = |dir: &Path, arguments: &[&str]| {
         let mut cargo = cargo_in(workspace, &target, arguments);
@@ -75,28 +81,43 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     if is_full {
         let mut rustdoc = offline(&crates, &["doc", "--workspace", "--no-deps"]);
         without_warnings(rustdoc.env("RUSTDOCFLAGS", RUSTDOC_FLAGS))?;
-        verify(workspace, &root)?;
+        verify(workspace, &published, &root)?;
         tally.passed += 2;
     }
     Ok(tally)
 }
 
-/// Packages the published crates, and unpacks them into a workspace in `crates`. Returns the `[patch]` table that puts
-/// them in the place of the registry, for a manifest in that directory or in a sibling.
-fn unpack(workspace: &Workspace, root: &Path, crates: &Path) -> Result<String> {
-    let (packed, unpacked) = (empty_dir(root.join("packed"))?, empty_dir(root.join("unpacked"))?);
-    let mut package = cargo_in(workspace, &packed, &["package", "--workspace", "--allow-dirty"]);
-    without_warnings(package.args(["--offline", "--no-verify", "--exclude-lockfile"]))?;
-
+fn published_crates(workspace: &Workspace) -> Result<Vec<Crate>> {
     let metadata = output(&mut workspace.cargo(["metadata", "--no-deps", "--format-version=1"]))?;
     let metadata: Value = serde_json::from_str(&metadata)?;
     let packages = metadata["packages"].as_array().context("cargo metadata lists no packages")?;
-    let (mut members, mut patches) = (Vec::new(), "[patch.crates-io]\n".to_owned());
+
+    let mut published = Vec::new();
     // `publish` lists the allowed registries, and is null if all are.
     for package in packages.iter().filter(|package| package["publish"].is_null()) {
         let field = |key: &str| package[key].as_str().with_context(|| format!("a package has no {key}"));
-        let name = field("name")?;
-        let dir = format!("{name}-{}", field("version")?);
+        published.push(Crate { name: field("name")?.to_owned(), version: field("version")?.to_owned() });
+    }
+    Ok(published)
+}
+
+/// `cargo package` for the given crates. `--workspace` would include the others, whose dependencies need no version.
+fn cargo_package(workspace: &Workspace, published: &[Crate], target: &Path) -> Command {
+    let mut cargo = cargo_in(workspace, target, &["package", "--allow-dirty"]);
+    cargo.args(published.iter().map(|it| format!("--package={}", it.name)));
+    cargo
+}
+
+/// Packages the published crates, and unpacks them into a workspace in `crates`. Returns the `[patch]` table that puts
+/// them in the place of the registry, for a manifest in that directory or in a sibling.
+fn unpack(workspace: &Workspace, published: &[Crate], root: &Path, crates: &Path) -> Result<String> {
+    let (packed, unpacked) = (empty_dir(root.join("packed"))?, empty_dir(root.join("unpacked"))?);
+    let mut package = cargo_package(workspace, published, &packed);
+    without_warnings(package.args(["--offline", "--no-verify", "--exclude-lockfile"]))?;
+
+    let (mut members, mut patches) = (Vec::new(), "[patch.crates-io]\n".to_owned());
+    for Crate { name, version } in published {
+        let dir = format!("{name}-{version}");
         let archive = packed.join(format!("package/{dir}.crate"));
         output(Command::new("tar").arg("-xzf").arg(archive).current_dir(&unpacked))?;
         for document in DOCUMENTS {
@@ -160,12 +181,12 @@ fn dependencies(tree: &str) -> Tally {
     tally
 }
 
-/// Runs `cargo package --workspace` with verification.
-fn verify(workspace: &Workspace, root: &Path) -> Result<()> {
+/// Runs `cargo package` with verification.
+fn verify(workspace: &Workspace, published: &[Crate], root: &Path) -> Result<()> {
     // Cargo caches the sources of our crates by build directory and version. In a directory that was used before, it
     // would compile each crate against the old code of the others.
     let target = empty_dir(root.join("verify"))?.join(UNIX_EPOCH.elapsed()?.as_millis().to_string());
-    without_warnings(&mut cargo_in(workspace, &target, &["package", "--workspace", "--allow-dirty"]))?;
+    without_warnings(&mut cargo_package(workspace, published, &target))?;
     Ok(fs::remove_dir_all(target)?)
 }
 
