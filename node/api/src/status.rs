@@ -163,7 +163,7 @@ pub fn unimplemented(message: impl std::fmt::Display, instead: &str) -> Status {
     Status::unimplemented(format!("{message} (Everlog: {instead})"))
 }
 
-/// Like [`unimplemented`], for a feature that a key of the dynamic configuration enables.
+/// Like [`unimplemented()`], for a feature that a key of the dynamic configuration enables.
 pub fn disabled(message: impl std::fmt::Display, key: &str) -> Status {
     unimplemented(message, &format!("enable it with `everlog config set {key} true`"))
 }

@@ -12,6 +12,8 @@
 //!   and its request id is deterministic.
 //! - Only the leader evaluates calendars. Replicas apply the recorded results.
 //! - The computation per transaction is bounded, whatever the specification.
+//!
+//! [`record`]: everlog_state::schedule::record
 
 mod calendar;
 pub mod cron;

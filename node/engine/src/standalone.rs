@@ -6,6 +6,10 @@
 //!
 //! Activity retries and timeouts, and Nexus calls, reuse the code in [`crate::workflow`], which does not depend on this
 //! module.
+//!
+//! [`record`]: everlog_state::standalone::record
+//! [`state`]: everlog_state::standalone::state
+//! [`state::Body`]: everlog_state::standalone::state::Body
 
 pub mod activity;
 pub mod callback;

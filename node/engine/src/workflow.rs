@@ -4,6 +4,10 @@
 //! decides each [`request`] against that state ([`decide`]) in a [`transaction`], which yields new records. Pending
 //! tasks and outgoing messages are computed from the state ([`pending`], [`message`]), so a new leader needs no
 //! recovery step. State that may be lost in a leader change is in [`leader_state`].
+//!
+//! [`execution`]: everlog_state::workflow::execution
+//! [`record`]: everlog_state::workflow::record
+//! [`apply`]: everlog_state::workflow::apply
 
 pub(crate) mod clock_rollback;
 pub mod decide;

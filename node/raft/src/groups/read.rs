@@ -1,6 +1,6 @@
 //! Linearizable reads, with a read index.
 //!
-//! The leader notes its commit index, and then sends a [heartbeat](super::heartbeat). If a quorum confirms it, no later
+//! The leader notes its commit index, and then sends a [heartbeat]. If a quorum confirms it, no later
 //! leader was elected before the read began. No clock takes part in that conclusion.
 
 use std::time::Duration;

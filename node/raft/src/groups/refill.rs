@@ -2,7 +2,7 @@
 //!
 //! The replica's vote and log are intact, so it stays a full member of its group. It gives up the leadership, and
 //! reports its condition in its status. A leader whose own rows are intact then sends it a
-//! [snapshot](super::snapshot), which replaces only its rows.
+//! [snapshot], which replaces only its rows.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
