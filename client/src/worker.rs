@@ -72,6 +72,7 @@ const SHUTDOWN_CALL_MAX: Duration = Duration::from_secs(2);
 pub struct Worker {
     client: Client,
     queue: String,
+    instance: String,
     registry: Registry,
     /// The registry came from the caller, who may add to it later.
     is_shared: bool,
@@ -148,6 +149,7 @@ impl Worker {
         Self {
             client: client.clone(),
             queue: queue.into(),
+            instance: uuid::Uuid::new_v4().simple().to_string(),
             registry: Registry::new(),
             is_shared: false,
             duplicate: None,
@@ -383,6 +385,12 @@ impl Worker {
         self
     }
 
+    /// For `everlog-testing`: the `worker_instance_key` in the polls of this worker.
+    #[doc(hidden)]
+    pub fn instance_key(&self) -> &str {
+        &self.instance
+    }
+
     /// Runs until SIGINT or SIGTERM, then shuts down gracefully as [`Worker::run_until`] does.
     #[doc = example!("worker.workflow(order).activity(charge).run().await?;")]
     pub async fn run(self) -> Result<(), WorkerError> {
@@ -475,7 +483,7 @@ impl Worker {
             self.cache,
         )?;
 
-        let instance = uuid::Uuid::new_v4().simple().to_string();
+        let instance = self.instance;
         let sticky_queue = (self.cache.runs > 0).then(|| format!("{}-{instance}", self.queue));
         Ok(Arc::new(Shared {
             client: self.client,

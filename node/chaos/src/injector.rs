@@ -7,6 +7,8 @@ mod activities;
 mod clients;
 mod outages;
 mod polls;
+#[cfg(test)]
+mod tests;
 mod workflow_tasks;
 
 use std::{

@@ -29,6 +29,11 @@ pub trait Target: Send + Sync + 'static {
     /// Resolves when the workers are dead.
     fn kill_workers(&self) -> BoxFuture<'_, ()>;
 
+    /// Whether the worker with this instance key is known to be dead. Its last polls may arrive after its death.
+    fn has_killed(&self, _instance_key: &str) -> bool {
+        false
+    }
+
     fn start_workers(&self);
 
     /// Deploys the code for [`Kind::NextRelease`].

@@ -78,6 +78,10 @@ impl Target for Embedded {
         })
     }
 
+    fn has_killed(&self, instance_key: &str) -> bool {
+        self.workers().is_some_and(|workers| workers.has_killed(instance_key))
+    }
+
     fn start_workers(&self) {
         if let Some(workers) = self.workers() {
             workers.restart();

@@ -26,10 +26,17 @@ pub(crate) struct Workers {
     state: Mutex<State>,
 }
 
+struct Running {
+    task: JoinHandle<()>,
+    instance_key: String,
+}
+
 #[derive(Default)]
 struct State {
-    running: Option<JoinHandle<()>>,
+    running: Option<Running>,
     is_killed: bool,
+    /// The instance keys of the workers that have been killed.
+    killed: HashSet<String>,
     /// Creates the dependencies that die with the worker.
     memory: Vec<Registration>,
     /// The functions that have been registered under each workflow type name.
@@ -109,12 +116,14 @@ impl Workers {
             .on_error(move |problem| watchdog.print(problem))
             .under_test(self.watchdog.clone());
 
+        let instance_key = worker.instance_key().to_owned();
         let watchdog = Arc::clone(&self.watchdog);
-        state.running = Some(tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             if let Err(error) = worker.run_until(std::future::pending()).await {
                 watchdog.fail(&error.to_string());
             }
-        }));
+        });
+        state.running = Some(Running { task, instance_key });
     }
 
     /// Drops the worker with its cache and its running activities, as a crash would.
@@ -124,11 +133,16 @@ impl Workers {
             state.is_killed = true;
             state.running.take()
         };
-        if let Some(running) = running {
-            running.abort();
+        if let Some(Running { task, instance_key }) = running {
+            self.state().killed.insert(instance_key);
+            task.abort();
             // It reports its cancellation.
-            let _ = running.await;
+            let _ = task.await;
         }
+    }
+
+    pub(crate) fn has_killed(&self, instance_key: &str) -> bool {
+        self.state().killed.contains(instance_key)
     }
 
     pub(crate) fn restart(&self) {

@@ -101,7 +101,9 @@ impl Injector {
         };
         let queue =
             Queue::new(&poll.namespace, poll.task_queue, TaskQueueType::Workflow, poll.deployment_options);
-        let Some((generation, _open)) = self.begin_poll(&queue, call).await else { return empty() };
+        let Some((generation, _open)) = self.begin_poll(&queue, &poll.worker_instance_key, call).await else {
+            return empty();
+        };
 
         let mut task = self.take_parked(&queue);
         if task.is_none() {
@@ -136,7 +138,9 @@ impl Injector {
         let options = poll.deployment_options.clone();
         let queue = Queue::new(&poll.namespace, poll.task_queue.clone(), TaskQueueType::Activity, options);
         self.await_dispatch().await;
-        let Some((generation, open)) = self.begin_poll(&queue, call).await else { return empty() };
+        let Some((generation, open)) = self.begin_poll(&queue, &poll.worker_instance_key, call).await else {
+            return empty();
+        };
 
         poll.worker_instance_key = activity_key(&poll.worker_instance_key, generation);
         let mut forwarded = self.forward_poll(&call.with(&poll));
@@ -193,8 +197,14 @@ impl Injector {
     /// Returns the generation of the workers, and a guard that counts the poll as open.
     ///
     /// A poll that arrives while the workers are being killed waits for that, and gets `None`. Its connection may
-    /// outlast its worker for a moment, and a worker that is alive polls again.
-    async fn begin_poll(&self, queue: &Queue, call: &Call) -> Option<(u64, impl Send + use<>)> {
+    /// outlast its worker for a moment, and a worker that is alive polls again. A later poll of a worker that is
+    /// known to be dead gets `None` too.
+    async fn begin_poll(
+        &self,
+        queue: &Queue,
+        instance_key: &str,
+        call: &Call,
+    ) -> Option<(u64, impl Send + use<>)> {
         let generation = self.update(|State { polls, .. }| {
             if polls.is_suspended {
                 return None;
@@ -219,6 +229,11 @@ impl Injector {
                 state.polls.open.remove(&queue);
             }
         });
+
+        // Only now, so that a worker that is killed after this check has a poll of an earlier generation.
+        if self.0.target.has_killed(instance_key) {
+            return None;
+        }
         Some((generation, open))
     }
 
@@ -298,64 +313,4 @@ impl Injector {
 /// The instance key in a worker's activity polls. Its own would also end its other polls, and every later one.
 fn activity_key(worker_instance_key: &str, generation: u64) -> String {
     format!("{worker_instance_key}/activities/{generation}")
-}
-
-#[cfg(test)]
-mod tests {
-    use std::{
-        pin::pin,
-        sync::Arc,
-        time::{Duration, SystemTime},
-    };
-
-    use futures::FutureExt as _;
-    use tonic::{Request, transport::Endpoint};
-
-    use super::*;
-    use crate::{Failover, Injected, NodeFailure, Plan, Target, Timing};
-
-    /// The target of an injector without faults.
-    struct Untouched;
-
-    impl Target for Untouched {
-        fn now(&self) -> SystemTime {
-            SystemTime::now()
-        }
-
-        fn report(&self, _: Injected) {}
-
-        fn suggest_continue_as_new(&self, _: Option<i64>) {}
-
-        fn is_healthy(&self) -> BoxFuture<'_, bool> {
-            async { true }.boxed()
-        }
-
-        fn fail_node<'a>(&'a self, _: NodeFailure<'a>) -> BoxFuture<'a, Failover> {
-            unreachable!("the plan is empty")
-        }
-
-        fn kill_workers(&self) -> BoxFuture<'_, ()> {
-            unreachable!("the plan is empty")
-        }
-
-        fn start_workers(&self) {}
-    }
-
-    /// It would pass for the poll of a new worker, and take a task with it.
-    #[tokio::test]
-    async fn the_last_poll_of_a_killed_worker_reaches_no_node() {
-        let node = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
-        let any = Duration::from_secs(1);
-        let timing = Timing { retry: any, delay: any, overtake: any, worker_restart: any, failover: any };
-        let injector = Injector::new(vec![node], Arc::new(Untouched), Plan::exactly(1, &[]), timing);
-        let call = Call::new("PollActivityTaskQueue".to_owned(), Request::new(Bytes::new()));
-
-        injector.suspend_polls();
-        let mut poll = pin!(injector.poll_activity_task(&call));
-        assert!(poll.as_mut().now_or_never().is_none());
-
-        injector.resume_polls();
-        assert!(matches!(poll.as_mut().now_or_never(), Some(Ok(response)) if response.is_empty()));
-        assert!(injector.state().polls.have_ended());
-    }
 }

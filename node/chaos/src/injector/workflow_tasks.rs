@@ -86,7 +86,9 @@ impl Injector {
             return self.forward(call).await;
         };
         let Some(task) = self.state().workflow_tasks.remove(&request.task_token) else {
-            return self.forward(call).await;
+            // The task is being taken back from a dead worker, but this call may reach the node first.
+            request_no_tasks(&mut request);
+            return self.forward(&call.with(&request)).await;
         };
 
         for attributes in request.commands.iter().flat_map(|command| &command.attributes) {
@@ -160,17 +162,15 @@ impl Injector {
         let drops_cache = evicts || faults.contains(&Kind::NextRelease);
         let loses_response = drops_cache || self.state().polls.generation != task.generation;
         if loses_response {
-            request.sticky_attributes = None;
-            request.return_new_workflow_task = false;
+            request_no_tasks(request);
         }
 
         let now = self.now();
         self.update(|state| state.work.apply(&task.key, &request.commands, now));
-        // An eager activity is inside the response. It would be lost with it, and its start could not be held back.
+        // The start of an eager activity could not be held back.
         for attributes in request.commands.iter_mut().flat_map(|command| &mut command.attributes) {
             if let Attributes::ScheduleActivityTaskCommandAttributes(it) = attributes {
-                it.request_eager_execution &=
-                    !loses_response && !self.disturbs_start(&task.key, &it.activity_id);
+                it.request_eager_execution &= !self.disturbs_start(&task.key, &it.activity_id);
             }
         }
 
@@ -360,6 +360,17 @@ impl Injector {
 /// eviction would repeat.
 fn is_idle(request: &RespondWorkflowTaskCompletedRequest) -> bool {
     ending(&request.commands).is_none() && !request.force_create_new_workflow_task
+}
+
+/// Keeps all tasks out of the response and off the worker's sticky queue, where they would have to time out.
+fn request_no_tasks(request: &mut RespondWorkflowTaskCompletedRequest) {
+    request.sticky_attributes = None;
+    request.return_new_workflow_task = false;
+    for attributes in request.commands.iter_mut().flat_map(|command| &mut command.attributes) {
+        if let Attributes::ScheduleActivityTaskCommandAttributes(it) = attributes {
+            it.request_eager_execution = false;
+        }
+    }
 }
 
 fn task_not_found(why: &str) -> Status {
