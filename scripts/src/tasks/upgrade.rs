@@ -4,8 +4,9 @@
 //! tree to a build with [`NEXT_RELEASE`], which adds a stored field and changes derived rows.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use anyhow::{Result, bail};
@@ -13,13 +14,16 @@ use anyhow::{Result, bail};
 use crate::{process::output, tally::Tally, tasks::cluster::campaign, tools, workspace::Workspace};
 
 const NEXT_RELEASE: &str = "tests/next-release.patch";
+/// The directory of the Git repository with the releases, if the workspace is a copy without its history.
+const REPOSITORY_VARIABLE: &str = "EVERLOG_REPOSITORY";
 
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     if !arguments.is_empty() && arguments != ["--short"] {
         bail!("usage: cargo x upgrade [--short]");
     }
     let mut tally = Tally::default();
-    let tags = output(workspace.command("git").args(["tag", "--merged", "HEAD", "--sort=-version:refname"]))?;
+    let tags =
+        output(git_in_repository(workspace).args(["tag", "--merged", "HEAD", "--sort=-version:refname"]))?;
     match tags.lines().find(|tag| tag.starts_with('v') && !tag.contains('-')) {
         Some(tag) => {
             let released = build_release(workspace, tag)?;
@@ -37,9 +41,17 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     Ok(tally)
 }
 
+fn git_in_repository(workspace: &Workspace) -> Command {
+    let mut git = workspace.command("git");
+    if let Some(repository) = env::var_os(REPOSITORY_VARIABLE) {
+        git.current_dir(repository);
+    }
+    git
+}
+
 /// Builds the server of a tagged commit, once.
 fn build_release(workspace: &Workspace, tag: &str) -> Result<PathBuf> {
-    let commit = output(workspace.command("git").args(["rev-list", "--max-count=1", tag]))?;
+    let commit = output(git_in_repository(workspace).args(["rev-list", "--max-count=1", tag]))?;
     let checkout = Workspace { root: workspace.path("target/upgrade").join(commit.trim()) };
     let binary = checkout.path("everlog");
     println!("    upgrading from {tag}, commit {}", commit.trim());
@@ -48,7 +60,7 @@ fn build_release(workspace: &Workspace, tag: &str) -> Result<PathBuf> {
             fs::remove_dir_all(&checkout.root)?;
         }
         output(
-            workspace.command("git").args(["clone", "--quiet", "--branch", tag, "."]).arg(&checkout.root),
+            git_in_repository(workspace).args(["clone", "--quiet", "--branch", tag, "."]).arg(&checkout.root),
         )?;
         build(workspace, &checkout, &binary)?;
     }
