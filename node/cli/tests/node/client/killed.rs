@@ -17,6 +17,9 @@ const QUEUE: &str = "EVERLOG_TEST_WORKER_QUEUE";
 const LEDGER: &str = "EVERLOG_TEST_WORKER_LEDGER";
 const SUBSCRIPTIONS: usize = 100;
 const KILLS: usize = 5;
+/// After this many charges a subscription only waits for changes. Endless charges would saturate a slow machine, and
+/// starve the test's own calls.
+const CHARGES_MAX: u64 = 20;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Subscription {
@@ -49,7 +52,9 @@ async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<u64> {
     'paying: loop {
         cx.call(charge, (sub.customer, sub.cents)).await?;
         sub.charges += 1;
-        let mut due = cx.sleep(Duration::from_secs(1));
+        let period =
+            if sub.charges < CHARGES_MAX { Duration::from_secs(1) } else { Duration::from_hours(24) };
+        let mut due = cx.sleep(period);
         loop {
             cx.publish(&sub);
             select! { cx;
