@@ -14,7 +14,7 @@ pub struct RaftMessage {
     pub group: u64,
     #[prost(
         oneof = "raft_message::Body",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
     )]
     pub body: ::core::option::Option<raft_message::Body>,
 }
@@ -51,6 +51,10 @@ pub mod raft_message {
         Heartbeat(super::Heartbeat),
         #[prost(message, tag = "14")]
         HeartbeatReply(super::HeartbeatReply),
+        #[prost(message, tag = "15")]
+        PreVote(super::PreVote),
+        #[prost(bool, tag = "16")]
+        PreVoteGranted(bool),
     }
 }
 /// Announces that the sender is the leader of some groups, and requests a confirmation of that.
@@ -77,6 +81,14 @@ pub struct HeartbeatReply {
     /// In the order of the request.
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<heartbeat_reply::Group>,
+    /// The receiver is healthy, has the cluster metadata, and is neither recovering nor stopping.
+    #[prost(bool, tag = "2")]
+    pub is_eligible: bool,
+    #[prost(bool, tag = "3")]
+    pub has_metadata: bool,
+    /// The nodes to which the receiver can send heartbeats.
+    #[prost(uint64, repeated, tag = "4")]
+    pub reachable_peers: ::prost::alloc::vec::Vec<u64>,
 }
 /// Nested message and enum types in `HeartbeatReply`.
 pub mod heartbeat_reply {
@@ -87,6 +99,11 @@ pub mod heartbeat_reply {
         pub is_confirmed: bool,
         #[prost(uint64, tag = "2")]
         pub commit_index: u64,
+        #[prost(enumeration = "super::RowCondition", tag = "3")]
+        pub rows: i32,
+        /// The receiver may campaign: it has recovered, or has lost nothing.
+        #[prost(bool, tag = "4")]
+        pub is_trusted: bool,
     }
 }
 /// The speed and the load of a node, as it has measured them in the last seconds.
@@ -114,12 +131,6 @@ pub struct NodeReport {
     /// Work has waited in its admission queue.
     #[prost(bool, tag = "8")]
     pub is_overloaded: bool,
-    /// The use of its cpu or of its memory for task queues, whichever is higher.
-    #[prost(uint32, tag = "9")]
-    pub load_percent: u32,
-    /// The value of `raft.spread_load_percent` in its configuration.
-    #[prost(uint32, tag = "10")]
-    pub spread_load_percent: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {
@@ -202,12 +213,12 @@ pub struct VoteRequest {
     pub vote: ::core::option::Option<Vote>,
     #[prost(message, optional, tag = "2")]
     pub last_log_id: ::core::option::Option<LogId>,
-    /// The leader that has asked the candidate to take over. Its followers vote despite its lease.
-    #[prost(message, optional, tag = "3")]
-    pub transfer_from: ::core::option::Option<Vote>,
-    /// A pre-vote request, which changes no state at the receiver.
-    #[prost(bool, tag = "4")]
-    pub pre_vote: bool,
+}
+/// Asks whether the receiver would vote for the sender. It changes no vote.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PreVote {
+    #[prost(message, optional, tag = "1")]
+    pub last_log_id: ::core::option::Option<LogId>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VoteReply {
@@ -333,6 +344,38 @@ pub struct GroupSpans {
     pub spans: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "2")]
     pub hashes: ::prost::alloc::vec::Vec<u64>,
+}
+/// The condition of a replica's rows. Later values are worse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum RowCondition {
+    Intact = 0,
+    /// A block is bad. The replica can serve until it needs that block, and cannot send a snapshot.
+    Damaged = 1,
+    /// The replica votes and accepts entries, but applies and serves nothing until it is refilled.
+    Suspended = 2,
+}
+impl RowCondition {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Intact => "ROW_CONDITION_INTACT",
+            Self::Damaged => "ROW_CONDITION_DAMAGED",
+            Self::Suspended => "ROW_CONDITION_SUSPENDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "ROW_CONDITION_INTACT" => Some(Self::Intact),
+            "ROW_CONDITION_DAMAGED" => Some(Self::Damaged),
+            "ROW_CONDITION_SUSPENDED" => Some(Self::Suspended),
+            _ => None,
+        }
+    }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusRequest {}
@@ -1437,38 +1480,6 @@ pub struct BackupStatusReply {
     /// The error of the last attempt, if it failed.
     #[prost(string, optional, tag = "4")]
     pub error: ::core::option::Option<::prost::alloc::string::String>,
-}
-/// The condition of a replica's rows. Later values are worse.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
-#[repr(i32)]
-pub enum RowCondition {
-    Intact = 0,
-    /// A block is bad. The replica can serve until it needs that block, and cannot send a snapshot.
-    Damaged = 1,
-    /// The replica votes and accepts entries, but applies and serves nothing until it is refilled.
-    Suspended = 2,
-}
-impl RowCondition {
-    /// String value of the enum field names used in the ProtoBuf definition.
-    ///
-    /// The values are not transformed in any way and thus are considered stable
-    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
-    pub fn as_str_name(&self) -> &'static str {
-        match self {
-            Self::Intact => "ROW_CONDITION_INTACT",
-            Self::Damaged => "ROW_CONDITION_DAMAGED",
-            Self::Suspended => "ROW_CONDITION_SUSPENDED",
-        }
-    }
-    /// Creates an enum from field names used in the ProtoBuf definition.
-    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
-        match value {
-            "ROW_CONDITION_INTACT" => Some(Self::Intact),
-            "ROW_CONDITION_DAMAGED" => Some(Self::Damaged),
-            "ROW_CONDITION_SUSPENDED" => Some(Self::Suspended),
-            _ => None,
-        }
-    }
 }
 /// Generated client implementations.
 pub mod peer_client {

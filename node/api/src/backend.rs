@@ -41,7 +41,7 @@ use crate::status;
 
 pub use self::{
     load::Load,
-    matching::{Delivery, Matching, NexusTaskOutcome, POLL_ID, Poll},
+    matching::{Matching, NexusTaskOutcome, Poll},
     metadata::{ClusterInfo, DEFAULT_NAMESPACE, Metadata, namespace_state},
     shards::{HistoryRead, Order, Place, Shards},
     usage::Usage,

@@ -14,8 +14,8 @@ use tonic::{Status, metadata::MetadataMap};
 
 use crate::{
     auth::{Caller, Requirement},
-    backend::POLL_ID,
     checks::version::Client,
+    delivery::{DELIVERY_ID, Delivery, DeliverySlot},
     shared::Shared,
 };
 
@@ -48,6 +48,8 @@ pub struct Call {
     pub forwarded: bool,
     /// Identifies the client's connection, for the connection quota.
     pub connection: Option<std::sync::Weak<()>>,
+    /// Present if the response may carry started tasks.
+    pub(crate) delivery_slot: Option<DeliverySlot>,
 }
 
 /// A call that was admitted to a namespace.
@@ -81,10 +83,15 @@ const FORWARDED_HEADERS: [HeaderName; 5] = [
     CLIENT_VERSION,
     SUPPORTED_SERVERS,
     SUPPORTED_FEATURES,
-    HeaderName::from_static(POLL_ID),
+    HeaderName::from_static(DELIVERY_ID),
 ];
 
 impl Call {
+    /// The delivery of the current attempt to route this call, if its response may carry tasks.
+    pub(crate) fn delivery(&self) -> Option<Arc<Delivery>> {
+        self.delivery_slot.as_ref()?.get()
+    }
+
     pub fn remaining(&self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }

@@ -20,6 +20,7 @@ pub mod auth;
 pub mod backend;
 pub mod call;
 pub mod checks;
+pub mod delivery;
 pub mod grpc;
 pub mod methods;
 pub mod nexus;

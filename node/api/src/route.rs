@@ -28,6 +28,7 @@ use tonic::{Code, Status, metadata::MetadataValue};
 use crate::{
     backend::{CallError, Place},
     call::Call,
+    delivery::Delivery,
     status,
 };
 
@@ -106,6 +107,11 @@ async fn retry_loop(
 
     loop {
         let tried = Instant::now();
+        if let Some(slot) = &call.delivery_slot {
+            let forwarded = call.forwarded.then_some(&call.metadata);
+            slot.set(Delivery::begin(backend.matching.clone(), forwarded));
+        }
+
         let failure = match backend.shards.locate(slot) {
             Place::Here(shard) => match here(shard).await {
                 Ok(response) => return Ok(response),
@@ -120,6 +126,9 @@ async fn retry_loop(
             Place::Unknown => RouteError::NotHere,
         };
 
+        if let Some(slot) = &call.delivery_slot {
+            slot.abandon();
+        }
         match failure {
             RouteError::Status(status) => return Err(status),
             // The node that the client called does the retrying.
@@ -158,6 +167,9 @@ async fn forward(
     let mut metadata = call.metadata.clone();
     everlog_common::traces::propagate(&mut metadata);
     crate::auth::propagate(&mut metadata);
+    if let Some(delivery) = call.delivery() {
+        delivery.propagate(&mut metadata);
+    }
 
     let mut response =
         backend.shards.forward(node, call.path, call.message.clone(), metadata, timeout);

@@ -42,7 +42,10 @@ use everlog_proto::{
     prost::Message,
 };
 use everlog_state::{
-    base::{reject::Reject, token::TaskToken},
+    base::{
+        reject::Reject,
+        token::{DeliveryId, TaskToken},
+    },
     deployment::state::PolledQueue,
     workflow::execution::{Execution, WorkflowTask},
 };
@@ -99,6 +102,7 @@ pub struct Fake {
     pub rows: Vec<Vec<i64>>,
     pub task: Option<WorkflowTaskReply>,
     pub polls: Mutex<Vec<Poll>>,
+    pub abandoned: Mutex<Vec<DeliveryId>>,
     pub deployments: Mutex<Vec<Arc<DeploymentState>>>,
     pub queries: Mutex<Vec<String>>,
     /// Changed by the engine's own state machine, without a log.
@@ -129,6 +133,7 @@ impl Default for Fake {
             rows: Vec::new(),
             task: None,
             polls: Mutex::default(),
+            abandoned: Mutex::default(),
             deployments: Mutex::default(),
             queries: Mutex::default(),
             cluster: Mutex::new(cluster),
@@ -436,11 +441,11 @@ impl Matching for Fake {
     async fn poll_workflow_task(
         &self,
         poll: Poll,
-    ) -> Result<Option<(Box<WorkflowTaskReply>, Delivery)>, CallError> {
+    ) -> Result<Option<Box<WorkflowTaskReply>>, CallError> {
         let deadline = poll.deadline;
         self.polls.lock().unwrap().push(poll);
         match &self.task {
-            Some(task) => Ok(Some((Box::new(task.clone()), Delivery::default()))),
+            Some(task) => Ok(Some(Box::new(task.clone()))),
             None => {
                 sleep_until(deadline - Duration::from_secs(1)).await;
                 Ok(None)
@@ -462,6 +467,16 @@ impl Matching for Fake {
     ) -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError> {
         self.polls.lock().unwrap().push(poll);
         pending().await
+    }
+
+    fn begin_delivery(&self, _: DeliveryId) {}
+
+    fn add_to_delivery(&self, _: DeliveryId, _: &[u8]) {}
+
+    fn finish_delivery(&self, _: DeliveryId) {}
+
+    fn abandon_delivery(&self, id: DeliveryId) {
+        self.abandoned.lock().unwrap().push(id);
     }
 
     async fn respond_nexus_task(&self, _: &NamespaceId, _: u64, _: NexusTaskOutcome) -> bool {

@@ -34,7 +34,7 @@ use crate::{
         DataDir, balancer,
         cluster::{LocalCluster, Supervision},
         setup::{Setup, listen_at},
-        target::{Faults, Processes, spread_leaders},
+        target::{Faults, Processes},
     },
     output::Output,
     user_process::UserProcess,
@@ -229,7 +229,6 @@ impl Trial<'_> {
     fn prepare(&self, data: &DataDir) -> Result<Arc<LocalCluster>> {
         let setup = &self.options.setup;
         let configs = setup.configs(data, NODES, |node, config| {
-            spread_leaders(config);
             listen_at(config, &self.addresses[usize::from(node) - 1])
         })?;
         data.remember(NODES)?;

@@ -42,7 +42,6 @@ use crate::local::{
     DataDir,
     cluster::{LocalCluster, Node, Supervision},
     setup::{Contents, listen_at, node_configs},
-    target::spread_leaders,
 };
 use crate::{runtime, signalled};
 
@@ -56,9 +55,6 @@ const TRIAL: Duration = Duration::from_secs(2);
 const PERIOD: Duration = Duration::from_secs(1);
 /// Timeout for the nodes to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Initially one node leads every shard. Time to wait for leader balancing; the demo then proceeds
-/// regardless.
-const BALANCE_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -170,7 +166,6 @@ async fn run_and_check(
 fn prepare_cluster(dir: &DataDir) -> anyhow::Result<Arc<LocalCluster>> {
     let mut base = Config::default();
     base.raft.shards = SHARDS;
-    spread_leaders(&mut base);
 
     let addresses = Addresses::reserve(NODES.into())?;
     let configs = node_configs(&base, dir, NODES, |node, config| {
@@ -279,7 +274,7 @@ fn introduce(screen: &Screen, options: &Options, parameters: Parameters) {
     ));
 }
 
-/// Starts the workers once the cluster is ready, and waits until leadership is balanced.
+/// Starts the workers once the cluster is ready.
 async fn start_workers(
     watch: &Watch,
     api: &[String],
@@ -298,18 +293,7 @@ async fn start_workers(
     for number in 1..=WORKERS {
         workers.push(WorkerProcess::start(number, api, dir)?);
     }
-
-    while !is_balanced(watch) && started.elapsed() < BALANCE_TIMEOUT {
-        workers.iter_mut().try_for_each(WorkerProcess::ensure_alive)?;
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
     Ok(workers)
-}
-
-/// Whether no node leads more than its share of the shards.
-fn is_balanced(watch: &Watch) -> bool {
-    let part = watch.shards().len().div_ceil(NODES.into());
-    watch.leader_counts().values().all(|shards| *shards <= part)
 }
 
 fn show(screen: &Screen, nodes: &[Node], workers: &[WorkerProcess], watch: &Watch) {

@@ -29,7 +29,7 @@ use crate::{
         balancer::{self, Port},
         cluster::{self, LocalCluster, Supervision},
         setup::Setup,
-        target::{Faults, Processes, spread_leaders},
+        target::{Faults, Processes},
     },
     reload::Hangups,
     run_node, runtime, start_log, stopped,
@@ -125,9 +125,6 @@ pub(crate) fn run(options: Options) -> Result<()> {
     let mut ports = Ports { options: &options, nodes, reserved: Vec::new() };
     let front = ports.front()?;
     let configs = options.setup.configs(&data, nodes, |node, config| {
-        if options.chaos {
-            spread_leaders(config);
-        }
         ports.assign(config, &front, if is_supervisor { node } else { 0 })
     })?;
     drop(ports);

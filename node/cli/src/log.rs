@@ -1,4 +1,6 @@
 //! Logging: a reloadable filter, and deduplication of repeated warnings and errors.
+//!
+//! A thread of its own writes the lines, so that a slow reader of standard error stalls no other.
 
 use std::{
     collections::HashMap,
@@ -8,6 +10,7 @@ use std::{
 };
 
 use tracing::{Event, Level, Subscriber, callsite::Identifier, field::Field};
+use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
     filter::LevelFilter,
@@ -22,8 +25,12 @@ use everlog_common::config::{self, LogFormat};
 /// A line is logged again once it has not occurred for this long.
 const DEDUP_WINDOW: Duration = Duration::from_secs(10);
 const LINES_MAX: usize = 1_000;
+/// Maximum number of lines that wait to be written. Further ones are dropped.
+const UNWRITTEN_LINES_MAX: usize = 16_384;
+const REPORT_DROPPED_EVERY: Duration = Duration::from_secs(10);
 
 static FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
+static WRITER: Mutex<Option<(WorkerGuard, ErrorCounter)>> = Mutex::new(None);
 static LEVELS: Mutex<Levels> =
     Mutex::new(Levels { of_node: String::new(), of_cluster: String::new() });
 
@@ -60,7 +67,13 @@ pub(super) fn filter(level: &str) -> anyhow::Result<EnvFilter> {
 /// Installs the logger, which writes to standard error. Later calls, as in tests, have no effect.
 pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
     let (filter, handle) = reload::Layer::new(filter(&log.level)?);
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let (writer, guard) = NonBlockingBuilder::default()
+        .buffered_lines_limit(UNWRITTEN_LINES_MAX)
+        .thread_name("everlog-log")
+        .finish(std::io::stderr());
+    let dropped = writer.error_counter();
+
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
     let lines = match log.format {
         LogFormat::Text => lines.with_target(false).boxed(),
@@ -74,9 +87,34 @@ pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
         .with(lines);
     if subscriber.try_init().is_ok() {
         FILTER.get_or_init(|| handle);
+        *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some((guard, dropped));
         LEVELS.lock().unwrap_or_else(PoisonError::into_inner).of_node.clone_from(&log.level);
     }
     Ok(())
+}
+
+/// Writes the remaining lines, for at most a second. Nothing is logged afterwards.
+pub(crate) fn finish_log() {
+    WRITER.lock().unwrap_or_else(PoisonError::into_inner).take();
+}
+
+/// Logs how many lines were dropped. Never returns.
+async fn report_dropped_lines() {
+    let writer =
+        WRITER.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|it| it.1.clone());
+    let Some(dropped) = writer else { return std::future::pending().await };
+
+    let mut reported = 0;
+    loop {
+        tokio::time::sleep(REPORT_DROPPED_EVERY).await;
+        let total = dropped.dropped_lines();
+        if std::mem::replace(&mut reported, total) < total {
+            tracing::warn!(
+                total,
+                "log lines were dropped, because standard error is read too slowly"
+            );
+        }
+    }
 }
 
 pub(super) fn change_level(change: impl FnOnce(&mut Levels)) -> anyhow::Result<()> {
@@ -88,7 +126,7 @@ pub(super) fn change_level(change: impl FnOnce(&mut Levels)) -> anyhow::Result<(
     Ok(handle.reload(filter(level)?)?)
 }
 
-/// Applies the cluster's `log.level`. Never returns.
+/// Applies the cluster's `log.level`, and reports dropped lines. Never returns.
 pub(super) async fn follow_cluster(dynamic: Arc<DynamicConfig>) {
     let follow = dynamic.follow(|settings| {
         if let Err(error) =
@@ -97,7 +135,7 @@ pub(super) async fn follow_cluster(dynamic: Arc<DynamicConfig>) {
             tracing::error!("cannot apply the cluster's log level: {error:#}");
         }
     });
-    follow.await;
+    tokio::join!(follow, report_dropped_lines());
 }
 
 /// Drops a warning or error that duplicates a recent one, as from a retry or from another shard.

@@ -232,6 +232,7 @@ fn main() -> ExitCode {
         Command::Config { command } => show(command),
     };
 
+    log::finish_log();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -157,6 +157,7 @@ pub(super) fn serve(
 /// only on failure.
 fn restart(error: anyhow::Error) -> anyhow::Error {
     tracing::warn!("{error:#}");
+    crate::log::finish_log();
     std::thread::sleep(RESTART_AFTER);
     let failed = this_command().exec();
     error.context(format!("cannot restart the process ({failed}); start the node again"))

@@ -158,8 +158,8 @@ pub struct Raft {
     pub replicas: u8,
     /// The interval of the heartbeat that a node sends to each peer, for all shards that it leads.
     pub heartbeat_ms: u64,
-    /// A follower campaigns after `election_max_ms` without a heartbeat, plus a random time between
-    /// the two values, plus eight round trips to the leader.
+    /// A follower campaigns after `election_max_ms` plus `election_min_ms` without a heartbeat, plus
+    /// eight round trips to the leader. Further attempts follow at random times between the two.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     /// The limits of one AppendEntries request, in entries and in bytes.
@@ -174,11 +174,8 @@ pub struct Raft {
     pub snapshot_bytes_per_second: u64,
     /// A follower that lags by more entries gets a snapshot.
     pub lag_entries_max: u64,
-    /// The interval of leader balancing. 0 disables it.
+    /// The interval of leader balancing. With 0, the leaders stay where they were elected.
     pub balance_ms: u64,
-    /// Leaders gather on one node, until that uses this much of its cores (at most four count), or
-    /// of its memory for task queues. 0 always spreads them.
-    pub spread_load_percent: u32,
     /// A node is slow if it adds this much latency to a call, and four times as much as its peers.
     /// 0 disables that.
     pub slow_node_ms: u64,
@@ -325,7 +322,6 @@ impl Default for Raft {
             snapshot_bytes_per_second: 100 << 20,
             lag_entries_max: 40_000,
             balance_ms: 2_000,
-            spread_load_percent: 60,
             slow_node_ms: 100,
             consistency_check_ms: 60_000,
         }

@@ -11,6 +11,7 @@ pub mod memory;
 pub mod message_sizes;
 pub mod metrics;
 pub mod net;
+pub mod offload;
 pub mod random;
 pub mod remote;
 pub mod status;

@@ -10,6 +10,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpSocket, TcpStream},
+    runtime::Handle,
 };
 
 pub mod memory;
@@ -56,6 +57,12 @@ pub trait Socket: Stream {
     /// Waits for data and returns up to `bytes_max` bytes without consuming them; none at the end
     /// of the stream.
     fn peek(&mut self, bytes_max: usize) -> BoxFuture<'_, io::Result<Vec<u8>>>;
+
+    /// Lets another runtime wait for this socket's events, so that a task there does not depend on
+    /// the threads of the current one.
+    fn register_with(&mut self, _runtime: &Handle) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// TCP, with Nagle's algorithm disabled.
@@ -123,5 +130,12 @@ impl Socket for TcpStream {
             bytes.truncate(length);
             Ok(bytes)
         })
+    }
+
+    fn register_with(&mut self, runtime: &Handle) -> io::Result<()> {
+        let duplicate = SockRef::from(&*self).try_clone()?;
+        let _entered = runtime.enter();
+        *self = TcpStream::from_std(duplicate.into())?;
+        Ok(())
     }
 }

@@ -180,7 +180,6 @@ impl Open {
         config.store.log_bytes_max = LOG_BYTES_MAX;
         // These have a purpose only with several nodes.
         config.api.connection_age_seconds = 0;
-        config.raft.balance_ms = 0;
         config.raft.consistency_check_ms = 0;
 
         let Some(dir) = DataDir::open_any(&path).map_err(Error::of)? else { return Ok(config) };

@@ -345,6 +345,10 @@ impl Queue {
         }
     }
 
+    pub(crate) fn forget_matches(&mut self) {
+        self.matched.forget_all();
+    }
+
     /// Returns the polls of a worker that is shutting down. If this is its sticky queue, also
     /// rejects all tasks.
     pub(crate) fn shut_down_worker(

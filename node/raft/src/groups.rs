@@ -26,22 +26,23 @@ use everlog_types::id::{NodeId, ShardId};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{sync::watch, task::JoinHandle};
 
+use self::control::{Command, Control};
+use crate::health::NodeHealth;
 use crate::transport::Peers;
 use everlog_common::config;
 use everlog_common::metrics::{Metrics, PeerLabel, ShardLabel};
 
-mod balance;
+mod adapter;
 mod bootstrap;
 mod bounded;
 mod compare;
 mod connection;
+mod control;
 mod divergence;
-mod election;
-mod failover;
+mod driver;
 mod group;
-mod heartbeat;
 mod inbox;
-mod liveness;
+mod leadership;
 mod membership;
 mod network;
 mod observer;
@@ -53,29 +54,24 @@ mod recovery;
 mod refill;
 mod rejection;
 mod snapshot;
-mod step_down;
 mod survey;
 mod timeline;
 mod trust;
 mod wire;
 
-pub use balance::{
-    Demand, Load, accepts_leadership, balance, transfer_all_leadership, transfer_leadership_to,
-};
 pub use bootstrap::{
     Bootstrap, BootstrapObstacle, Obstacles, activate_groups, bootstrap, is_superseded,
 };
 pub use compare::check_consistency;
-pub use failover::fail_over;
-pub use group::{Group, GroupStopped, Leadership, TransferError};
+pub use group::{Group, GroupStopped, Leadership};
+pub use leadership::{Target, TransferError};
 pub use membership::{ChangeError, Membership, Step, Wanted};
 pub use observer::inform_observers;
 pub use propose::{Applied, NotProposed, Proposal, ProposeError};
 pub use read::ReadError;
 pub use recovery::{Recovery, recover};
-pub use refill::{refill_damaged, yield_damaged_leadership};
+pub use refill::refill_damaged;
 pub use rejection::Divergence;
-pub use step_down::step_down_when_unhealthy;
 pub use survey::Survey;
 pub use timeline::follow_timeline;
 
@@ -89,6 +85,7 @@ pub struct Groups {
     inner: Arc<Vec<Group>>,
     store: Arc<Store>,
     transfers: Arc<snapshot::Transfers>,
+    control: Arc<Control>,
     /// Set at shutdown: messages from other nodes are rejected.
     closed: Arc<AtomicBool>,
     /// The progress of recovery, while this node is recovering.
@@ -145,9 +142,6 @@ pub enum Error {
     Log(#[source] everlog_raft_store::Error),
 }
 
-/// openraft's leader lease: a century. The module `election` ends it.
-const LIBRARY_LEASE_MS: u64 = 100 * 365 * 24 * 3_600_000;
-
 const LOG_LEADERS_EVERY: std::time::Duration = std::time::Duration::from_secs(1);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -163,7 +157,8 @@ impl Groups {
         peers: &Peers,
         metrics: &Metrics,
     ) -> Result<Self, Error> {
-        let library = Arc::new(openraft_config(config)?);
+        let library = adapter::config(config).map_err(|error| Error::Config(error.into()))?;
+        let library = Arc::new(library);
 
         let discarded = spawn_blocking({
             let store = store.clone();
@@ -185,14 +180,18 @@ impl Groups {
         let transfers =
             Arc::new(snapshot::Transfers::new(config.snapshot_bytes_per_second, &metrics.raft));
         for (group, (log, state)) in opened {
-            let bounded =
-                bounded::Bounded { log: log.clone(), bytes_max: config.append_bytes_max as usize };
+            let latest_vote = watch::Sender::new(log.vote());
+            let bytes_max = config.append_bytes_max as usize;
+            let bounded = bounded::Bounded { log, bytes_max, latest_vote };
             let network =
                 network::Network::new(group, peers.clone(), bounded.clone(), transfers.clone());
-            starting.push((log, spawn_raft(me, library.clone(), network, bounded, state)));
+            let started = spawn_raft(me, library.clone(), network, bounded.clone(), state);
+            starting.push((bounded, started));
         }
 
-        let timers = liveness::Timers::new(config);
+        let timeouts = leadership::Timeouts::new(config);
+        let (control, mailbox) = Control::new();
+        let control = Arc::new(control);
         let mut groups = Vec::new();
         for (group, (log, started)) in ShardId::all(config.shards).zip(starting) {
             let failed = |source| Error::Start { group, source };
@@ -205,7 +204,8 @@ impl Groups {
                 store.tables(),
                 machine.clone(),
                 peers.clone(),
-                timers.clone(),
+                control.clone(),
+                timeouts.lease,
                 metrics,
             ));
         }
@@ -215,14 +215,17 @@ impl Groups {
             inner: Arc::new(groups),
             store: store.clone(),
             transfers: transfers.clone(),
+            control: control.clone(),
             closed: Arc::default(),
             recovering: watch::Sender::new(None),
         };
 
         let all = Arc::downgrade(&groups.inner);
         transfers.attach(all.clone());
-        tokio::spawn(heartbeat::run(all.clone(), peers.clone(), timers.clone()));
-        tokio::spawn(election::run(all.clone(), timers));
+        refill::sample_rows(store, &groups.inner);
+        tokio::spawn(refill::keep_sampling_rows(Arc::downgrade(store), all.clone()));
+        let driver = driver::Driver::new(&groups.inner, peers.clone(), control, timeouts);
+        peers.runtimes().heartbeat.spawn(driver.run(mailbox));
         tokio::spawn(purge::purge(
             all,
             Arc::downgrade(store),
@@ -245,11 +248,37 @@ impl Groups {
         self.closed.load(Ordering::Relaxed)
     }
 
-    /// Keeps this node from campaigning until [`step_down_when_unhealthy`] finds it healthy.
-    pub fn suspend_elections(&self) {
-        for group in self.iter() {
-            group.set_eligible(false);
-        }
+    fn control(&self) -> &Control {
+        &self.control
+    }
+
+    /// The health of this node, which decides whether it may be a leader.
+    pub fn health(&self) -> &NodeHealth {
+        &self.control.health
+    }
+
+    /// Sets whether work waits in the admission queue of some node. Balancing then moves only few
+    /// leaders.
+    pub fn set_overloaded(&self, is_overloaded: bool) {
+        self.control.is_overloaded.store(is_overloaded, Ordering::Relaxed);
+    }
+
+    /// Returns when this node has no leaders of a new cluster to hand out. If it then leads group
+    /// 0, no other node has any either.
+    pub async fn placed(&self) {
+        everlog_common::wait_until_set(&mut self.control.is_placed.subscribe()).await;
+    }
+
+    /// Transfers each leadership of this node for which a voter is fit, and accepts none from now
+    /// on. Returns when those transfers have succeeded or failed.
+    pub async fn hand_over(&self) {
+        self.control.is_stopping.store(true, Ordering::Relaxed);
+        self.control.call(|reply| Command::Stop { reply }).await;
+    }
+
+    /// Whether the task that sends the heartbeats has exited. Only a panic causes that.
+    pub fn has_lost_driver(&self) -> bool {
+        self.control.has_exited()
     }
 
     /// Lets this node vote and campaign in all groups.
@@ -383,32 +412,4 @@ fn spawn_raft(
     state: StateMachine,
 ) -> JoinHandle<Result<Raft, BoxError>> {
     tokio::spawn(async move { Ok(Raft::new(me.get(), config, network, log, state).await?) })
-}
-
-/// Translates our configuration to openraft's.
-fn openraft_config(config: &config::Raft) -> Result<openraft::Config, Error> {
-    let library = openraft::Config {
-        cluster_name: "everlog".to_owned(),
-        heartbeat_interval: config.heartbeat_ms,
-        election_timeout_min: config.election_min_ms,
-        election_timeout_max: LIBRARY_LEASE_MS,
-        max_payload_entries: config.append_entries_max,
-        replication_lag_threshold: config.lag_entries_max,
-        snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(config.snapshot_entries),
-        // The module `purge` decides which entries leave the log.
-        max_in_snapshot_log_to_keep: u64::MAX,
-        // A partitioned node must not raise the term and depose a working leader.
-        enable_pre_vote: Some(true),
-        // A restarted leader would campaign at once, before this node knows whether it can trust
-        // its log.
-        enable_leader_restore: Some(false),
-        // The modules `heartbeat` and `election` replace these timers.
-        enable_tick: false,
-        enable_elect: false,
-        // A member that has lost entries receives them again. `connection.rs` detects the loss.
-        allow_log_reversion: Some(true),
-        backoff: Some("50ms 100ms 200ms ...1s".to_owned()),
-        ..openraft::Config::default()
-    };
-    library.validate().map_err(|error| Error::Config(error.into()))
 }

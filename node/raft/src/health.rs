@@ -2,8 +2,7 @@
 //!
 //! A node can be alive and followed by a quorum, yet useless as a leader, for example when its disk
 //! hangs. Each monitor reports such a condition here, with a reason for operators. The node then
-//! [transfers leadership](crate::groups::step_down_when_unhealthy), and regains it when the
-//! condition clears.
+//! transfers its leadership, and regains it when the condition clears.
 
 use std::{
     collections::BTreeMap,
@@ -27,7 +26,7 @@ const DISK_FAST_WAIT: Duration = Duration::from_secs(1);
 const DISK_CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// A node's eligibility for leadership. Later variants are worse.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Grade {
     #[default]
     Healthy,

@@ -2,8 +2,8 @@
 //! port.
 //!
 //! One HTTP/2 connection in each direction carries the Raft traffic of all groups (see [`Link`]),
-//! internal requests, and forwarded calls of the public API. Only snapshots use connections of
-//! their own. Each call names its cluster and target node, so a wrong address or a node of another
+//! internal requests, and forwarded calls of the public API. Only heartbeats and snapshots use
+//! connections of their own. Each call names its cluster and target node, so a wrong address or a node of another
 //! cluster is detected before it can vote.
 //!
 //! This module never retries: only the caller knows what is idempotent. Its errors distinguish a
@@ -26,7 +26,10 @@ use everlog_types::{
     time::Time,
 };
 use futures::future::BoxFuture;
-use tokio::sync::watch;
+use tokio::{
+    runtime::Handle,
+    sync::{Notify, watch},
+};
 use tonic::{Request, Response, Status, metadata::MetadataMap};
 
 use crate::data_dir::DataDir;
@@ -40,7 +43,8 @@ mod route;
 mod server;
 
 pub use connection::{
-    CONNECTION_WINDOW_BYTES, Dialer, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES, endpoint,
+    CONNECTION_WINDOW_BYTES, Dialer, HEADERS_BYTES_MAX, HEARTBEAT_PREFIX, STREAM_WINDOW_BYTES,
+    endpoint, take_heartbeat_prefix,
 };
 pub(crate) use latency::BATCH_DELAY;
 pub use link::{Disconnect, Link, LinkError, Priority};
@@ -172,6 +176,22 @@ impl Identity {
     }
 }
 
+/// The runtimes of a node.
+#[derive(Clone, Debug)]
+pub struct Runtimes {
+    /// Runs everything that callers cause.
+    pub main: Handle,
+    /// Runs only the heartbeats, their connections, and the decisions about leadership.
+    pub heartbeat: Handle,
+}
+
+impl Runtimes {
+    /// Uses the current runtime for everything, as a simulation must.
+    pub fn current() -> Runtimes {
+        Runtimes { main: Handle::current(), heartbeat: Handle::current() }
+    }
+}
+
 /// The connections to all other nodes. Cloning is cheap.
 #[derive(Clone)]
 pub struct Peers {
@@ -181,6 +201,9 @@ pub struct Peers {
 struct Inner {
     identity: Identity,
     dialer: Dialer,
+    runtimes: Runtimes,
+    /// Notified when a peer has connected or disconnected.
+    connection_changed: Arc<Notify>,
     clock: Clock,
     /// Not the whole registry, which refers to the groups, and so to this.
     sent: link::SentMessages,
@@ -249,7 +272,7 @@ impl From<Error> for Status {
 }
 
 /// The nodes of each zone in which leaders should be, best first.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LeaderZones(pub Vec<BTreeSet<NodeId>>);
 
 impl LeaderZones {
@@ -260,10 +283,18 @@ impl LeaderZones {
 }
 
 impl Peers {
-    pub fn new(identity: Identity, dialer: Dialer, clock: Clock, metrics: Metrics) -> Self {
+    pub fn new(
+        identity: Identity,
+        dialer: Dialer,
+        runtimes: Runtimes,
+        clock: Clock,
+        metrics: Metrics,
+    ) -> Self {
         let inner = Arc::new(Inner {
             identity,
             dialer,
+            runtimes,
+            connection_changed: Arc::default(),
             clock,
             sent: metrics.raft.link_messages.clone(),
             table: Mutex::default(),
@@ -283,6 +314,10 @@ impl Peers {
 
     pub fn dialer(&self) -> &Dialer {
         &self.inner.dialer
+    }
+
+    pub fn runtimes(&self) -> &Runtimes {
+        &self.inner.runtimes
     }
 
     /// Drops the connection to a node that has left.
@@ -321,12 +356,12 @@ impl Peers {
         }
 
         let channel = self.inner.dialer.channel(address)?;
-        let link = Link::start(
-            self.inner.identity.clone(),
-            node,
-            channel.clone(),
-            self.inner.sent.clone(),
-        );
+        let heartbeat_channel = {
+            // A channel connects on the runtime that creates it.
+            let _entered = self.inner.runtimes.heartbeat.enter();
+            self.inner.dialer.heartbeat_channel(address)?
+        };
+        let link = Link::start(&self.inner, node, channel.clone(), heartbeat_channel);
         table.insert(node, Arc::new(Peer { address: address.to_owned(), source, channel, link }));
         Ok(())
     }
@@ -371,12 +406,13 @@ impl Peers {
         }
     }
 
-    /// See [`Link::process_exited`]. A node without an address never exits.
-    pub async fn process_exited(&self, node: NodeId) {
-        match self.link(node) {
-            Ok(link) => link.process_exited().await,
-            Err(_) => std::future::pending().await,
-        }
+    pub(crate) fn links(&self) -> Vec<(NodeId, Link)> {
+        self.table().iter().map(|(node, peer)| (*node, peer.link.clone())).collect()
+    }
+
+    /// Resolves when a peer has connected or disconnected since the last call. For one caller.
+    pub(crate) async fn connection_changed(&self) {
+        self.inner.connection_changed.notified().await;
     }
 
     /// Returns a node whose link task has panicked, if there is one.
@@ -460,7 +496,7 @@ impl Peers {
         self.inner.report.send_replace(report);
     }
 
-    /// Requests the report of another node, on the stream of the heartbeats. `None` if it does not
+    /// Requests the report of another node, on the control stream. `None` if it does not
     /// reply in time.
     pub async fn probe(&self, node: NodeId) -> Option<proto::NodeReport> {
         let probe = Body::Probe(proto::NodeReport::default());

@@ -11,6 +11,7 @@ pub mod clocks;
 pub mod expiry;
 pub mod extension;
 pub mod health;
+mod heartbeat_thread;
 mod latency;
 pub mod memory;
 mod peer_monitor;
@@ -92,6 +93,8 @@ pub enum ExitError {
     StartupPanicked,
     #[error("the connection to node {0} has panicked; see the log")]
     LinkPanicked(NodeId),
+    #[error("the heartbeat thread has panicked; see the log")]
+    HeartbeatsPanicked,
     #[error("the shutdown took longer than {STOP_TIMEOUT:?} and was aborted")]
     ShutdownTimeout,
 }
@@ -116,8 +119,6 @@ pub struct Node {
     pub disk_space: DiskSpace,
     pub memory: Memory,
     pub admission: AdmissionQueue,
-    /// The inputs of leader balancing.
-    pub demand: watch::Sender<groups::Demand>,
     /// The `Admin` gRPC service.
     pub admin: Admin,
     /// Becomes true when the shutdown begins.
@@ -232,7 +233,8 @@ async fn lifecycle(
 
     // Serve.
     let _installed = node.peers.install(services.handlers);
-    servers.serve_peers(peer_port, peer_routes(&node, services.routes.operator.clone()))?;
+    let peer_routes = peer_routes(&node, services.routes.operator.clone());
+    servers.serve_peers(peer_port, peer_routes, node.peers.runtimes())?;
     servers.serve_clients(ports.public, services.routes, node.health.clone())?;
     let coverage = Coverage::default();
     startup.finish(&node, coverage.clone());
@@ -306,28 +308,8 @@ fn node_tasks<'a>(
     );
 
     tasks.add("log repair", repair::watch_log(store));
-    tasks.add("damaged leaders", groups::yield_damaged_leadership(groups, peers));
     tasks.add("observers", groups::inform_observers(groups, peers));
-    tasks.add("failover", groups::fail_over(groups, peers));
     tasks.add("leader log", groups.log_leaders());
-    tasks.add(
-        "step down",
-        groups::step_down_when_unhealthy(groups.clone(), peers.clone(), node_health.clone()),
-    );
-    if config.raft.balance_ms > 0 {
-        let every = Duration::from_millis(config.raft.balance_ms);
-        let stopping = node.stopping.clone();
-        tasks.add(
-            "leader balancing",
-            groups::balance(
-                groups.clone(),
-                peers.clone(),
-                every,
-                node.demand.subscribe(),
-                stopping,
-            ),
-        );
-    }
     if config.raft.consistency_check_ms > 0 {
         let every = Duration::from_millis(config.raft.consistency_check_ms);
         tasks.add(
@@ -345,19 +327,12 @@ async fn shut_down(
     drain: Drain,
     flush: BoxFuture<'static, ()>,
 ) -> anyhow::Result<()> {
-    let Node { dir, store, groups, peers, .. } = node;
+    let Node { dir, store, groups, .. } = node;
     tracing::info!("stopping");
     node.admin.draining.store(true, Ordering::Relaxed);
 
-    if is_healthy {
-        let transferred = async {
-            groups::transfer_all_leadership(groups, peers).await;
-            // A transfer to this node may have been in flight.
-            groups::transfer_all_leadership(groups, peers).await;
-        };
-        if timeout(TRANSFER_TIMEOUT, transferred).await.is_err() {
-            tracing::warn!("timed out transferring leadership");
-        }
+    if is_healthy && timeout(TRANSFER_TIMEOUT, groups.hand_over()).await.is_err() {
+        tracing::warn!("timed out transferring leadership");
     }
 
     // Requests in flight are still served, here or by the new leaders.
@@ -412,7 +387,7 @@ async fn watch_feature_level(dir: &DataDir, identity: &Identity) -> anyhow::Erro
     }
 }
 
-/// Returns when a Raft group or a connection to a peer has died. The whole node then exits: its
+/// Returns when a Raft group, the heartbeats or a connection to a peer has died. The whole node then exits: its
 /// responses could not be trusted, and the other nodes take over immediately.
 async fn watch_raft(node: &Node) -> anyhow::Error {
     let mut ticks = clock::ticks(WATCH_INTERVAL);
@@ -427,6 +402,9 @@ async fn watch_raft(node: &Node) -> anyhow::Error {
 fn raft_failure(node: &Node) -> Option<anyhow::Error> {
     if let Some(stopped) = node.groups.iter().find_map(groups::Group::stopped) {
         return Some(stopped.into());
+    }
+    if node.groups.has_lost_driver() {
+        return Some(ExitError::HeartbeatsPanicked.into());
     }
     let peer = node.peers.dead_link()?;
     Some(ExitError::LinkPanicked(peer).into())

@@ -25,6 +25,7 @@ use everlog_api::{
 };
 use everlog_common::{
     message_sizes::{OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX, REQUEST_GROWTH_BYTES_MAX},
+    offload::offload,
     remote::Remote,
     tenant::Tenant,
 };
@@ -158,11 +159,17 @@ impl Http {
         }
 
         match self.call_route(request, route, &values, &headers, style).await {
-            Ok(page) if route.output.name() == ReadEventsResponse::NAME => response::of_json(
-                events::json_of_page(&page.encode_to_vec(), style.writes_shorthand),
-                style,
-            ),
-            Ok(message) => response::of_json(json::write(&message, style.writes_shorthand), style),
+            Ok(page) if route.output.name() == ReadEventsResponse::NAME => {
+                let write = || events::json_of_page(&page, style.writes_shorthand);
+                response::of_json(offload(page.len(), write).await, style)
+            }
+            Ok(bytes) => {
+                let write = || match decode(route, bytes.clone()) {
+                    Ok(it) => response::of_json(json::write(&it, style.writes_shorthand), style),
+                    Err(status) => response::rejection(&status, style),
+                };
+                offload(bytes.len(), write).await
+            }
             Err(status) => response::rejection(&status, style),
         }
     }
@@ -183,9 +190,11 @@ impl Http {
         let pages =
             service::stream::pages(self.shared, self.remote, headers, message.into()).await?;
 
-        let lines = pages.map(move |page| {
+        let lines = pages.then(move |page| async move {
             let line = match page {
-                Ok(page) => events::json_of_page(&page, style.writes_shorthand)?,
+                Ok(page) => {
+                    offload(page.len(), || events::json_of_page(&page, style.writes_shorthand)).await?
+                }
                 Err(status) => {
                     let error =
                         serde_json::json!({ "code": status.code() as i32, "message": status.message() });
@@ -268,19 +277,10 @@ impl Http {
         };
 
         let page = self.clone().call_route(request, route, &values, headers, style).await?;
-        let token = page.get_field_by_name("next_page_token");
-        let token = token.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
-
-        let history = page.get_field_by_name("history");
-        let events = history.as_deref().and_then(Value::as_message);
-        let events = events.and_then(|history| history.get_field_by_name("events"));
-        let events = events.as_deref().and_then(Value::as_list).unwrap_or_default();
-        let events = events.iter().filter_map(Value::as_message);
-        let events = events.map(|event| json::write(event, style.writes_shorthand));
-        let events = events.collect::<Result<_, _>>().map_err(Status::internal)?;
-        Ok((events, STANDARD.encode(token)))
+        offload(page.len(), || events_of_page(&decode(route, page)?, style)).await
     }
 
+    /// Returns the encoded response of the route's method.
     async fn call_route(
         self,
         request: Request<Body>,
@@ -288,7 +288,7 @@ impl Http {
         values: &[&str],
         headers: &HeaderMap,
         style: Style,
-    ) -> Result<DynamicMessage, Status> {
+    ) -> Result<Bytes, Status> {
         if call::timeout(headers).is_err() {
             let text = headers.get("grpc-timeout").map(HeaderValue::as_bytes).unwrap_or_default();
             let text = String::from_utf8_lossy(text);
@@ -334,12 +334,29 @@ impl Http {
             return Err(Status::resource_exhausted(text));
         }
 
-        let bytes =
-            service::invoke(self.shared, caller, self.remote, &route.path, headers, message.into())
-                .await?;
-        DynamicMessage::decode(route.output.clone(), bytes)
-            .map_err(|error| Status::internal(format!("cannot decode the response: {error}")))
+        service::invoke(self.shared, caller, self.remote, &route.path, headers, message.into())
+            .await
     }
+}
+
+fn decode(route: &Route, response: Bytes) -> Result<DynamicMessage, Status> {
+    DynamicMessage::decode(route.output.clone(), response)
+        .map_err(|error| Status::internal(format!("cannot decode the response: {error}")))
+}
+
+/// Returns the events of a history page as JSON, and the token of the next page.
+fn events_of_page(page: &DynamicMessage, style: Style) -> Result<(Vec<String>, String), Status> {
+    let token = page.get_field_by_name("next_page_token");
+    let token = token.as_deref().and_then(Value::as_bytes).cloned().unwrap_or_default();
+
+    let history = page.get_field_by_name("history");
+    let events = history.as_deref().and_then(Value::as_message);
+    let events = events.and_then(|history| history.get_field_by_name("events"));
+    let events = events.as_deref().and_then(Value::as_list).unwrap_or_default();
+    let events = events.iter().filter_map(Value::as_message);
+    let events = events.map(|event| json::write(event, style.writes_shorthand));
+    let events = events.collect::<Result<_, _>>().map_err(Status::internal)?;
+    Ok((events, STANDARD.encode(token)))
 }
 
 /// Converts the parts of an HTTP request to the encoded gRPC request.

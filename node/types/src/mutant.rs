@@ -53,7 +53,7 @@ mutants! {
     SemaphoreHoldersLost "semaphore_holders_lost" "a new leader does not load the holders of a semaphore",
     ReplicaDiffers "replica_differs" "a follower computes a different state than the leader",
     ;
-    /// The mutants that the simulation of whole nodes must catch. Each restores a bug that Everlog
+    /// The mutants that the simulation of whole nodes must catch. Most restore a bug that Everlog
     /// once had.
     NODE_MUTANTS:
     ListKeyNotUnique "list_key_not_unique" "imports of one history under several ids share their list rows",
@@ -68,6 +68,11 @@ mutants! {
     RemovalIgnoresShards "removal_ignores_shards" "a removal is accepted although some shards have no quorum",
     CursorSurvivesRollback "cursor_survives_rollback" "a cursor of the event log stays valid after a rollback",
     ReadinessNeedsAllShards "readiness_needs_all_shards" "no node is ready while any shard is unavailable",
+    ReadWithoutQuorum "read_without_quorum" "a leader confirms a read without asking a quorum",
+    ConfirmedAfterNewerVote "confirmed_after_newer_vote" "a node confirms a leader although it has voted for a later one",
+    HeartbeatsShareThreads "heartbeats_share_threads" "heartbeats wait for the threads that serve callers",
+    UndeliveredTaskDropped "undelivered_task_dropped" "a task whose response is lost stays started until it times out",
+    DispatchWithoutQuorum "dispatch_without_quorum" "a leader that has lost its quorum hands out its whole backlog",
     ;
     /// The mutants whose damage a node must limit to one entity.
     CONTAINED_MUTANTS:

@@ -181,12 +181,10 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
 
 fn scenarios(bench: &Bench, page: &mut Page) -> Result<Tally> {
     let (Bench { options, load, .. }, mut tally) = (bench, Tally::default());
-    // A busy cluster spreads its leaders. Nodes that share a machine may never get that busy.
-    let spread_leaders = ["raft.spread_load_percent=0".to_owned()];
     let mut measured = Vec::new();
     for kind in &options.subjects {
         println!("=== {}", kind.name());
-        let subject = match bench.start(*kind, &spread_leaders) {
+        let subject = match bench.start(*kind, &[]) {
             Ok(subject) => subject,
             Err(error) => {
                 tally.failures.push(format!("bench: {}: {error:#}", kind.name()));

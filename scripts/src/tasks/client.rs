@@ -1,7 +1,7 @@
 //! `cargo x client`: the tests of the Rust client against three nodes. Plain `cargo test` runs them
 //! against one.
 
-use std::{env, fs, process, thread, time::Duration};
+use std::{env, fs, process};
 
 use anyhow::{Context, Result};
 use everlog_launcher::DevServer;
@@ -9,21 +9,13 @@ use everlog_launcher::DevServer;
 use crate::{process::kill_tree, tally::Tally, tools, workspace::Workspace};
 
 const NODES: u16 = 3;
-/// Time for leaders to be spread over the nodes after the start.
-const SETTLE: Duration = Duration::from_secs(4);
 
 /// The arguments are test name filters.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let program = tools::ci_binary(workspace, "everlog")?;
     let data = env::temp_dir().join(format!("everlog-client-tests-{}", process::id()));
     fs::create_dir_all(&data).with_context(|| format!("cannot create {}", data.display()))?;
-    let server = DevServer::start(
-        &program,
-        NODES,
-        Some(&data),
-        &["--set=raft.spread_load_percent=0".to_owned()],
-    )?;
-    thread::sleep(SETTLE);
+    let server = DevServer::start(&program, NODES, Some(&data), &[])?;
 
     let mut command = workspace.cargo(["test", "--test=node", "--"]);
     command.args(["--include-ignored", "--skip=worker_process"]).args(arguments);

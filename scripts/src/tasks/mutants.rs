@@ -37,6 +37,11 @@ const NODE_PLANS: &[(&str, &[&str])] = &[
     ("removal_ignores_shards", &["5 nodes", "3 replicas", "LostMachine", "CopiedDirectory"]),
     ("cursor_survives_rollback", &["3 nodes", "RolledBackDirectory on m1 m2 m3"]),
     ("readiness_needs_all_shards", &["5 nodes", "3 replicas", "Kill"]),
+    ("read_without_quorum", &["3 nodes", "StaleLeader"]),
+    ("confirmed_after_newer_vote", &["3 nodes", "StaleLeader"]),
+    ("heartbeats_share_threads", &["3 nodes", "BusyNode"]),
+    ("undelivered_task_dropped", &["3 nodes", "Backlog"]),
+    ("dispatch_without_quorum", &["3 nodes", "Backlog"]),
 ];
 
 const STORE_MUTANTS: &str = "raft-store/src/mutant.rs";

@@ -80,6 +80,7 @@ impl Node {
         let peers = Peers::new(
             Identity::new(NodeId::new(node_id), &dir),
             Dialer::tcp(None),
+            transport::Runtimes::current(),
             Clock::default(),
             metrics.clone(),
         );

@@ -24,13 +24,12 @@ pub use node::Node;
 pub use small_disk::SmallDisk;
 
 pub const NODES: usize = 3;
-/// Settings under which no leader changes, even on a busy machine: no balancing, and seven seconds
-/// of silence before an election.
-pub const STABLE_LEADERS: [&str; 3] =
-    ["raft.balance_ms=0", "raft.election_min_ms=3000", "raft.election_max_ms=4000"];
+/// Settings under which no leader changes, even on a busy machine: seven seconds of silence before
+/// an election.
+pub const STABLE_LEADERS: [&str; 2] = ["raft.election_min_ms=3000", "raft.election_max_ms=4000"];
 /// Maximum time from starting the processes until they serve requests.
 const READY_LIMIT: Duration = Duration::from_secs(120);
-/// Maximum time until leaders are balanced. Initially the first node is the leader of all shards.
+/// Maximum time until a node that has returned is a leader again.
 const BALANCE_LIMIT: Duration = Duration::from_secs(120);
 const EXIT_LIMIT: Duration = Duration::from_secs(60);
 /// The time for which each state of a rolling restart serves the load.
@@ -46,11 +45,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster and waits until leaders are balanced, as in steady state.
+    /// Starts a cluster with the default settings, and waits until it is ready.
     pub async fn start() -> Result<Self> {
-        let cluster = Self::start_with(&[]).await?;
-        cluster.wait_balanced().await?;
-        Ok(cluster)
+        Self::start_with(&[]).await
     }
 
     /// Starts a cluster whose nodes communicate through a [`Network`] that can be partitioned.
@@ -63,7 +60,7 @@ impl Cluster {
         Ok((cluster, network))
     }
 
-    /// Starts a cluster with `key=value` settings, without waiting for leaders to be balanced.
+    /// Starts a cluster with `key=value` settings.
     pub async fn start_with(settings: &[&str]) -> Result<Self> {
         let mut cluster = Self::stopped(settings)?;
         cluster.launch().await?;
@@ -142,7 +139,8 @@ impl Cluster {
         Ok(Self { nodes, dir: Some(dir) })
     }
 
-    async fn launch(&mut self) -> Result<()> {
+    /// Starts all nodes, and waits until they are ready.
+    pub async fn launch(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             node.start()?;
         }

@@ -1,9 +1,7 @@
 """The development servers of Temporal and Everlog: their settings and command lines. `cluster.py` launches them."""
 
 import contextlib
-import json
 import pathlib
-import subprocess
 import sys
 
 from harness import wire
@@ -41,8 +39,8 @@ SWITCHED_ON = {
     "callback.allowedAddresses": '[{"Pattern":"127.0.0.1:*","AllowInsecure":true},{"Pattern":"*.secure.invalid"}]',
 }
 # Settings under which no leader changes, even on a busy machine. A new leader dispatches a started workflow task again,
-# which Temporal does not, and balancing would move most shards of a new cluster while the first cases run.
-STABLE_LEADERS = ("raft.balance_ms=0", "raft.election_min_ms=3000", "raft.election_max_ms=4000")
+# which Temporal does not.
+STABLE_LEADERS = ("raft.election_min_ms=3000", "raft.election_max_ms=4000")
 
 
 class Server(Processes):
@@ -109,7 +107,7 @@ def temporal(name, switched_on, with_ui=False):
 
 @contextlib.contextmanager
 def everlog(binary, nodes, switched_on, with_ui):
-    """`everlog dev`. The leaders of several nodes are spread before the first case, and do not change afterwards."""
+    """`everlog dev`. The leaders of several nodes do not change."""
     # The first port of a cluster is its load balancer. The cases call the nodes, which have the next ones.
     first = 0 if nodes == 1 else 1
     port, http, ui, peer_port = (free_ports(first + nodes) for _ in range(4))
@@ -126,32 +124,7 @@ def everlog(binary, nodes, switched_on, with_ui):
     with Server("everlog", *addresses, f"127.0.0.1:{ui}") as server:
         server.import_command = [str(binary), "import", "--address", server.addresses[0], peer]
         server.start(binary, "dev", *flags)
-        if nodes > 1:
-            until(lambda: spread_leaders([binary, "cluster", peer], nodes), "", "the leaders to be spread")
         yield server
-
-
-def spread_leaders(command, count) -> str:
-    """Assigns the leaders round-robin, so that calls and messages between shards cross nodes.
-
-    Returns an empty string if no transfer was needed, else a report.
-    """
-
-    def cluster(*arguments):
-        return subprocess.run([*command, *arguments], capture_output=True, text=True, stdin=subprocess.DEVNULL)
-
-    status = cluster("status", "--json")
-    nodes = [node for node in json.loads(status.stdout or "{}").get("nodes", []) if node.get("shards")]
-    if len(nodes) < count:
-        return f"not all nodes report their shards: {status.stderr}"
-
-    transfers = [
-        cluster("transfer-leader", f"--shard={shard['shard']}", f"--to={node['node']}")
-        for node in nodes
-        for shard in node["shards"]
-        if shard["shard"] % len(nodes) + 1 == node["node"] and not shard["serving"]
-    ]
-    return "\n".join(f"exit code {it.returncode}: {it.stdout}{it.stderr}" for it in transfers)
 
 
 def local_addresses(first_port, count):

@@ -65,7 +65,7 @@ def test_large_payloads(own_cluster):
     cluster = own_cluster
     for node in cluster.nodes:
         node.settings = [it for it in node.settings if not it.startswith("store.")]
-    cluster.bootstrap("raft.balance_ms=0", f"memory_limit={MEMORY_BYTES}")
+    cluster.bootstrap(f"memory_limit={MEMORY_BYTES}")
     cluster.everlog("config", "set", "limit.blobSize.error", str(32 << 20))
     cluster.everlog("config", "set", "limit.historySize.error", str(100 << 20))
     data = os.urandom(PAYLOAD_BYTES)
@@ -99,7 +99,7 @@ def test_large_payloads(own_cluster):
 
 def test_subscribers_of_a_stream(own_cluster):
     cluster = own_cluster
-    cluster.bootstrap("raft.balance_ms=0")
+    cluster.bootstrap()
     cluster.everlog("config", "set", "history.maxInFlightUpdates", "250")
     # The clients' own node stays, as a load balancer would.
     victim = cluster.nodes[leaders(cluster)[0][0] - 1]

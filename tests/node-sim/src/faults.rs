@@ -1,6 +1,8 @@
 //! The steps of a plan. Each undoes its fault when it ends, except for what only an operator can
 //! repair.
 
+mod dispatch;
+mod leadership;
 mod rot;
 mod slow;
 
@@ -13,7 +15,11 @@ use futures::future::join_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use tokio::time::sleep;
 
-pub(crate) use self::slow::slow_node;
+pub(crate) use self::{
+    dispatch::backlog,
+    leadership::{busy_node, stale_leader},
+    slow::slow_node,
+};
 use crate::{
     check,
     operator::Operator,
@@ -56,9 +62,7 @@ pub(crate) async fn execute(operator: &Operator, step: &Step) -> Result<()> {
             return join_all(step.machines.iter().map(on)).await.into_iter().collect();
         }
     };
-    world.network.begin(outage.clone());
-    sleep(step.lasts).await;
-    world.network.end(&outage);
+    world.network.during(outage, step.lasts).await;
     Ok(())
 }
 
@@ -69,9 +73,19 @@ async fn leave_others_behind(world: &World, step: &Step) {
     let others = (0..world.plan.nodes).filter(|index| !step.machines.contains(index));
     let behind: Vec<usize> = others.take((world.plan.nodes - 1) / 2).collect();
     let outage = (LinkFault::Reject, both_ways(&world.network.links_from(&behind)));
-    world.network.begin(outage.clone());
-    sleep(LAG).await;
-    world.network.end(&outage);
+    world.network.during(outage, LAG).await;
+}
+
+/// The machine that a final step affects. The one that it names may have been removed by then.
+fn victim<'a>(world: &'a World, step: &Step) -> &'a Machine {
+    let deployed = Vec::from_iter(world.deployed());
+    deployed[step.machines[0] % deployed.len()]
+}
+
+/// The links from a machine to the other nodes, but not to the clients.
+fn links_to_peers(world: &World, machine: &Machine) -> Vec<(usize, usize)> {
+    let peers = world.deployed().filter(|peer| peer.index != machine.index);
+    peers.map(|peer| (machine.index, peer.index)).collect()
 }
 
 fn both_ways(links: &[(usize, usize)]) -> Vec<(usize, usize)> {

@@ -153,6 +153,8 @@ impl Operator {
         if are_all_copies && notes.copies.values().any(|is_old| *is_old) {
             notes.accept_loss();
             notes.is_rolled_back = true;
+            // A node that has joined since the copies were made is ahead, and exits to be resynced.
+            self.world.machines.iter().for_each(|machine| machine.state().may_exit = true);
         }
     }
 

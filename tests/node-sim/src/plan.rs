@@ -143,6 +143,12 @@ pub(crate) enum Action {
     LongOutage,
     /// After all checks, the disk or the network of one node, or of all, stays slow under load.
     SlowNode,
+    /// After all checks, a node is killed or cut off while workers take a backlog.
+    Backlog,
+    /// After all checks, a node is cut off from its peers, and is read from.
+    StaleLeader,
+    /// After all checks, the threads that serve callers compute for seconds, on one node or on all.
+    BusyNode,
 }
 
 impl Action {
@@ -209,6 +215,9 @@ impl Action {
                 | Restore
                 | LongOutage
                 | SlowNode
+                | Backlog
+                | StaleLeader
+                | BusyNode
         )
     }
 
@@ -220,7 +229,8 @@ impl Action {
 
     /// Whether the run executes the step at a fixed stage, instead of at its time.
     pub(crate) fn is_final(self) -> bool {
-        matches!(self, Action::Restore | Action::Recover | Action::LongOutage | Action::SlowNode)
+        use Action::*;
+        matches!(self, Restore | Recover | LongOutage | SlowNode | Backlog | StaleLeader | BusyNode)
     }
 }
 
@@ -289,9 +299,6 @@ fn config(random: &mut StdRng, nodes: usize) -> Config {
         snapshot_entries,
         snapshot_keep_entries: one_of(random, &[0, 5, 50]),
         lag_entries_max: 2 * snapshot_entries,
-        balance_ms: one_of(random, &[0, 2_000]),
-        // A simulated node has no load, so its leaders either always spread or always gather.
-        spread_load_percent: one_of(random, &[0, 0, 60]),
         consistency_check_ms: 3_000,
         ..Raft::default()
     };
@@ -319,6 +326,9 @@ fn schedule(random: &mut StdRng, nodes: usize) -> Vec<Step> {
         2 => actions.push(Action::Recover),
         3 | 4 => actions.push(Action::LongOutage),
         5 => actions.push(Action::SlowNode),
+        6 | 7 => actions.push(Action::Backlog),
+        8 => actions.push(Action::StaleLeader),
+        9 => actions.push(Action::BusyNode),
         _ => {}
     }
     let clock_steps =

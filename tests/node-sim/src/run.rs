@@ -189,6 +189,15 @@ async fn direct(operator: &Operator) -> Result<()> {
     if let Some(step) = plan.step(Action::SlowNode) {
         faults::slow_node(operator, step).await?;
     }
+    if let Some(step) = plan.step(Action::Backlog) {
+        faults::backlog(operator, step).await?;
+    }
+    if let Some(step) = plan.step(Action::StaleLeader) {
+        faults::stale_leader(operator, step).await?;
+    }
+    if let Some(step) = plan.step(Action::BusyNode) {
+        faults::busy_node(operator, step).await?;
+    }
     if plan.has_scheduled_backups {
         operator.await_scheduled_backups().await?;
     }

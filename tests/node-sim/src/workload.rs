@@ -11,12 +11,16 @@ use std::{future::pending, sync::Arc, time::Duration};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use everlog_client::{Client, Worker};
 use everlog_cluster_tests::{
-    api::{Answer, NAMESPACE},
+    api::{self, Answer, Api, NAMESPACE},
     mix::{self, Mix, feature::Feature},
     unique::unique,
 };
 use everlog_common::random;
-use everlog_proto::api::workflowservice::v1::CountWorkflowExecutionsRequest;
+use everlog_proto::api::{
+    common::v1::WorkflowType,
+    taskqueue::v1::TaskQueue,
+    workflowservice::v1::{CountWorkflowExecutionsRequest, StartWorkflowExecutionRequest},
+};
 use tokio::{
     sync::watch,
     task::JoinSet,
@@ -118,9 +122,8 @@ impl Workload {
             self.history.conclude(&self.client).await?;
             let query = format!("TaskQueue = '{}' AND CloseTime IS NULL", self.queue);
             let request = CountWorkflowExecutionsRequest { namespace: NAMESPACE.into(), query };
-            let count = async |mut node: everlog_cluster_tests::api::Client| {
-                node.count_workflow_executions(request.clone()).await
-            };
+            let count =
+                async |mut node: api::Client| node.count_workflow_executions(request.clone()).await;
             while api.read(0, Instant::now().into_std() + FINISH_WITHIN, count).await?.count > 0 {
                 sleep(Duration::from_millis(500)).await;
             }
@@ -139,6 +142,20 @@ impl Workload {
         ensure!(self.worker.try_join_next().is_none(), "a worker has exited");
         Ok(())
     }
+}
+
+/// Starts a workflow whose task queue has its id as name, and so no worker.
+pub(crate) async fn start_unattended(api: &Api, id: &str) -> Result<()> {
+    let request = StartWorkflowExecutionRequest {
+        namespace: NAMESPACE.into(),
+        workflow_id: id.into(),
+        workflow_type: Some(WorkflowType { name: "journal".into() }),
+        task_queue: Some(TaskQueue { name: id.into(), ..Default::default() }),
+        request_id: id.into(),
+        ..Default::default()
+    };
+    let start = async |mut node: api::Client| node.start_workflow_execution(request.clone()).await;
+    acknowledged(api.retry(0, Instant::now().into_std() + CALL_DEADLINE, start).await).map(drop)
 }
 
 fn acknowledged<T>(answer: Answer<T>) -> Result<T> {

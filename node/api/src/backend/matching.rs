@@ -16,15 +16,12 @@ use everlog_proto::api::{
         PollNexusTaskQueueResponse,
     },
 };
-use everlog_state::base::codec::Proto;
+use everlog_state::base::{codec::Proto, token::DeliveryId};
 use everlog_types::id::NamespaceId;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::CallError;
-
-/// The metadata key for the request id of a forwarded poll. The forwarding node chooses the id.
-pub const POLL_ID: &str = "everlog-poll-id";
 
 /// The task queues that this node owns.
 ///
@@ -35,7 +32,7 @@ pub trait Matching: Send + Sync {
     async fn poll_workflow_task(
         &self,
         poll: Poll,
-    ) -> Result<Option<(Box<WorkflowTaskReply>, Delivery)>, CallError>;
+    ) -> Result<Option<Box<WorkflowTaskReply>>, CallError>;
 
     async fn poll_activity_task(
         &self,
@@ -46,6 +43,18 @@ pub trait Matching: Send + Sync {
         &self,
         poll: Poll,
     ) -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError>;
+
+    /// Begins a [delivery](crate::delivery), which must then be finished or abandoned.
+    fn begin_delivery(&self, id: DeliveryId);
+
+    /// Notes that a delivery, of this node or another, carries the task with this token.
+    fn add_to_delivery(&self, id: DeliveryId, token: &[u8]);
+
+    /// Forgets a delivery whose response has been sent.
+    fn finish_delivery(&self, id: DeliveryId);
+
+    /// Returns all tasks of a delivery to their queues, even those that start later.
+    fn abandon_delivery(&self, id: DeliveryId);
 
     /// Passes a worker's response to the Nexus request `id`. Returns `false` if that request is no
     /// longer waiting.
@@ -93,7 +102,7 @@ pub struct Poll {
     pub worker_instance_key: String,
     /// The worker's queue for worker commands, or empty.
     pub control_queue: String,
-    /// Makes the poll idempotent: a retry with the same id gets the same task.
+    /// Begins with the id of the poll's [delivery](crate::delivery).
     pub request_id: String,
     /// Empty if the worker reports none.
     pub build_id: String,
@@ -109,30 +118,6 @@ pub struct Poll {
     /// The caller's deadline. The queue responds shortly before it, because a task in a response
     /// that races the deadline would be started without reaching a worker.
     pub deadline: Instant,
-}
-
-/// A guard for a task in transit to a worker. If it is dropped unconfirmed, the task goes to the
-/// next poller.
-#[derive(Default)]
-pub struct Delivery(Option<Box<dyn FnOnce() + Send + Sync>>);
-
-impl Delivery {
-    pub fn new(undo: impl FnOnce() + Send + Sync + 'static) -> Delivery {
-        Delivery(Some(Box::new(undo)))
-    }
-
-    /// Disarms the guard: the task is leaving this node, so a worker may have it from now on.
-    pub fn confirm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl Drop for Delivery {
-    fn drop(&mut self) {
-        if let Some(undo) = self.0.take() {
-            undo();
-        }
-    }
 }
 
 /// The result of dispatching a Nexus request to a worker.

@@ -43,6 +43,7 @@ use crate::{
     auth::{Caller, Requirement},
     call::{self, Call, CallResult},
     checks::nesting,
+    delivery::DeliverySlot,
     grpc::wire::{self, Encoding},
     proto::{EVENT_SERVICE, INSPECT_SERVICE, OPERATOR_SERVICE, TEST_SERVICE, WORKFLOW_SERVICE},
     route::ROUTE_TIMEOUT,
@@ -73,6 +74,11 @@ impl Method {
 
     fn is_task_poll(&self) -> bool {
         self.requirement == Requirement::Role(Role::Worker) && self.operation.starts_with("Poll")
+    }
+
+    fn may_deliver_tasks(&self) -> bool {
+        self.is_task_poll()
+            || matches!(self.operation, "StartWorkflowExecution" | "RespondWorkflowTaskCompleted")
     }
 }
 
@@ -113,10 +119,16 @@ impl Api {
         let shared = self.shared.clone();
         let observer = if self.origin == Origin::Client { &*shared.observer } else { &NoObserver };
         let observed = Observed::new(observer, method);
-        match observe(&observed, self.run(&observed, request, encoding)).await {
-            Ok(message) => wire::response(&message, encoding),
-            Err(status) => wire::rejection(&status),
+        let mut response = match observe(&observed, self.run(&observed, request, encoding)).await {
+            Ok(message) => wire::response(&message, encoding).await,
+            Err(status) => return wire::rejection(&status),
+        };
+
+        // The port may still reject the response.
+        if let Some(delivery) = observed.delivery_slot.as_ref().and_then(DeliverySlot::send) {
+            response.extensions_mut().insert(delivery);
         }
+        response
     }
 
     async fn pages(
@@ -225,7 +237,10 @@ pub async fn invoke(
     let observed = &Observed::new(&*observer, method);
     observe(observed, async move {
         let deadline = call::timeout(headers)?.map(|timeout| arrived + timeout);
-        dispatch(shared, observed, caller, headers, message, deadline, Some(remote)).await
+        let response =
+            dispatch(shared, observed, caller, headers, message, deadline, Some(remote)).await?;
+        observed.delivery_slot.as_ref().and_then(DeliverySlot::send);
+        Ok(response)
     })
     .await
 }
@@ -239,11 +254,20 @@ struct Observed<'a> {
     namespace: OnceLock<Option<Arc<Namespace>>>,
     /// Set if the call is counted under another name than its method's.
     operation: OnceLock<&'static str>,
+    /// It outlives the handler, until the response is built.
+    delivery_slot: Option<DeliverySlot>,
 }
 
 impl<'a> Observed<'a> {
     fn new(observer: &'a dyn Observer, method: &'static Method) -> Self {
-        Observed { observer, method, namespace: OnceLock::new(), operation: OnceLock::new() }
+        let delivery_slot = method.may_deliver_tasks().then(DeliverySlot::default);
+        Observed {
+            observer,
+            method,
+            namespace: OnceLock::new(),
+            operation: OnceLock::new(),
+            delivery_slot,
+        }
     }
 
     /// Counts the call, unless it is counted already.
@@ -331,6 +355,7 @@ async fn dispatch(
         default_timeout: ROUTE_TIMEOUT,
         forwarded: client.is_none(),
         connection: client.map(|client| client.connection),
+        delivery_slot: observed.delivery_slot.clone(),
     };
 
     let run = async {

@@ -7,6 +7,7 @@
 //! [gRPC framing over HTTP/2]: https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md
 
 use bytes::Bytes;
+use everlog_common::offload::offload;
 use futures::{StreamExt as _, stream::BoxStream};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
 use http_body_util::{BodyExt, Full, StreamBody};
@@ -22,6 +23,9 @@ use crate::{
 /// Smaller responses, such as most tasks, are not worth compressing: they fit into about one
 /// initial TCP window, and the compressor clears its large tables for each message.
 const COMPRESSED_BYTES_MIN: usize = 16 << 10;
+/// The factor by which a compressed request is assumed to grow. At worst gzip reaches 1,032, so a
+/// request that counts as small by this factor takes a few milliseconds.
+const EXPANSION_ASSUMED: usize = 16;
 /// Most clients accept 16 KiB of headers. An error text of Temporal's maximum length fits, with its
 /// details.
 const HEADERS_BYTES_MAX: usize = 16_000;
@@ -102,7 +106,10 @@ pub async fn read(
 
     match (prefix[0], encoding) {
         (0, _) => Ok(message),
-        (1, Encoding::Gzip) => decompress(&message, bytes_max),
+        (1, Encoding::Gzip) => {
+            let expanded = message.len().saturating_mul(EXPANSION_ASSUMED);
+            offload(expanded, || decompress(&message, bytes_max)).await
+        }
         (1, Encoding::Identity) => {
             Err(Status::internal("grpc: compressed flag set with identity or empty encoding"))
         }
@@ -140,13 +147,13 @@ fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
 }
 
 /// Builds the response of a successful unary call.
-pub fn response(message: &Bytes, encoding: Encoding) -> Response<Body> {
+pub async fn response(message: &Bytes, encoding: Encoding) -> Response<Body> {
     let mut framed = Vec::with_capacity(PREFIX_BYTES + message.len());
     // The prefix is filled in below, when the length is known.
     framed.extend([0; PREFIX_BYTES]);
     let compress = encoding == Encoding::Gzip && message.len() >= COMPRESSED_BYTES_MIN;
     if compress {
-        gzip::compress(message, &mut framed);
+        offload(message.len(), || gzip::compress(message, &mut framed)).await;
         // An unread response is charged by its length.
         framed.shrink_to_fit();
     } else {
@@ -310,7 +317,7 @@ mod tests {
             (COMPRESSED_BYTES_MIN - 1, Encoding::Gzip, 0),
         ] {
             let message = Bytes::from(vec![3; length]);
-            let response = response(&message, encoding);
+            let response = response(&message, encoding).await;
             assert_eq!(response.headers().contains_key(GRPC_ENCODING), encoding == Encoding::Gzip);
             let collected = response.into_body().collect().await.unwrap();
             assert_eq!(collected.trailers().unwrap()[GRPC_STATUS], "0");

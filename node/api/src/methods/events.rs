@@ -110,6 +110,18 @@ fn corrupt(run: &RunKey, error: &CorruptRow) -> Status {
     Status::data_loss("history is corrupted")
 }
 
+/// Like [`workflow_task`], for one that no queue knows of: it comes with the response to a start or
+/// to a completion.
+pub(crate) async fn inline_workflow_task(
+    call: &Call,
+    task: Box<WorkflowTaskReply>,
+) -> Result<Bytes, RouteError> {
+    if let Some(delivery) = call.delivery() {
+        delivery.add_task(&task.response.task_token);
+    }
+    workflow_task(call, task).await
+}
+
 /// Encodes a workflow task with its history. If the history exceeds one page, the response has a
 /// token for `GetWorkflowExecutionHistory`.
 pub(crate) async fn workflow_task(

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use everlog_common::random;
 use everlog_engine::deployment::WorkerVersion;
 use everlog_proto::api::{
     common::v1::WorkerVersionStamp,
@@ -22,7 +21,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status};
 
 use crate::{
-    backend::{POLL_ID, Poll},
+    backend::Poll,
     call::{CallResult, LONG_POLL_MARGIN, Scope, encode},
     checks::validate,
     methods::events,
@@ -78,23 +77,20 @@ pub(crate) async fn workflow_task(
 
     let scope = &scope;
     let poll = &poll;
-    // The poll's request id makes a retry safe: a task is redelivered only to the same id.
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
-        match scope.call.shared.backend.matching.poll_workflow_task(poll.clone()).await? {
-            Some((task, delivery)) => {
-                let response = events::workflow_task(&scope.call, task).await;
-                // Confirm even if the history is unreadable, so that the task times out instead of
-                // being redelivered in a loop.
-                delivery.confirm();
-                match response {
-                    // A failed poll would make the worker pause, or exit, for all its workflows.
-                    Err(RouteError::Status(status)) if status.code() == Code::DataLoss => {
-                        Ok(encode(&PollWorkflowTaskQueueResponse::default()))
-                    }
-                    response => response,
-                }
+        let task =
+            scope.call.shared.backend.matching.poll_workflow_task(attempt(scope, poll)).await?;
+        let Some(task) = task else {
+            return Ok(encode(&PollWorkflowTaskQueueResponse::default()));
+        };
+
+        match events::workflow_task(&scope.call, task).await {
+            // A failed poll would make the worker pause, or exit, for all its workflows, and the
+            // task would be delivered again in a loop. It times out instead.
+            Err(RouteError::Status(status)) if status.code() == Code::DataLoss => {
+                Ok(encode(&PollWorkflowTaskQueueResponse::default()))
             }
-            None => Ok(encode(&PollWorkflowTaskQueueResponse::default())),
+            response => response,
         }
     })
     .await
@@ -134,7 +130,8 @@ pub(crate) async fn activity_task(
     let scope = &scope;
     let poll = &poll;
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
-        let task = scope.call.shared.backend.matching.poll_activity_task(poll.clone()).await?;
+        let task =
+            scope.call.shared.backend.matching.poll_activity_task(attempt(scope, poll)).await?;
         let Some(mut task) = task else {
             return Ok(encode(&PollActivityTaskQueueResponse::default()));
         };
@@ -199,7 +196,7 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
     let scope = &scope;
     let poll = &poll;
     to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
-        let task = scope.call.shared.backend.matching.poll_nexus_task(poll.clone()).await?;
+        let task = scope.call.shared.backend.matching.poll_nexus_task(attempt(scope, poll)).await?;
         let Some(mut task) = task else {
             return Ok(encode(&PollNexusTaskQueueResponse::default()));
         };
@@ -245,13 +242,6 @@ fn poll(
     let timeout_max = api.poll_timeout + LONG_POLL_MARGIN;
     let deadline = scope.call.deadline_or(timeout_max).min(Instant::now() + timeout_max);
 
-    // Only a forwarding node may choose the id, since a poll with the same id gets the same task.
-    let named = if scope.call.forwarded {
-        scope.call.metadata.get(POLL_ID).and_then(|id| id.to_str().ok())
-    } else {
-        None
-    };
-
     Poll {
         namespace_id: scope.namespace.id.clone(),
         namespace: scope.namespace.name.clone(),
@@ -261,7 +251,7 @@ fn poll(
         identity: identity.to_owned(),
         worker_instance_key: worker_instance_key.to_owned(),
         control_queue: String::new(),
-        request_id: named.map_or_else(|| random::uuid().to_string(), str::to_owned),
+        request_id: String::new(),
         build_id: String::new(),
         deployment: None,
         sdk_name: scope.call.client.name.clone(),
@@ -270,6 +260,13 @@ fn poll(
         listed_for: api.poller_listed,
         deadline,
     }
+}
+
+/// Gives a poll the id of its current attempt. A retry is safe because the tasks of the earlier
+/// attempts return to their queues.
+fn attempt(scope: &Scope, poll: &Poll) -> Poll {
+    let delivery = scope.call.delivery().expect("a poll that is being routed has a delivery");
+    Poll { request_id: delivery.request_id().to_owned(), ..poll.clone() }
 }
 
 #[allow(deprecated)]

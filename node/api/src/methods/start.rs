@@ -35,6 +35,9 @@ pub(crate) async fn start(
         request.request_id = random::uuid().to_string();
         scope.call.rewrite(&request);
     }
+    if !request.request_eager_execution {
+        scope.call.delivery_slot = None;
+    }
 
     let key = &WorkflowKey::new(scope.namespace_id(), &request.workflow_id);
     let scope = &scope;
@@ -49,7 +52,7 @@ pub(crate) async fn start(
             let mut started = workflow::call_local(scope, shard, key, entity_request).await?;
 
             let eager = match started.eager_task.take() {
-                Some(task) => Some(events::workflow_task(&scope.call, task).await?),
+                Some(task) => Some(events::inline_workflow_task(&scope.call, task).await?),
                 None => None,
             };
             let response = StartWorkflowExecutionResponse {

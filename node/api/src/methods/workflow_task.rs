@@ -120,6 +120,8 @@ async fn complete(
     request: Box<RespondWorkflowTaskCompletedRequest>,
     namespaces: Namespaces,
 ) -> Result<Bytes, RouteError> {
+    let delivery = scope.call.delivery().map(|delivery| delivery.id());
+    let namespaces = Namespaces { delivery, ..namespaces };
     let completion = typed::workflow::complete_workflow_task(token.clone(), request, namespaces);
     let Some(mut completed) = call_local(scope, shard, token.workflow(), completion).await? else {
         return Err(RouteError::Status(status::not_found("workflow task heartbeat timeout")));
@@ -129,7 +131,7 @@ async fn complete(
         poll::finalize_activity_task(scope, task);
     }
     let next = match completed.workflow_task.take() {
-        Some(task) => Some(events::workflow_task(&scope.call, task).await?),
+        Some(task) => Some(events::inline_workflow_task(&scope.call, task).await?),
         None => None,
     };
 

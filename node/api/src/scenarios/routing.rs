@@ -22,7 +22,7 @@ use everlog_proto::{
 };
 use everlog_state::base::{
     reject::Reject,
-    token::{TaskToken, TokenTask},
+    token::{DeliveryId, TaskToken, TokenTask},
 };
 use everlog_types::{
     id::{NodeId, ShardId},
@@ -33,6 +33,7 @@ use tonic::{Code, Status};
 use super::admission::start;
 use crate::{
     backend::{CallError, Place},
+    delivery::DELIVERY_ID,
     route::LEADER,
     testing::{Fake, NAMESPACE, NAMESPACE_ID, RUN_ID, done, signed},
 };
@@ -216,7 +217,7 @@ async fn a_change_that_could_undo_a_later_one_is_not_retried() {
 async fn the_response_to_a_query_is_not_retried() {
     let token = TaskToken {
         run: WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID),
-        task: TokenTask::Query { id: 4, nonce: 1 },
+        task: TokenTask::Query { id: 4 },
     };
     let request =
         RespondQueryTaskCompletedRequest { task_token: signed(&token), ..Default::default() };
@@ -322,4 +323,20 @@ async fn a_node_that_hangs_is_not_waited_for() {
         server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await;
     assert_eq!(rejected.unwrap_err().code, Code::DeadlineExceeded);
     assert!(server.fake.requests.lock().unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_delivery_of_a_lost_attempt_is_abandoned() {
+    let server = Fake { places: at([Place::There(NodeId::new(2))]), ..Fake::default() }.serve();
+    let responses = [Err(Status::unavailable("the connection broke")), Ok(Default::default())];
+    server.fake.forwards.lock().unwrap().extend(responses);
+
+    let request = StartWorkflowExecutionRequest { request_eager_execution: true, ..start() };
+    assert_eq!(server.rejection("StartWorkflowExecution", &request).await, "");
+
+    let forwarded = server.fake.forwarded.lock().unwrap();
+    let ids = forwarded.iter().map(|(.., metadata)| metadata.get(DELIVERY_ID).unwrap());
+    let ids = Vec::from_iter(ids.map(|id| DeliveryId::of(id.to_str().unwrap()).unwrap()));
+    assert_ne!(ids[0], ids[1]);
+    assert_eq!(*server.fake.abandoned.lock().unwrap(), ids[..1]);
 }

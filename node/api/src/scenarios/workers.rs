@@ -237,7 +237,7 @@ async fn an_activity_failure_must_be_an_application_failure() {
 async fn an_oversized_query_result_fails_the_query() {
     let token = TaskToken {
         run: WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID),
-        task: TokenTask::Query { id: 4, nonce: 1 },
+        task: TokenTask::Query { id: 4 },
     };
     let large = Payload { data: vec![0; 2 << 20], ..Payload::default() };
     let request = RespondQueryTaskCompletedRequest {

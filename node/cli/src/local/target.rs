@@ -9,7 +9,6 @@ use std::{
 use anyhow::{Result, ensure};
 use clap::Args;
 use everlog_chaos::{Failover, Injected, Injector, Kind, NodeFailure, Plan, Target, Timing};
-use everlog_common::config::Config;
 use everlog_proto::cluster::StatusReply;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
 use rustix::process::Signal;
@@ -70,12 +69,6 @@ impl Faults {
         let chosen = if self.faults.is_empty() { &Kind::DEFAULT[..] } else { &self.faults };
         Ok(chosen.iter().copied().filter(|kind| lacks(*kind).is_none()).collect())
     }
-}
-
-/// Keeps the leaders on all nodes. If they gathered on the polled node, which is spared, no fault
-/// would hit a leader.
-pub(crate) fn spread_leaders(config: &mut Config) {
-    config.raft.spread_load_percent = 0;
 }
 
 pub(crate) struct Processes {

@@ -103,7 +103,7 @@ impl ReplayServer {
                 .call(request)
                 .await
             {
-                Ok(answer) => wire::response(&answer, Encoding::Identity),
+                Ok(answer) => wire::response(&answer, Encoding::Identity).await,
                 Err(status) => wire::rejection(&status),
             });
 

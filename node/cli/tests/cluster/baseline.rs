@@ -5,8 +5,12 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
-use everlog_cluster_tests::{api::Api, cluster::Cluster, scenario::Load};
+use anyhow::{Result, ensure};
+use everlog_cluster_tests::{
+    api::Api,
+    cluster::{Cluster, NODES},
+    scenario::Load,
+};
 
 const LENGTH: Duration = Duration::from_secs(5);
 
@@ -25,14 +29,14 @@ async fn all_invariants_hold_without_faults() -> Result<()> {
     cluster.passed()
 }
 
-/// Other tests spread their leaders unconditionally. Here the node must measure its use of the
-/// cores.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `cargo x cluster`"]
-async fn leaders_spread_under_load() -> Result<()> {
-    let cluster = Cluster::start_with(&["raft.spread_load_percent=1"]).await?;
-    let load = Load::start(cluster.api()?);
-    cluster.wait_balanced().await?;
-    load.conclude(Some(&cluster)).await?;
+async fn a_new_cluster_has_spread_its_leaders_when_it_is_ready() -> Result<()> {
+    let cluster = Cluster::start().await?;
+    let leaders = cluster.leaders().await;
+
+    for node in 1..=NODES {
+        let led = leaders.values().filter(|leader| **leader == node).count();
+        ensure!(led >= leaders.len() / NODES, "node {node} leads too few shards: {leaders:?}");
+    }
     cluster.passed()
 }

@@ -35,7 +35,6 @@ async fn a_leader_dies_every_three_seconds() -> Result<()> {
         return mix.conclude().await;
     }
     let mut cluster = Cluster::start_with(&SETTINGS).await?;
-    cluster.wait_balanced().await?;
     let consumers = Consumers::start(&cluster).await?;
     let mix = Mix::start(&cluster.api()?);
     let (until, mut kills) = (Instant::now() + length()?, 0);

@@ -38,7 +38,6 @@ async fn a_node_of_three() -> Result<()> {
     let disk = SmallDisk::new(DISK_BYTES)?;
     let full = 3;
     let mut cluster = Cluster::start_on_disk(&[full], disk.path(), &[SEGMENT]).await?;
-    cluster.wait_balanced().await?;
     let load = Load::start(cluster.api()?);
     load.run(Duration::from_secs(2)).await;
     disk.fill(LEFT_BYTES)?;

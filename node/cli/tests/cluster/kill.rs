@@ -16,16 +16,7 @@ const RESUME_GOAL: Duration = Duration::from_secs(3);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leader_of_most_shards() -> Result<()> {
-    kill_busiest_leader(Cluster::start().await?).await
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: run by `cargo x cluster`"]
-async fn the_leader_of_all_shards() -> Result<()> {
-    kill_busiest_leader(Cluster::start_with(&["raft.spread_load_percent=100"]).await?).await
-}
-
-async fn kill_busiest_leader(mut cluster: Cluster) -> Result<()> {
+    let mut cluster = Cluster::start().await?;
     let load = Load::start(cluster.api()?);
     load.acknowledge(100).await?;
     let (leader, shards) = cluster.busiest_leader().await?;

@@ -72,7 +72,6 @@ async fn limits_are_never_exceeded_while_leaders_die() -> Result<()> {
         None => (vec![1, 10], 80, Duration::from_millis(700)),
     };
     let mut cluster = Cluster::start().await?;
-    cluster.wait_balanced().await?;
     let (mut cases, mut feeders, mut pollers) = (Vec::new(), JoinSet::new(), JoinSet::new());
     for (of_workflows, limit) in
         limits.into_iter().flat_map(|limit| [(false, limit), (true, limit)])

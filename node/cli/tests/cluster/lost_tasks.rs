@@ -35,7 +35,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 #[ignore = "slow: run by `cargo x cluster`"]
 async fn no_task_is_lost_while_the_polled_node_lives() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    cluster.wait_balanced().await?;
     let (api, stop) = (Arc::new(cluster.api()?), Arc::new(AtomicBool::new(false)));
     let (received, mut tasks) = mpsc::unbounded_channel();
     let (mut starters, mut workers) = (JoinSet::new(), JoinSet::new());

@@ -34,6 +34,8 @@ mod gray_failure;
 #[cfg(feature = "full")]
 mod health;
 #[cfg(feature = "full")]
+mod large_calls;
+#[cfg(feature = "full")]
 mod limits;
 #[cfg(feature = "full")]
 mod lost_tasks;

@@ -30,7 +30,6 @@ async fn all_reach_their_queue_and_other_calls_pass_them() -> Result<()> {
     for worker in 0..all {
         workers.spawn(keep_polling(api.clone(), worker));
     }
-    cluster.wait_balanced().await?;
     let deadline = Instant::now() + TIMEOUT;
     for node in 0..api.nodes() {
         loop {

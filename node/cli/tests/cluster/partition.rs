@@ -66,7 +66,9 @@ async fn a_leader_that_cannot_send() -> Result<()> {
 #[ignore = "slow: run by `cargo x cluster`"]
 async fn a_returning_follower_causes_no_election() -> Result<()> {
     // The partition outlasts these timeouts, but a stall of a busy machine does not.
-    let (cluster, network) = Cluster::start_over_network(&STABLE_LEADERS).await?;
+    let (cluster, network) =
+        Cluster::start_over_network(&[&STABLE_LEADERS[..], &["raft.balance_ms=0"]].concat())
+            .await?;
     let follower = NODES;
     for (shard, leader) in cluster.leaders().await {
         if leader == follower {
@@ -132,7 +134,6 @@ type Directions = Vec<(usize, usize)>;
 /// others continue.
 async fn isolate_leader(what: &str, directions: fn(usize) -> Directions) -> Result<()> {
     let (cluster, network) = Cluster::start_over_network(&[]).await?;
-    cluster.wait_balanced().await?;
     let load = Load::start(cluster.api()?);
     load.run(Duration::from_secs(2)).await;
     let watched = Watched::start(&cluster).await?;

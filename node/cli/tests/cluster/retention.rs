@@ -30,7 +30,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn a_shorter_retention_reaches_closed_runs() -> Result<()> {
     let settings = [
         "raft.shards=2",
-        "raft.balance_ms=0",
         "store.checkpoint_seconds=2",
         "dynamic.\"system.namespaceMinRetentionLocal\"='1s'",
         "dynamic.\"retention.applyToClosedWorkflows\"=true",

@@ -86,11 +86,14 @@ async fn an_activity_step_waits_for_two_rounds() -> Result<()> {
     cluster.passed()
 }
 
-/// One node leads all shards, so no task travels between nodes.
+/// Without balancing, one node leads all shards, so no task travels between nodes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `cargo x cluster`"]
 async fn an_activity_step_is_four_messages_between_nodes() -> Result<()> {
-    let (cluster, api, recorder) = stable_cluster().await?;
+    let cluster =
+        Cluster::start_with(&[&STABLE_LEADERS[..], &["raft.balance_ms=0"]].concat()).await?;
+    let api = cluster.api()?;
+    let recorder = Recorder::new();
     let program = ["a1"; STEPS as usize].join(" ");
     run_to_the_end(&api, &recorder, &program).await?;
     let counts = async || {

@@ -36,11 +36,10 @@ const DAY: &str = "86400s";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn why_names_the_cause_of_each_wait() -> Result<()> {
     // Only the owner of a queue knows its workers, so a busy machine must not cause an election.
-    let [_, election_min, election_max] = STABLE_LEADERS;
+    let [election_min, election_max] = STABLE_LEADERS;
     let pause = "dynamic.\"frontend.WorkflowPauseEnabled\"=true";
     let mut cluster =
         Cluster::start_with(&["raft.shards=3", election_min, election_max, pause]).await?;
-    cluster.wait_balanced().await?;
     let api = cluster.api()?;
     wait_in_own_state(&api).await?;
     wait_for_workers(&api).await?;
@@ -85,7 +84,7 @@ async fn why_names_the_cause_of_each_wait() -> Result<()> {
 /// The causes that no run's own state shows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn why_names_rejections_closes_schedules_and_an_outage() -> Result<()> {
-    let [_, election_min, election_max] = STABLE_LEADERS;
+    let [election_min, election_max] = STABLE_LEADERS;
     let mut cluster = Cluster::start_with(&["raft.shards=3", election_min, election_max]).await?;
     let api = cluster.api()?;
     let address = cluster.node(3).addresses.api.clone();
@@ -157,9 +156,8 @@ async fn why_names_rejections_closes_schedules_and_an_outage() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `cargo x cluster`"]
 async fn why_names_a_worker_that_has_gone_and_one_that_holds_all_slots() -> Result<()> {
-    let [_, election_min, election_max] = STABLE_LEADERS;
+    let [election_min, election_max] = STABLE_LEADERS;
     let mut cluster = Cluster::start_with(&["raft.shards=3", election_min, election_max]).await?;
-    cluster.wait_balanced().await?;
     let api = cluster.api()?;
     let address = cluster.node(1).addresses.api.clone();
 

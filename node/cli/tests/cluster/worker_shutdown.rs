@@ -27,7 +27,6 @@ async fn completes_polls_on_all_queues_and_nodes_including_late_ones() -> Result
     let cluster =
         Cluster::start_with(&["dynamic.\"frontend.enableCancelWorkerPollsOnShutdown\"=true"])
             .await?;
-    cluster.wait_balanced().await?;
     let api = cluster.api()?;
     let shutdown = async {
         tokio::time::sleep(Duration::from_millis(300)).await;

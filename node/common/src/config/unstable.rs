@@ -10,7 +10,6 @@ const LISTED: &[&str] = &[
     "raft.election_min_ms",
     "raft.election_max_ms",
     "raft.balance_ms",
-    "raft.spread_load_percent",
     "raft.slow_node_ms",
     "raft.consistency_check_ms",
     "store.cache_bytes",

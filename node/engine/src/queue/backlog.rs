@@ -277,6 +277,10 @@ impl Matched {
         self.until.remove(key).is_some()
     }
 
+    pub(super) fn forget_all(&mut self) {
+        self.until.clear();
+    }
+
     pub(super) fn expire(&mut self, now: Time) {
         while self.order.front().is_some_and(|(until, _)| *until <= now) {
             self.evict_first();

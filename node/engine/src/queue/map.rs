@@ -449,6 +449,12 @@ impl Queues {
         }
     }
 
+    /// Accepts new offers of the tasks that were matched recently. A new leader of their shard may
+    /// not know that they have started.
+    pub fn forget_matches(&mut self) {
+        self.queues.values_mut().for_each(|entry| entry.queue.forget_matches());
+    }
+
     pub fn len(&self) -> usize {
         self.queues.len()
     }

@@ -174,7 +174,7 @@ impl Scenario {
         let words: Vec<&str> = words.collect();
         let id = words.first().copied().unwrap_or_default();
         let outcome = match verb {
-            "start" => self.request(id, Request::Start(Box::new(start_request(id, &words)))),
+            "start" => self.start(id, &words),
             "signal-with-start" => {
                 self.request(id, Request::SignalWithStart(Box::new(signal_with_start(id, &words))))
             }
@@ -598,6 +598,14 @@ impl Scenario {
 
     pub fn token(&self, name: &str) -> Result<TaskToken, Reject> {
         TaskToken::decode(self.tokens.get(name).map(Vec::as_slice).unwrap_or_default())
+    }
+
+    fn start(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {
+        let reply = self.request(id, Request::Start(Box::new(start_request(id, words))))?;
+        if let Some(token) = reply.task_tokens().pop() {
+            self.tokens.insert(id.to_owned(), token.encode());
+        }
+        Ok(reply)
     }
 
     fn finish(&mut self, id: &str, words: &[&str]) -> Result<Reply, Reject> {

@@ -74,6 +74,8 @@ pub type Decided = Result<Option<Reply>, Reject>;
 #[derive(Clone, Copy, Debug)]
 pub struct CompletedTask<'a> {
     pub completed_event_id: i64,
+    /// From its token.
+    pub nonce: u64,
     pub identity: &'a str,
     /// The worker's build id, or empty.
     pub build_id: &'a str,

@@ -34,9 +34,9 @@ pub struct LeaderState {
     pub started: Option<StartedTask>,
     /// The sticky queue had no poller: the pending task was sent to the normal queue instead.
     pub moved_to_normal: bool,
-    /// Queries waiting for a workflow task to carry them, or for a direct answer. By query id.
+    /// Queries waiting for a workflow task to carry them, or for a direct answer. By the id of
+    /// their call.
     pub queries: BTreeMap<u64, WaitingQuery>,
-    pub next_query_id: u64,
     /// The speculative workflow task. It has event ids, but is not written until another event is.
     pub speculative: Option<WorkflowTask>,
     /// Admitted updates that are not yet accepted, in order of arrival.
@@ -68,9 +68,9 @@ pub struct WaitingQuery {
     /// The length of the history when it arrived. A task that was offered before a later event may
     /// be on the sticky queue of a worker that never saw that event.
     pub history_length: i64,
-    /// The id and the nonce of the first task that started while this query shared it. That task's
+    /// The id of the first task that started while this query shared it. That task's
     /// answer still counts after its own caller has left.
-    pub shared_task: Option<(u64, u64)>,
+    pub shared_task: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::{
-    base::reject::Reject,
+    base::{reject::Reject, token::TaskToken},
     standalone::Standalone,
     workflow::execution::{Execution, WorkflowTask},
 };
@@ -157,6 +157,25 @@ pub struct StateReply {
     pub speculative: Option<WorkflowTask>,
     /// Whether this run is the workflow's latest.
     pub is_current: bool,
+}
+
+impl Reply {
+    /// The tokens of the started tasks that this reply carries to a worker.
+    pub fn task_tokens(&self) -> Vec<TaskToken> {
+        let (workflow_task, activities) = match self {
+            Reply::WorkflowTask(task) => (Some(task), &[][..]),
+            Reply::ActivityTask(task, _) => (None, std::slice::from_ref(&**task)),
+            Reply::Started(started) => (started.eager_task.as_ref(), &[][..]),
+            Reply::Completed(completed) => {
+                (completed.workflow_task.as_ref(), &completed.response.activity_tasks[..])
+            }
+            _ => return Vec::new(),
+        };
+
+        let of_workflow = workflow_task.map(|task| &task.response.task_token);
+        let tokens = activities.iter().map(|task| &task.task_token).chain(of_workflow);
+        tokens.filter_map(|token| TaskToken::decode(token).ok()).collect()
+    }
 }
 
 impl StateReply {

@@ -25,7 +25,11 @@ use everlog_proto::api::{
     },
 };
 use everlog_state::{
-    base::{codec::Proto, shared::Shared, token::TaskToken},
+    base::{
+        codec::Proto,
+        shared::Shared,
+        token::{DeliveryId, TaskToken},
+    },
     workflow::{
         execution::Execution,
         record::{EncodedEvent, Event},
@@ -280,7 +284,7 @@ pub struct HistoryPrefix {
     pub is_whole: bool,
 }
 
-/// The cluster metadata needed to execute the commands of a completion.
+/// The cluster metadata and the context needed to execute the commands of a completion.
 #[derive(Clone, Debug, Default)]
 pub struct Namespaces {
     /// The name of the workflow's own namespace.
@@ -294,6 +298,8 @@ pub struct Namespaces {
     pub rejected_attributes: BTreeMap<usize, String>,
     /// The ids of Nexus endpoints that commands name, by name.
     pub endpoints: BTreeMap<String, String>,
+    /// The delivery that carries the response, and with it the eager activities.
+    pub delivery: Option<DeliveryId>,
 }
 
 /// A reset point that is resolved from the history.

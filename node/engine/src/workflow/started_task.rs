@@ -34,6 +34,9 @@ pub struct StartedTask {
     pub suggest_reasons: Vec<i32>,
     /// Distinguishes this start from all others, including those by other leaders.
     pub nonce: u64,
+    /// It was sent with the replies to several attempts of an eager start. That one of them is lost
+    /// does not show that no worker has it.
+    pub is_sent_again: bool,
     /// The start-to-close deadline.
     pub deadline: Time,
     /// The task came through the sticky queue, so the worker was sent only the newer events.

@@ -21,6 +21,7 @@ use everlog_types::id::NodeId;
 use tokio::sync::watch;
 use tonic::Status;
 
+use super::control::Command;
 use super::{Error, Groups};
 use crate::data_dir::{DataDir, LossKind};
 use crate::transport::{self, Peers};
@@ -368,6 +369,7 @@ impl Bootstrap {
                 )
             })
             .collect();
+        self.groups.control().send(Command::Bootstrap).await;
         for group in self.groups.iter() {
             let pristine = !group.raft().is_initialized().await.unwrap_or(true);
             if pristine && let Err(error) = group.raft().initialize(members.clone()).await {

@@ -2,6 +2,8 @@
 //!
 //! openraft limits a message only by its number of entries. Entries can be large, so a read for a
 //! follower also stops after the entry that reaches `bytes_max`.
+//!
+//! It also publishes the latest vote, so that heartbeats can be answered without a lock of the log.
 
 use std::fmt::Debug;
 use std::io;
@@ -12,6 +14,7 @@ use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
+use tokio::sync::watch;
 
 use super::C;
 
@@ -24,6 +27,8 @@ const ENTRY_BYTES: usize = 64;
 pub(super) struct Bounded {
     pub(super) log: LogStore,
     pub(super) bytes_max: usize,
+    /// Set before the vote is saved, and so before any other node learns of it.
+    pub(super) latest_vote: watch::Sender<Option<VoteOf<C>>>,
 }
 
 impl RaftLogReader<C> for Bounded {
@@ -62,10 +67,11 @@ impl RaftLogStorage<C> for Bounded {
     }
 
     async fn get_log_reader(&mut self) -> Self {
-        Self { log: self.log.get_log_reader().await, bytes_max: self.bytes_max }
+        Self { log: self.log.get_log_reader().await, ..self.clone() }
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> Result<(), io::Error> {
+        self.latest_vote.send_replace(Some(*vote));
         self.log.save_vote(vote).await
     }
 

@@ -115,9 +115,9 @@ impl Connection {
     pub(super) async fn request_vote(
         &self,
         body: Body,
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        match self.send(RPCTypes::Vote, Priority::Control, Ok(body), option.soft_ttl()).await? {
+        match self.send(RPCTypes::Vote, Priority::Control, Ok(body), timeout).await? {
             Body::VoteReply(reply) => wire::parse_vote_reply(reply).map_err(malformed),
             _ => Err(unexpected()),
         }

@@ -2,34 +2,33 @@
 //!
 //! A background task derives [`Leadership`] from openraft's metrics. While openraft hangs on the
 //! disk, a view set from outside overrides it, until openraft reaches a later term.
-//!
-//! Leadership transfer is described in the [Raft dissertation], section 3.10.
-//!
-//! [Raft dissertation]: https://github.com/ongardie/dissertation
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use everlog_proto::cluster::{Configuration, GroupStatus};
+use everlog_proto::cluster::{Configuration, GroupStatus, RowCondition};
 use everlog_raft_store::{
     KeyRange, LogStore, Machine, Member, Payload, SnapshotData, StateMachine, Tables, View,
     threads::spawn_blocking,
 };
 use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
-use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::impls::ProgressResponder;
 use openraft::storage::RaftStateMachine as _;
-use openraft::type_config::alias::SnapshotOf;
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::{Instant as _, ServerState};
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::liveness::{Liveness, Timers};
+use super::bounded::Bounded;
+use super::control::{Command, Control};
+use super::leadership::view::{Vote, is_quorum};
+use super::leadership::{Gate, Target, TransferError};
 use super::propose::{Applied, NotProposed, Pending, Proposal, ProposeError};
 use super::rejection::Divergence;
 use super::trust::Trust;
@@ -37,21 +36,6 @@ use super::{C, wire};
 use crate::transport::Peers;
 use everlog_common::message_sizes::ENTRY_BYTES_MAX;
 use everlog_common::metrics::{Metrics, ShardLabel};
-
-/// Maximum duration of a leadership transfer, besides the grace period of its target.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time before a transfer in which workers finish short tasks, and the shard persists the starts of
-/// the others.
-const WIND_DOWN: Duration = Duration::from_millis(150);
-/// After that, proposals in flight are awaited with this many polls at this interval.
-const DRAIN_POLLS_MAX: usize = 40;
-const DRAIN_POLL_EVERY: Duration = Duration::from_millis(5);
-/// Maximum wait for openraft to accept a resignation.
-const RESIGN_TIMEOUT: Duration = Duration::from_millis(200);
-/// Maximum lag in entries of a transfer's target: writes would wait for it to catch up.
-const TRANSFER_LAG_MAX: u64 = 64;
-/// Maximum time since the last acknowledgement of a transfer's target.
-const TRANSFER_SILENCE_MAX: Duration = Duration::from_millis(1_500);
 
 pub(crate) type Raft = openraft::Raft<C, StateMachine>;
 
@@ -65,21 +49,24 @@ struct Inner {
     id: ShardId,
     me: NodeId,
     raft: Raft,
-    log: LogStore,
+    log: Bounded,
     tables: Tables,
     machine: Arc<dyn Machine>,
     trust: Mutex<Trust>,
-    is_healthy: AtomicBool,
     leadership: watch::Receiver<Leadership>,
     /// Overrides openraft's view, which is stale while the disk hangs.
     view_override: watch::Sender<Option<Leadership>>,
-    transfer_phase: watch::Sender<TransferPhase>,
-    one_transfer: tokio::sync::Mutex<()>,
+    gate: watch::Sender<Gate>,
+    sampled: Mutex<Sampled>,
+    /// The latest leader from which this process has accepted an AppendEntries request.
+    followed: Mutex<Option<Vote>>,
+    /// On the leader: when each member was sent the last heartbeat that it has confirmed.
+    confirmed_at: Mutex<BTreeMap<NodeId, Instant>>,
     rows_lock: tokio::sync::RwLock<AtomicU64>,
     noticed: Mutex<Option<Instant>>,
     peers: Peers,
-    timers: Timers,
-    liveness: Mutex<Liveness>,
+    control: Arc<Control>,
+    lease: Duration,
     proposals: Counter,
     failed: Counter,
     pending: Gauge,
@@ -103,45 +90,11 @@ impl Leadership {
     }
 }
 
-/// The phase of a leadership transfer. The phases spare callers an unknown outcome; safety does not
-/// need them.
+/// The state of a replica in the store, as of a moment ago.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum TransferPhase {
-    #[default]
-    None,
-    /// No work should start that only this leader would know of.
-    WindingDown,
-    /// Callers should wait for the next leader.
-    Closed,
-}
-
-/// Resets the phase when a transfer completes or is cancelled.
-struct TransferGuard<'a>(&'a watch::Sender<TransferPhase>);
-
-impl Drop for TransferGuard<'_> {
-    fn drop(&mut self) {
-        self.0.send_replace(TransferPhase::None);
-    }
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum TransferError {
-    #[error("this node is not the leader of group {group}; the leader is {leader:?}")]
-    NotLeader { group: ShardId, leader: Option<NodeId> },
-    #[error("node {to} is not a voter of group {group}")]
-    NotAVoter { group: ShardId, to: NodeId },
-    #[error("no voter of group {group} is ready to become the leader")]
-    NoVoterReady { group: ShardId },
-    #[error("node {to} is {lag} entries behind in group {group}")]
-    Behind { group: ShardId, to: NodeId, lag: u64 },
-    #[error("node {to} has not responded recently")]
-    Silent { to: NodeId },
-    #[error("node {to} does not answer, or is about to stop")]
-    Unwilling { to: NodeId },
-    #[error("node {to} did not take over in time")]
-    Timeout { group: ShardId, to: NodeId },
-    #[error("group {group} has stopped on this node")]
-    Fatal { group: ShardId },
+pub(super) struct Sampled {
+    pub rows: RowCondition,
+    pub is_observer: bool,
 }
 
 /// The fatal error of a group on this node.
@@ -157,11 +110,12 @@ impl Group {
         id: ShardId,
         me: NodeId,
         raft: Raft,
-        log: LogStore,
+        log: Bounded,
         tables: Tables,
         machine: Arc<dyn Machine>,
         peers: Peers,
-        timers: Timers,
+        control: Arc<Control>,
+        lease: Duration,
         metrics: &Metrics,
     ) -> Self {
         let label = ShardLabel { shard: id.group() };
@@ -187,16 +141,17 @@ impl Group {
                 tables,
                 machine,
                 trust: Mutex::new(Trust::None),
-                is_healthy: true.into(),
                 leadership,
                 view_override,
-                transfer_phase: watch::Sender::default(),
-                one_transfer: Default::default(),
+                gate: watch::Sender::default(),
+                sampled: Mutex::default(),
+                followed: Mutex::default(),
+                confirmed_at: Mutex::default(),
                 rows_lock: Default::default(),
                 noticed: Mutex::default(),
-                liveness: Mutex::new(Liveness::new(&timers)),
                 peers,
-                timers,
+                control,
+                lease,
                 proposals: metrics.raft.proposals.get_or_create(&label).clone(),
                 failed: metrics.raft.proposals_failed.get_or_create(&label).clone(),
                 pending: metrics.raft.proposals_pending.get_or_create(&label).clone(),
@@ -217,23 +172,16 @@ impl Group {
     pub fn propose(&self, term: u64, payload: Payload) -> Proposal {
         let inner = &*self.inner;
         inner.proposals.inc();
-        if self.trust() == Trust::None {
-            return Proposal::rejected(
-                ProposeError::NotProposed(NotProposed::Recovering),
-                inner.failed.clone(),
-            );
-        }
-        if payload.bytes.len() > ENTRY_BYTES_MAX {
+        let obstacle = match *inner.gate.borrow() {
+            _ if self.trust() == Trust::None => Some(NotProposed::Recovering),
             // This log could take the entry, but no message could carry it to a follower.
-            return Proposal::rejected(
-                ProposeError::NotProposed(NotProposed::TooLarge),
-                inner.failed.clone(),
-            );
-        }
-        let was_without_quorum = self.liveness().quorum_lost_in == Some(term);
-        if was_without_quorum && !self.refresh_quorum(term) {
-            let error = ProposeError::NotProposed(NotProposed::NoQuorum);
-            return Proposal::rejected(error, inner.failed.clone());
+            _ if payload.bytes.len() > ENTRY_BYTES_MAX => Some(NotProposed::TooLarge),
+            Gate::NoQuorum => Some(NotProposed::NoQuorum),
+            Gate::Transferring | Gate::SteppedDown => Some(NotProposed::Transferring),
+            Gate::Open | Gate::WindingDown | Gate::Draining => None,
+        };
+        if let Some(obstacle) = obstacle {
+            return Proposal::rejected(ProposeError::NotProposed(obstacle), inner.failed.clone());
         }
 
         let (responder, answer) = ProgressResponder::complete_only();
@@ -270,92 +218,34 @@ impl Group {
         self.inner.leadership.clone()
     }
 
-    /// Transfers the leadership to a voter that is caught up. Returns when another node has become
-    /// the leader.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
+    /// Transfers the leadership to a voter that is caught up and healthy. Returns when another node
+    /// has become the leader, or at once if the target is this node.
+    ///
+    /// # Errors
+    ///
+    /// If this node is not the leader, if no such voter is found within a second, or if it does not
+    /// take over. This node then usually remains the leader.
+    pub async fn transfer_leader(&self, target: Target) -> Result<(), TransferError> {
         let group = self.inner.id;
-        let _one_at_a_time = self.inner.one_transfer.lock().await;
-        self.check_transfer(to)?;
-        if to == self.inner.me {
-            return Ok(());
-        }
-
-        let _guard = self.wind_down().await;
-        self.check_transfer(to)?;
-        let seen = self.current_leadership();
-        self.liveness().transfer = Some((seen.term, Instant::now()));
-        self.inner
-            .raft
-            .trigger()
-            .transfer_leader(to.get())
-            .await
-            .map_err(|_| TransferError::Fatal { group })?;
-
-        let mut leadership = self.inner.leadership.clone();
-        let moved = leadership.wait_for(|now| now.term > seen.term && now.leader.is_some());
-        let moved = tokio::time::timeout(TRANSFER_TIMEOUT + self.inner.peers.grace(to), moved);
-        let moved = tokio::select! {
-            biased;
-            moved = moved => moved,
-            () = self.inner.peers.process_exited(to) => return Err(TransferError::Unwilling { to }),
-        };
-
-        match moved {
-            Ok(Ok(now)) if now.leader == Some(to) => Ok(()),
-            Ok(Ok(now)) if now.leader != Some(self.inner.me) => Ok(()),
-            Ok(Ok(_)) | Err(_) => Err(TransferError::Timeout { group, to }),
-            Ok(Err(_)) => Err(TransferError::Fatal { group }),
-        }
-    }
-
-    async fn wind_down(&self) -> TransferGuard<'_> {
-        let guard = TransferGuard(&self.inner.transfer_phase);
-        guard.0.send_replace(TransferPhase::WindingDown);
-        tokio::time::sleep(WIND_DOWN).await;
-        guard.0.send_replace(TransferPhase::Closed);
-        for _ in 0..DRAIN_POLLS_MAX {
-            tokio::time::sleep(DRAIN_POLL_EVERY).await;
-            if self.inner.pending.get() == 0 {
-                break;
-            }
-        }
-        guard
+        let moved = self.control().call(|reply| Command::Move { group, target, reply });
+        moved.await.unwrap_or(Err(TransferError::Fatal { group }))
     }
 
     /// Returns when no transfer is in progress.
     pub async fn transfer_finished(&self) {
+        let is_finished =
+            |gate: &Gate| !matches!(gate, Gate::WindingDown | Gate::Draining | Gate::Transferring);
         // The sender lives in `self`.
-        let _ = self
-            .inner
-            .transfer_phase
-            .subscribe()
-            .wait_for(|phase| *phase == TransferPhase::None)
-            .await;
+        let _ = self.inner.gate.subscribe().wait_for(is_finished).await;
     }
 
     /// Whether callers should wait for the next leader.
     pub fn is_closed(&self) -> bool {
-        *self.inner.transfer_phase.borrow() == TransferPhase::Closed
+        matches!(*self.inner.gate.borrow(), Gate::Draining | Gate::Transferring)
     }
 
-    /// Sets whether this node is healthy enough to campaign.
-    pub(super) fn set_eligible(&self, may_be_elected: bool) {
-        self.inner.is_healthy.store(may_be_elected, Ordering::Relaxed);
-        self.update_elections();
-    }
-
-    /// Steps down, and asks a voter to take over. This does not wait for the disk. If openraft
-    /// does, the missing heartbeats make the others elect a leader.
-    pub(super) async fn resign(&self, to: NodeId) {
-        let term = self.inner.leadership.borrow().term;
-        // The node does not lead again in this term: proposals may be in flight, and a leader that
-        // resumed would serve without knowing their outcome.
-        self.override_leadership(Leadership { leader: None, term, is_me: false });
-        self.liveness().transfer = Some((term, Instant::now()));
-
-        let trigger = self.inner.raft.trigger();
-        // If this times out, the heartbeats are off all the same.
-        let _ = tokio::time::timeout(RESIGN_TIMEOUT, trigger.transfer_leader(to.get())).await;
+    pub(super) fn set_gate(&self, gate: Gate) {
+        self.inner.gate.send_replace(gate);
     }
 
     /// Overrides openraft's view of the leader, unless an override of this term or a later one
@@ -370,58 +260,57 @@ impl Group {
         });
     }
 
-    /// Checks that this node is the leader, and that `to` is a voter that can take over without
-    /// delay.
-    ///
-    /// openraft irrevocably stops writes and heartbeats when a transfer starts, so a failed
-    /// transfer costs the group an election.
-    pub fn check_transfer(&self, to: NodeId) -> Result<(), TransferError> {
-        let group = self.inner.id;
-        let leader = self.inner.leadership.borrow().leader;
-        if leader != Some(self.inner.me) {
-            return Err(TransferError::NotLeader { group, leader });
-        }
-
-        let is_responsive = self.is_responsive(to, TRANSFER_SILENCE_MAX);
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        if !metrics.membership_config.membership().voter_ids().any(|voter| voter == to.get()) {
-            return Err(TransferError::NotAVoter { group, to });
-        }
-        if to == self.inner.me {
-            return Ok(());
-        }
-
-        let last = metrics.last_log_index.unwrap_or_default();
-        let matched =
-            metrics.replication.as_ref().and_then(|all| all.get(&to.get())).cloned().flatten();
-        let lag = last.saturating_sub(matched.map_or(0, |log_id| log_id.index));
-        if lag > TRANSFER_LAG_MAX {
-            return Err(TransferError::Behind { group, to, lag });
-        }
-
-        if is_responsive { Ok(()) } else { Err(TransferError::Silent { to }) }
+    /// Withdraws the override with which this leader has stepped down in a term.
+    pub(super) fn end_override(&self, term: u64) {
+        let is_own = |view: &mut Leadership| view.term == term && view.leader.is_none();
+        self.inner.view_override.send_if_modified(|current| current.take_if(is_own).is_some());
     }
 
-    /// Returns the other voters, the most advanced first.
-    pub fn successors(&self) -> Vec<NodeId> {
+    /// Whether this node is the leader, and a quorum has acknowledged that within this time.
+    pub fn has_quorum_within(&self, age_max: Duration) -> bool {
+        self.leads_quorum(|node| self.is_responsive(node, age_max))
+    }
+
+    /// Whether this node is the leader, and a quorum has acknowledged a message that it sent at or
+    /// after this instant.
+    pub fn has_quorum_since(&self, instant: Instant) -> bool {
+        self.leads_quorum(|node| node == self.me() || self.acknowledged_at(node) >= Some(instant))
+    }
+
+    fn leads_quorum(&self, contains: impl Fn(NodeId) -> bool) -> bool {
+        let (state, membership) = {
+            let metrics = self.inner.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.state, metrics.membership_config.clone())
+        };
+        let configurations = membership.membership().get_joint_config();
+        state == ServerState::Leader && is_quorum(configurations, |id| contains(NodeId::new(id)))
+    }
+
+    /// Whether this node alone is a quorum.
+    pub(super) fn is_only_voter(&self) -> bool {
+        self.leads_quorum(|node| node == self.me())
+    }
+
+    /// Whether a member has acknowledged a heartbeat or entries of this leader within this time.
+    pub(super) fn is_responsive(&self, node: NodeId, age_max: Duration) -> bool {
+        let is_recent = |at: Instant| at.elapsed() <= age_max + self.peers().grace(node);
+        node == self.me() || self.acknowledged_at(node).is_some_and(is_recent)
+    }
+
+    /// When a member was sent the last heartbeat or entries that it has acknowledged.
+    fn acknowledged_at(&self, node: NodeId) -> Option<Instant> {
+        let confirmed = lock(&self.inner.confirmed_at).get(&node).copied();
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let matched = |node: &NodeId| {
-            let matched = metrics
-                .replication
-                .as_ref()
-                .and_then(|all| all.get(&node.get()))
-                .cloned()
-                .flatten();
-            matched.map_or(0, |log_id| log_id.index)
-        };
+        let appended = metrics.heartbeat.as_ref().and_then(|all| all.get(&node.get())?.as_ref());
+        confirmed.max(appended.and_then(|at| Instant::now().checked_sub(at.elapsed())))
+    }
 
-        let mut voters: Vec<NodeId> =
-            metrics.membership_config.membership().voter_ids().map(NodeId::new).collect();
-        voters.retain(|voter| *voter != self.inner.me);
-        voters.sort_by_key(|voter| std::cmp::Reverse(matched(voter)));
-        voters
+    pub(super) fn record_confirmation(&self, node: NodeId, sent_at: Instant) {
+        let mut confirmed_at = lock(&self.inner.confirmed_at);
+        let latest = confirmed_at.entry(node).or_insert(sent_at);
+        *latest = sent_at.max(*latest);
     }
 
     /// Returns the voters, sorted by id.
@@ -613,11 +502,11 @@ impl Group {
 
     /// Returns the time since this observer last learned of a leader with a quorum.
     pub fn notice_age(&self) -> Option<Duration> {
-        self.inner.noticed.lock().unwrap_or_else(PoisonError::into_inner).map(|at| at.elapsed())
+        lock(&self.inner.noticed).map(|at| at.elapsed())
     }
 
     pub(super) fn noticed(&self) {
-        *self.inner.noticed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *lock(&self.inner.noticed) = Some(Instant::now());
     }
 
     /// The lock that is held shared to add entries or rows, and exclusively to drop the rows. It
@@ -639,7 +528,7 @@ impl Group {
         self.inner.me
     }
 
-    pub(super) fn vote(&self) -> openraft::type_config::alias::VoteOf<C> {
+    pub(super) fn vote(&self) -> VoteOf<C> {
         self.inner.raft.server_metrics().borrow_watched().vote
     }
 
@@ -677,30 +566,46 @@ impl Group {
 
     /// Returns what this member may do in the group.
     pub(super) fn trust(&self) -> Trust {
-        *self.inner.trust.lock().unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.inner.trust)
     }
 
-    pub(super) fn may_campaign(&self) -> bool {
-        // A leader acts on the cluster's metadata, except for the one that has to get it refilled.
-        let lacks_metadata = self.inner.id != ShardId::METADATA
-            && self.inner.tables.is_suspended(ShardId::METADATA.group());
-        self.trust() == Trust::Full
-            && self.inner.is_healthy.load(Ordering::Relaxed)
-            && !lacks_metadata
+    /// See [`Replica::vote`](super::leadership::view::Replica::vote).
+    pub(super) fn latest_vote(&self) -> Vote {
+        self.inner.log.latest_vote.borrow().as_ref().map_or_else(Vote::default, wire::leader)
     }
 
-    /// Checks the election timer, after a change of anything that
-    /// [`may_campaign`](Self::may_campaign) reads.
-    pub(super) fn update_elections(&self) {
-        self.inner.timers.eligibility.notify_one();
+    /// Records that this process has accepted an AppendEntries request of a leader.
+    pub(super) fn follow(&self, leader: Vote) {
+        let mut followed = lock(&self.inner.followed);
+        *followed = Some(leader).max(*followed);
     }
 
-    pub(super) fn liveness(&self) -> MutexGuard<'_, Liveness> {
-        self.inner.liveness.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn followed(&self) -> Option<Vote> {
+        *lock(&self.inner.followed)
     }
 
-    pub(super) fn timers(&self) -> &Timers {
-        &self.inner.timers
+    pub(super) fn sampled(&self) -> Sampled {
+        *lock(&self.inner.sampled)
+    }
+
+    pub(super) fn set_sampled(&self, sampled: Sampled) {
+        let before = std::mem::replace(&mut *lock(&self.inner.sampled), sampled);
+        if before != sampled {
+            self.control().changed.notify_one();
+        }
+    }
+
+    pub(super) fn has_proposals_in_flight(&self) -> bool {
+        self.inner.pending.get() > 0
+    }
+
+    pub(super) fn control(&self) -> &Control {
+        &self.inner.control
+    }
+
+    /// The time for which a heartbeat keeps a follower from electing another leader.
+    pub(super) fn lease(&self) -> Duration {
+        self.inner.lease
     }
 
     pub(super) fn peers(&self) -> &Peers {
@@ -712,12 +617,12 @@ impl Group {
     }
 
     pub(super) fn log(&self) -> &LogStore {
-        &self.inner.log
+        &self.inner.log.log
     }
 
     pub(super) fn set_trust(&self, trust: Trust) {
-        *self.inner.trust.lock().unwrap_or_else(PoisonError::into_inner) = trust;
-        self.update_elections();
+        *lock(&self.inner.trust) = trust;
+        self.control().changed.notify_one();
     }
 
     pub(super) fn raft(&self) -> &Raft {
@@ -729,6 +634,10 @@ impl Group {
             tracing::error!(group = self.inner.id.get(), %error, "the group did not stop cleanly");
         }
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// `None` if a row is unreadable.

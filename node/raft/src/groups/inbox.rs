@@ -13,19 +13,16 @@ use openraft::errors::RaftError;
 use openraft::raft::AppendError;
 use tonic::{Status, Streaming};
 
+use super::control::Command;
 use super::rejection::Rejection;
 use super::trust::Trust;
-use super::{C, Group, Groups, compare, heartbeat, observer, snapshot, wire};
+use super::{C, Group, Groups, compare, observer, snapshot, wire};
 use crate::transport::Inbox;
 
 impl Inbox for Groups {
     fn handle(&self, from: NodeId, group: ShardId, body: Body) -> BoxFuture<'static, Body> {
         if self.is_closed() {
             return reject(Rejection::NodeStopped);
-        }
-        if let Body::Heartbeat(request) = &body {
-            let reply = heartbeat::answer(&self.inner, from, request);
-            return futures::future::ready(Body::HeartbeatReply(reply)).boxed();
         }
         let Ok(group) = self.get(group) else {
             return reject(Rejection::UnknownGroup(group));
@@ -75,6 +72,22 @@ async fn answer(from: NodeId, group: &Group, body: Body) -> Result<Body, Rejecti
         }
         Body::Append(_) if trust == Trust::None => Err(Rejection::Recovering),
         Body::Transfer(_) if trust != Trust::Full => Err(Rejection::Recovering),
+        Body::Transfer(_) if group.control().is_stopping() => Err(Rejection::NodeStopped),
+        Body::Heartbeat(heartbeat) => {
+            let reply = group.control().call(|reply| Command::Heartbeat { from, heartbeat, reply });
+            Ok(Body::HeartbeatReply(reply.await.ok_or(Rejection::NodeStopped)?))
+        }
+        Body::PreVote(request) => {
+            let last_log_id = request.last_log_id.map(wire::parse_log_id);
+            if !trust.may_elect(last_log_id.as_ref()) {
+                return Ok(Body::PreVoteGranted(false));
+            }
+
+            let last_log = last_log_id.as_ref().map(wire::position);
+            let command = |reply| Command::PreVote { group: group.id(), last_log, reply };
+            let is_granted = group.control().call(command).await;
+            Ok(Body::PreVoteGranted(is_granted.ok_or(Rejection::NodeStopped)?))
+        }
         Body::Append(append) => {
             let request = wire::parse_append(append)?;
             group.check_entries(&request).await?;
@@ -82,15 +95,14 @@ async fn answer(from: NodeId, group: &Group, body: Body) -> Result<Body, Rejecti
             let vote = request.vote;
             let reply = observer::append(group, request).await?;
             if !matches!(reply, Err(AppendError::HigherVote(_))) {
-                group.follow(vote);
+                group.follow(wire::leader(&vote));
             }
             Ok(wire::append_reply(reply))
         }
         Body::Notice(notice) => observer::handle_notice(group, notice).await,
         Body::Vote(vote) => {
-            let is_pre_vote = vote.pre_vote;
             let request = wire::parse_vote_request(vote)?;
-            let reply = group.answer_vote(request, is_pre_vote).await?;
+            let reply = group.answer_vote(request).await?;
             Ok(wire::vote_reply(reply))
         }
         Body::Transfer(transfer) => {
@@ -104,7 +116,7 @@ async fn answer(from: NodeId, group: &Group, body: Body) -> Result<Body, Rejecti
         | Body::TransferReply(_)
         | Body::Rejected(_)
         | Body::Internal(_)
-        | Body::Heartbeat(_)
+        | Body::PreVoteGranted(_)
         | Body::HeartbeatReply(_)
         | Body::Probe(_) => Err(Rejection::NotARequest { from }),
     }

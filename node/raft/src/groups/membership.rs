@@ -23,8 +23,7 @@ use openraft::errors::{ClientWriteError, NodeNotFound, RaftError};
 use openraft::raft::Precondition;
 use openraft::{ChangeMembers, EntryPayload};
 
-use super::{C, Group};
-use crate::transport::Peers;
+use super::{C, Group, Target};
 
 /// A node is caught up if it lags by at most this many entries, and has answered within this time.
 const LAG_MAX: u64 = 256;
@@ -170,7 +169,7 @@ impl Group {
     }
 
     /// Executes a step on the leader. A step that fails may still take effect.
-    pub async fn change_members(&self, step: Step, peers: &Peers) -> Result<(), ChangeError> {
+    pub async fn change_members(&self, step: Step) -> Result<(), ChangeError> {
         let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
         let change = match step {
             Step::AddLearners(nodes) => ChangeMembers::AddNodes(
@@ -184,7 +183,10 @@ impl Group {
                 finish
             }
             Step::HandOver(nodes) => {
-                super::transfer_leadership_to(self, peers, |node| nodes.contains(node)).await;
+                // The step is planned again for as long as this node is the leader.
+                if let Err(error) = self.transfer_leader(Target::Among(nodes)).await {
+                    tracing::debug!(group = self.id().get(), %error, "cannot hand the group over");
+                }
                 return Ok(());
             }
             Step::Finish => finish,

@@ -35,6 +35,8 @@ use crate::transport::{Peers, Priority, Source};
 const PIPELINE_DEPTH: usize = 32;
 /// The timeout of AppendEntries as a multiple of the heartbeat timeout: 1.5 seconds by default.
 const APPEND_TIMEOUT: u32 = 10;
+/// The timeout of a vote request. The voter replies after a sync, and a late vote still counts.
+const VOTE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum delay before a follower is sent a new commit index. No caller waits for it: reads go to
 /// the leader. Under load it travels with later entries.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(150);
@@ -154,17 +156,9 @@ impl RaftNetworkV2<C> for Client {
     async fn vote(
         &mut self,
         request: VoteRequest<C>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        self.connection.request_vote(wire::vote_request(request, false), &option).await
-    }
-
-    async fn pre_vote(
-        &mut self,
-        request: VoteRequest<C>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<C>, RPCError<C>> {
-        self.connection.request_vote(wire::vote_request(request, true), &option).await
+        self.connection.request_vote(wire::vote_request(&request), VOTE_TIMEOUT).await
     }
 
     async fn transfer_leader(

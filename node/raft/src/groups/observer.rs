@@ -22,6 +22,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use tokio::sync::watch;
 
+use super::control::Command;
 use super::rejection::Rejection;
 use super::{C, Group, Groups, Leadership, trust::Trust, wire};
 use crate::transport::{LinkError, Peers, Priority};
@@ -105,6 +106,11 @@ pub(super) async fn handle_notice(group: &Group, notice: Notice) -> Result<Body,
         vote.committed && position.last_log_id.is_some_and(|last| last.leader_id <= vote.leader_id);
     if !is_of_leader || wire::vote_node(&vote) == group.me() || !excludes_me(group, &position) {
         return Err(Rejection::OutdatedNotice);
+    }
+
+    if notice.has_quorum && vote != group.vote() {
+        let leader = wire::leader(&vote);
+        group.control().send(Command::Noticed { group: group.id(), leader }).await;
     }
 
     group.check_history(&vote, position.last_log_id).await?;

@@ -1,31 +1,23 @@
 //! Linearizable reads, with a read index.
 //!
-//! The leader notes its commit index, and then sends a [heartbeat]. If a quorum confirms it, no
-//! later leader was elected before the read began. No clock takes part in that conclusion.
-//!
-//! This is the protocol of the [Raft dissertation], section 6.4.
-//!
-//! [Raft dissertation]: https://github.com/ongardie/dissertation
+//! The leader notes its commit index, has a quorum [confirm](super::leadership) that it is still
+//! the leader, and waits until it has applied that index.
 
 use std::time::Duration;
 
-use everlog_proto::cluster::heartbeat::Group as Claim;
 use everlog_types::id::NodeId;
-use futures::{StreamExt as _, stream::FuturesUnordered};
-use openraft::ReadPolicy;
-use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::Linearizer;
 
+use super::control::Command;
 use super::trust::Trust;
-use super::{C, Group, heartbeat, wire};
-use crate::transport::BATCH_DELAY;
+use super::{C, Group, wire};
 
 /// Maximum wait of a confirmed read for this node to apply the read index.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum wait for a quorum to confirm the leader.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause before another attempt. A follower that has just started cannot confirm yet.
+/// The pause before another attempt. A new leader has no read index until a quorum follows it.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why a read could not be confirmed. Nothing was read.
@@ -64,7 +56,7 @@ impl Group {
     }
 
     async fn confirm_with_retries(&self) -> Result<Linearizer<C>, ReadError> {
-        let give_up = tokio::time::Instant::now() + self.timers().lease;
+        let give_up = tokio::time::Instant::now() + self.lease();
         loop {
             match self.confirm().await {
                 Err(ReadError::NoQuorum) if tokio::time::Instant::now() < give_up => {}
@@ -75,8 +67,7 @@ impl Group {
     }
 
     async fn confirm(&self) -> Result<Linearizer<C>, ReadError> {
-        // openraft's lease never expires, so this only checks its role and takes the index.
-        let linearizer = match self.raft().get_read_linearizer(ReadPolicy::LeaseRead).await {
+        let linearizer = match self.unconfirmed_read_index().await {
             Ok(linearizer) => linearizer,
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward))) => {
                 return Err(ReadError::NotLeader { leader: forward.leader_id.map(NodeId::new) });
@@ -89,36 +80,11 @@ impl Group {
 
         // The index is never below the first entry of the leader's term.
         let term = wire::term(linearizer.read_log_id().log_id());
-        if self.confirm_with_quorum(term).await { Ok(linearizer) } else { Err(ReadError::NoQuorum) }
-    }
-
-    /// Sends a heartbeat to the other voters. Returns whether a quorum has confirmed this leader.
-    async fn confirm_with_quorum(&self, term: u64) -> bool {
-        // The membership in the metrics may lag by one change. That is safe, because the quorums of
-        // consecutive memberships intersect.
-        let membership = self.raft().metrics().borrow_watched().membership_config.clone();
-        let membership = membership.membership();
-
-        // Only the periodic heartbeats renew the lease.
-        let claim = Claim { group: self.id().group(), term, has_quorum: false };
-        let request = async |node| {
-            // The faster peers usually form a quorum within the delay, which saves this request.
-            if self.peers().is_batched(node) {
-                tokio::time::sleep(BATCH_DELAY).await;
-            }
-            let replies =
-                heartbeat::send(self.peers(), node, vec![claim], self.timers().lease).await;
-            replies.first().is_some_and(|reply| reply.is_confirmed).then_some(node)
-        };
-        let others = membership.voter_ids().map(NodeId::new).filter(|voter| *voter != self.me());
-        let mut replies: FuturesUnordered<_> = others.map(request).collect();
-
-        let mut confirmed = vec![self.me()];
-        while !heartbeat::is_quorum(membership.get_joint_config(), |node| confirmed.contains(&node))
-        {
-            let Some(reply) = replies.next().await else { return false };
-            confirmed.extend(reply);
+        let command = |reply| Command::Read { group: self.id(), term, reply };
+        if self.is_only_voter() || self.control().call(command).await.ok_or(ReadError::Fatal)? {
+            Ok(linearizer)
+        } else {
+            Err(ReadError::NoQuorum)
         }
-        true
     }
 }

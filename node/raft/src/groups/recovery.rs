@@ -52,8 +52,7 @@ use std::time::Duration;
 
 use everlog_proto::cluster::{self as proto, StatusReply};
 use everlog_types::id::{NodeId, ShardId};
-use openraft::raft::VoteRequest;
-use openraft::type_config::alias::{LogIdOf, VoteOf};
+use openraft::type_config::alias::LogIdOf;
 
 use super::rejection::Divergence;
 use super::survey::{Obstacle, Survey};
@@ -315,28 +314,5 @@ impl Groups {
             proto::GroupStatus { intact, vote, last_log_id, applied, forks, rows, ..group.status() }
         };
         self.iter().map(status).collect()
-    }
-}
-
-impl Group {
-    /// Adopts and persists a vote, as if its candidate had requested it. The grant is not sent
-    /// anywhere.
-    pub(super) async fn promise(&self, vote: VoteOf<C>, last: Option<LogIdOf<C>>) -> Option<()> {
-        // A leader's lease was granted without knowledge of the earlier promises, and must not
-        // block this one. openraft ignores the lease only for a transfer from that very leader,
-        // which may change until the request is handled.
-        let mut followed = self.vote();
-        loop {
-            let request = VoteRequest {
-                vote: wire::uncommitted(&vote),
-                last_log_id: last,
-                leadership_transfer_from: Some(followed),
-            };
-            let reply = self.raft().vote(request).await.ok()?;
-            if reply.vote_granted || reply.vote == followed {
-                return Some(());
-            }
-            followed = reply.vote;
-        }
     }
 }

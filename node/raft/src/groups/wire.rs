@@ -19,6 +19,8 @@ use openraft::vote::{RaftLeaderId as _, RaftVote as _};
 use openraft::{EntryPayload, LogId};
 
 use super::C;
+use super::leadership::view::{LogPosition, Vote};
+use super::leadership::{Reply, Report};
 
 /// A malformed message.
 #[derive(Debug, thiserror::Error)]
@@ -156,23 +158,52 @@ pub(super) fn parse_append_reply(reply: proto::AppendReply) -> Result<AppendResu
     })
 }
 
-pub(super) fn vote_request(request: VoteRequest<C>, pre_vote: bool) -> Body {
+pub(super) fn vote_request(request: &VoteRequest<C>) -> Body {
     Body::Vote(proto::VoteRequest {
         vote: Some(vote(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id),
-        transfer_from: request.leadership_transfer_from.as_ref().map(vote),
-        pre_vote,
     })
 }
 
 pub(super) fn parse_vote_request(request: proto::VoteRequest) -> Result<VoteRequest<C>, Error> {
-    Ok(VoteRequest {
-        vote: parse_vote(request.vote)?,
-        last_log_id: request.last_log_id.map(parse_log_id),
-        leadership_transfer_from: request
-            .transfer_from
-            .map(|from| vote_of(from.term, NodeId::new(from.node), from.committed)),
-    })
+    Ok(VoteRequest::new(parse_vote(request.vote)?, request.last_log_id.map(parse_log_id)))
+}
+
+/// Returns the candidate or leader of a vote, in the terms of the leadership machine.
+pub(super) fn leader(vote: &VoteOf<C>) -> Vote {
+    Vote { term: vote_term(vote), node: vote_node(vote) }
+}
+
+pub(super) fn position(log_id: &LogIdOf<C>) -> LogPosition {
+    let leader = Vote { term: term(log_id), node: NodeId::new(log_id.leader_id.node_id) };
+    LogPosition { leader, index: log_id.index }
+}
+
+pub(super) fn pre_vote(last_log: Option<LogPosition>) -> Body {
+    let last_log_id = last_log.map(|LogPosition { leader, index }| proto::LogId {
+        term: leader.term,
+        node: leader.node.get(),
+        index,
+    });
+    Body::PreVote(proto::PreVote { last_log_id })
+}
+
+pub(super) fn heartbeat_reply(Reply { groups, report }: Reply) -> proto::HeartbeatReply {
+    proto::HeartbeatReply {
+        groups,
+        is_eligible: report.is_eligible,
+        has_metadata: report.has_metadata,
+        reachable_peers: report.reachable_peers.into_iter().map(NodeId::get).collect(),
+    }
+}
+
+pub(super) fn parse_heartbeat_reply(reply: proto::HeartbeatReply) -> Reply {
+    let report = Report {
+        is_eligible: reply.is_eligible,
+        has_metadata: reply.has_metadata,
+        reachable_peers: reply.reachable_peers.into_iter().map(NodeId::new).collect(),
+    };
+    Reply { groups: reply.groups, report }
 }
 
 pub(super) fn vote_reply(reply: VoteResponse<C>) -> Body {

@@ -7,14 +7,16 @@ use everlog_proto::cluster::{
     operator_client::OperatorClient, peer_client::PeerClient,
 };
 use everlog_types::id::NodeId;
+use everlog_types::mutant::{self, Mutant};
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
 use tower::service_fn;
 
 use super::{CLUSTER_ID, Error, FROM, Identity, LEVEL, MESSAGE_BYTES_MAX, TARGET, VERSION};
-use everlog_common::net::{Network, OsNetwork, Stream};
+use everlog_common::net::{Network, OsNetwork, Socket, Stream};
 use everlog_common::status::not_applied;
 use everlog_common::tls::Tls;
 
@@ -34,17 +36,33 @@ pub const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 /// one fails only its call, unless a single header crosses the limit: that closes the connection.
 pub const HEADERS_BYTES_MAX: u32 = 8 << 20;
 
+/// The first byte of a connection for heartbeats, before TLS or HTTP/2 begins. Neither of those
+/// begins with it.
+pub const HEARTBEAT_PREFIX: u8 = 0xEB;
+
+/// Waits for the first byte of an accepted connection, and consumes it if it is the
+/// [`HEARTBEAT_PREFIX`]. Returns whether it was.
+pub async fn take_heartbeat_prefix(socket: &mut dyn Socket) -> io::Result<bool> {
+    let is_for_heartbeats = socket.peek(1).await? == [HEARTBEAT_PREFIX];
+    if is_for_heartbeats {
+        socket.read_exact(&mut [0]).await?;
+    }
+    Ok(is_for_heartbeats)
+}
+
 /// Opens connections to peer ports.
 #[derive(Clone)]
 pub struct Dialer {
     network: Arc<dyn Network>,
     tls: Option<Arc<dyn Tls>>,
+    /// The bytes with which each connection begins.
+    prefix: &'static [u8],
 }
 
 impl Dialer {
     /// Returns a dialer that presents the certificate of `tls`, if there is one.
     pub fn new(network: Arc<dyn Network>, tls: Option<Arc<dyn Tls>>) -> Self {
-        Self { network, tls }
+        Self { network, tls, prefix: &[] }
     }
 
     /// Like [`Dialer::new`], over TCP.
@@ -57,6 +75,15 @@ impl Dialer {
         let dialer = self.clone();
         let connector = service_fn(move |uri| dialer.clone().dial_within(uri, CONNECT_TIMEOUT));
         Ok(endpoint(address)?.connect_with_connector_lazy(connector))
+    }
+
+    /// Like [`Dialer::channel`], for a connection that the other node serves on its heartbeat
+    /// thread.
+    pub(super) fn heartbeat_channel(&self, address: &str) -> Result<Channel, Error> {
+        if mutant::is(Mutant::HeartbeatsShareThreads) {
+            return self.channel(address);
+        }
+        Self { prefix: &[HEARTBEAT_PREFIX], ..self.clone() }.channel(address)
     }
 
     /// Connects to the admin service at `address`, whichever node serves it.
@@ -100,7 +127,12 @@ impl Dialer {
 
     async fn dial(&self, uri: &http::Uri) -> io::Result<Box<dyn Stream>> {
         let (host, port) = host_and_port(uri).ok_or(io::ErrorKind::InvalidInput)?;
-        let connect = || self.network.connect(host, port);
+        let connect = || async move {
+            let mut socket = self.network.connect(host, port).await?;
+            socket.write_all(self.prefix).await?;
+            io::Result::Ok(socket)
+        };
+
         if let Some(tls) = &self.tls {
             match tls.connect(host, connect().await?).await {
                 Ok(stream) => return Ok(stream),

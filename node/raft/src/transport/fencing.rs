@@ -50,6 +50,8 @@ pub(super) struct Fencing {
     me: NodeId,
     dir: Arc<DataDir>,
     nodes: Mutex<BTreeMap<NodeId, Node>>,
+    /// Held while an incarnation is persisted. `nodes` is not, because heartbeats read it.
+    admitting: Mutex<()>,
     /// By node: the time since which it rejects this process because another one is connected.
     rival_since: Mutex<BTreeMap<NodeId, Instant>>,
     /// Notified when a loss was recorded in the data directory.
@@ -58,7 +60,7 @@ pub(super) struct Fencing {
     claimed: Mutex<Option<String>>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Node {
     latest: Option<Incarnation>,
     /// Number of open streams from this incarnation.
@@ -88,6 +90,7 @@ impl Fencing {
             me,
             dir,
             nodes: Mutex::new(nodes),
+            admitting: Mutex::default(),
             rival_since: Mutex::default(),
             recovery_required: Notify::new(),
             claimed: Mutex::default(),
@@ -177,8 +180,8 @@ impl Fencing {
 
     /// Persists a node's incarnation as the latest, or rejects it.
     fn admit(&self, from: NodeId, theirs: &Incarnation) -> Result<(), Status> {
-        let mut nodes = self.nodes();
-        let node = nodes.entry(from).or_default();
+        let _one_at_a_time = self.admitting.lock().unwrap_or_else(PoisonError::into_inner);
+        let node = self.nodes().entry(from).or_default().clone();
         if node.latest.as_ref() == Some(theirs) {
             return Ok(());
         }
@@ -199,7 +202,7 @@ impl Fencing {
         self.dir.record_incarnation(from, theirs).map_err(|error| {
             not_applied(format!("cannot persist the incarnation of node {from}: {error}"))
         })?;
-        node.latest = Some(theirs.clone());
+        self.nodes().entry(from).or_default().latest = Some(theirs.clone());
         Ok(())
     }
 

@@ -1,9 +1,11 @@
-//! The Raft traffic to one node: the requests of all groups, multiplexed over three HTTP/2 streams.
+//! The Raft traffic to one node: the requests of all groups, multiplexed over four HTTP/2 streams.
 //!
-//! Entries have their own stream, so heartbeats, votes and their replies never queue behind large
-//! entries: HTTP/2 interleaves the streams of a connection. The third stream carries the short
-//! internal requests that every task needs, for which a gRPC call each would cost more than the
-//! work.
+//! Entries have their own stream, so votes and their replies never queue behind large entries:
+//! HTTP/2 interleaves the streams of a connection. The third stream carries the short internal
+//! requests that every task needs, for which a gRPC call each would cost more than the work.
+//!
+//! The fourth carries the heartbeats. It has a connection of its own, which both nodes serve on
+//! their heartbeat threads, so that it shares neither a buffer nor a thread with any payload.
 //!
 //! Requests that are ready together are batched into one frame. A request is queued when
 //! [`Link::request`] is called, not when its future is polled, so a group's requests keep the order
@@ -13,25 +15,27 @@
 //! While the node is unreachable, requests fail immediately: Raft retries anyway, and a queue of
 //! old messages would delay new ones. The same holds for a node that answers nothing, not even
 //! requests that need no disk. Otherwise a leader that can send but not receive would keep its
-//! followers from electing a working one. The control stream detects this for all three.
+//! followers from electing a working one. The control stream detects this for the three streams of
+//! its connection.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use everlog_proto::cluster::{LinkFrame, NodeReport, RaftMessage, raft_message::Body};
 use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
 use prometheus_client::metrics::{counter::Counter, family::Family};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::latency::{BATCH_DELAY, Samples};
-use super::{Identity, connection};
+use super::{Identity, Inner, connection};
 use everlog_common::message_sizes::FRAME_BYTES_FULL;
 use everlog_common::metrics::KindLabel;
 use everlog_common::random;
@@ -45,6 +49,9 @@ const FRAMES_MAX: usize = 4;
 /// A node counts as down if a request that needs no disk gets no frame in reply for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
 const SILENCE_CHECK_EVERY: Duration = Duration::from_millis(200);
+/// A node gets no heartbeats once its control stream has delivered nothing for this long. They
+/// would keep a leader in office whose main runtime is stuck, or that cannot send entries.
+const STALL_MAX: Duration = Duration::from_secs(10);
 /// An idle node is probed after this long, so that its failure is noticed without other traffic.
 const PROBE_AFTER: Duration = Duration::from_millis(500);
 /// Above this many unanswered requests, the cancelled ones are removed.
@@ -108,6 +115,7 @@ impl From<Status> for Disconnect {
 /// The traffic class of a request. Each has its own stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
+    Heartbeat,
     Control,
     Entries,
     Internal,
@@ -116,6 +124,7 @@ pub enum Priority {
 /// A handle to all streams to one node. Cloning is cheap.
 #[derive(Clone)]
 pub struct Link {
+    heartbeats: StreamHandle,
     control: StreamHandle,
     entries: StreamHandle,
     internal: StreamHandle,
@@ -130,6 +139,17 @@ struct Latency {
     /// The time to the acknowledgement of entries, which includes the peer's sync.
     appends: Samples,
     is_batched: AtomicBool,
+    /// When the control stream was last opened, or delivered a reply.
+    replied_at: Mutex<Option<Instant>>,
+}
+
+/// The state of the connection for heartbeats.
+pub(crate) struct HeartbeatState {
+    pub is_connected: bool,
+    /// The last change of `is_connected`.
+    pub since: Instant,
+    /// The last attempt to connect got "connection refused".
+    pub is_port_closed: bool,
 }
 
 /// A handle to one stream.
@@ -159,16 +179,24 @@ struct Outgoing {
 }
 
 impl Link {
-    pub(super) fn start(me: Identity, node: NodeId, channel: Channel, sent: SentMessages) -> Self {
+    pub(super) fn start(
+        peers: &Inner,
+        node: NodeId,
+        channel: Channel,
+        for_heartbeats: Channel,
+    ) -> Self {
         let latency = Arc::new(Latency::default());
         let stream = |priority, control: Option<&StreamHandle>| {
             let (outgoing, requests) = mpsc::channel(QUEUE_MAX);
             let (publish, state) = watch::channel(LinkState::down(Disconnect::NotTried));
+            let is_heartbeat = priority == Priority::Heartbeat;
             let task = Task {
-                me: me.clone(),
+                me: peers.identity.clone(),
                 node,
-                channel: channel.clone(),
-                sent: sent.clone(),
+                channel: if is_heartbeat { for_heartbeats.clone() } else { channel.clone() },
+                session_runtime: is_heartbeat.then(|| peers.runtimes.heartbeat.clone()),
+                changed: peers.connection_changed.clone(),
+                sent: peers.sent.clone(),
                 requests,
                 priority,
                 latency: latency.clone(),
@@ -179,14 +207,15 @@ impl Link {
                 is_port_closed: false,
             };
             // The task exits when the last handle is dropped.
-            tokio::spawn(task.run());
+            peers.runtimes.main.spawn(task.run());
             StreamHandle { node, outgoing, state }
         };
 
         let control = stream(Priority::Control, None);
         let entries = stream(Priority::Entries, Some(&control));
         let internal = stream(Priority::Internal, Some(&control));
-        Self { control, entries, internal, latency }
+        let heartbeats = stream(Priority::Heartbeat, None);
+        Self { heartbeats, control, entries, internal, latency }
     }
 
     /// Returns the time to add to a timeout that was chosen for a local network. It grows with the
@@ -210,7 +239,7 @@ impl Link {
         self.latency.appends.invalidate();
     }
 
-    pub(super) fn is_batched(&self) -> bool {
+    pub(crate) fn is_batched(&self) -> bool {
         self.latency.is_batched.load(Ordering::Relaxed)
     }
 
@@ -228,6 +257,7 @@ impl Link {
         timeout: Duration,
     ) -> impl Future<Output = Result<Body, LinkError>> + Send + use<> {
         let stream = match priority {
+            Priority::Heartbeat => &self.heartbeats,
             Priority::Control => &self.control,
             Priority::Entries => &self.entries,
             Priority::Internal => &self.internal,
@@ -257,7 +287,7 @@ impl Link {
 
     /// Whether the task of a stream has exited. While a handle exists, only a panic causes that.
     pub fn has_exited(&self) -> bool {
-        [&self.control, &self.entries, &self.internal]
+        [&self.heartbeats, &self.control, &self.entries, &self.internal]
             .iter()
             .any(|stream| stream.outgoing.is_closed())
     }
@@ -290,17 +320,17 @@ impl Link {
         self.control.state.clone().wait_for(|state| matches!(state, LinkState::Up(_))).await.is_ok()
     }
 
-    /// Resolves when the stream has been up, and a reconnect then gets "connection refused".
-    pub async fn process_exited(&self) {
-        let mut state = self.control.state.clone();
-        let has_exited = state.wait_for(|state| matches!(state, LinkState::Up(_))).await.is_ok()
-            && state
-                .wait_for(|state| matches!(state, LinkState::Down { is_port_closed: true, .. }))
-                .await
-                .is_ok();
-        if !has_exited {
-            std::future::pending().await
-        }
+    pub(crate) fn heartbeat_state(&self) -> HeartbeatState {
+        let replied_at = *self.latency.replied_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let (is_connected, since, is_port_closed) = match *self.heartbeats.state.borrow() {
+            LinkState::Down { since, is_port_closed, .. } => (false, since, is_port_closed),
+            LinkState::Up(since) => match replied_at {
+                Some(at) if at.elapsed() < STALL_MAX => (true, since, false),
+                Some(at) => (false, at + STALL_MAX, false),
+                None => (false, since, false),
+            },
+        };
+        HeartbeatState { is_connected, since, is_port_closed }
     }
 
     /// Resolves when the stream has been down for this long, or its task has exited.
@@ -320,12 +350,17 @@ struct Task {
     me: Identity,
     node: NodeId,
     channel: Channel,
+    /// The runtime of its sessions, unless that is the main one. Opening a stream takes the locks of
+    /// the data directory, and so stays there.
+    session_runtime: Option<Handle>,
+    changed: Arc<Notify>,
     sent: SentMessages,
     requests: mpsc::Receiver<Outgoing>,
     priority: Priority,
     latency: Arc<Latency>,
     state: watch::Sender<LinkState>,
-    /// The state of the control stream, if this is another stream. It is up only while that one is.
+    /// The state of the control stream, if this stream shares its connection. It is up only while
+    /// that one is.
     control: Option<watch::Receiver<LinkState>>,
     /// The number of the incarnation that the stream was opened to, once known.
     incarnation: Option<u64>,
@@ -355,12 +390,22 @@ impl Task {
 
             let opened = match self.open().await {
                 Ok(Some((frames, answers))) => {
-                    if self.control.is_none() {
+                    if self.priority == Priority::Control {
                         tracing::info!(node = self.node.get(), "peer connected");
                     }
+                    self.note_reply();
                     self.set(LinkState::Up(Instant::now()));
                     backoff = BACKOFF_MIN;
-                    self.session(frames, answers).await
+                    let runtime = self.session_runtime.clone();
+                    let session = async move { (self.session(frames, answers).await, self) };
+                    let ended = match runtime {
+                        Some(runtime) => runtime.spawn(session).await,
+                        None => Ok(session.await),
+                    };
+                    // After a panic the stream is closed, which stops the node.
+                    let Ok((end, task)) = ended else { return };
+                    self = task;
+                    end
                 }
                 Ok(None) => End::Unused,
                 Err(why) => End::Lost(why),
@@ -371,13 +416,14 @@ impl Task {
                 LinkState::Up(_) => (Instant::now(), true),
                 LinkState::Down { since, why: before, .. } => (*since, *before != why),
             };
-            if is_new && self.control.is_none() && self.is_rejected {
+            let is_logged = is_new && self.priority == Priority::Control;
+            if is_logged && self.is_rejected {
                 tracing::warn!(
                     node = self.node.get(),
                     why = why.to_string(),
                     "a peer rejects this node; check the directories and the addresses"
                 );
-            } else if is_new && self.control.is_none() {
+            } else if is_logged {
                 tracing::info!(node = self.node.get(), why = why.to_string(), "peer not connected");
             }
             self.set(LinkState::Down {
@@ -480,6 +526,7 @@ impl Task {
 
                         silent_since = None;
                         last_received = Instant::now();
+                        self.note_reply();
                         for RaftMessage { id, body, .. } in frame.messages {
                             if let Some(elapsed) = stopwatch.stop(id) {
                                 self.samples().record(elapsed);
@@ -555,10 +602,13 @@ impl Task {
 
     /// The measurements of this stream.
     fn samples(&self) -> &Samples {
+        if self.control.is_none() { &self.latency.round_trips } else { &self.latency.appends }
+    }
+
+    fn note_reply(&self) {
         if self.priority == Priority::Control {
-            &self.latency.round_trips
-        } else {
-            &self.latency.appends
+            let mut at = self.latency.replied_at.lock().unwrap_or_else(PoisonError::into_inner);
+            *at = Some(Instant::now());
         }
     }
 
@@ -604,6 +654,9 @@ impl Task {
 
     fn set(&self, state: LinkState) {
         self.state.send_replace(state);
+        if self.control.is_none() {
+            self.changed.notify_one();
+        }
     }
 }
 
@@ -671,7 +724,7 @@ pub(super) fn size(body: &Body) -> usize {
 
 /// Whether the other node can reply without its disk.
 fn needs_no_disk(body: &Body) -> bool {
-    matches!(body, Body::Probe(_) | Body::Heartbeat(_))
+    matches!(body, Body::Probe(_) | Body::Heartbeat(_) | Body::PreVote(_))
 }
 
 fn kind(body: &Body) -> &'static str {
@@ -679,7 +732,7 @@ fn kind(body: &Body) -> &'static str {
         Body::Heartbeat(_) => "heartbeat",
         Body::Append(append) if append.entries.is_empty() => "empty_append",
         Body::Append(_) => "append",
-        Body::Vote(vote) if vote.pre_vote => "pre_vote",
+        Body::PreVote(_) => "pre_vote",
         Body::Vote(_) => "vote",
         Body::Transfer(_) => "transfer",
         Body::Probe(_) => "probe",
@@ -688,6 +741,7 @@ fn kind(body: &Body) -> &'static str {
         Body::AppendReply(_)
         | Body::HeartbeatReply(_)
         | Body::VoteReply(_)
+        | Body::PreVoteGranted(_)
         | Body::TransferReply(_)
         | Body::Rejected(_) => "answer",
     }

@@ -168,7 +168,11 @@ impl proto::peer_server::Peer for PeerService {
         &self,
         request: Request<Streaming<proto::LinkFrame>>,
     ) -> Result<Response<Self::LinkStream>, Status> {
-        let from = check(&self.peers.inner.identity, request.metadata())?;
+        // The check may wait for the disk, and this may be the heartbeat thread.
+        let identity = self.peers.inner.identity.clone();
+        let metadata = request.metadata().clone();
+        let checked = self.peers.runtimes().main.spawn(async move { check(&identity, &metadata) });
+        let from = checked.await.map_err(|_| not_applied("this node is stopping"))??;
 
         let (answers, outbound) = mpsc::channel(ANSWERS_MAX);
         let connected = self.peers.inner.identity.fencing.connect(from);

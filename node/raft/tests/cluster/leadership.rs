@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use everlog_common::net::Network as _;
+use everlog_common::{config, net::Network as _};
 use everlog_proto::cluster::{self as proto, raft_message::Body};
-use everlog_raft::groups::{Step, TransferError, transfer_all_leadership};
+use everlog_raft::groups::{Step, Target, TransferError};
 use everlog_raft::transport::{LeaderZones, Priority, Source};
 use everlog_types::id::{NodeId, ShardId};
 
@@ -56,7 +56,7 @@ fn a_leader_that_has_exited_is_replaced_without_an_election_timeout() {
 }
 
 #[test]
-fn one_node_takes_over_all_idle_groups_of_a_silent_leader() {
+fn the_others_divide_the_idle_groups_of_a_silent_leader() {
     const SHARDS: u64 = 16;
     let mut cluster = Cluster::start(3, |config| config.raft.shards = SHARDS);
     cluster.run_for(Duration::from_secs(20));
@@ -71,22 +71,7 @@ fn one_node_takes_over_all_idle_groups_of_a_silent_leader() {
         cluster.now() - began > Duration::from_secs(1),
         "the followers have waited for the timeout"
     );
-    assert_eq!(leaders.len(), 1);
-}
-
-/// openraft would leave the old leader unable to write, and unwilling to vote.
-#[test]
-fn a_leader_steps_down_when_the_target_of_its_transfer_dies() {
-    let mut cluster = Cluster::start(3, |config| config.raft.shards = 1);
-    let (leader, term) = cluster.leader(0);
-    let group = cluster.group(leader, 0);
-    let target = cluster.other(&[leader]);
-    cluster.run_for(Duration::from_secs(1));
-    cluster.kill(target);
-
-    let outcome = cluster.run(group.transfer_leader(NodeId::new(target)));
-    assert!(!matches!(outcome, Err(TransferError::Silent { .. })), "the transfer has begun");
-    assert!(cluster.propose_anywhere(0, "after").term > term);
+    assert_eq!(leaders.len(), 2);
 }
 
 /// openraft transfers the leadership of a removed leader once, to a voter of its choice.
@@ -98,9 +83,7 @@ fn a_leader_that_has_removed_itself_is_replaced_although_its_successor_dies() {
         assert_eq!(leader, 1);
 
         let others = Step::SetVoters([2, 3, 4].map(NodeId::new).into());
-        cluster
-            .run(cluster.group(leader, 1).change_members(others, cluster.peers(leader)))
-            .expect("changed");
+        cluster.run(cluster.group(leader, 1).change_members(others)).expect("changed");
         // The choice follows after 150 ms, and falls on a voter that has acknowledged the change.
         cluster.run_for(Duration::from_millis(50));
         cluster.kill(successor);
@@ -133,8 +116,6 @@ fn a_follower_that_has_voted_again_confirms_no_read() {
     let vote = Body::Vote(proto::VoteRequest {
         vote: Some(proto::Vote { term: term + 1, node: candidate, committed: false }),
         last_log_id: Some(proto::LogId { term, node: leader, index: 100 }),
-        transfer_from: Some(proto::Vote { term, node: leader, committed: true }),
-        pre_vote: false,
     });
     assert!(matches!(
         send(&cluster, candidate, vote),
@@ -179,11 +160,8 @@ fn a_follower_that_wrongly_suspects_its_leader_renews_the_lease() {
     cluster
         .wait_until("it has received the entry", || group.status().applied_index >= written.index);
 
-    let pre_vote = Body::Vote(proto::VoteRequest {
-        vote: Some(proto::Vote { term: term + 1, node: other, committed: false }),
+    let pre_vote = Body::PreVote(proto::PreVote {
         last_log_id: Some(proto::LogId { term, node: leader, index: written.index + 100 }),
-        transfer_from: None,
-        pre_vote: true,
     });
     let peers = cluster.peers(other);
     cluster.wait_until("the followers are connected", || {
@@ -195,10 +173,7 @@ fn a_follower_that_wrongly_suspects_its_leader_renews_the_lease() {
         pre_vote,
         TIMEOUT,
     ));
-    assert!(
-        matches!(reply, Ok(Body::VoteReply(proto::VoteReply { granted: false, .. }))),
-        "{reply:?}"
-    );
+    assert!(matches!(reply, Ok(Body::PreVoteGranted(false))), "{reply:?}");
 }
 
 #[test]
@@ -206,8 +181,9 @@ fn leadership_is_transferred_without_an_election_timeout() {
     let cluster = Cluster::start(3, |_| {});
     let (old, old_term) = cluster.leader(1);
     let group = cluster.group(old, 1);
-    let (to, started) = (group.successors()[0], cluster.now());
-    cluster.run(group.transfer_leader(to)).expect("transferred");
+    let to = NodeId::new(cluster.other(&[old]));
+    let started = cluster.now();
+    cluster.run(group.transfer_leader(Target::Node(to))).expect("transferred");
     let (new, new_term) = cluster.leader(1);
     assert!(
         cluster.now() - started
@@ -219,41 +195,32 @@ fn leadership_is_transferred_without_an_election_timeout() {
     cluster.propose(new, 1, new_term, "yes").expect("applied");
 }
 
-/// A failed transfer costs an election, so the target is checked first.
 #[test]
 fn leadership_is_not_transferred_to_a_node_that_cannot_accept_it() {
     let mut cluster = Cluster::start(3, |_| {});
     let (leader, term) = cluster.leader(1);
     let (group, dead) = (cluster.group(leader, 1), cluster.other(&[leader]));
     assert_eq!(
-        cluster.run(group.transfer_leader(NodeId::new(9))),
+        cluster.run(group.transfer_leader(Target::Node(NodeId::new(9)))),
         Err(TransferError::NotAVoter { group: ShardId::new(1), to: NodeId::new(9) })
     );
     cluster.kill(dead);
     cluster.run_for(Duration::from_secs(2));
     assert_eq!(
-        cluster.run(group.transfer_leader(NodeId::new(dead))),
+        cluster.run(group.transfer_leader(Target::Node(NodeId::new(dead)))),
         Err(TransferError::Silent { to: NodeId::new(dead) })
     );
     assert_eq!(cluster.leader(1), (leader, term));
 }
 
 #[test]
-fn leaders_are_spread_over_the_nodes() {
-    let cluster = Cluster::start(3, |config| {
-        (config.raft.balance_ms, config.raft.spread_load_percent) = (200, 0)
-    });
-    cluster.wait_until("each shard has its preferred leader", || {
-        (0..3).all(|group| cluster.group(group + 1, group).leadership().borrow().is_me)
-    });
-}
+fn the_leaders_of_a_new_cluster_are_spread() {
+    let cluster = Cluster::start(3, |config| config.raft = config::Raft::default());
+    cluster.run(cluster.node(1).groups.placed());
 
-#[test]
-fn leaders_gather_on_one_node_under_light_load() {
-    let cluster = Cluster::start(3, |config| config.raft.balance_ms = 200);
-    cluster.run(cluster.group(1, 1).transfer_leader(NodeId::new(2))).expect("transferred");
-    assert_eq!(cluster.leader(1).0, 2);
-    cluster.wait_until("the shard has returned", || cluster.leader(1).0 == 1);
+    for shard in 0..cluster.configs[&1].raft.shards {
+        assert_eq!(cluster.leader(shard).0, shard % 3 + 1);
+    }
 }
 
 /// Balancing is off here. It would correct another choice only after seconds, and with a second
@@ -271,7 +238,7 @@ fn the_preferred_zone_takes_over_from_a_leader_that_stops_or_dies() {
         if is_killed {
             cluster.kill(1);
         } else {
-            cluster.run(transfer_all_leadership(&cluster.node(1).groups, cluster.peers(1)));
+            cluster.run(cluster.node(1).groups.hand_over());
         }
         assert_eq!(cluster.leader(0).0, preferred);
     }

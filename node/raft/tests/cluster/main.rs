@@ -2,6 +2,7 @@
 //!
 //! All durations in these tests are simulated time.
 
+mod contract;
 mod harness;
 mod leadership;
 mod messages;

@@ -14,9 +14,8 @@ use everlog_common::{
 use everlog_proto::cluster as proto;
 use everlog_raft::{
     data_dir::DataDir,
-    groups::{self, Bootstrap, Demand, Groups, Load, Recovery},
-    health::NodeHealth,
-    transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source},
+    groups::{self, Bootstrap, Groups, Recovery},
+    transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Runtimes, Source},
 };
 use everlog_raft_store::{
     Options, Store,
@@ -62,8 +61,9 @@ impl Node {
         )?);
         dir.begin_incarnation(random::uuid().to_string())?;
         let dialer = Dialer::new(Arc::new(host.clone()), None);
-        let peers =
-            Peers::new(Identity::new(me, &dir), dialer, Clock::simulated(Time(0)), metrics.clone());
+        let identity = Identity::new(me, &dir);
+        let clock = Clock::simulated(Time(0));
+        let peers = Peers::new(identity, dialer, Runtimes::current(), clock, metrics.clone());
         let others = dir.others(&config);
         for (node, address) in &others {
             peers.learn(*node, address, Source::Configuration)?;
@@ -112,7 +112,7 @@ impl Node {
 async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, metrics: Metrics) {
     let forward = Arc::new(Routes::new(tonic_health::server::health_reporter().1));
     let _installed = peers.install(Handlers { internal: Arc::new(Echo), forward });
-    let (me, raft, (_running, stopping)) = (config.node_id, &config.raft, watch::channel(false));
+    let me = config.node_id;
     let bootstrap = Bootstrap {
         me,
         members: config.members(),
@@ -125,20 +125,13 @@ async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, me
     let remembered = dir.others(&config).into_keys().collect();
     let recovery =
         Recovery { remembered, dir: dir.clone(), groups: groups.clone(), peers: peers.clone() };
-    let (balance, compare) =
-        (Duration::from_millis(raft.balance_ms), Duration::from_millis(raft.consistency_check_ms));
-    let load = if raft.spread_load_percent == 0 { Load::Heavy } else { Load::Light };
-    let (_demand, demand) = watch::channel(Demand { load, ..Demand::default() });
+    let compare = Duration::from_millis(config.raft.consistency_check_ms);
     tokio::select! {
         Err(error) = groups::bootstrap(bootstrap) => panic!("{error}"),
         error = groups::recover(recovery) => panic!("{error}"),
         () = groups::inform_observers(&groups, &peers) => {}
         () = watch_peers(&dir, &groups, &peers) => {}
-        () = groups::yield_damaged_leadership(&groups, &peers) => {}
-        () = groups::fail_over(&groups, &peers) => {}
         () = groups::check_consistency(groups.clone(), peers.clone(), compare, &metrics) => {}
-        () = groups::balance(groups.clone(), peers.clone(), balance, demand, stopping),
-            if !balance.is_zero() => {}
     }
 }
 
@@ -157,8 +150,13 @@ async fn serve(mut listener: Box<dyn Listener>, routes: Routes) {
         .initial_stream_window_size(transport::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(transport::CONNECTION_WINDOW_BYTES);
     let service = TowerToHyperService::new(routes.prepare().into_axum_router());
-    while let Ok((socket, _)) = listener.accept().await {
-        tokio::spawn(http.serve_connection(TokioIo::new(socket), service.clone()).into_owned());
+    while let Ok((mut socket, _)) = listener.accept().await {
+        let http = http.clone();
+        let service = service.clone();
+        tokio::spawn(async move {
+            transport::take_heartbeat_prefix(&mut *socket).await?;
+            http.serve_connection(TokioIo::new(socket), service).await
+        });
     }
 }
 
@@ -173,7 +171,7 @@ fn admin(dir: &Arc<DataDir>, groups: &Groups, peers: &Peers, config: &Config) ->
     let members: Vec<_> = config.members().into_iter().map(member).collect();
     let status = method("Status", move |_: proto::StatusRequest| proto::StatusReply {
         members: members.clone(),
-        ..groups.node_status(&own_dir, &own_peers, &NodeHealth::default())
+        ..groups.node_status(&own_dir, &own_peers, groups.health())
     });
     let (dir, identity) = (dir.clone(), peers.identity().clone());
     let adopt = method("Adopt", move |request: proto::AdoptRequest| {

@@ -135,7 +135,7 @@ fn half_of_the_voters_cannot_remove_a_voter() {
     cluster.kill(removed);
     cluster.kill(lagging);
     voters.remove(&NodeId::new(removed));
-    let changed = cluster.run(group.change_members(Step::SetVoters(voters), cluster.peers(leader)));
+    let changed = cluster.run(group.change_members(Step::SetVoters(voters)));
 
     assert!(matches!(changed, Err(ChangeError::Timeout)), "{changed:?}");
     assert_eq!(group.status().configurations.len(), 2, "the joint configuration is appended");

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use everlog_common::random;
+use everlog_raft::groups::Target;
 use everlog_raft_store::disk::DataDisk as _;
 use everlog_types::id::NodeId;
 
@@ -99,7 +100,7 @@ fn a_snapshot_survives_a_change_of_leader() {
     start_transfer(&mut cluster, absent);
     let successor = cluster.other(&[leader, absent]);
     cluster
-        .run(cluster.group(leader, 0).transfer_leader(NodeId::new(successor)))
+        .run(cluster.group(leader, 0).transfer_leader(Target::Node(NodeId::new(successor))))
         .expect("transferred");
     wait_caught_up(&cluster, absent);
     let written = |id| cluster.store(id).metrics().snapshots_written;

@@ -394,7 +394,7 @@ impl Reconciler {
             .collect();
 
         let changes = self.steps(&unhealthy).into_iter().map(|(group, step)| async move {
-            let changed = group.change_members(step, &context.peers).await;
+            let changed = group.change_members(step).await;
             changed.map_err(|error| ReconcileError::Step { shard: group.id(), error })?;
             // A former member deletes its rows only when it learns of a later entry, and the shard
             // may be idle.

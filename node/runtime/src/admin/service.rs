@@ -13,7 +13,7 @@ use everlog_common::{config::Member, metrics::HealthChecks, remote::Remote};
 use everlog_proto::cluster as proto;
 use everlog_raft::{
     data_dir::DataDir,
-    groups::{self, Group, Groups, Obstacles, TransferError},
+    groups::{Groups, Obstacles, Target, TransferError},
     health::NodeHealth,
     transport::{Identity, Peers},
 };
@@ -165,21 +165,9 @@ impl proto::admin_server::Admin for Admin {
         let shard =
             ShardId::from_group(group).map_err(|error| Status::not_found(error.to_string()))?;
         let group = self.groups.get(shard).map_err(|error| Status::not_found(error.to_string()))?;
-        let to = match to {
-            0 => self.successor(group).await.map_err(status)?,
-            to => {
-                let to = NodeId::new(to);
-                group.check_transfer(to).map_err(status)?;
-                if to != self.me.id
-                    && !groups::accepts_leadership(&self.peers, to, group.id()).await
-                {
-                    return Err(status(TransferError::Unwilling { to }));
-                }
-                to
-            }
-        };
+        let target = if to == 0 { Target::Any } else { Target::Node(NodeId::new(to)) };
 
-        group.transfer_leader(to).await.map_err(status)?;
+        group.transfer_leader(target).await.map_err(status)?;
         let leader = group.leadership().borrow().leader.unwrap_or_default();
         Ok(Response::new(proto::TransferLeaderReply { leader: leader.get() }))
     }
@@ -226,20 +214,6 @@ impl proto::admin_server::Admin for Admin {
             }
         }
         Ok(Response::new(proto::HashesReply { groups }))
-    }
-}
-
-impl Admin {
-    /// Selects the best voter to transfer leadership to.
-    async fn successor(&self, group: &Group) -> Result<NodeId, TransferError> {
-        for to in group.successors() {
-            if group.check_transfer(to).is_ok()
-                && groups::accepts_leadership(&self.peers, to, group.id()).await
-            {
-                return Ok(to);
-            }
-        }
-        Err(TransferError::NoVoterReady { group: group.id() })
     }
 }
 

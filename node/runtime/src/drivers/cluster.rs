@@ -26,6 +26,7 @@ use everlog_state::base::{
     reject::Reject,
 };
 use everlog_types::id::ShardId;
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
@@ -45,6 +46,8 @@ const DEFAULT_RETENTION_HOURS: i64 = 24;
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for applying up to the leader's commit index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time for which a change waits until another node has applied it.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize, Deserialize)]
 struct ChangeCluster {
@@ -52,7 +55,14 @@ struct ChangeCluster {
     audited: Option<Box<AuditedCall>>,
 }
 
-rpcs! { ChangeCluster => Reply; }
+/// Asks a node to [`refresh`] its replica.
+#[derive(Debug, Serialize, Deserialize)]
+struct RefreshCluster;
+
+rpcs! {
+    ChangeCluster => Reply;
+    RefreshCluster => ();
+}
 
 /// Serializes changes. Each tenant waits in a queue of its own for each kind of request, and only
 /// the head of that queue waits for the common lock. So the queues are served round-robin.
@@ -81,6 +91,8 @@ impl FairLock {
 }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, RefreshCluster| refresh(&context).await);
+
     let lock = Arc::new(FairLock::default());
     handlers.add(&(context.clone(), lock), async |(context, lock), change: ChangeCluster| {
         let decided = async move {
@@ -97,15 +109,20 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) {
     });
 }
 
-/// Commits a change through the leader of shard 0. On success it is visible on this node.
+/// Commits a change through the leader of shard 0. On success it is visible on this node, and on
+/// all others that respond in time: the caller's next call may be served by any of them.
 pub async fn decide(context: &NodeContext, request: Request) -> Result<Reply, Reject> {
     let leader = context.rpc.leader(ShardId::METADATA)?;
     let reply =
         context.rpc.call(leader, ChangeCluster { request, audited: audit::current_call() }).await?;
-    if leader != context.me() {
-        refresh(context).await?;
-    }
-    Ok(reply)
+
+    let followers = context.peers.known().into_iter().map(|(node, _)| node);
+    let followers =
+        followers.filter(|node| *node != leader && context.peers.up_for(*node, Duration::ZERO));
+    let refresh_at = |node| context.rpc.call_within(node, RefreshCluster, FOLLOWER_TIMEOUT);
+    let here = async { if leader == context.me() { Ok(()) } else { refresh(context).await } };
+    let (refreshed, _) = tokio::join!(here, join_all(followers.map(refresh_at)));
+    refreshed.map(|()| reply)
 }
 
 /// Like [`decide`], but fails unless this node is the leader. For tasks that only the leader may
@@ -266,6 +283,9 @@ pub fn namespace_request(name: &str) -> RegisterNamespaceRequest {
 /// shard 0.
 pub async fn bootstrap(context: NodeContext, bootstrap: Bootstrap) {
     let Ok(group) = context.group(ShardId::METADATA) else { return };
+    // A node is ready once it knows the namespaces, and then the leaders should be spread.
+    context.groups.placed().await;
+
     let mut leadership = group.leadership();
     let create_next = || async {
         let missing = bootstrap.next(&context.cluster.borrow());

@@ -19,7 +19,7 @@ use everlog_engine::{
     shard::{Call, needs_history},
     workflow::reply::Reply,
 };
-use everlog_state::base::{audit::AuditedCall, reject::Reject};
+use everlog_state::base::{audit::AuditedCall, reject::Reject, token::TaskToken};
 use everlog_types::{
     id::{ShardId, SlotId},
     key::RunKey,
@@ -42,7 +42,8 @@ pub fn channel(shard: ShardId) -> (ShardHandle, Inbox) {
     let handle = ShardHandle {
         id: shard,
         inbox,
-        next_call: Arc::new(AtomicU64::new(1)),
+        // Tokens and queues remember the ids of queries, even after this process has exited.
+        next_call: Arc::new(AtomicU64::new(1 + everlog_common::random::seed() / 2)),
         held_until: watch::Sender::new(Instant::now()),
     };
     (handle, Inbox(receiver))
@@ -71,6 +72,8 @@ pub(super) enum Message {
     Cancel {
         call: Call,
         entity: Entity,
+        /// The tasks in a reply that had already arrived.
+        unsent: Vec<TaskToken>,
     },
     OfferRejected {
         run: RunKey,
@@ -99,15 +102,20 @@ struct CancelOnDrop<'a> {
     inbox: &'a Sender<Message>,
     call: Call,
     entity: Option<Entity>,
+    response: oneshot::Receiver<Result<Reply, Reject>>,
 }
 
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(entity) = self.entity.take() {
+            self.response.close();
+            let reply = self.response.try_recv().ok().and_then(Result::ok);
+            let unsent = reply.as_ref().map_or_else(Vec::new, Reply::task_tokens);
+
             // If the mailbox is full, the call is dropped at its own deadline instead.
             let _ = self.inbox.try_send(
                 entity.namespace_id(),
-                Message::Cancel { call: self.call, entity: entity.clone() },
+                Message::Cancel { call: self.call, entity: entity.clone(), unsent },
             );
         }
     }
@@ -146,8 +154,8 @@ impl ShardHandle {
         let call = self.next_call.fetch_add(1, Ordering::Relaxed);
         self.enqueue(&entity, Message::Request { call, request, reply, span, audited })?;
 
-        let mut guard = CancelOnDrop { inbox: &self.inbox, call, entity: Some(entity) };
-        let result = response.await.unwrap_or_else(|_| Err(stopped()));
+        let mut guard = CancelOnDrop { inbox: &self.inbox, call, entity: Some(entity), response };
+        let result = (&mut guard.response).await.unwrap_or_else(|_| Err(stopped()));
         guard.entity = None;
         result
     }

@@ -17,17 +17,19 @@ mod partitions;
 mod queue_rpc;
 mod shard_calls;
 mod shard_rpc;
+mod speculation;
+mod undelivered;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Weak,
-        atomic::{AtomicU32, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
 
-use everlog_api::backend::{Delivery, NexusTaskOutcome, WorkerShutdown};
+use everlog_api::backend::{NexusTaskOutcome, WorkerShutdown};
 use everlog_common::{
     memory::MemoryBudget,
     tenant::{SharedBudget, Tenant},
@@ -65,7 +67,7 @@ use super::{
     shares::{self, Sender},
 };
 
-pub use self::{queue_rpc::QueueName, shard_calls::return_lost_tasks};
+pub use self::queue_rpc::QueueName;
 
 /// The number of drivers on a node.
 const PARTITIONS: usize = 8;
@@ -89,13 +91,12 @@ pub enum DispatchedTask {
 /// The outcome of a poll.
 pub enum Polled {
     Task {
-        delivery: Delivery,
         task: Box<DispatchedTask>,
         backlog: i64,
         poll_delta: i32,
     },
-    /// The poll timed out, the worker is shutting down, or the queue has moved. The worker polls
-    /// again.
+    /// The poll timed out, the worker is shutting down, the queue has moved, or the start of its task
+    /// has failed. The worker polls again.
     Empty,
     /// The namespace has too many polls or queues.
     Rejected,
@@ -125,6 +126,11 @@ enum Message {
     },
     /// A started task reached no worker, and is pending again.
     Returned {
+        key: QueueKey,
+        task: Task,
+    },
+    /// The task may have started. The poll ends, so that its delivery can be abandoned.
+    InDoubt {
         matched: Box<Match>,
     },
     /// The matched task could not be started; the poller keeps waiting.
@@ -135,8 +141,7 @@ enum Message {
     /// Reads the queues at the current time.
     Read(Box<dyn FnOnce(&Queues, Time) + Send + Sync>),
     Backlogs {
-        /// With the memory of the queues, in bytes.
-        reply: oneshot::Sender<(Vec<BacklogStats>, usize)>,
+        reply: oneshot::Sender<Vec<BacklogStats>>,
     },
     Summaries {
         /// The namespace ids, and the name of the queues if only one is wanted.
@@ -155,7 +160,8 @@ enum Message {
         /// Whether the caller was still waiting.
         reply: oneshot::Sender<bool>,
     },
-    /// Leadership has changed: close the queues that this node no longer owns.
+    /// Leadership has changed: close the queues that this node no longer owns, and expect offers of
+    /// tasks that have started.
     Moved,
     Drain,
 }
@@ -211,6 +217,7 @@ pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers
 
     shard_rpc::register(handlers, &matching.context);
     queue_rpc::register(handlers, &matching);
+    undelivered::register(handlers, &matching.context);
     handlers.add(&matching, async |matching, dispatch| Ok(matching.dispatch_nexus(dispatch).await));
     matching
 }
@@ -432,24 +439,19 @@ impl Matching {
         Ok(summaries)
     }
 
-    /// Updates the backlog metrics from all partitions, and the part of its memory that the fullest
-    /// one uses. Runs forever.
-    pub async fn report_backlogs(self, memory: MemoryBudget, used_percent: Arc<AtomicU32>) {
+    /// Updates the backlog metrics from all partitions. Runs forever.
+    pub async fn report_backlogs(self) {
         loop {
             let mut backlogs = Vec::new();
-            let mut fullest_bytes = 0;
             for inbox in self.inboxes.iter() {
                 let (reply, response) = oneshot::channel();
                 inbox.send_reserved(Message::Backlogs { reply }).await;
                 // A driver that has exited has no backlog, and stops the node.
-                let Ok((of_partition, bytes)) = response.await else { continue };
+                let Ok(of_partition) = response.await else { continue };
                 backlogs.extend(of_partition);
-                fullest_bytes = fullest_bytes.max(bytes);
             }
 
             self.context.metrics.set_backlogs(backlogs);
-            let percent = 100 * fullest_bytes * PARTITIONS / memory.queue_bytes();
-            used_percent.store(percent as u32, Ordering::Relaxed);
             tokio::time::sleep(REPORT_EVERY).await;
         }
     }

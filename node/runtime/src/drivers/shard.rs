@@ -106,6 +106,7 @@ pub fn start(mut environment: Environment, inbox: Inbox) {
         turns: FuturesUnordered::new(),
         seats: Vec::new(),
         recovering: false,
+        led_term: 0,
         held_until: None,
         memory: ShardMemory::default(),
     };
@@ -132,6 +133,8 @@ struct Driver {
     /// The seats of the entities that this tick has woken. Its proposal holds them.
     seats: Vec<Seats>,
     recovering: bool,
+    /// The last term in which this node was the leader.
+    led_term: u64,
     held_until: Option<Instant>,
     /// This shard's part of the memory metrics.
     memory: ShardMemory,
@@ -244,7 +247,8 @@ impl Driver {
                         tokio::spawn(prefetcher.run(self.environment.id, *submission, reply));
                         continue;
                     }
-                    Message::Cancel { call, entity } => {
+                    Message::Cancel { call, entity, unsent } => {
+                        self.environment.context.machine.deliveries().add_unsent(unsent);
                         self.calls.remove(&call);
                         self.spans.remove(&call);
                         Input::CancelCall { call, entity }
@@ -352,8 +356,7 @@ impl Driver {
     }
 
     /// Runs a step of the shard. A new leader's scans take long even from memory, and many shards
-    /// get a new leader at once: on the runtime's workers they would delay heartbeats, and cause
-    /// the next elections.
+    /// get a new leader at once: on the runtime's workers they would delay replication.
     fn scanning_if(&mut self, is_scan: bool, step: impl FnOnce(&mut Shard, Time, &NodeWorld)) {
         let step = || {
             step(&mut self.shard, self.environment.context.clock.time(), &self.environment.world)
@@ -364,6 +367,11 @@ impl Driver {
     fn follow_leadership(&mut self, known: Leadership) {
         // The release of a hold goes to the next leader, so drop it here.
         self.held_until = None;
+        if known.is_me && std::mem::replace(&mut self.led_term, known.term) == known.term {
+            // This node has resumed in the same term, in which proposals may still be in flight.
+            return self.resume_as_leader();
+        }
+
         let input = if known.is_me {
             Input::BecomeLeader { term: known.term, seed: random::seed() }
         } else {
@@ -443,8 +451,16 @@ impl Driver {
                     if let (Some(span), Some(commit)) = (self.spans.remove(&call), &commit) {
                         span.waited_for(commit, self.environment.context.me());
                     }
-                    if let Some(caller) = self.calls.remove(&call) {
-                        let _ = caller.send(reply);
+                    let unsent = match self.calls.remove(&call) {
+                        Some(caller) => caller.send(reply).err(),
+                        None => Some(reply),
+                    };
+                    if let Some(Ok(reply)) = unsent {
+                        self.environment
+                            .context
+                            .machine
+                            .deliveries()
+                            .add_unsent(reply.task_tokens());
                     }
                 }
                 Output::Offer(offer) => {

@@ -7,8 +7,8 @@
 //!
 //! The submodules cache the applied state that the request path needs.
 
+mod deliveries;
 mod deployments;
-mod forwarded_polls;
 mod quarantine_index;
 mod written;
 
@@ -52,7 +52,9 @@ use super::{
 use written::Written;
 
 pub use self::{
-    deployments::Deployments, forwarded_polls::ForwardedPolls, quarantine_index::QuarantineIndex,
+    deliveries::{Deliveries, Started, Undelivered},
+    deployments::Deployments,
+    quarantine_index::QuarantineIndex,
 };
 
 /// The cluster metadata, as applied on this node.
@@ -68,7 +70,7 @@ pub struct StateMachine {
     deployments: Deployments,
     slots: ShardSlots,
     quarantine: QuarantineIndex,
-    forwarded_polls: ForwardedPolls,
+    deliveries: Deliveries,
     /// By shard.
     event_logs: Vec<EventLogFlag>,
     written: Written,
@@ -88,7 +90,7 @@ impl StateMachine {
             deployments: Deployments::default(),
             slots: ShardSlots::new(shards),
             quarantine: QuarantineIndex::new(shards),
-            forwarded_polls: ForwardedPolls::default(),
+            deliveries: Deliveries::default(),
             event_logs: (0..shards).map(|_| EventLogFlag::default()).collect(),
             written: Written::new(),
             test_clock,
@@ -125,8 +127,8 @@ impl StateMachine {
         &self.quarantine
     }
 
-    pub fn forwarded_polls(&self) -> &ForwardedPolls {
-        &self.forwarded_polls
+    pub fn deliveries(&self) -> &Deliveries {
+        &self.deliveries
     }
 
     /// Loads the in-memory state from the tables, at startup.
@@ -244,7 +246,7 @@ impl Machine for StateMachine {
         for state in &outcome.deployments {
             self.deployments.put(state);
         }
-        self.forwarded_polls.started(outcome.started);
+        self.deliveries.add_applied(outcome.started);
         self.quarantine.update(shard, outcome.quarantined, &outcome.cleared);
         Bytes::new()
     }

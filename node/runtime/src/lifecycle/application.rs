@@ -156,10 +156,8 @@ impl Everlog {
         tasks.spawn("history repair", history_repair::run(context()));
         tasks.spawn("membership", reconciler.run(node.stopping.clone()));
         tasks.spawn("leader zones", follow_leader_zones(context()));
-        tasks.spawn("lost tasks", matching::return_lost_tasks(context()));
-        let backlogs =
-            matching.clone().report_backlogs(node.memory.budget, node.memory.queue_percent.clone());
-        tasks.spawn("backlog metrics", backlogs);
+        tasks.spawn("undelivered tasks", matching.clone().return_undelivered());
+        tasks.spawn("backlog metrics", matching.clone().report_backlogs());
         tasks.spawn("drainage", drainage::watch(context()));
         tasks.spawn("limit metrics", limit_metrics::report(context(), metrics.clone()));
         tasks.spawn("problem metrics", waits::report_problems(context(), metrics.clone()));

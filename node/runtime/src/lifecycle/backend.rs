@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use everlog_admission::AdmissionQueue;
 use everlog_api::backend::{
-    CallError, ClusterInfo, Delivery, EventLog, HistoryRead, ListKind, ListPage, Load, LocalNode,
-    Matching, Metadata, NexusTaskOutcome, POLL_ID, Place, Poll, Shards, Usage, VersionedQueueStats,
-    Versioning, Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
+    CallError, ClusterInfo, EventLog, HistoryRead, ListKind, ListPage, Load, LocalNode, Matching,
+    Metadata, NexusTaskOutcome, Place, Poll, Shards, Usage, VersionedQueueStats, Versioning,
+    Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
 };
 use everlog_common::time_skipping::TimeSkipping;
 use everlog_engine::{
@@ -40,6 +40,7 @@ use everlog_proto::{
         ListConcurrencyLimitsResponse, ListLargestHistoriesResponse, ListProblemsResponse,
     },
 };
+use everlog_state::base::token::{DeliveryId, TaskToken};
 use everlog_state::{
     base::{codec::Proto, reject::Reject},
     deployment::state::PolledQueue,
@@ -92,11 +93,7 @@ pub struct NodeBackend {
 const UNVERSIONED_NAMES_BYTES_MAX: usize = 1_000;
 
 impl NodeBackend {
-    async fn poll(
-        &self,
-        poll: Poll,
-        kind: QueueKind,
-    ) -> Result<Option<(DispatchedTask, Delivery)>, CallError> {
+    async fn poll(&self, poll: Poll, kind: QueueKind) -> Result<Option<DispatchedTask>, CallError> {
         let key = queue_key(&poll.namespace_id, &poll.queue, kind);
         let version = WorkerVersion::of_worker(poll.deployment.as_ref());
         if let Some(version) = &version {
@@ -130,7 +127,7 @@ impl NodeBackend {
         };
 
         match self.queues.poll(key, poller).await {
-            Polled::Task { mut task, backlog, poll_delta, delivery } => {
+            Polled::Task { mut task, backlog, poll_delta } => {
                 let decision = (poll_delta != 0)
                     .then_some(PollerScalingDecision { poll_request_delta_suggestion: poll_delta });
                 match &mut *task {
@@ -141,7 +138,7 @@ impl NodeBackend {
                     DispatchedTask::Activity(task) => task.poller_scaling_decision = decision,
                     DispatchedTask::Nexus(task) => task.poller_scaling_decision = decision,
                 }
-                Ok(Some((*task, delivery)))
+                Ok(Some(*task))
             }
             Polled::Empty => Ok(None),
             Polled::Rejected => Err(Reject::Overloaded(
@@ -215,27 +212,10 @@ impl Shards for NodeBackend {
         node: NodeId,
         path: &'static str,
         request: Bytes,
-        mut metadata: MetadataMap,
+        metadata: MetadataMap,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
-        // A client must not choose the poll id: two polls with the same id get the same task.
-        metadata.remove(POLL_ID);
-        let mut poll = None;
-        if path.ends_with("/PollActivityTaskQueue") {
-            let request_id = everlog_common::random::uuid().to_string();
-            metadata.insert(
-                POLL_ID,
-                request_id
-                    .parse()
-                    .map_err(|_| Status::internal("the poll id is not valid gRPC metadata"))?,
-            );
-            poll = Some(self.context.machine.forwarded_polls().begin(request_id));
-        }
-
         let response = self.node.peers.forward(node, path, request, metadata, timeout).await?;
-        if let Some(poll) = poll {
-            poll.succeeded();
-        }
         Ok(response.into_inner())
     }
 
@@ -316,10 +296,10 @@ impl Matching for NodeBackend {
     async fn poll_workflow_task(
         &self,
         poll: Poll,
-    ) -> Result<Option<(Box<WorkflowTaskReply>, Delivery)>, CallError> {
+    ) -> Result<Option<Box<WorkflowTaskReply>>, CallError> {
         let kind = if poll.sticky { QueueKind::Sticky } else { QueueKind::Workflow };
         match self.poll(poll, kind).await? {
-            Some((DispatchedTask::Workflow(task), delivery)) => Ok(Some((task, delivery))),
+            Some(DispatchedTask::Workflow(task)) => Ok(Some(task)),
             _ => Ok(None),
         }
     }
@@ -330,8 +310,7 @@ impl Matching for NodeBackend {
     ) -> Result<Option<Box<PollActivityTaskQueueResponse>>, CallError> {
         let namespace = poll.namespace.clone();
         match self.poll(poll, QueueKind::Activity).await? {
-            Some((DispatchedTask::Activity(mut task), delivery)) => {
-                delivery.confirm();
+            Some(DispatchedTask::Activity(mut task)) => {
                 task.workflow_namespace = namespace;
                 Ok(Some(task))
             }
@@ -344,12 +323,26 @@ impl Matching for NodeBackend {
         poll: Poll,
     ) -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError> {
         match self.poll(poll, QueueKind::Nexus).await? {
-            Some((DispatchedTask::Nexus(task), delivery)) => {
-                delivery.confirm();
-                Ok(Some(task))
-            }
+            Some(DispatchedTask::Nexus(task)) => Ok(Some(task)),
             _ => Ok(None),
         }
+    }
+
+    fn begin_delivery(&self, id: DeliveryId) {
+        self.context.machine.deliveries().begin(id);
+    }
+
+    fn add_to_delivery(&self, id: DeliveryId, token: &[u8]) {
+        let token = TaskToken::decode(token).expect("the engine has encoded it");
+        self.context.machine.deliveries().add(id, token.into());
+    }
+
+    fn finish_delivery(&self, id: DeliveryId) {
+        self.context.machine.deliveries().finish(id);
+    }
+
+    fn abandon_delivery(&self, id: DeliveryId) {
+        self.context.machine.deliveries().abandon(id);
     }
 
     async fn respond_nexus_task(

@@ -3,14 +3,12 @@
 //!
 //! The [`detector`] compares the reports, and a node that is much slower than the others declares
 //! itself unhealthy. The admission queue learns from them how long a commit takes without queueing,
-//! and what the other queues observe. Leader balancing learns the [`load`].
+//! and what the other queues observe.
 
 mod detector;
-mod load;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::atomic::Ordering,
     time::Duration,
 };
 
@@ -24,10 +22,7 @@ use futures::future::join_all;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use tokio::time::{Instant, sleep};
 
-use self::{
-    detector::{Detector, Latency},
-    load::{Classifier, cpu_percent},
-};
+use self::detector::{Detector, Latency};
 use super::Node;
 
 /// The interval of measurements and reports.
@@ -40,6 +35,9 @@ const TIMER_PERIOD: Duration = Duration::from_millis(25);
 const IDLE_TIMER_PERIOD: Duration = Duration::from_millis(125);
 const IDLE_CPU_PERCENT: u32 = 5;
 const IDLE_WAIT_MAX: Duration = Duration::from_millis(1);
+/// No more cores count towards a node's capacity. Beyond them single tasks saturate, such as a
+/// connection to a peer.
+const CORES_MAX: f64 = 4.0;
 /// A reported latency is the median of this many intervals.
 const RECENT_SAMPLES: usize = 7;
 /// The round trip without queueing is the lowest decile of this many.
@@ -114,8 +112,7 @@ pub(super) async fn monitor(node: &Node) {
     let mut cpu = Samples::default();
     let mut disk = Disk::default();
     let mut peers = BTreeMap::<NodeId, Peer>::new();
-    let mut classifier = Classifier::default();
-    let cores = cores();
+    let cores = cores().min(CORES_MAX);
     let mut is_idle = false;
 
     loop {
@@ -151,23 +148,15 @@ pub(super) async fn monitor(node: &Node) {
         let nodes = others.len() + 1;
         let led = node.groups.iter().filter(|group| group.current_leadership().is_me).count();
         let has_excess = led > node.groups.iter().count().div_ceil(nodes);
-        let cpu_percent =
-            cpu_percent(cpu_time(node).saturating_sub(used_before), began.elapsed(), cores);
+        let used = cpu_time(node).saturating_sub(used_before);
+        let cpu_percent = (100.0 * used.div_duration_f64(began.elapsed()) / cores) as u32;
         let compared = own.without_own_load(cpu_percent, has_excess);
         set_health(node, detector.observe(Instant::now(), compared, of_peers, nodes));
 
         is_idle = cpu_percent < IDLE_CPU_PERCENT && cpu.median() < IDLE_WAIT_MAX;
 
-        // Task queues are on the leaders of their shards, so their memory is a reason to spread
-        // too.
-        let load_percent = cpu_percent.max(node.memory.queue_percent.load(Ordering::Relaxed));
-        let report = publish(node, own, load_percent, &peers);
-
-        let of_peers: Vec<NodeReport> = peers.values().map(|peer| peer.report).collect();
-        node.demand.send_modify(|demand| {
-            demand.load = classifier.observe(Instant::now(), &report, &of_peers);
-            demand.is_overloaded = node.admission.is_cluster_overloaded();
-        });
+        publish(node, own, &peers);
+        node.groups.set_overloaded(node.admission.is_cluster_overloaded());
     }
 }
 
@@ -236,13 +225,7 @@ fn set_health(node: &Node, slowness: Option<&str>) {
 }
 
 /// Offers this node's report to its peers, and passes what all reports say to its admission queue.
-/// Returns the report.
-fn publish(
-    node: &Node,
-    own: Latency,
-    load_percent: u32,
-    peers: &BTreeMap<NodeId, Peer>,
-) -> NodeReport {
+fn publish(node: &Node, own: Latency, peers: &BTreeMap<NodeId, Peer>) {
     // A commit does not wait for a node that is unhealthy.
     let healthy = || peers.values().filter(|peer| peer.report.is_healthy);
     let farthest = healthy().map(|peer| peer.round_trips.percentile(KEPT_SAMPLES, 10)).max();
@@ -257,8 +240,6 @@ fn publish(
         is_shared,
         has_backlog,
         is_overloaded,
-        load_percent,
-        spread_load_percent: node.config.raft.spread_load_percent,
     };
     node.peers.set_report(report);
 
@@ -280,5 +261,4 @@ fn publish(
         .map(|peer| conditions(peer.report))
         .fold(Conditions::default(), Conditions::or);
     node.admission.set_environment(of_peers, Duration::from_micros(base_micros).min(REPORT_KEPT));
-    report
 }

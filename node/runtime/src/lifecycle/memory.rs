@@ -10,7 +10,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -41,13 +41,11 @@ const PAUSE_MAX: Duration = Duration::from_secs(120);
 pub struct Memory {
     pub budget: MemoryBudget,
     is_low: Arc<AtomicBool>,
-    /// The part of its memory that the fullest partition of the task queues uses.
-    pub queue_percent: Arc<AtomicU32>,
 }
 
 impl Memory {
     pub(super) fn new(budget: MemoryBudget) -> Memory {
-        Memory { budget, is_low: Arc::default(), queue_percent: Arc::default() }
+        Memory { budget, is_low: Arc::default() }
     }
 
     /// Whether new work is rejected.

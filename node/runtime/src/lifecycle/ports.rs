@@ -9,6 +9,7 @@ use everlog_common::{
     net::Network,
     tls::Tls,
 };
+use everlog_raft::transport::Runtimes;
 use futures::{FutureExt as _, future::BoxFuture};
 use tokio::{sync::watch, task::JoinHandle};
 use tonic::service::Routes;
@@ -197,11 +198,21 @@ impl Servers {
         Ok(())
     }
 
-    pub(super) fn serve_peers(&mut self, port: Port, routes: Routes) -> Result<(), ListenError> {
+    pub(super) fn serve_peers(
+        &mut self,
+        port: Port,
+        routes: Routes,
+        runtimes: &Runtimes,
+    ) -> Result<(), ListenError> {
         let connections = port
             .listen(self.shares.peer, &self.connection_metrics)?
             .with_tls(self.tls.peer.clone());
-        let server = grpc::serve_peers(connections, routes, self.internal.stop.subscribe());
+        let server = grpc::serve_peers(
+            connections,
+            routes,
+            runtimes.clone(),
+            self.internal.stop.subscribe(),
+        );
         self.internal.spawn("peer port", server.boxed());
         Ok(())
     }

@@ -180,8 +180,9 @@ impl Opening<'_> {
         let connections = port
             .listen(self.peer_connections_max, self.connection_metrics)?
             .with_tls(self.peer_tls.clone());
-        let mut server =
-            tokio::spawn(grpc::serve_peers(connections, self.standby_routes(why), closed));
+        let routes = self.standby_routes(why);
+        let runtimes = self.peers.runtimes().clone();
+        let mut server = tokio::spawn(grpc::serve_peers(connections, routes, runtimes, closed));
 
         for surveys in 1.. {
             let Err(obstacle) = self.survey(others).await.check_replaceable() else { break };

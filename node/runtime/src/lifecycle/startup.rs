@@ -19,7 +19,7 @@ use everlog_common::{
 use everlog_raft::{
     data_dir::DataDir,
     groups::{self, Bootstrap, Groups, Obstacles, Recovery},
-    health::{Cause, Condition, NodeHealth},
+    health::{Cause, Condition},
     transport::{Dialer, Identity, Peers, Source},
 };
 use everlog_raft_store::{Machine, Store};
@@ -31,6 +31,7 @@ use super::{
     Application, ExitError, Node, Services,
     expiry::Expiry,
     health::{self, Coverage},
+    heartbeat_thread::HeartbeatThread,
     memory::Memory,
     ports::Servers,
     repair::{self, Opening},
@@ -50,6 +51,7 @@ pub(super) struct Startup {
     started: Instant,
     is_serving: Arc<AtomicBool>,
     dir: Arc<DataDir>,
+    heartbeat_thread: HeartbeatThread,
 }
 
 impl Startup {
@@ -86,6 +88,7 @@ impl Startup {
             started,
             is_serving,
             dir,
+            heartbeat_thread: HeartbeatThread::start()?,
         })
     }
 
@@ -104,7 +107,9 @@ impl Startup {
         dir.begin_incarnation(everlog_common::random::uuid().to_string())?;
         let identity = Identity::new(config.node_id, dir);
         let dialer = Dialer::new(network, servers.tls.peer.clone());
-        let peers = Peers::new(identity, dialer, self.clock.clone(), self.metrics.clone());
+        let runtimes = self.heartbeat_thread.runtimes();
+        let peers =
+            Peers::new(identity, dialer, runtimes, self.clock.clone(), self.metrics.clone());
 
         let others = dir.others(config);
         for (node, address) in &others {
@@ -148,7 +153,7 @@ impl Startup {
     ) -> (Node, Bootstrap) {
         let Startup { config, metrics, clock, health, cluster_health, dir, .. } = self;
         let identity = peers.identity().clone();
-        let node_health = NodeHealth::default();
+        let node_health = groups.health().clone();
         let disk_space = DiskSpace::default();
 
         let expiry = Expiry::new(clock.clone());
@@ -191,7 +196,6 @@ impl Startup {
 
         let node = Node {
             admission,
-            demand: watch::Sender::default(),
             config: config.clone(),
             clock: clock.clone(),
             metrics: metrics.clone(),
@@ -229,7 +233,6 @@ pub(super) async fn activate(node: &Node, others: Vec<NodeId>) -> anyhow::Result
 
     if dir.initialized() && !others.is_empty() {
         node_health.set(Cause::Clock, Some(Condition::ClockUnchecked));
-        groups.suspend_elections();
     }
     groups::activate_groups(dir, groups, !others.is_empty()).await?;
 

@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use everlog_api::delivery::Delivery;
 use everlog_common::{
     remote::Remote,
     tenant::{CallPermits, Permit},
@@ -75,7 +76,7 @@ where
         };
         let response = payer.unless_evicted(CALL_BYTES + metadata_bytes, call).await;
         let response =
-            response.ok_or(EVICTED).and_then(|Ok(response)| payer.charge(response).ok_or(UNREAD));
+            response.ok_or(EVICTED).and_then(|Ok(response)| payer.admit(response).ok_or(UNREAD));
         Ok(response.unwrap_or_else(|why| unavailable(why).map(Charged::free)))
     }
 }
@@ -119,7 +120,17 @@ impl Payer {
         evict.notified().await;
     }
 
-    /// Returns `None` if the response exceeds the tenant's share.
+    /// Returns `None` if the response exceeds the tenant's share. Its tasks then return to their
+    /// queues.
+    fn admit<B: Body>(&self, mut response: Response<B>) -> Option<Response<Charged<B>>> {
+        let delivery = response.extensions_mut().remove::<Arc<Delivery>>();
+        let charged = self.charge(response);
+        if let Some(delivery) = delivery {
+            delivery.set_sent(charged.is_some());
+        }
+        charged
+    }
+
     fn charge<B: Body>(&self, response: Response<B>) -> Option<Response<Charged<B>>> {
         if response.body().is_end_stream() {
             return Some(response.map(Charged::free));

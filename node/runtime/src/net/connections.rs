@@ -43,6 +43,7 @@ use prometheus_client::{
 };
 use tokio::{
     io::AsyncReadExt as _,
+    runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch},
     time::{Instant, sleep, timeout},
 };
@@ -53,6 +54,7 @@ use everlog_common::metrics::Metrics;
 use everlog_common::net::{Listener, Socket, Stream};
 use everlog_common::wait_until_set;
 use everlog_common::{remote::Remote, tls::Tls};
+use everlog_raft::transport::take_heartbeat_prefix;
 
 /// Maximum time until a new connection has sent its preamble.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -81,6 +83,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Connections {
     tls: Option<Arc<dyn Tls>>,
     age: Duration,
+    heartbeat_runtime: Option<Handle>,
     listener: Box<dyn Listener>,
     budget: Arc<PortBudget>,
 }
@@ -90,10 +93,19 @@ pub struct Connections {
 struct ConnectionServer<Handler> {
     tls: Option<Arc<dyn Tls>>,
     age: Duration,
+    heartbeat_runtime: Option<Handle>,
     http: Builder<TokioExecutor>,
     handler: Handler,
     budget: Arc<PortBudget>,
     stop: watch::Receiver<bool>,
+}
+
+/// A connection whose preamble has arrived.
+struct Established {
+    stream: Box<dyn Stream>,
+    remote: Remote,
+    /// The runtime that serves it, unless that is the current one.
+    runtime: Option<Handle>,
 }
 
 struct PortBudget {
@@ -183,7 +195,7 @@ impl Connections {
         };
         let budget = Arc::new(budget);
         connection_metrics.report(budget.clone());
-        Self { listener, budget, age: Duration::ZERO, tls: None }
+        Self { listener, budget, age: Duration::ZERO, tls: None, heartbeat_runtime: None }
     }
 
     pub(crate) fn with_tls(self, tls: Option<Arc<dyn Tls>>) -> Self {
@@ -202,6 +214,11 @@ impl Connections {
         Self { age, ..self }
     }
 
+    /// Accepts the connections that peers open for their heartbeats, and serves them on a runtime.
+    pub(crate) fn with_heartbeats(self, runtime: Handle) -> Self {
+        Self { heartbeat_runtime: Some(runtime), ..self }
+    }
+
     /// Serves requests until `stop` becomes true, then waits for all connections to close.
     /// Connections beyond the limit receive the response from `rejection`.
     pub async fn serve<Handler, ResponseFuture, B>(
@@ -216,12 +233,13 @@ impl Connections {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
-        let Self { mut listener, budget, age, tls } = self;
+        let Self { mut listener, budget, age, tls, heartbeat_runtime } = self;
         let rejecting = move |_: Request<Incoming>| ready(Ok::<_, Infallible>(rejection()));
         let rejecting = ConnectionServer {
             http: http.clone(),
             age,
             tls: tls.clone(),
+            heartbeat_runtime: heartbeat_runtime.clone(),
             handler: rejecting,
             budget: budget.clone(),
             stop: stop.clone(),
@@ -231,6 +249,7 @@ impl Connections {
             handler,
             age,
             tls,
+            heartbeat_runtime,
             budget: budget.clone(),
             stop: stop.clone(),
         };
@@ -261,7 +280,9 @@ impl Connections {
                     let rejecting = rejecting.clone();
                     tokio::spawn(async move {
                         let reject = async {
-                            if let Ok((stream, remote)) = rejecting.handshake(socket, from).await {
+                            if let Ok(Established { stream, remote, .. }) =
+                                rejecting.establish(socket, from).await
+                            {
                                 let (stream, usage) = rejecting.meter(stream);
                                 rejecting.run(stream, usage, remote, from).await;
                             }
@@ -294,7 +315,7 @@ where
         from: SocketAddr,
     ) {
         let mut stop = self.stop.clone();
-        let handshake = self.budget.throttle(Box::pin(self.handshake(socket, from)));
+        let handshake = self.budget.throttle(Box::pin(self.establish(socket, from)));
         let established = tokio::select! {
             _ = evicted_signal => None,
             () = wait_until_set(&mut stop) => None,
@@ -303,13 +324,40 @@ where
 
         // `None` if the connection has just been evicted.
         let permit = self.budget.pending_connections().remove(&number);
-        if let (Some((stream, remote)), Some(Pending { permit, .. })) = (established, permit) {
-            let (stream, usage) = self.meter(stream);
-            // Boxed, so that pending connections do not pay for these large futures.
-            let running = Box::pin(self.run(stream, usage.clone(), remote, from));
+        let (Some(established), Some(Pending { permit, .. })) = (established, permit) else {
+            return;
+        };
+
+        let Established { stream, remote, runtime } = established;
+        let (stream, usage) = self.meter(stream);
+        // Boxed, so that pending connections do not pay for these large futures.
+        let running = Box::pin(self.run(stream, usage.clone(), remote, from));
+        let serving = async move {
             Box::pin(usage.run(running)).await;
             drop(permit);
+        };
+        match runtime {
+            Some(runtime) => drop(runtime.spawn(serving)),
+            None => serving.await,
         }
+    }
+
+    /// Chooses the runtime of a connection, and waits for its handshake.
+    async fn establish(
+        &self,
+        mut socket: Box<dyn Socket>,
+        from: SocketAddr,
+    ) -> io::Result<Established> {
+        let mut runtime = None;
+        if let Some(heartbeats) = &self.heartbeat_runtime
+            && take_heartbeat_prefix(&mut *socket).await?
+        {
+            socket.register_with(heartbeats)?;
+            runtime = Some(heartbeats.clone());
+        }
+
+        let (stream, remote) = self.handshake(socket, from).await?;
+        Ok(Established { stream, remote, runtime })
     }
 
     /// Waits for the preamble, and performs the TLS handshake if the client starts one.

@@ -26,8 +26,8 @@ use everlog_common::{
     message_sizes::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, remote::Remote, tenant::Tenant,
 };
 use everlog_raft::transport::{
-    CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, STREAM_WINDOW_BYTES,
-    TARGET,
+    CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, Runtimes,
+    STREAM_WINDOW_BYTES, TARGET,
 };
 
 /// The [gRPC health service] answers a check with the readiness of at most this long ago.
@@ -182,6 +182,7 @@ async fn refresh_readiness(
 pub(crate) async fn serve_peers(
     connections: Connections,
     routes: Routes,
+    runtimes: Runtimes,
     stop: watch::Receiver<bool>,
 ) {
     let mut http = grpc(PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT);
@@ -203,7 +204,7 @@ pub(crate) async fn serve_peers(
         }
         routes.clone().call(request.map(tonic::body::Body::new))
     };
-    connections.serve(http, handler, full, stop).await;
+    connections.with_heartbeats(runtimes.heartbeat).serve(http, handler, full, stop).await;
 }
 
 /// Strips the headers that only nodes may set: a client call that is marked as forwarded would

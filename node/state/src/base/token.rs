@@ -38,7 +38,6 @@ pub enum TokenTask {
     },
     Query {
         id: u64,
-        nonce: u64,
     },
     /// An attempt of a standalone activity, which `run` identifies.
     StandaloneActivity {
@@ -55,8 +54,30 @@ pub enum TokenTask {
     /// A query that is a replay on candidate workers. They may respond to it as to a workflow task.
     Replay {
         id: u64,
-        nonce: u64,
     },
+}
+
+/// Identifies one attempt to bring tasks to a worker: a poll, or a call whose response may carry
+/// tasks.
+///
+/// It is the beginning of a random UUID. The request id of each activity that the attempt starts
+/// begins with it, so the id can be read from the replicated log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct DeliveryId([u8; DELIVERY_ID_BYTES]);
+
+/// The text of a UUID without its last eight digits.
+const DELIVERY_ID_BYTES: usize = 28;
+
+impl DeliveryId {
+    /// Returns `None` if the request id is too short to contain one.
+    pub fn of(request_id: &str) -> Option<DeliveryId> {
+        request_id.as_bytes().first_chunk().copied().map(DeliveryId)
+    }
+
+    /// Returns the request id that begins with this id, and ends with the digits of `suffix`.
+    pub fn request_id(&self, suffix: u32) -> String {
+        format!("{}{suffix:08x}", String::from_utf8_lossy(&self.0))
+    }
 }
 
 const TOKEN_KIND: u8 = b'T';

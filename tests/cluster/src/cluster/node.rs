@@ -223,9 +223,7 @@ fn config(node: &Node, members: &[Addresses], settings: &[&str]) -> Result<Strin
     );
     let is_set = |key: &str| settings.iter().any(|setting| setting.starts_with(key));
     let checkpoints = (!is_set("store.checkpoint_bytes=")).then_some(&FREQUENT_CHECKPOINTS);
-    // Spread leaders make requests and tasks cross between nodes, as they do under load.
-    let spread = (!is_set("raft.spread_load_percent=")).then_some(&"raft.spread_load_percent=0");
-    for setting in settings.iter().chain(checkpoints).chain(spread) {
+    for setting in settings.iter().chain(checkpoints) {
         let (key, value) = setting
             .split_once('=')
             .with_context(|| format!("{setting} is not a key=value setting"))?;

@@ -23,11 +23,7 @@ pub(crate) async fn slow_node(operator: &Operator, step: &Step) -> Result<()> {
     let is_disk = random.random();
     let are_all_slow = random.random_ratio(1, 4);
     let deployed: Vec<usize> = world.deployed().map(|machine| machine.index).collect();
-    let slow = if are_all_slow {
-        deployed.clone()
-    } else {
-        vec![deployed[step.machines[0] % deployed.len()]]
-    };
+    let slow = if are_all_slow { deployed.clone() } else { vec![super::victim(world, step).index] };
     trace::note(format_args!(
         "{step}: machines {slow:?} have a slow {}",
         if is_disk { "disk" } else { "network" }

@@ -15,12 +15,11 @@ use everlog_cluster_tests::{
 };
 use everlog_common::random;
 use everlog_proto::api::{
-    common::v1::{Payload, Payloads, WorkflowType},
+    common::v1::{Payload, Payloads},
     history::v1::{HistoryEvent, history_event::Attributes},
-    taskqueue::v1::TaskQueue,
     workflowservice::v1::{
         GetWorkflowExecutionHistoryRequest, SignalWorkflowExecutionRequest,
-        StartWorkflowExecutionRequest, TerminateWorkflowExecutionRequest,
+        TerminateWorkflowExecutionRequest,
     },
 };
 use everlog_raft_store::threads::lock;
@@ -28,7 +27,7 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{task::JoinSet, time::sleep};
 use tonic::{Code, Response, Status};
 
-use super::{CALL_DEADLINE, FINISH_WITHIN, acknowledged};
+use super::{CALL_DEADLINE, FINISH_WITHIN, acknowledged, start_unattended};
 use crate::{check, operator::Operator, trace, world::World};
 
 /// The first signals are large enough to be gathered while the run is open, which takes 512 KiB.
@@ -64,7 +63,7 @@ impl Journal {
             world: operator.world.clone(),
             acknowledged: Mutex::default(),
         });
-        run.create().await?;
+        start_unattended(&run.api, &run.id).await?;
 
         let mut writer = JoinSet::new();
         writer.spawn(run.clone().append());
@@ -134,20 +133,6 @@ impl Journal {
 }
 
 impl Run {
-    async fn create(&self) -> Result<()> {
-        let request = StartWorkflowExecutionRequest {
-            namespace: NAMESPACE.into(),
-            workflow_id: self.id.clone(),
-            workflow_type: Some(WorkflowType { name: "journal".into() }),
-            task_queue: Some(TaskQueue { name: self.id.clone(), ..Default::default() }),
-            request_id: self.id.clone(),
-            ..Default::default()
-        };
-        let start =
-            async |mut node: api::Client| node.start_workflow_execution(request.clone()).await;
-        acknowledged(self.api.retry(0, Instant::now() + CALL_DEADLINE, start).await).map(drop)
-    }
-
     /// The input of a signal, which does not compress.
     fn input(&self, number: usize) -> Payloads {
         let mut random = StdRng::seed_from_u64(number as u64);

@@ -11,12 +11,14 @@ use std::{
 };
 
 use everlog_common::net::{self, BoundPort, Listener, Socket};
+use everlog_raft::transport::HEARTBEAT_PREFIX;
 use everlog_raft_store::threads::lock;
 use futures::{FutureExt as _, future::BoxFuture};
 use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    time::sleep,
+    runtime::Handle,
+    time::{Sleep, sleep},
 };
 use tonic::transport::{Channel, Endpoint, Uri};
 use turmoil::{
@@ -81,6 +83,8 @@ struct State {
     applied: BTreeMap<(usize, usize), [Option<LinkFault>; 2]>,
     listening: BTreeSet<SocketAddr>,
     bytes_sent: BTreeMap<usize, u64>,
+    /// The time until which the main threads of each host compute.
+    busy_until: BTreeMap<usize, Duration>,
 }
 
 impl State {
@@ -126,6 +130,19 @@ impl Network {
             state.outages.remove(index);
             state.is_changed = true;
         }
+    }
+
+    /// Lets an outage last for some time.
+    pub(crate) async fn during(&self, outage: Outage, duration: Duration) {
+        self.begin(outage.clone());
+        sleep(duration).await;
+        self.end(&outage);
+    }
+
+    /// Lets the main threads of a host compute. Meanwhile it neither reads nor writes on any
+    /// connection, except for those of its heartbeat thread.
+    pub(crate) fn keep_busy(&self, host: usize, duration: Duration) {
+        self.state().busy_until.insert(host, trace::now() + duration);
     }
 
     /// Whether every link between these hosts works.
@@ -216,7 +233,7 @@ impl Host {
     }
 
     fn socket(&self, stream: TcpStream) -> Box<dyn Socket> {
-        Box::new(Connection { stream, host: self.clone() })
+        Box::new(Connection { stream, host: self.clone(), is_for_heartbeats: None, stall: None })
     }
 }
 
@@ -280,9 +297,34 @@ impl Listener for Listening {
 struct Connection {
     stream: TcpStream,
     host: Host,
+    /// Known once the first bytes are written, or the connection is passed to that thread.
+    is_for_heartbeats: Option<bool>,
+    stall: Option<Pin<Box<Sleep>>>,
+}
+
+impl Connection {
+    /// Waits until a thread is free to use this connection.
+    fn poll_thread(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.stall.is_none() && self.is_for_heartbeats != Some(true) {
+            let until = self.host.network.state().busy_until.get(&self.host.index).copied();
+            let left = until.and_then(|until| until.checked_sub(trace::now()));
+            self.stall = left.map(|left| Box::pin(sleep(left + TICK)));
+        }
+
+        if let Some(stall) = &mut self.stall {
+            ready!(stall.as_mut().poll(cx));
+            self.stall = None;
+        }
+        Poll::Ready(())
+    }
 }
 
 impl Socket for Connection {
+    fn register_with(&mut self, _: &Handle) -> io::Result<()> {
+        self.is_for_heartbeats = Some(true);
+        Ok(())
+    }
+
     fn peek(&mut self, bytes_max: usize) -> BoxFuture<'_, io::Result<Vec<u8>>> {
         Box::pin(async move {
             let mut bytes = vec![0; bytes_max];
@@ -299,6 +341,7 @@ impl AsyncRead for Connection {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        ready!(self.poll_thread(cx));
         Pin::new(&mut self.stream).poll_read(cx, into)
     }
 }
@@ -309,6 +352,9 @@ impl AsyncWrite for Connection {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.is_for_heartbeats.get_or_insert(bytes == [HEARTBEAT_PREFIX]);
+        ready!(self.poll_thread(cx));
+
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes))?;
         *self.host.network.state().bytes_sent.entry(self.host.index).or_default() += written as u64;
         // Not the content: the nonces of encrypted backups are truly random.

@@ -30,7 +30,10 @@ mod tests;
 
 pub use command::{check_options, normalise_start, request_cancel, schedule};
 pub use describe::pending_info;
-pub use dispatch::{attach_input, priority, start_eagerly, start_task, undo_start};
+pub(super) use dispatch::eager_request_id;
+pub use dispatch::{
+    attach_input, priority, start_eagerly, start_task, undo_eager_starts, undo_start,
+};
 pub use failure::oversize;
 pub use options::{current as current_options, update as update_options};
 pub use pause::{pause, unpause};

@@ -236,7 +236,7 @@ pub fn run(
 
     if tx.execution.is_running() && !tx.execution.is_paused() {
         for scheduled_event_id in eager {
-            let request_id = tx.ctx.uuid();
+            let request_id = activity::eager_request_id(tx, &task, scheduled_event_id);
             outcome.eager_activities.extend(activity::start_eagerly(
                 tx,
                 scheduled_event_id,

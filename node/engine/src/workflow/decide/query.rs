@@ -121,9 +121,10 @@ pub fn replay(tx: &mut Transaction<'_>, call: u64, replay: &Replay, timeout_ms: 
 }
 
 fn wait(tx: &mut Transaction<'_>, waiting: WaitingQuery) -> Decided {
-    let id = tx.leader_state.next_query_id;
-    tx.leader_state.next_query_id += 1;
-    tx.leader_state.queries.insert(id, waiting);
+    // A counter of the run would begin again when the run is reloaded, while its queue still
+    // remembers the earlier ids.
+    let replaced = tx.leader_state.queries.insert(waiting.call, waiting);
+    assert!(replaced.is_none(), "a call has one query");
     Ok(None)
 }
 
@@ -337,10 +338,9 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
     query.started.get_or_insert(now);
 
     let id = request.query;
-    let nonce = query.call;
     for other in tx.leader_state.queries.values_mut() {
         if other.state == (QueryState::Sharing { with: id }) {
-            other.shared_task.get_or_insert((id, nonce));
+            other.shared_task.get_or_insert(id);
         }
     }
 
@@ -354,13 +354,11 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
             tx.leader_state.queries.remove(&id);
             return Ok(Some(Reply::TaskGone));
         }
-        Some(replay) => {
-            (TokenTask::Replay { id, nonce }, replay.started_event_id, replay.last_event_id)
-        }
+        Some(replay) => (TokenTask::Replay { id }, replay.started_event_id, replay.last_event_id),
         None => {
             // A sticky worker has the state cached; any other replays the full history.
             let to = if sticky { 0 } else { execution.history_length() };
-            (TokenTask::Query { id, nonce }, execution.tasks.last_completed_started_event_id, to)
+            (TokenTask::Query { id }, execution.tasks.last_completed_started_event_id, to)
         }
     };
 
@@ -392,12 +390,12 @@ pub fn answer(
     token: &TaskToken,
     request: &RespondQueryTaskCompletedRequest,
 ) -> Decided {
-    let (TokenTask::Query { id, nonce } | TokenTask::Replay { id, nonce }) = token.task else {
+    let (TokenTask::Query { id } | TokenTask::Replay { id }) = token.task else {
         return Err(Reject::InvalidArgument("Invalid TaskToken.".into()));
     };
 
     let copies_max = SHARED_BYTES_MAX / prost::Message::encoded_len(request).max(1);
-    let recipients: Vec<u64> = recipients(tx, id, nonce).take(1 + copies_max).collect();
+    let recipients: Vec<u64> = recipients(tx, id).take(1 + copies_max).collect();
     let Some((first, others)) = recipients.split_first() else {
         return Err(Reject::NotFound("query task not found, or already expired".into()));
     };
@@ -430,15 +428,15 @@ pub fn answer(
     Ok(Some(Reply::Done))
 }
 
-/// The ids of the queries that the task with this id and nonce answers, oldest first.
-fn recipients(tx: &Transaction<'_>, task: u64, nonce: u64) -> impl Iterator<Item = u64> {
+/// The ids of the queries that the task with this id answers, oldest first.
+fn recipients(tx: &Transaction<'_>, task: u64) -> impl Iterator<Item = u64> {
     let queries = &tx.leader_state.queries;
-    let has_caller = queries.get(&task).is_some_and(|query| query.call == nonce);
+    let has_caller = queries.contains_key(&task);
 
     queries.iter().filter_map(move |(id, query)| {
         let waits_for_task =
             has_caller && (*id == task || query.state == QueryState::Sharing { with: task });
-        (waits_for_task || query.shared_task == Some((task, nonce))).then_some(*id)
+        (waits_for_task || query.shared_task == Some(task)).then_some(*id)
     })
 }
 

@@ -78,7 +78,12 @@ pub fn start<'a>(
         return Ok(create(ctx, key, None, request, None));
     };
     if let Some(repeated) = repeated(&current, &request.request_id) {
-        return Ok(StartDecided { current: None, new: None, reply: repeated });
+        let has_task = matches!(repeated, Reply::Started(Started { eager_task: Some(_), .. }));
+        if let Some(task) = current.leader_state.started.as_mut().filter(|_| has_task) {
+            task.is_sent_again = true;
+        }
+        let current = has_task.then_some(current);
+        return Ok(StartDecided { current, new: None, reply: repeated });
     }
     if !current.execution.is_running() || mutant::is(Mutant::SecondOpenRun) {
         check_reuse(&current.execution, reuse)?;

@@ -31,7 +31,7 @@ use crate::{
     workflow::{
         SERVER_IDENTITY,
         decide::{
-            BadCommand, CompletedTask, Decided,
+            BadCommand, CompletedTask, Decided, activity,
             command::{self, Outcome},
             local_activity, pause, query, terminate,
             update::{self, MessageKind, Messages},
@@ -56,7 +56,10 @@ pub fn complete(
     if !tx.execution.is_running() {
         return Err(Reject::workflow_task_not_found());
     }
-    check_token(tx, token)?;
+    if let Err(reject) = check_token(tx, token) {
+        let has_written = activity::undo_eager_starts(tx, token);
+        return if has_written { Ok(Some(Reply::Rejected(reject))) } else { Err(reject) };
+    }
     if tx.execution.is_paused() && request.force_create_new_workflow_task {
         let message = "Workflow is paused and force create new workflow task is not allowed.";
         return Err(Reject::FailedPrecondition(message.into()));
@@ -183,6 +186,7 @@ fn execute(
 
     let task = CompletedTask {
         completed_event_id,
+        nonce: started.nonce,
         identity: &request.identity,
         build_id: build_of(request),
         control_queue: &request.worker_control_task_queue,

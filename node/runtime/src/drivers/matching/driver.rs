@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_admission::{Priority, Work};
-use everlog_api::backend::{Delivery, WorkerShutdown};
+use everlog_api::backend::WorkerShutdown;
 use everlog_common::time_slice::TimeSlice;
 use everlog_engine::{
     cluster::{TaskQueueId, TaskQueueSettings},
@@ -13,7 +13,10 @@ use everlog_engine::{
     },
 };
 use everlog_proto::api::enums::v1::TaskQueueType;
-use everlog_state::{base::token::TaskToken, task::OfferedTask};
+use everlog_state::{
+    base::token::{DeliveryId, TaskToken},
+    task::OfferedTask,
+};
 use everlog_types::time::Time;
 use tokio::{sync::oneshot, time::Instant};
 
@@ -22,11 +25,12 @@ use super::{
     nexus::NexusRequests,
     partition_of,
     partitions::Partitions,
-    shard_calls::{report_rejected, request_offer, return_task, start_task},
+    shard_calls::{StartError, report_rejected, request_offer, start_task},
 };
 use crate::drivers::{
     context::NodeContext,
     shares::{Receiver, Sender},
+    state_machine::Started,
 };
 
 /// Maximum number of messages handled before outputs are performed.
@@ -162,16 +166,20 @@ impl Driver {
                         &matched.queue.namespace_id,
                         &matched.poller.worker_instance_key,
                     );
-                let delivery = self.delivery(matched, &task);
                 if has_stopped {
-                    drop(delivery);
-                    self.respond(id, Polled::Empty);
-                } else {
-                    self.respond(id, Polled::Task { task, backlog, poll_delta, delivery });
+                    self.abandon(&matched.poller);
                 }
+                self.add_to_delivery(*matched, &task);
+
+                let polled = Polled::Task { task, backlog, poll_delta };
+                self.respond(id, if has_stopped { Polled::Empty } else { polled });
             }
-            Message::Returned { matched } => {
-                let Match { queue, task, .. } = *matched;
+            Message::InDoubt { matched } => {
+                self.queues.match_failed(now, &matched.queue, &matched.task);
+                self.abandon(&matched.poller);
+                self.respond(matched.poller.id, Polled::Empty);
+            }
+            Message::Returned { key: queue, task } => {
                 self.queues.match_failed(now, &queue, &task);
                 match task.key.task {
                     OfferedTask::Nexus { .. } => self.queues.offer(now, &queue, task),
@@ -190,7 +198,7 @@ impl Driver {
             }
             Message::Read(read) => read(&self.queues, now),
             Message::Backlogs { reply } => {
-                let _ = reply.send((self.queues.backlogs(now).collect(), self.queues.bytes()));
+                let _ = reply.send(self.queues.backlogs(now).collect());
             }
             Message::Summaries { selection, reply } => {
                 let (namespace_ids, name) = &*selection;
@@ -213,6 +221,7 @@ impl Driver {
             Message::Moved => {
                 let context = self.context.clone();
                 self.close_where(|key| context.router.queue_owner(key) != Some(context.me()));
+                self.queues.forget_matches();
             }
             Message::Drain => self.close_where(|_| true),
         }
@@ -278,46 +287,44 @@ impl Driver {
                 .await;
             let started = seats.hold(start_task(&context, &matched)).await;
             // The task may still be pending, and its next periodic offer minutes away.
-            let in_doubt = started.is_err().then(|| matched.task.key.run.clone());
+            let failed = started.is_err().then(|| matched.task.key.run.clone());
 
             let namespace_id = matched.queue.namespace_id.clone();
             let message = match started {
                 Ok(Some(task)) => {
                     Message::Started { matched: Box::new(matched), task: Box::new(task) }
                 }
-                Ok(None) | Err(_) => Message::NotStarted { matched: Box::new(matched) },
+                Ok(None) | Err(StartError::NotStarted) => {
+                    Message::NotStarted { matched: Box::new(matched) }
+                }
+                Err(StartError::InDoubt) => Message::InDoubt { matched: Box::new(matched) },
             };
             mailbox.send(&namespace_id, message).await;
-            if let Some(run) = in_doubt {
+            if let Some(run) = failed {
                 request_offer(&context, &run).await;
             }
         });
     }
 
-    /// A guard that returns the task to its shard and its queue if the poll is cancelled before
-    /// delivery.
-    fn delivery(&self, matched: Box<Match>, task: &DispatchedTask) -> Delivery {
+    /// Notes a started task, so that it returns to its shard and its queue if its poll fails.
+    fn add_to_delivery(&self, matched: Match, task: &DispatchedTask) {
         let token = match task {
-            DispatchedTask::Workflow(task) => task.response.task_token.clone(),
-            DispatchedTask::Activity(task) => task.task_token.clone(),
-            DispatchedTask::Nexus(_) => Vec::new(),
+            DispatchedTask::Workflow(task) => TaskToken::decode(&task.response.task_token).ok(),
+            DispatchedTask::Activity(task) => TaskToken::decode(&task.task_token).ok(),
+            DispatchedTask::Nexus(_) => None,
         };
 
-        let context = self.context.clone();
-        let mailbox = self.mailbox.clone();
-        Delivery::new(move || {
-            // There is no runtime during shutdown.
-            let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
-            runtime.spawn(async move {
-                if let Ok(token) = TaskToken::decode(&token) {
-                    // If this fails, the task times out.
-                    let _ = return_task(&context, token).await;
-                }
-                mailbox
-                    .send(&matched.queue.namespace_id.clone(), Message::Returned { matched })
-                    .await;
-            });
-        })
+        if let Some(id) = DeliveryId::of(&matched.poller.request_id) {
+            let queued = Some(Box::new((matched.queue, matched.task)));
+            self.context.machine.deliveries().add(id, Started { token, queued });
+        }
+    }
+
+    /// Returns the tasks that start for a poll, whose response will be empty.
+    fn abandon(&self, poller: &Poller) {
+        if let Some(id) = DeliveryId::of(&poller.request_id) {
+            self.context.machine.deliveries().abandon(id);
+        }
     }
 
     /// A Nexus task has no shard: its request waits on this node, unless the caller has given up.

@@ -16,11 +16,15 @@ use everlog_proto::api::{
     history::v1::HistoryEvent,
     workflowservice::v1::{PollActivityTaskQueueResponse, PollWorkflowTaskQueueResponse},
 };
-use everlog_state::base::{codec::Proto, reject::Reject, token::TaskToken};
+use everlog_state::base::{
+    codec::Proto,
+    reject::Reject,
+    token::{DeliveryId, TaskToken},
+};
 use everlog_types::key::{RunKey, WorkflowKey};
 use serde::{Deserialize, Serialize};
 
-use super::DispatchedTask;
+use super::{DispatchedTask, speculation::Speculation};
 use crate::drivers::{
     cluster,
     context::NodeContext,
@@ -78,7 +82,7 @@ rpcs! {
 }
 
 pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(context, start_task);
+    handlers.add(&(context.clone(), Speculation::default()), start_task);
     handlers.add(context, async |context, report| {
         let ReportNoPoller { workflow, run_id, scheduled_event_id, query, sticky } = report;
         let request = Request::NoPoller { run_id, scheduled_event_id, query, sticky };
@@ -88,19 +92,39 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
         context.offer_again(&run);
         Ok(())
     });
-    handlers.add(context, async |context, ReturnTask(token)| match queue::returned(token) {
-        Some(request) => context.call(request).await.map(drop),
-        None => Ok(()),
+    handlers.add(context, async |context, ReturnTask(token)| {
+        let run = token.run.clone();
+        if let Some(request) = queue::returned(token) {
+            context.call(request).await?;
+        }
+        context.offer_again(&run);
+        Ok(())
     });
 }
 
-async fn start_task(context: NodeContext, start: StartTask) -> Result<Option<StartedTask>, Reject> {
+async fn start_task(
+    (context, speculation): (NodeContext, Speculation),
+    start: StartTask,
+) -> Result<Option<StartedTask>, Reject> {
+    let is_query = matches!(start, StartTask::Query(..));
+    let delivery = start.delivery();
     let request = EntityRequest::from(start);
-    cluster::ensure_caught_up(&context).await?;
-    // Wait out a leadership transfer: the next leader would not know that the task was dispatched.
-    context.group(context.router.shard_of_slot(request.entity().slot()))?.transfer_finished().await;
+    let group = context.group(context.router.shard_of_slot(request.entity().slot()))?;
 
-    Ok(match context.call(request).await? {
+    cluster::ensure_caught_up(&context).await?;
+    // A query has no effect that could happen twice.
+    if !is_query {
+        speculation.admit(group).await?;
+    }
+    // Wait out a leadership transfer: the next leader would not know that the task was dispatched.
+    group.transfer_finished().await;
+
+    let reply = context.call(request).await?;
+    if let Some((id, token)) = delivery.zip(reply.task_tokens().pop()) {
+        context.machine.deliveries().add(id, token.into());
+    }
+
+    Ok(match reply {
         Reply::WorkflowTask(task) => {
             let WorkflowTaskReply { response, history: HistorySpan { run, from, to, suffix } } =
                 *task;
@@ -115,6 +139,16 @@ async fn start_task(context: NodeContext, start: StartTask) -> Result<Option<Sta
 }
 
 impl StartTask {
+    fn delivery(&self) -> Option<DeliveryId> {
+        match self {
+            StartTask::Workflow(_, start) => DeliveryId::of(&start.request_id),
+            StartTask::Activity(_, start) => DeliveryId::of(&start.request_id),
+            StartTask::StandaloneActivity(_, start) => DeliveryId::of(&start.request_id),
+            // Its shard offers it to the next owner of its queue, whether or not it has started.
+            StartTask::Query(..) => None,
+        }
+    }
+
     /// `None` if the request does not start a task.
     pub(super) fn new(request: EntityRequest) -> Option<StartTask> {
         Some(match request {

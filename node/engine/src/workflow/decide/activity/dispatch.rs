@@ -6,10 +6,10 @@ use everlog_proto::api::{
 };
 use everlog_state::{
     activity::ActivityRecord,
-    base::token::{TaskToken, TokenTask},
+    base::token::{DeliveryId, TaskToken, TokenTask},
     semaphore::Holder,
     workflow::{
-        execution::{ActivityStart, Execution},
+        execution::{Activity, ActivityStart, Execution},
         record::{Event, InternalRecord, Record},
     },
 };
@@ -17,7 +17,7 @@ use everlog_state::{
 use crate::{
     deployment::WorkerVersion,
     workflow::{
-        decide::{Decided, claim::lacking_claim, workflow_task},
+        decide::{CompletedTask, Decided, claim::lacking_claim, workflow_task},
         reply::Reply,
         request::{StartActivityTask, TaskRouting},
         transaction::Transaction,
@@ -143,6 +143,44 @@ pub fn start_eagerly(
         attach_input(&mut task, event.into_owned().decode());
     }
     Some(task)
+}
+
+/// The request id of an eager start. It names the delivery, and the workflow task that made it.
+pub(in crate::workflow::decide) fn eager_request_id(
+    tx: &Transaction<'_>,
+    task: &CompletedTask<'_>,
+    scheduled_event_id: i64,
+) -> String {
+    let delivery = task.namespaces.delivery.or_else(|| DeliveryId::of(&tx.ctx.uuid()));
+    delivery
+        .expect("a UUID contains an id")
+        .request_id(eager_suffix(task.nonce, scheduled_event_id))
+}
+
+fn eager_suffix(nonce: u64, scheduled_event_id: i64) -> u32 {
+    (nonce ^ scheduled_event_id.cast_unsigned()) as u32
+}
+
+/// Undoes the eager starts of a completed workflow task, whose worker has repeated the completion
+/// and so has not received them. Returns whether there were any.
+///
+/// An attempt that must not run twice stays started: a proxy may have repeated the request, and
+/// have delivered the first response.
+pub fn undo_eager_starts(tx: &mut Transaction<'_>, completed: &TaskToken) -> bool {
+    let TokenTask::Workflow { nonce, .. } = completed.task else { return false };
+    let is_stranded = |(id, activity): &(&i64, &Activity)| {
+        let Some(start) = &activity.started else { return false };
+        let delivery = DeliveryId::of(&start.request_id);
+        delivery.is_some_and(|it| it.request_id(eager_suffix(nonce, **id)) == start.request_id)
+            && !super::must_be_durable_before_dispatch(activity)
+    };
+
+    let activities = tx.execution.activities.iter().map(|(id, activity)| (id, &**activity));
+    let stranded: Vec<i64> = activities.filter(is_stranded).map(|(id, _)| *id).collect();
+    for scheduled_event_id in &stranded {
+        tx.record_activity(*scheduled_event_id, ActivityRecord::Returned);
+    }
+    !stranded.is_empty()
 }
 
 /// Completes a task with the input and header of its Scheduled event, because the state has no copy

@@ -182,3 +182,45 @@ fn task_that_reached_no_worker_is_dispatched_again() {
         "#]],
     );
 }
+
+#[test]
+fn repeated_completion_returns_the_eager_activities_that_may_run_twice() {
+    check(
+        "
+        start order
+        take order
+        finish order activity=a,eager activity=b,eager,max:1
+        new-leader
+        finish order activity=a,eager activity=b,eager,max:1
+        ",
+        expect![[r#"
+            ! NotFound: Workflow task not found.
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+            5 ActivityTaskScheduled a
+            6 ActivityTaskScheduled b
+            pending: activity 5 attempt 1 on q
+            pending: wake in 10s
+        "#]],
+    );
+}
+
+#[test]
+fn eager_task_that_was_sent_again_is_not_returned() {
+    check(
+        "
+        start order request=first eager
+        start order request=first eager
+        return order
+        finish order
+        ",
+        expect![[r#"
+            1 WorkflowExecutionStarted
+            2 WorkflowTaskScheduled on q
+            3 WorkflowTaskStarted
+            4 WorkflowTaskCompleted
+        "#]],
+    );
+}

@@ -44,7 +44,8 @@ pub fn check_token(tx: &Transaction<'_>, token: &TaskToken) -> Result<(), Reject
 /// Undoes the start of a task that never reached a worker. It is pending again, as after a leader
 /// change.
 pub fn undo_start(tx: &mut Transaction<'_>, token: &TaskToken) {
-    if check_token(tx, token).is_ok() {
+    let is_sent_again = tx.leader_state.started.as_ref().is_some_and(|task| task.is_sent_again);
+    if check_token(tx, token).is_ok() && !is_sent_again {
         tx.leader_state.started = None;
         query::release(tx);
         update_delivery::release(tx);

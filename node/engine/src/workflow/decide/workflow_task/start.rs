@@ -182,6 +182,7 @@ fn record_started(
         suggest_continue_as_new: !reasons.is_empty(),
         suggest_reasons: reasons,
         nonce: tx.ctx.rng(),
+        is_sent_again: false,
         deadline: tx.now() + super::start_to_close_timeout(tx, attempt),
         sticky,
         queries: query::attach(tx),

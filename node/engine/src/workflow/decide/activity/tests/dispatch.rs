@@ -269,7 +269,7 @@ fn eager_activity_is_returned_with_the_task_completion() {
     assert_eq!(pending.len(), 1, "only the other one is pending: {pending:?}");
     scenario.at(20).complete(task, "paid").unwrap();
     scenario.prints(expect![[r#"
-        7 ACTIVITY_TASK_STARTED of=5 attempt=1 workflow-worker 1d0b14e4-db01-4fed-940e-a5e6606db127 at=10ms
+        7 ACTIVITY_TASK_STARTED of=5 attempt=1 workflow-worker 1d0b14e4-db01-4fed-940e-a5e61c9756cb at=10ms
         8 ACTIVITY_TASK_COMPLETED of=5 started=7 worker paid
         9 WORKFLOW_TASK_SCHEDULED
     "#]]);
