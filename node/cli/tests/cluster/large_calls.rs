@@ -72,7 +72,9 @@ async fn no_caller_causes_an_election() -> Result<()> {
     };
     expect_some("gRPC writes", join_all((0..WRITES).map(write)).await)?;
 
-    let client = reqwest::Client::builder().tls_certs_only([]).timeout(TIMEOUT).build()?;
+    everlog_server::tls::prepare();
+    let client =
+        reqwest::Client::builder().tls_certs_only([]).no_proxy().timeout(TIMEOUT).build()?;
     let workflows = format!("http://{http}/api/v1/namespaces/{NAMESPACE}/workflows");
     let succeeds = async |request: reqwest::RequestBuilder| {
         let Ok(response) = request.send().await else { return false };
@@ -88,8 +90,13 @@ async fn no_caller_causes_an_election() -> Result<()> {
     });
     let body = body.to_string();
     let write = |number| {
-        let url = format!("{workflows}/http-{number}?noPayloadShorthand");
-        succeeds(client.post(url).header("content-type", "application/json").body(body.clone()))
+        let url = format!("{workflows}/http-{number}");
+        succeeds(
+            client
+                .post(url)
+                .header("content-type", "application/json+no-payload-shorthand")
+                .body(body.clone()),
+        )
     };
     expect_some("HTTP writes", join_all((0..WRITES).map(write)).await)?;
 

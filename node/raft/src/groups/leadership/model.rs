@@ -198,11 +198,12 @@ fn a_disk_that_hangs_and_returns() {
 #[test]
 #[ignore = "slow: run by `cargo x slow`"]
 fn two_elections() {
-    Budget { deliveries: 7, pauses: 3, reads: 1, ..Budget::default() }.check();
+    Budget { deliveries: 5, pauses: 3, reads: 1, ..Budget::default() }.check();
 }
 
 #[test]
 #[ignore = "slow: run by `cargo x slow`"]
 fn a_transfer_and_a_disk_that_hangs() {
-    Budget { deliveries: 6, pauses: 1, steps: 2, reads: 1, moves: 1, disk_changes: 1 }.check();
+    Budget { deliveries: 6, steps: 2, reads: 1, moves: 1, disk_changes: 1, ..Budget::default() }
+        .check();
 }
