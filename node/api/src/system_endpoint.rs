@@ -88,7 +88,7 @@ async fn signal_with_start(
     let response = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
     let response =
         response.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))??;
-    Response::decode(response).map_err(|error| Status::internal(error.to_string()))
+    Response::decode(response.into_body()).map_err(|error| Status::internal(error.to_string()))
 }
 
 fn failed(status: &Status) -> Outcome {

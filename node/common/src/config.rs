@@ -30,7 +30,7 @@ const BOOTSTRAP_MEMBERS_MAX: usize = 7;
 /// need some history.
 const LOG_SEGMENTS_MIN: u64 = 4;
 /// With less memory, the fixed costs of a node leave too little for its work.
-const MEMORY_LIMIT_MIN: u64 = 256 << 20;
+pub const MEMORY_LIMIT_MIN: u64 = 256 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

@@ -142,6 +142,11 @@ pub trait Application: Send + Sync + 'static {
         Arc::new(OsNetwork)
     }
 
+    /// The memory that counts towards the node's limit.
+    fn resident_bytes(&self) -> u64 {
+        memory::resident_bytes()
+    }
+
     /// TLS and HTTP/1, unless the node is embedded.
     fn protocols(&self) -> Option<Arc<dyn Protocols>> {
         None
@@ -243,6 +248,7 @@ async fn lifecycle(
     // Run until a task stops the node.
     let mut tasks = node_tasks(&node, &coverage, bootstrap, recovery);
     tasks.add_monitor("stop signal", stop.map(Ok));
+    tasks.add("memory", node.memory.watch(&node.metrics, || application.resident_bytes()));
     tasks.adopt(services.tasks);
     servers.supervise(&mut tasks);
     let exit = tasks.run().await.map_err(|error| root_cause(&node, error));
@@ -283,7 +289,6 @@ fn node_tasks<'a>(
     tasks.add("peer discovery", peer_monitor::locate(&config.join, peers));
     tasks.add("shard coverage", coverage.compare(groups, peers));
     tasks.add("expiry", node.expiry.watch(metrics));
-    tasks.add("memory", node.memory.watch(metrics));
     tasks.add("latency", latency::monitor(node));
     tasks.add(
         "disk space",

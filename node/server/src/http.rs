@@ -158,20 +158,27 @@ impl Http {
             return lines.unwrap_or_else(|status| response::rejection(&status, style));
         }
 
-        match self.call_route(request, route, &values, &headers, style).await {
-            Ok(page) if route.output.name() == ReadEventsResponse::NAME => {
-                let write = || events::json_of_page(&page, style.writes_shorthand);
-                response::of_json(offload(page.len(), write).await, style)
+        let (head, message) = match self.call_route(request, route, &values, &headers, style).await
+        {
+            Ok(response) => response.into_parts(),
+            Err(status) => return response::rejection(&status, style),
+        };
+
+        let write = || {
+            if route.output.name() == ReadEventsResponse::NAME {
+                let json = events::json_of_page(&message, style.writes_shorthand);
+                return response::of_json(json, style);
             }
-            Ok(bytes) => {
-                let write = || match decode(route, bytes.clone()) {
-                    Ok(it) => response::of_json(json::write(&it, style.writes_shorthand), style),
-                    Err(status) => response::rejection(&status, style),
-                };
-                offload(bytes.len(), write).await
+            match decode(route, message.clone()) {
+                Ok(it) => response::of_json(json::write(&it, style.writes_shorthand), style),
+                Err(status) => response::rejection(&status, style),
             }
-            Err(status) => response::rejection(&status, style),
+        };
+        let mut response = offload(message.len(), write).await;
+        if response.status().is_success() {
+            response.extensions_mut().extend(head.extensions);
         }
+        response
     }
 
     /// Streams the event log as one JSON line per page. An error is written as the last line.
@@ -277,6 +284,7 @@ impl Http {
         };
 
         let page = self.clone().call_route(request, route, &values, headers, style).await?;
+        let page = page.into_body();
         offload(page.len(), || events_of_page(&decode(route, page)?, style)).await
     }
 
@@ -288,7 +296,7 @@ impl Http {
         values: &[&str],
         headers: &HeaderMap,
         style: Style,
-    ) -> Result<Bytes, Status> {
+    ) -> Result<Response<Bytes>, Status> {
         if call::timeout(headers).is_err() {
             let text = headers.get("grpc-timeout").map(HeaderValue::as_bytes).unwrap_or_default();
             let text = String::from_utf8_lossy(text);

@@ -6,7 +6,7 @@ mod leadership;
 mod rot;
 mod slow;
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use anyhow::Result;
 use everlog_common::config::Config;
@@ -16,7 +16,7 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _}
 use tokio::time::sleep;
 
 pub(crate) use self::{
-    dispatch::backlog,
+    dispatch::{backlog, large_tasks},
     leadership::{busy_node, stale_leader},
     slow::slow_node,
 };
@@ -134,6 +134,12 @@ async fn on_machine(operator: &Operator, step: &Step, machine: &Machine) -> Resu
             });
             lasting.await;
             machine.change_disk(|state| state.disk_faults.limits.retain(|it| *it != limit));
+        }
+        Action::LowMemory => {
+            let limit = machine.state().config.memory_limit;
+            machine.resident_bytes.fetch_add(limit, Ordering::Relaxed);
+            lasting.await;
+            machine.resident_bytes.fetch_sub(limit, Ordering::Relaxed);
         }
         Action::DiskError => {
             let disk = machine.change_disk(|state| {

@@ -7,7 +7,7 @@ mod file;
 use std::{fmt, time::Duration};
 
 use everlog_cluster_tests::mix::{FEATURES, feature::Feature};
-use everlog_common::config::{Config, Raft, Store};
+use everlog_common::config::{Config, MEMORY_LIMIT_MIN, Raft, Store};
 use rand::{
     RngExt as _, SeedableRng as _,
     rngs::StdRng,
@@ -92,6 +92,8 @@ pub(crate) enum Action {
     SlowDisk,
     HangingDisk,
     FullDisk,
+    /// The process has reached its memory limit.
+    LowMemory,
     /// A write or a sync fails.
     DiskError,
     BitRot,
@@ -145,6 +147,8 @@ pub(crate) enum Action {
     SlowNode,
     /// After all checks, a node is killed or cut off while workers take a backlog.
     Backlog,
+    /// After all checks, a worker is sent more large tasks than its node has memory for.
+    LargeTasks,
     /// After all checks, a node is cut off from its peers, and is read from.
     StaleLeader,
     /// After all checks, the threads that serve callers compute for seconds, on one node or on all.
@@ -167,6 +171,7 @@ impl Action {
             SlowDisk,
             HangingDisk,
             FullDisk,
+            LowMemory,
             DiskError,
             BitRot,
             HistoryRot,
@@ -216,6 +221,7 @@ impl Action {
                 | LongOutage
                 | SlowNode
                 | Backlog
+                | LargeTasks
                 | StaleLeader
                 | BusyNode
         )
@@ -230,7 +236,17 @@ impl Action {
     /// Whether the run executes the step at a fixed stage, instead of at its time.
     pub(crate) fn is_final(self) -> bool {
         use Action::*;
-        matches!(self, Restore | Recover | LongOutage | SlowNode | Backlog | StaleLeader | BusyNode)
+        matches!(
+            self,
+            Restore
+                | Recover
+                | LongOutage
+                | SlowNode
+                | Backlog
+                | LargeTasks
+                | StaleLeader
+                | BusyNode
+        )
     }
 }
 
@@ -312,8 +328,7 @@ fn config(random: &mut StdRng, nodes: usize) -> Config {
         erase_seconds: one_of(random, &[20, 86_400]),
         ..Store::default()
     };
-    // All nodes share one process, so its size must not matter to any of them.
-    Config { raft, store, insecure: true, memory_limit: 1 << 36, ..Config::default() }
+    Config { raft, store, insecure: true, memory_limit: MEMORY_LIMIT_MIN, ..Config::default() }
 }
 
 fn schedule(random: &mut StdRng, nodes: usize) -> Vec<Step> {
@@ -329,6 +344,7 @@ fn schedule(random: &mut StdRng, nodes: usize) -> Vec<Step> {
         6 | 7 => actions.push(Action::Backlog),
         8 => actions.push(Action::StaleLeader),
         9 => actions.push(Action::BusyNode),
+        10 if random.random() => actions.push(Action::LargeTasks),
         _ => {}
     }
     let clock_steps =

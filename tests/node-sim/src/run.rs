@@ -192,6 +192,9 @@ async fn direct(operator: &Operator) -> Result<()> {
     if let Some(step) = plan.step(Action::Backlog) {
         faults::backlog(operator, step).await?;
     }
+    if let Some(step) = plan.step(Action::LargeTasks) {
+        faults::large_tasks(operator, step).await?;
+    }
     if let Some(step) = plan.step(Action::StaleLeader) {
         faults::stale_leader(operator, step).await?;
     }

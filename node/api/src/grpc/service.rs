@@ -223,6 +223,9 @@ pub async fn caller(
 
 /// Invokes a method without gRPC framing, given its full path and the headers and message of the
 /// equivalent gRPC call.
+///
+/// If the response carries tasks, its extensions have their delivery. They return to their queues
+/// unless those extensions reach the port.
 pub async fn invoke(
     shared: Arc<Shared>,
     caller: Caller,
@@ -230,19 +233,21 @@ pub async fn invoke(
     path: &str,
     headers: &HeaderMap,
     message: Bytes,
-) -> CallResult {
+) -> Result<Response<Bytes>, Status> {
     let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
     let arrived = Instant::now();
     let observer = shared.observer.clone();
     let observed = &Observed::new(&*observer, method);
-    observe(observed, async move {
+    let call = async move {
         let deadline = call::timeout(headers)?.map(|timeout| arrived + timeout);
-        let response =
-            dispatch(shared, observed, caller, headers, message, deadline, Some(remote)).await?;
-        observed.delivery_slot.as_ref().and_then(DeliverySlot::send);
-        Ok(response)
-    })
-    .await
+        dispatch(shared, observed, caller, headers, message, deadline, Some(remote)).await
+    };
+
+    let mut response = Response::new(observe(observed, call).await?);
+    if let Some(delivery) = observed.delivery_slot.as_ref().and_then(DeliverySlot::get) {
+        response.extensions_mut().insert(delivery);
+    }
+    Ok(response)
 }
 
 /// A call on its way to its [`Observer`].

@@ -70,7 +70,7 @@ impl Retry {
         }
     }
 
-    fn is_transient(&self, reject: &Reject) -> bool {
+    pub(super) fn is_transient(&self, reject: &Reject) -> bool {
         match reject {
             Reject::Unavailable(_) => true,
             Reject::Overloaded(_) | Reject::BusyWorkflow(_) => self.retries_overload,

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -31,6 +31,7 @@ use super::{
     backend::NodeBackend,
     expiry::Expiring,
     extension::{self, Extension},
+    memory,
     ports::{PortRoutes, Protocols},
     supervisor::Supervisor,
 };
@@ -80,6 +81,8 @@ pub struct Everlog {
     has_only_own_workers: bool,
     /// Set in a simulation.
     clock: Option<Clock>,
+    /// Set in a simulation, whose nodes share a process.
+    resident_bytes: Option<Arc<AtomicU64>>,
 }
 
 impl Everlog {
@@ -110,6 +113,11 @@ impl Everlog {
     /// Replaces the system clock.
     pub fn with_clock(self, clock: Clock) -> Everlog {
         Everlog { clock: Some(clock), ..self }
+    }
+
+    /// Replaces the measurement of the process's memory.
+    pub fn with_resident_bytes(self, resident_bytes: Arc<AtomicU64>) -> Everlog {
+        Everlog { resident_bytes: Some(resident_bytes), ..self }
     }
 
     /// The cluster's settings, as the node applies them.
@@ -211,6 +219,11 @@ impl Application for Everlog {
     fn clock(&self) -> Clock {
         let skipping = self.test_clock.as_ref().map(|clock| clock.time().clock());
         skipping.or(self.clock.as_ref()).cloned().unwrap_or_default()
+    }
+
+    fn resident_bytes(&self) -> u64 {
+        let simulated = self.resident_bytes.as_ref();
+        simulated.map_or_else(memory::resident_bytes, |bytes| bytes.load(Ordering::Relaxed))
     }
 
     fn network(&self) -> Arc<dyn Network> {

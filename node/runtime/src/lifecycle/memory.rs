@@ -53,8 +53,8 @@ impl Memory {
         self.is_low.load(Ordering::Relaxed)
     }
 
-    /// Polls the resident memory. Never returns.
-    pub(super) async fn watch(&self, metrics: &Metrics) {
+    /// Polls the resident memory, which `measure` returns in bytes. Never returns.
+    pub(super) async fn watch(&self, metrics: &Metrics, measure: impl Fn() -> u64) {
         let limit_bytes = self.budget.limit_bytes;
         let gauge = |name: &str, help: &str| metrics.add(name, help, <Gauge>::default());
         gauge("everlog_memory_limit_bytes", "The memory that this node may use")
@@ -64,7 +64,7 @@ impl Memory {
 
         let mut breaker = Breaker::new(limit_bytes, Instant::now());
         loop {
-            let resident_bytes = platform::resident_memory().unwrap_or_default().anonymous_bytes;
+            let resident_bytes = measure();
             let is_low = breaker.sample(Instant::now(), resident_bytes);
             match (self.is_low.swap(is_low, Ordering::Relaxed), is_low) {
                 (false, true) => tracing::warn!(
@@ -84,6 +84,11 @@ impl Memory {
                 .await;
         }
     }
+}
+
+/// The resident memory of this process that counts towards the limit, or 0 if it is unknown.
+pub(super) fn resident_bytes() -> u64 {
+    platform::resident_memory().map_or(0, |memory| memory.anonymous_bytes)
 }
 
 /// Decides from samples of the resident memory when to shed load.

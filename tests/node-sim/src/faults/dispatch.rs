@@ -1,9 +1,12 @@
-//! A backlog of activities, and one fault while workers take it.
+//! Activities on their way to workers: a backlog with one fault, and tasks that exhaust the memory.
 
 use std::{
     collections::BTreeMap,
     convert::Infallible,
-    sync::Mutex,
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -14,18 +17,23 @@ use everlog_cluster_tests::{
 };
 use everlog_proto::api::{
     command::v1::{Command, ScheduleActivityTaskCommandAttributes, command::Attributes},
-    common::v1::{ActivityType, RetryPolicy},
+    common::v1::{ActivityType, Payload, Payloads, RetryPolicy},
     enums::v1::CommandType,
     taskqueue::v1::TaskQueue,
     workflowservice::v1::{
-        PollActivityTaskQueueRequest, PollWorkflowTaskQueueRequest,
+        PollActivityTaskQueueRequest, PollActivityTaskQueueResponse, PollWorkflowTaskQueueRequest,
         RespondWorkflowTaskCompletedRequest,
     },
 };
 use everlog_raft_store::threads::lock;
 use futures::future::select_all;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
+use tonic::{Code, Status, client::Grpc, transport::Channel};
+use tonic_prost::ProstCodec;
 
 use super::{keep_down, links_to_peers, victim};
 use crate::{
@@ -52,6 +60,13 @@ const UNCONFIRMED_MAX: usize = 16;
 /// The start of a task is replicated within this time. Until then a fault may repeat it.
 const REPLICATED_WITHIN: Duration = Duration::from_millis(300);
 
+/// Together they exceed a namespace's share of the unread responses, at the least `memory_limit`.
+const LARGE_TASKS: usize = 30;
+const LARGE_INPUT_BYTES: usize = 2_000_000;
+/// Large tasks are written and dispatched within this time.
+const LARGE_POLL_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_PATH: &str = "/temporal.api.workflowservice.v1.WorkflowService/PollActivityTaskQueue";
+
 /// The times at which workers have received each activity, by workflow id and activity id.
 type Receipts = Mutex<BTreeMap<(String, String), Vec<Duration>>>;
 
@@ -70,7 +85,7 @@ pub(crate) async fn backlog(operator: &Operator, step: &Step) -> Result<()> {
     let queue = unique("backlog");
     let api = operator.live_api()?;
     for (workflow_id, attempts) in [(queue.clone(), 0), (unique("once"), 1)] {
-        schedule(&api, &workflow_id, &queue, attempts).await?;
+        schedule(&api, &workflow_id, vec![activity(&queue, attempts); ACTIVITIES]).await?;
     }
 
     let polled = world.deployed().filter(|machine| !is_killed || machine.index != victim.index);
@@ -79,13 +94,8 @@ pub(crate) async fn backlog(operator: &Operator, step: &Step) -> Result<()> {
     let polls = api.nodes() * POLLS_PER_NODE;
     let workers = (0..polls).map(|poll| Box::pin(take_tasks(api.node(poll), &queue, &receipts)));
 
-    let received = async |count: usize| {
-        while lock(&receipts).len() < count {
-            sleep(TICK).await;
-        }
-    };
     let with_fault = async {
-        received(FAULT_AFTER_TASKS).await;
+        received(&receipts, FAULT_AFTER_TASKS).await;
         let began = trace::now();
         if is_killed {
             keep_down(victim, Down::Killed, FAULT_LASTS).await;
@@ -95,7 +105,7 @@ pub(crate) async fn backlog(operator: &Operator, step: &Step) -> Result<()> {
                 .during((LinkFault::Hold, links_to_peers(world, victim)), FAULT_LASTS)
                 .await;
         }
-        received(2 * ACTIVITIES).await;
+        received(&receipts, 2 * ACTIVITIES).await;
         began
     };
     let began = tokio::select! {
@@ -124,9 +134,99 @@ pub(crate) async fn backlog(operator: &Operator, step: &Step) -> Result<()> {
     operator.repair().await
 }
 
-/// Starts a workflow that schedules its activities on a queue.
-async fn schedule(api: &Api, workflow_id: &str, queue: &str, attempts: i32) -> Result<()> {
-    let task_queue = |name: &str| Some(TaskQueue { name: name.into(), ..Default::default() });
+/// Invariant: a task whose response a node drops for lack of memory returns to its queue, and is
+/// received once.
+pub(crate) async fn large_tasks(operator: &Operator, step: &Step) -> Result<()> {
+    trace::note(step);
+    let queue = unique("large");
+    let api = operator.api_of([victim(&operator.world, step).index])?;
+
+    let receipts = Receipts::default();
+    let dropped = AtomicUsize::new(0);
+    let is_reading = watch::Sender::new(false);
+    let worker = async || loop {
+        match poll_and_read_late(api.channel(0), &queue, is_reading.subscribe()).await {
+            Ok(task) => note_receipt(&receipts, task),
+            Err(status) => {
+                let is_dropped = status.code() == Code::Unavailable;
+                dropped.fetch_add(usize::from(is_dropped), Ordering::Relaxed);
+                sleep(POLL_PAUSE).await;
+            }
+        }
+    };
+    let workers = (0..LARGE_TASKS).map(|_| Box::pin(worker()));
+
+    let work = async {
+        // Another connection, since the unread responses exhaust the window of the workers'.
+        let api = operator.live_api()?;
+        let payload = Payload { data: vec![0; LARGE_INPUT_BYTES], ..Default::default() };
+        let input = Some(Payloads { payloads: vec![payload], ..Default::default() });
+        let large = ScheduleActivityTaskCommandAttributes { input, ..activity(&queue, 1) };
+        for _ in 0..LARGE_TASKS {
+            schedule(&api, &unique("large"), vec![large.clone()]).await?;
+        }
+
+        sleep(FAULT_LASTS).await;
+        is_reading.send_replace(true);
+        let received = timeout(RECEIVED_WITHIN, received(&receipts, LARGE_TASKS)).await;
+        received.context("large tasks wait for their timeout")
+    };
+    tokio::select! {
+        outcome = work => outcome?,
+        (never, ..) = select_all(workers) => never,
+    }
+
+    trace::note(format_args!("{} responses were dropped", dropped.load(Ordering::Relaxed)));
+    let is_repeated = lock(&receipts).values().any(|times| times.len() > 1);
+    ensure!(!is_repeated, "an activity with a single attempt was repeated");
+    Ok(())
+}
+
+/// Polls for an activity, and leaves the response unread until `is_reading`.
+async fn poll_and_read_late(
+    channel: Channel,
+    queue: &str,
+    mut is_reading: watch::Receiver<bool>,
+) -> Result<PollActivityTaskQueueResponse, Status> {
+    let mut client = Grpc::new(channel);
+    client.ready().await.map_err(|error| Status::from_error(error.into()))?;
+
+    // Unlike a unary call, this returns as soon as the headers have arrived.
+    let request = with_deadline(activity_poll(queue), LARGE_POLL_TIMEOUT);
+    let path = POLL_PATH.parse().expect("a valid path");
+    let mut body =
+        client.server_streaming(request, path, ProstCodec::default()).await?.into_inner();
+
+    let _ = is_reading.wait_for(|is_reading| *is_reading).await;
+    Ok(body.message().await?.unwrap_or_default())
+}
+
+async fn received(receipts: &Receipts, count: usize) {
+    while lock(receipts).len() < count {
+        sleep(TICK).await;
+    }
+}
+
+fn task_queue(name: &str) -> Option<TaskQueue> {
+    Some(TaskQueue { name: name.into(), ..Default::default() })
+}
+
+fn activity(queue: &str, attempts: i32) -> ScheduleActivityTaskCommandAttributes {
+    ScheduleActivityTaskCommandAttributes {
+        activity_type: Some(ActivityType { name: "wait".into() }),
+        task_queue: task_queue(queue),
+        start_to_close_timeout: Some(duration(ACTIVITY_TIMEOUT)),
+        retry_policy: Some(RetryPolicy { maximum_attempts: attempts, ..Default::default() }),
+        ..Default::default()
+    }
+}
+
+/// Starts a workflow that schedules these activities, with their positions as ids.
+async fn schedule(
+    api: &Api,
+    workflow_id: &str,
+    activities: Vec<ScheduleActivityTaskCommandAttributes>,
+) -> Result<()> {
     start_unattended(api, workflow_id).await?;
     let poll = PollWorkflowTaskQueueRequest {
         namespace: NAMESPACE.into(),
@@ -138,50 +238,44 @@ async fn schedule(api: &Api, workflow_id: &str, queue: &str, attempts: i32) -> R
     };
     let task = api.read(0, Instant::now() + RECEIVED_WITHIN, poll).await?;
 
-    let command = |number: usize| Command {
+    let command = |(number, activity): (usize, _)| Command {
         command_type: CommandType::ScheduleActivityTask.into(),
         attributes: Some(Attributes::ScheduleActivityTaskCommandAttributes(
-            ScheduleActivityTaskCommandAttributes {
-                activity_id: number.to_string(),
-                activity_type: Some(ActivityType { name: "wait".into() }),
-                task_queue: task_queue(queue),
-                start_to_close_timeout: Some(duration(ACTIVITY_TIMEOUT)),
-                retry_policy: Some(RetryPolicy {
-                    maximum_attempts: attempts,
-                    ..Default::default()
-                }),
-                ..Default::default()
-            },
+            ScheduleActivityTaskCommandAttributes { activity_id: number.to_string(), ..activity },
         )),
         ..Default::default()
     };
     let completion = RespondWorkflowTaskCompletedRequest {
         namespace: NAMESPACE.into(),
         task_token: task.task_token,
-        commands: (0..ACTIVITIES).map(command).collect(),
+        commands: activities.into_iter().enumerate().map(command).collect(),
         ..Default::default()
     };
     api.node(0).respond_workflow_task_completed(completion).await?;
     Ok(())
 }
 
-async fn take_tasks(mut node: api::Client, queue: &str, receipts: &Receipts) -> Infallible {
-    let poll = PollActivityTaskQueueRequest {
+fn activity_poll(queue: &str) -> PollActivityTaskQueueRequest {
+    PollActivityTaskQueueRequest {
         namespace: NAMESPACE.into(),
-        task_queue: Some(TaskQueue { name: queue.into(), ..Default::default() }),
+        task_queue: task_queue(queue),
         ..Default::default()
-    };
+    }
+}
 
+async fn take_tasks(mut node: api::Client, queue: &str, receipts: &Receipts) -> Infallible {
     loop {
-        let polling = node.poll_activity_task_queue(with_deadline(poll.clone(), POLL_TIMEOUT));
-        match limited(2 * POLL_TIMEOUT, polling).await.map(tonic::Response::into_inner) {
-            Ok(task) if task.task_token.is_empty() => {}
-            Ok(task) => {
-                let workflow_id = task.workflow_execution.unwrap_or_default().workflow_id;
-                let key = (workflow_id, task.activity_id);
-                lock(receipts).entry(key).or_default().push(trace::now());
-            }
+        let poll = node.poll_activity_task_queue(with_deadline(activity_poll(queue), POLL_TIMEOUT));
+        match limited(2 * POLL_TIMEOUT, poll).await {
+            Ok(task) => note_receipt(receipts, task.into_inner()),
             Err(_) => sleep(POLL_PAUSE).await,
         }
+    }
+}
+
+fn note_receipt(receipts: &Receipts, task: PollActivityTaskQueueResponse) {
+    if let Some(execution) = task.workflow_execution {
+        let key = (execution.workflow_id, task.activity_id);
+        lock(receipts).entry(key).or_default().push(trace::now());
     }
 }

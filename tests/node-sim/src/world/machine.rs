@@ -6,7 +6,7 @@ use std::{
     future::pending,
     sync::{
         Arc, Mutex, MutexGuard, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -56,6 +56,8 @@ pub(crate) type Positions = BTreeMap<u64, u64>;
 
 pub(crate) struct Machine {
     pub(crate) index: usize,
+    /// The memory that its node seems to use.
+    pub(crate) resident_bytes: Arc<AtomicU64>,
     network: Arc<Network>,
     sync_latency: Duration,
     state: Mutex<State>,
@@ -140,7 +142,13 @@ impl Machine {
             is_off: false,
             restart_at: Duration::ZERO,
         };
-        let machine = Machine { index, network, sync_latency, state: Mutex::new(state) };
+        let machine = Machine {
+            index,
+            resident_bytes: Arc::default(),
+            network,
+            sync_latency,
+            state: Mutex::new(state),
+        };
         machine.change_disk(|_| {});
         machine
     }
@@ -310,6 +318,7 @@ impl Machine {
         let application = everlog_server::application()
             .with_bootstrap(Bootstrap { search_attributes, ..Bootstrap::default() })
             .with_network(network)
+            .with_resident_bytes(self.resident_bytes.clone())
             .with_clock(clock);
         let listens = |node: &lifecycle::Node, _: &lifecycle::Addresses| {
             self.state().store_key = node.store.key();

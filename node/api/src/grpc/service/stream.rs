@@ -92,7 +92,8 @@ impl Reader {
         let request = encode(&self.request);
         let page =
             invoke(self.shared.clone(), caller, self.remote.clone(), PATH, &self.headers, request)
-                .await?;
+                .await?
+                .into_body();
 
         let end =
             PageEnd::decode(page.clone()).map_err(|error| Status::internal(error.to_string()))?;

@@ -67,8 +67,16 @@ impl Matching {
     }
 
     async fn give_back(&self, Started { token, queued }: Started) {
-        if let Some(token) = token {
-            let _ = RETRY.run(|| return_task(&self.context, token.clone())).await;
+        if let Some(token) = token
+            && let Err(error) = RETRY.run(|| return_task(&self.context, token.clone())).await
+            && RETRY.is_transient(&error)
+        {
+            let workflow = token.workflow();
+            tracing::warn!(
+                ?workflow,
+                ?error,
+                "cannot return a task to its queue; it will time out"
+            );
         }
 
         if let Some(queued) = queued {

@@ -124,9 +124,16 @@ impl Deliveries {
     fn give_back(&self, state: &mut State, tasks: impl IntoIterator<Item = Started>) {
         let room = REMEMBERED_MAX - state.undelivered.tasks.len();
         let room = if mutant::is(Mutant::UndeliveredTaskDropped) { 0 } else { room };
-        for task in tasks.into_iter().take(room) {
+
+        let mut tasks = tasks.into_iter();
+        for task in tasks.by_ref().take(room) {
             state.undelivered.tasks.push(task);
             self.has_undelivered.notify_one();
+        }
+
+        let dropped = tasks.count();
+        if dropped > 0 {
+            tracing::warn!(dropped, "too many tasks wait for their return; some will time out");
         }
     }
 
