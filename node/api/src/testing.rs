@@ -542,7 +542,9 @@ impl Versioning for Fake {
         Ok(self.deployments.lock().unwrap().clone())
     }
 
-    async fn await_routing(&self, _: &DeploymentKey) {}
+    async fn await_routing(&self, _: &DeploymentKey) -> bool {
+        true
+    }
 
     async fn queue_stats(
         &self,

@@ -89,7 +89,8 @@ pub trait Versioning: Send + Sync {
     ) -> Result<Vec<Arc<DeploymentState>>, CallError>;
 
     /// Waits until every node routes new tasks by the deployment's current routing configuration.
-    async fn await_routing(&self, key: &DeploymentKey);
+    /// Returns false if that takes more than a moment.
+    async fn await_routing(&self, key: &DeploymentKey) -> bool;
 
     /// Fetches the statistics of one version's queue from the queue's owner.
     async fn queue_stats(

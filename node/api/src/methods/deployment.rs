@@ -19,6 +19,7 @@ use everlog_proto::{
     api::{
         common::v1::Payload,
         deployment::v1::{VersionMetadata, WorkerDeploymentVersion},
+        enums::v1::RoutingConfigUpdateState,
         workflowservice::v1::{
             describe_worker_deployment_version_response::VersionTaskQueue,
             set_worker_deployment_manager_request::NewManagerIdentity, *,
@@ -125,12 +126,24 @@ fn no_provider(group: &str, provider: &str) -> Status {
 
 pub(crate) async fn describe(scope: Scope, request: DescribeWorkerDeploymentRequest) -> CallResult {
     check_name("WorkerDeploymentName", &request.deployment_name, &scope)?;
-    let entity_request = typed::deployment::describe();
-    call_leader(&scope, &request.deployment_name, Retry::Safe, entity_request, &|state| {
-        encode(&DescribeWorkerDeploymentResponse {
+    let scope = &scope;
+    let key = &DeploymentKey::new(scope.namespace_id(), &request.deployment_name);
+
+    to_slot_leader(&scope.call, DeploymentKey::SLOT, Retry::Safe, |shard| async move {
+        let deadline = scope.call.deadline_or(ROUTE_TIMEOUT);
+        let backend = &scope.call.shared.backend;
+        let Typed { request, expected } = typed::deployment::describe();
+        let reply = backend.shards.call(shard, (key.clone(), request).into(), deadline).await?;
+        let state = expected.extract(reply)?;
+
+        let mut info = describe::deployment(&state);
+        if !backend.versioning.await_routing(key).await {
+            info.set_routing_config_update_state(RoutingConfigUpdateState::InProgress);
+        }
+        Ok(encode(&DescribeWorkerDeploymentResponse {
             conflict_token: token_bytes(state.head.conflict_token),
-            worker_deployment_info: Some(describe::deployment(&state)),
-        })
+            worker_deployment_info: Some(info),
+        }))
     })
     .await
 }

@@ -461,8 +461,8 @@ impl Versioning for NodeBackend {
         Ok(deployments::list(&self.context, namespace_id).await?)
     }
 
-    async fn await_routing(&self, key: &DeploymentKey) {
-        deployments::await_propagation(&self.context, key).await;
+    async fn await_routing(&self, key: &DeploymentKey) -> bool {
+        deployments::await_propagation(&self.context, key).await
     }
 
     async fn queue_stats(

@@ -44,7 +44,8 @@ struct ChangeDeployment {
     audited: Option<Box<AuditedCall>>,
 }
 
-/// Waits until the node has applied a revision of a deployment's routing configuration.
+/// Waits until the node has applied a revision of a deployment's routing configuration. Fails with
+/// `FailedPrecondition` if that takes too long.
 #[derive(Debug, Serialize, Deserialize)]
 struct AwaitRouting {
     key: DeploymentKey,
@@ -76,7 +77,9 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext, matching: &Match
         )
         .await
         .map_err(|_| {
-            Reject::Unavailable("this node has not applied the deployment's change yet".into())
+            Reject::FailedPrecondition(
+                "this node has not applied the deployment's change yet".into(),
+            )
         })
     });
     handlers.add(matching, async |matching, DescribeVersionedQueue { queue, version }| {
@@ -168,11 +171,22 @@ pub async fn register_poller(
 
 /// Waits until all reachable nodes have applied the routing configuration that this node has, so
 /// that every later task is routed by it. Any node may own one of the deployment's task queues.
-pub async fn await_propagation(context: &NodeContext, key: &DeploymentKey) {
+///
+/// Returns false if a node may still route by an older one: it lags, or it cannot be reached and is
+/// the leader of a shard.
+pub async fn await_propagation(context: &NodeContext, key: &DeploymentKey) -> bool {
     let revision = context.machine.deployments().revision(key);
+    let leads = |node| context.router.shards().any(|it| context.router.leader(it) == Some(node));
+
     let others = context.peers.known().into_iter().map(|(node, _)| async move {
         let request = AwaitRouting { key: key.clone(), revision };
-        if let Err(reject) = context.rpc.call_within(node, request, PROPAGATION_TIMEOUT).await {
+        let Err(reject) = context.rpc.call_within(node, request, 2 * PROPAGATION_TIMEOUT).await
+        else {
+            return true;
+        };
+
+        let is_stale = matches!(reject, Reject::FailedPrecondition(_)) || leads(node);
+        if is_stale {
             tracing::warn!(
                 node = node.get(),
                 deployment = key.name(),
@@ -180,8 +194,9 @@ pub async fn await_propagation(context: &NodeContext, key: &DeploymentKey) {
                 "a node may still route by the old configuration"
             );
         }
+        !is_stale
     });
-    futures::future::join_all(others).await;
+    !futures::future::join_all(others).await.contains(&false)
 }
 
 /// Describes one version of a task queue, from the queue's owner.

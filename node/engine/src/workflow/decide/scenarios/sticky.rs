@@ -1,6 +1,7 @@
 //! Sticky queues: the worker that has a workflow cached is tried first, then any other.
 
 use super::{check, expect};
+use crate::{base::limits::Limits, testing::Scenario};
 
 #[test]
 fn failure_on_the_sticky_queue_clears_stickiness_and_counts_no_attempt() {
@@ -223,4 +224,40 @@ fn eager_task_that_was_sent_again_is_not_returned() {
             4 WorkflowTaskCompleted
         "#]],
     );
+}
+
+/// The output of a scenario without, and with a late return of tasks that have ended or moved on.
+fn without_and_with_returns(before: &str, after: &str) -> [String; 2] {
+    let begin = "start order; take order; finish order activity=a; take-activity order a";
+    ["", "return order/a; return order"].map(|returns| {
+        let mut scenario = Scenario::new(Limits::default());
+        for lines in [begin, before, returns, after].into_iter().filter(|it| !it.is_empty()) {
+            scenario.steps(lines);
+        }
+        scenario.end()
+    })
+}
+
+#[test]
+fn late_return_does_not_affect_the_next_run() {
+    let reset = "reset order 4";
+    let continued = "signal order go; take order; finish order again";
+    for before in [reset, continued] {
+        let [without, with] = without_and_with_returns(before, "wait 1s; take order; finish order");
+        let histories = |output: &str| {
+            Vec::from_iter(output.lines().filter(|line| !line.starts_with('!')).map(str::to_owned))
+        };
+        assert_eq!(histories(&with), histories(&without), "after {before}");
+    }
+}
+
+#[test]
+fn activity_that_is_returned_during_a_pause_runs_after_it() {
+    let pending = "pending: activity 5 attempt 1";
+    let [_, paused] = without_and_with_returns("pause-workflow order", "");
+    assert!(!paused.contains(pending), "{paused}");
+
+    let [without, with] =
+        without_and_with_returns("pause-workflow order", "unpause-workflow order");
+    assert_eq!([without.contains(pending), with.contains(pending)], [false, true], "{with}");
 }
