@@ -33,10 +33,10 @@ groups:
         annotations:
           summary: "A preferred zone has no node, or a node's settings do not apply. See `everlog cluster status`."
       - alert: EverlogCredentialExpiring
-        expr: everlog_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: everlog_cluster_check_failing{check="expiry"} == 1
         labels: { severity: warning }
         annotations:
-          summary: "The {{ $labels.kind }} `{{ $labels.name }}` of {{ $labels.instance }} expires within 30 days. Replace it."
+          summary: "A certificate or an API key of {{ $labels.instance }} expires soon. `everlog cluster status` names it."
       - alert: EverlogDataDamaged
         expr: everlog_store_damaged == 1
         labels: { severity: critical }
@@ -100,7 +100,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is hung, failing or full."
       - alert: EverlogClockSkew
-        expr: everlog_node_unhealthy{kind="clock"} == 1
+        expr: everlog_node_unhealthy{kind="clock"} == 1 or on (instance) everlog_cluster_check_failing{check="time"} == 1
         for: 2m
         labels: { severity: warning }
         annotations:

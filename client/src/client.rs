@@ -18,6 +18,7 @@ mod schedule;
 mod standalone;
 mod start;
 mod status;
+mod tcp;
 mod update;
 mod watch;
 

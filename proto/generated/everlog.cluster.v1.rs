@@ -321,8 +321,18 @@ pub struct InternalMessage {
 pub struct TimeRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TimeReply {
+    /// The node's system clock.
     #[prost(int64, tag = "1")]
     pub unix_nanos: i64,
+    /// Its cluster time, once that has been confirmed since its start.
+    #[prost(int64, optional, tag = "2")]
+    pub cluster_unix_nanos: ::core::option::Option<i64>,
+    /// It bases decisions on its cluster time.
+    #[prost(bool, tag = "3")]
+    pub confirmed: bool,
+    /// It also bases deletions on it.
+    #[prost(bool, tag = "4")]
+    pub certain: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SpanHashesRequest {
@@ -455,6 +465,9 @@ pub struct StatusReply {
     /// If an operator has vouched for the node's copied directory: the first term of the timeline that this began.
     #[prost(uint64, optional, tag = "34")]
     pub vouched_copy: ::core::option::Option<u64>,
+    /// Half of its disk's reserve is used up.
+    #[prost(bool, tag = "35")]
+    pub critical_disk_space: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Problem {

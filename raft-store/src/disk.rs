@@ -95,6 +95,12 @@ pub trait DiskFile: Send + Sync + 'static {
         }
         Ok(())
     }
+
+    /// Allocates the blocks of the file's first `bytes`, extending it if necessary. Faster than
+    /// [`preallocate`](Self::preallocate), for a file whose content does not matter.
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        self.preallocate(self.bytes()?, bytes)
+    }
 }
 
 /// Whether the disk or the quota is full, so that the write can succeed once space is freed.
@@ -113,7 +119,16 @@ impl OsDisk {
     pub fn open(root: &Path) -> io::Result<OsDisk> {
         fs::create_dir_all(root)?;
         if let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-            File::open(parent)?.sync_all()?;
+            use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+            match File::open(parent).and_then(|parent| parent.sync_all()) {
+                // The parent of a mount point may be unreadable, or in an image that has no sync.
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        InvalidInput | PermissionDenied | ReadOnlyFilesystem
+                    ) => {}
+                synced => synced?,
+            }
         }
         Ok(OsDisk { root: root.to_owned() })
     }
@@ -219,6 +234,15 @@ impl DiskFile for OsFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    fn allocate(&self, bytes: u64) -> io::Result<()> {
+        match crate::platform::allocate(&self.0, bytes) {
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                self.preallocate(self.bytes()?, bytes)
+            }
+            allocated => allocated,
+        }
     }
 
     fn evict(&self, offset: u64, bytes: u64) {

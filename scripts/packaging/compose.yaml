@@ -11,9 +11,9 @@ x-node: &node
     EVERLOG__BOOTSTRAP_EXPECT: "3"
     EVERLOG__DATA_DIR: /var/lib/everlog/data
     EVERLOG__INSECURE: "true"
-    EVERLOG__API__LISTEN: 0.0.0.0:7233
-    EVERLOG__PEER__LISTEN: 0.0.0.0:7333
-    EVERLOG__UI__LISTEN: 0.0.0.0:8233
+    EVERLOG__API__LISTEN: "[::]:7233"
+    EVERLOG__PEER__LISTEN: "[::]:7333"
+    EVERLOG__UI__LISTEN: "[::]:8233"
   healthcheck:
     test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:7433/readyz"]
     interval: 2s

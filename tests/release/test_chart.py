@@ -48,7 +48,7 @@ VALUES = {
         backup: {target: "gs://bucket/everlog", spoolVolume: {emptyDir: {sizeLimit: 50Gi}}}
         monitoring: {serviceMonitor: true, alerts: true, dashboard: true, labels: {team: a}}
         config: encryption.key_file = "/keys/keys"
-        env: {EVERLOG__API__LISTEN: "[::]:7233"}
+        env: {EVERLOG__API__LISTEN: "0.0.0.0:7233"}
         envFrom: [{secretRef: {name: login}}]
         extraVolumes: [{name: keys, secret: {secretName: keys}}]
         extraVolumeMounts: [{name: keys, mountPath: /keys}]

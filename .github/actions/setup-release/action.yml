@@ -8,7 +8,8 @@ runs:
       run: |
         sudo apt-get update
         sudo apt-get install --yes --no-install-recommends \
-          bubblewrap buildah busybox-static haproxy iproute2 musl-tools podman prometheus ruby systemd-container
+          bubblewrap buildah busybox-static dnsmasq-base haproxy iproute2 musl-tools nginx-light podman prometheus \
+          ruby systemd-container
         # The tests start their own.
-        sudo systemctl stop haproxy prometheus
+        sudo systemctl stop haproxy nginx prometheus
         chromium --version

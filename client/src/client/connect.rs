@@ -100,7 +100,7 @@ impl Connect {
             interceptors: Interceptors::default(),
             headers: Vec::new(),
             tls: Tls::default(),
-            transport: Arc::new(Endpoint::connect_lazy),
+            transport: super::tcp::transport(),
             lazy: false,
             bad_profile: None,
             needs_codec: false,

@@ -7,8 +7,8 @@
 
 use std::error::Error as _;
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use everlog_proto::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
@@ -28,11 +28,13 @@ use crate::interceptor::Interceptors;
 use crate::retry::Backoff;
 use crate::{SDK_NAME, SDK_VERSION};
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// HTTP/2 keepalive: a peer is considered dead after the interval plus the timeout without a
 /// response.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection is replaced at most once in this time. The old one lives on until its polls end.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(4);
 /// Histories come in pages of up to 4 MiB, and one event may be as large again.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const FIRST_WAIT: Duration = Duration::from_millis(50);
@@ -91,8 +93,16 @@ pub(crate) type Transport = Arc<dyn Fn(&Endpoint) -> Channel + Send + Sync>;
 
 struct Node {
     address: String,
-    stub: Service,
-    operator: OperatorService,
+    endpoint: Endpoint,
+    headers: Headers,
+    transport: Transport,
+    connection: Mutex<Connection>,
+}
+
+struct Connection {
+    channel: Channel,
+    /// `None` for the first connection.
+    replaced_at: Option<Instant>,
 }
 
 /// The timeouts of a call: per attempt and in total.
@@ -136,11 +146,6 @@ impl Route {
     pub(crate) fn new(at: usize) -> Self {
         Self { at: AtomicUsize::new(at) }
     }
-
-    /// Moves on to the next node.
-    pub(crate) fn advance(&self) {
-        self.at.fetch_add(1, Ordering::Relaxed);
-    }
 }
 
 impl Pool {
@@ -182,16 +187,26 @@ impl Pool {
 
     /// The stub of the currently preferred node.
     pub(crate) fn preferred_stub(&self) -> Service {
-        self.nodes[self.preferred.load(Ordering::Relaxed) % self.nodes.len()].stub.clone()
+        self.node(self.preferred.load(Ordering::Relaxed)).stub()
     }
 
     /// The stub of the node that `route` points to.
     pub(crate) fn stub(&self, route: &Route) -> Service {
-        self.nodes[route.at.load(Ordering::Relaxed) % self.nodes.len()].stub.clone()
+        self.node(route.at.load(Ordering::Relaxed)).stub()
+    }
+
+    /// Moves `route` on to the next node, after a call that has failed with `status`.
+    pub(crate) fn fail_over(&self, route: &Route, status: &Status) {
+        self.node(route.at.fetch_add(1, Ordering::Relaxed)).note_failure(status);
     }
 
     pub(crate) fn preferred_operator(&self) -> OperatorService {
-        self.nodes[self.preferred.load(Ordering::Relaxed) % self.nodes.len()].operator.clone()
+        let node = self.node(self.preferred.load(Ordering::Relaxed));
+        OperatorServiceClient::with_interceptor(node.channel(), node.headers.clone())
+    }
+
+    fn node(&self, index: usize) -> &Node {
+        &self.nodes[index % self.nodes.len()]
     }
 
     /// Sends a request, retrying until it succeeds, fails permanently or runs out of time.
@@ -224,7 +239,7 @@ impl Pool {
             };
 
             let preferred = self.preferred.load(Ordering::Relaxed);
-            let stub = self.nodes[preferred % self.nodes.len()].stub.clone();
+            let stub = self.node(preferred).stub();
             let mut request = Request::new(message.clone());
             request.set_timeout(attempt);
             let sent = Instant::now();
@@ -239,6 +254,7 @@ impl Pool {
                     if status.code() != Code::DeadlineExceeded
                         || sent.elapsed() < attempt.mul_f64(0.99) =>
                 {
+                    self.node(preferred).note_failure(&status);
                     status
                 }
                 // The server has the same deadline, by a clock that may run slightly faster.
@@ -347,11 +363,41 @@ impl Node {
         let endpoint =
             if url.starts_with("https://") { secure(endpoint, tls, bad)? } else { endpoint };
 
-        let channel = transport(&endpoint);
-        let operator = OperatorServiceClient::with_interceptor(channel.clone(), headers.clone());
-        let stub = WorkflowServiceClient::with_interceptor(channel, headers)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(Self { address, stub, operator })
+        let connection =
+            Mutex::new(Connection { channel: transport(&endpoint), replaced_at: None });
+        Ok(Self { address, endpoint, headers, transport: transport.clone(), connection })
+    }
+
+    fn connection(&self) -> MutexGuard<'_, Connection> {
+        self.connection.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn channel(&self) -> Channel {
+        self.connection().channel.clone()
+    }
+
+    fn stub(&self) -> Service {
+        WorkflowServiceClient::with_interceptor(self.channel(), self.headers.clone())
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    /// Replaces the connection if its party has answered that it does not serve the API, now or at
+    /// all. The address may lead to another one by now.
+    ///
+    /// A channel that is broken reconnects on its own. One that is still connecting is kept, since
+    /// its lookup may only be slow.
+    fn note_failure(&self, status: &Status) {
+        use Code::{Internal, Unavailable, Unimplemented, Unknown};
+
+        let is_suspect = status.source().is_none()
+            && matches!(status.code(), Unavailable | Unimplemented | Unknown | Internal);
+
+        let mut connection = self.connection();
+        if is_suspect && connection.replaced_at.is_none_or(|at| at.elapsed() >= RECONNECT_INTERVAL)
+        {
+            let channel = (self.transport)(&self.endpoint);
+            *connection = Connection { channel, replaced_at: Some(Instant::now()) };
+        }
     }
 }
 
@@ -373,7 +419,7 @@ fn secure(
     if let Some(domain) = &tls.domain {
         config = config.domain_name(domain);
     }
-    endpoint.tls_config(config).map_err(|error| bad(error.to_string()))
+    endpoint.tls_config(config.timeout(CONNECT_TIMEOUT)).map_err(|error| bad(error.to_string()))
 }
 
 #[cfg(not(feature = "tls"))]
@@ -474,6 +520,29 @@ mod tests {
             rpc!(pool, Plan::long_poll(), get_system_info, request).unwrap_err();
             assert!(started.elapsed().as_secs().abs_diff(expected) <= 2, "{:?}", started.elapsed());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_connection_whose_party_does_not_serve_the_api_is_replaced() {
+        let channels = Arc::new(AtomicUsize::new(0));
+        let counted = channels.clone();
+        let transport: Transport = Arc::new(move |endpoint| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            endpoint.connect_lazy()
+        });
+        let headers = Headers::new("default", &[]).unwrap();
+        let node = Node::new("node:7233".into(), headers, &Tls::default(), &transport).unwrap();
+        let channels_after = |status| {
+            node.note_failure(&status);
+            channels.load(Ordering::Relaxed)
+        };
+
+        assert_eq!(channels_after(Status::not_found("")), 1);
+        assert_eq!(channels_after(Status::from_error(std::io::Error::other("reset").into())), 1);
+        assert_eq!(channels_after(Status::unimplemented("")), 2);
+        assert_eq!(channels_after(Status::unavailable("")), 2, "not again so soon");
+        tokio::time::advance(RECONNECT_INTERVAL).await;
+        assert_eq!(channels_after(Status::unavailable("")), 3);
     }
 
     #[tokio::test]

@@ -200,7 +200,7 @@ async fn run<Task, Polled>(
         if status.code() == Code::ResourceExhausted {
             scaling.halve();
         }
-        route.advance();
+        shared.client.pool.fail_over(&route, &status);
 
         let queue = &shared.queue;
         let reason = crate::client::explain(&status);

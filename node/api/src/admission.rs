@@ -79,7 +79,7 @@ use self::{
 };
 use crate::{
     auth::Requirement,
-    backend::Backend,
+    backend::{Backend, DiskLevel},
     checks::{
         dynamic_config::{DynamicConfig, RateLimit},
         version::Client,
@@ -193,7 +193,13 @@ impl Admission {
         self.check_rates(namespace, class)?;
         validate()?;
 
-        if is_new_work && self.backend.node.is_low_on_disk() {
+        let starts_runs = is_new_work || request.children() > 0 || request.continues_as_new();
+        let has_space = match self.backend.node.disk_level() {
+            DiskLevel::Enough => true,
+            DiskLevel::Low => !starts_runs,
+            DiskLevel::Critical => !starts_runs && growth.is_negligible(call.message_bytes),
+        };
+        if !has_space {
             return Err(status::low_disk_space());
         }
 

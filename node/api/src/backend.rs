@@ -28,6 +28,7 @@ mod waits;
 mod workers;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use everlog_admission::AdmissionQueue;
 use everlog_common::time_skipping::TimeSkipping;
@@ -66,7 +67,21 @@ pub struct Backend {
     pub event_log: Arc<dyn EventLog>,
 }
 
+/// A call waits this long for its node to confirm the time.
+const TIME_TIMEOUT: Duration = Duration::from_secs(2);
+
 impl Backend {
+    /// Waits until this node knows the time, by which it dates calls and lets API keys expire.
+    pub(crate) async fn wait_for_time(&self) -> Result<(), Status> {
+        if self.node.is_time_confirmed() {
+            return Ok(());
+        }
+        let confirmed = Box::pin(tokio::time::timeout(TIME_TIMEOUT, self.node.time_confirmed()));
+        confirmed.await.map_err(|_| {
+            Status::unavailable("this node cannot confirm the time; see `everlog cluster status`")
+        })
+    }
+
     /// Creates the handles from one value that has all roles.
     pub fn new<N>(node: Arc<N>) -> Backend
     where
@@ -121,10 +136,29 @@ impl Backend {
     }
 }
 
+/// The free disk space of a node or a cluster. Later variants are worse.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskLevel {
+    #[default]
+    Enough,
+    /// Only the reserve is free. No run begins, whoever starts it, but open runs continue.
+    Low,
+    /// Half of the reserve is used up. Runs can only be closed and deleted.
+    Critical,
+}
+
 /// Clock, lifecycle and health of this node.
 #[tonic::async_trait]
 pub trait LocalNode: Send + Sync {
     fn now(&self) -> Time;
+
+    /// Whether [`now`](Self::now) can be relied on. A starting node compares its clock first.
+    fn is_time_confirmed(&self) -> bool {
+        true
+    }
+
+    /// Waits until the time is confirmed.
+    async fn time_confirmed(&self) {}
 
     /// Checks that a new cluster has its initial namespaces. The error names what is missing.
     fn check_initialized(&self) -> Result<(), Status> {
@@ -142,8 +176,8 @@ pub trait LocalNode: Send + Sync {
     /// The queue in which the calls of this node wait, together with its own work.
     fn admission_queue(&self) -> AdmissionQueue;
 
-    /// Returns whether disk space is so low that new work must be rejected.
-    fn is_low_on_disk(&self) -> bool;
+    /// The free disk space of the cluster.
+    fn disk_level(&self) -> DiskLevel;
 
     /// Returns whether this node is so close to its memory limit that new work must be rejected.
     fn is_low_on_memory(&self) -> bool;

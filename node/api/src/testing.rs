@@ -96,7 +96,7 @@ pub struct Fake {
     pub hangs: bool,
     /// Whether local calls run into their deadlines.
     pub is_slow: bool,
-    pub is_low_on_disk: bool,
+    pub disk_level: DiskLevel,
     pub is_low_on_memory: bool,
     /// The history of every run: one list of event ids per row.
     pub rows: Vec<Vec<i64>>,
@@ -128,7 +128,7 @@ impl Default for Fake {
             forward_timeouts: Mutex::default(),
             hangs: false,
             is_slow: false,
-            is_low_on_disk: false,
+            disk_level: DiskLevel::Enough,
             is_low_on_memory: false,
             rows: Vec::new(),
             task: None,
@@ -328,8 +328,8 @@ impl LocalNode for Fake {
         everlog_admission::AdmissionQueue::new(1)
     }
 
-    fn is_low_on_disk(&self) -> bool {
-        self.is_low_on_disk
+    fn disk_level(&self) -> DiskLevel {
+        self.disk_level
     }
 
     fn is_low_on_memory(&self) -> bool {

@@ -3,7 +3,6 @@
 mod options;
 
 use std::{
-    net::ToSocketAddrs as _,
     path::PathBuf,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::Duration,
@@ -13,7 +12,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use everlog_client::client::profile;
 use everlog_common::{config::Config, message_sizes::PEER_MESSAGE_BYTES_MAX};
-use everlog_server::tls;
+use everlog_server::http_client;
 use http_body_util::BodyExt as _;
 use prost::Message;
 use tokio::time::{self, Instant, sleep};
@@ -31,7 +30,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call is retried, unless the command runs indefinitely.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Long enough for an idle connection to expire, and short enough to recover within seconds.
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Args)]
 pub(super) struct Server {
@@ -74,7 +74,6 @@ impl Connection {
     /// Builds a client, which connects on its first call. `node` is the configuration of one of the
     /// servers.
     pub(super) fn client(self, node: Option<&Config>) -> Result<Client> {
-        tls::prepare();
         let config = self.resolve(node, std::env::vars_os().collect())?;
         let endpoint = |url: &String| {
             Endpoint::new(url, &config, node).with_context(|| format!("cannot connect to `{url}`"))
@@ -104,7 +103,7 @@ impl Endpoint {
         }
 
         let builder =
-            reqwest::Client::builder().http2_prior_knowledge().connect_timeout(CONNECT_TIMEOUT);
+            http_client::builder().http2_prior_knowledge().connect_timeout(CONNECT_TIMEOUT);
         let mut builder = builder.no_proxy().default_headers(headers);
 
         if let Some(authority) = &config.tls.authority {
@@ -132,10 +131,7 @@ impl Endpoint {
         if let Some(name) = &config.tls.domain {
             let host = origin.host().unwrap_or_default();
             let port = origin.port_u16().unwrap_or(443);
-            // A host that does not resolve fails when it is called, so that the others can be used.
-            let addresses: Vec<_> =
-                format!("{host}:{port}").to_socket_addrs().into_iter().flatten().collect();
-            builder = builder.resolve_to_addrs(name, &addresses);
+            builder = http_client::connect_to(builder, host);
             origin = format!("https://{name}:{port}").parse()?;
         }
 

@@ -54,7 +54,7 @@ enum Command {
     Status {
         /// Exclude a cluster health check, such as `expiry`, from the exit code. Can be repeated.
         #[arg(long, value_name = "CHECK", value_delimiter = ',')]
-        #[arg(value_parser = ["leaders", "replicas", "admission", "damage", "history", "settings", "expiry"])]
+        #[arg(value_parser = ["leaders", "replicas", "admission", "damage", "history", "settings", "expiry", "time"])]
         ignore: Vec<String>,
     },
     /// List the members with their addresses and states.

@@ -20,7 +20,10 @@ use tracing_subscriber::{
 };
 
 use everlog_api::checks::dynamic_config::DynamicConfig;
-use everlog_common::config::{self, LogFormat};
+use everlog_common::{
+    config::{self, LogFormat},
+    metrics::Metrics,
+};
 
 /// A line is logged again once it has not occurred for this long.
 const DEDUP_WINDOW: Duration = Duration::from_secs(10);
@@ -98,11 +101,20 @@ pub(crate) fn finish_log() {
     WRITER.lock().unwrap_or_else(PoisonError::into_inner).take();
 }
 
+fn dropped_lines() -> Option<ErrorCounter> {
+    WRITER.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|it| it.1.clone())
+}
+
+/// Registers the counter of dropped lines.
+pub(super) fn report_metric(metrics: &Metrics) {
+    let Some(dropped) = dropped_lines() else { return };
+    let help = "Log lines that were dropped, because standard error is read too slowly";
+    metrics.add_counter("everlog_log_dropped_lines", help, move || dropped.dropped_lines() as u64);
+}
+
 /// Logs how many lines were dropped. Never returns.
 async fn report_dropped_lines() {
-    let writer =
-        WRITER.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|it| it.1.clone());
-    let Some(dropped) = writer else { return std::future::pending().await };
+    let Some(dropped) = dropped_lines() else { return std::future::pending().await };
 
     let mut reported = 0;
     loop {

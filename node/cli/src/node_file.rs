@@ -1,7 +1,7 @@
 //! A node's configuration file as the source of addresses for commands.
 
 use std::{
-    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    net::{Ipv4Addr, SocketAddr},
     path::Path,
 };
 
@@ -22,15 +22,11 @@ pub(super) fn addresses(config: &Config, port: fn(Member) -> String) -> Vec<Stri
     members.into_iter().map(port).map(dialable).collect()
 }
 
-/// Replaces a wildcard address with loopback.
+/// Replaces a wildcard address with loopback. That of IPv4 serves for `[::]` too, and exists on
+/// machines that use only one of the two families.
 fn dialable(address: String) -> String {
-    match address.parse() {
-        Ok(SocketAddr::V4(it)) if it.ip().is_unspecified() => {
-            format!("{}:{}", Ipv4Addr::LOCALHOST, it.port())
-        }
-        Ok(SocketAddr::V6(it)) if it.ip().is_unspecified() => {
-            format!("[{}]:{}", Ipv6Addr::LOCALHOST, it.port())
-        }
+    match address.parse::<SocketAddr>() {
+        Ok(it) if it.ip().is_unspecified() => format!("{}:{}", Ipv4Addr::LOCALHOST, it.port()),
         _ => address,
     }
 }

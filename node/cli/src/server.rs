@@ -22,6 +22,8 @@ use super::{Layers, reload::Hangups, start_log};
 const RESTART_AFTER: Duration = Duration::from_millis(500);
 /// Timeout for exporting the last spans.
 const TRACES_TIMEOUT: Duration = Duration::from_millis(500);
+/// systemd's watchdog is notified this many times within its timeout.
+const WATCHDOG_DIVISOR: u32 = 4;
 /// glibc's limit on the arenas of its allocator.
 const ARENAS_VARIABLE: &str = "MALLOC_ARENA_MAX";
 const BYTES_PER_ARENA: u64 = 256 << 20;
@@ -121,6 +123,7 @@ pub(super) fn serve(
     }
     hangups.reload(&runtime, config.clone(), move || node.load());
 
+    runtime.spawn(feed_watchdog());
     let outcome = runtime.block_on(async move {
         let stop = async {
             stop.await;
@@ -136,21 +139,21 @@ pub(super) fn serve(
         let mut stop = std::pin::pin!(stop);
         tokio::select! {
             biased;
-            joined = join::join(&config, Arc::new(OsNetwork)) => joined?,
+            joined = join::join(&config, Arc::new(OsNetwork::default())) => joined?,
             () = &mut stop => return Ok(()),
         }
-        run_node(join::with_assigned_id(config)?, application, stop).await
+        run_node(join::with_assigned_id(config)?, application.with_restarts(), stop).await
     });
 
     // Do not wait for tasks that are blocked on a hung disk.
     runtime.shutdown_background();
-    match outcome {
-        Err(error) if error.is::<lifecycle::NeedsRepair>() => Err(restart(error)),
-        Err(error) if matches!(error.downcast_ref(), Some(groups::Error::Superseded)) => {
-            Err(restart(error))
-        }
-        outcome => outcome,
-    }
+    outcome.map_err(|error| if needs_restart(&error) { restart(error) } else { error })
+}
+
+fn needs_restart(error: &anyhow::Error) -> bool {
+    error.is::<lifecycle::NeedsRepair>()
+        || matches!(error.downcast_ref(), Some(groups::Error::Superseded))
+        || matches!(error.downcast_ref(), Some(lifecycle::ExitError::ClockRolledBack { .. }))
 }
 
 /// Re-executes this process with the same arguments, so that a repair needs no supervisor. Returns
@@ -205,6 +208,7 @@ pub(crate) async fn run_node(
             data = %node.config.data_dir.display(),
             "node started"
         );
+        super::log::report_metric(&node.metrics);
         // Do not wait for readiness: it depends on other nodes, which may be started after this
         // one.
         notify_systemd(NotifyState::Ready);
@@ -223,6 +227,18 @@ pub(crate) async fn run_node(
     outcome?;
     tracing::info!("node stopped");
     Ok(())
+}
+
+/// Shows systemd's watchdog, if there is one, that the runtime still runs tasks.
+async fn feed_watchdog() {
+    let mut timeout_micros = 0;
+    if !sd_notify::watchdog_enabled(false, &mut timeout_micros) {
+        return;
+    }
+    loop {
+        notify_systemd(NotifyState::Watchdog);
+        tokio::time::sleep(Duration::from_micros(timeout_micros) / WATCHDOG_DIVISOR).await;
+    }
 }
 
 /// Has no effect unless systemd has started the process.

@@ -201,6 +201,9 @@ pub struct Store {
     /// New work is rejected when too many nodes have less free space than this, or than a tenth of
     /// a small disk. 0 disables it.
     pub free_bytes_min: u64,
+    /// The size of the file that is released when the disk is full, so that the node can still
+    /// delete workflows. At most a tenth of the disk. 0 disables it.
+    pub ballast_bytes: u64,
     /// The scrub verifies every stored byte at least once in this time.
     pub scrub_seconds: u64,
     /// Deleted and expired data leaves every file of the store within this time.
@@ -339,6 +342,7 @@ impl Default for Store {
             checkpoint_seconds: checkpoint.every.as_secs(),
             cache_bytes,
             free_bytes_min: 1 << 30,
+            ballast_bytes: 256 << 20,
             scrub_seconds: scrub_period.as_secs(),
             erase_seconds: 86_400,
             truncate_damaged_tail: false,

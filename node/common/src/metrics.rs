@@ -164,6 +164,19 @@ impl Metrics {
         metric
     }
 
+    /// Registers a counter whose total is kept elsewhere.
+    pub fn add_counter(
+        &self,
+        name: &str,
+        help: &str,
+        total: impl Fn() -> u64 + Send + Sync + 'static,
+    ) {
+        let counter = self.add(name, help, <Counter>::default());
+        self.on_scrape(move || {
+            counter.inc_by(total().saturating_sub(counter.get()));
+        });
+    }
+
     /// Like [`Metrics::add`], for a metric to which Temporal gives these constant labels.
     pub fn add_labeled<M: Metric + Clone>(
         &self,

@@ -3,9 +3,13 @@
 //! [`OsNetwork`] is TCP. Embedded nodes and tests use the network in [`memory`], which also runs on
 //! paused time.
 
-use std::{io, net::SocketAddr, time::Duration};
+use std::{
+    io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
 
-use futures::future::BoxFuture;
+use futures::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -14,6 +18,9 @@ use tokio::{
 };
 
 pub mod memory;
+mod resolver;
+
+pub use resolver::Resolver;
 
 /// Maximum number of connections that wait to be accepted.
 const BACKLOG: u32 = 1_024;
@@ -21,6 +28,9 @@ const BACKLOG: u32 = 1_024;
 /// between probes.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// The next address of a name is tried if the earlier ones have not answered within this time
+/// (Happy Eyeballs, RFC 8305).
+const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(200);
 
 /// A connection, encrypted or not.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -29,6 +39,12 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// A host's access to the network.
 pub trait Network: Send + Sync + 'static {
+    /// Looks up a host ahead of [`connect`](Self::connect), so that the two can have different
+    /// timeouts. The lookup goes on if the future is dropped.
+    fn look_up<'a>(&'a self, _host: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async {})
+    }
+
     /// Opens a connection. Fails with `ConnectionRefused` if the host is up and no process listens
     /// on the port.
     fn connect<'a>(
@@ -66,28 +82,72 @@ pub trait Socket: Stream {
 }
 
 /// TCP, with Nagle's algorithm disabled.
-#[derive(Clone, Copy, Debug)]
-pub struct OsNetwork;
+#[derive(Clone, Default)]
+pub struct OsNetwork {
+    resolver: Resolver,
+}
 
-#[expect(clippy::disallowed_methods, reason = "this is the seam")]
 impl Network for OsNetwork {
+    fn look_up<'a>(&'a self, host: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(self.resolver.prepare(host))
+    }
+
     fn connect<'a>(
         &'a self,
         host: &'a str,
         port: u16,
     ) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
-            let socket = TcpStream::connect((host, port)).await?;
+            let mut addresses = self.resolver.resolve(host).await?;
+            addresses.iter_mut().for_each(|address| address.set_port(port));
+
+            let socket = connect_to_any(addresses).await?;
             socket.set_nodelay(true)?;
             Ok(Box::new(socket) as Box<dyn Socket>)
         })
     }
 
+    /// The address `[::]` stands for all addresses, of IPv6 and IPv4, or of the one that the machine
+    /// has.
+    #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn BoundPort>> {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
+        let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
+        if is_any && socket.is_err() {
+            return self.bind((Ipv4Addr::UNSPECIFIED, address.port()).into());
+        }
+
+        let socket = socket?;
+        if is_any {
+            SockRef::from(&socket).set_only_v6(false)?;
+        }
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         Ok(Box::new(OsPort { address: socket.local_addr()?, socket }))
+    }
+}
+
+/// Returns the first connection that succeeds, or else the error of the last attempt to fail.
+#[expect(clippy::disallowed_methods, reason = "this is the seam")]
+async fn connect_to_any(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    let connect = async |address: SocketAddr| {
+        let connected = TcpStream::connect(address).await;
+        connected.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
+    };
+
+    let mut untried = addresses.into_iter();
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.extend(untried.next().map(connect));
+        tokio::select! {
+            outcome = attempts.next() => {
+                let outcome = outcome.expect("a name has an address");
+                if outcome.is_ok() || (attempts.is_empty() && untried.len() == 0) {
+                    return outcome;
+                }
+            }
+            () = tokio::time::sleep(NEXT_ADDRESS_AFTER), if untried.len() > 0 => {}
+        }
     }
 }
 
@@ -115,6 +175,9 @@ impl Listener for TcpListener {
             // These fail only on a connection that is already closed, which the first read reports.
             let _ = socket.set_nodelay(true);
             let _ = SockRef::from(&socket).set_tcp_keepalive(&keepalive);
+
+            // On a port of both families, an IPv4 caller has an IPv6 address that embeds its own.
+            let from = SocketAddr::new(from.ip().to_canonical(), from.port());
             Ok((Box::new(socket) as Box<dyn Socket>, from))
         })
     }
@@ -137,5 +200,25 @@ impl Socket for TcpStream {
         let _entered = runtime.enter();
         *self = TcpStream::from_std(duplicate.into())?;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_port_for_all_addresses_is_reached_at_a_later_address_over_ipv4() {
+        let port = OsNetwork::default().bind((Ipv6Addr::UNSPECIFIED, 0).into()).unwrap();
+        let open = SocketAddr::from((Ipv4Addr::LOCALHOST, port.address().port()));
+        let closed = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
+        let mut listener = port.listen().unwrap();
+
+        let connection = connect_to_any(vec![closed, open]).await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().1, connection.local_addr().unwrap());
+
+        let error = connect_to_any(vec![closed]).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
+        assert!(error.to_string().starts_with("127.0.0.1:1: "), "{error}");
     }
 }

@@ -1,7 +1,7 @@
 //! TLS as listeners and dialers see it. `everlog-server` implements it, so an embedded node links
 //! no TLS library.
 
-use std::{io, sync::Arc};
+use std::{io, ops::Range, sync::Arc};
 
 use everlog_types::time::Time;
 
@@ -13,9 +13,9 @@ pub trait Tls: Send + Sync {
     /// Whether connections without TLS are rejected.
     fn is_required(&self) -> bool;
 
-    /// Returns the earliest expiry in the certificate chain in use, and the earliest among the
+    /// Returns the validity period that ends first in the certificate chain in use, and among the
     /// certificate authorities.
-    fn expires(&self) -> [Option<Time>; 2];
+    fn validity(&self) -> [Option<Range<Time>>; 2];
 
     /// Performs the server's handshake. Also returns the names in the client's certificate.
     async fn accept(&self, socket: Box<dyn Socket>)

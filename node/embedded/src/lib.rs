@@ -178,6 +178,8 @@ impl Open {
             Config { data_dir: path.clone(), bootstrap_expect: 1, ..Config::default() };
         config.store.segment_bytes = SEGMENT_BYTES;
         config.store.log_bytes_max = LOG_BYTES_MAX;
+        // The disk belongs to the program.
+        config.store.ballast_bytes = 0;
         // These have a purpose only with several nodes.
         config.api.connection_age_seconds = 0;
         config.raft.consistency_check_ms = 0;

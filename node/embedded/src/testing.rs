@@ -81,6 +81,7 @@ impl TestCluster {
             config.raft.balance_ms = 0;
             config.store.segment_bytes = 1 << 20;
             config.store.free_bytes_min = 0;
+            config.store.ballast_bytes = 0;
             nodes.push(cluster.spawn(config)?);
         }
 

@@ -22,7 +22,7 @@ use everlog_raft_store::{
     threads,
 };
 use everlog_types::{feature_level::FEATURE_LEVEL, id::NodeId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 mod incarnation;
 mod loss;
@@ -36,6 +36,8 @@ pub const IDENTITY_FILE: &str = "identity.json";
 const USAGE_FILE: &str = "usage.bin";
 /// The time of the last erasure, as a decimal number.
 const ERASED_FILE: &str = "erased";
+/// A lower bound of the time, as JSON.
+pub const CLOCK_FILE: &str = "clock";
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "node.lock";
 /// The format version of everything in the directory. Until the first tagged release, each new
@@ -565,13 +567,20 @@ impl DataDir {
     /// The time at which the last complete erasure began, in seconds since the Unix epoch.
     /// `None` in a new directory.
     pub fn erased_seconds(&self) -> io::Result<Option<i64>> {
-        let Some(text) = self.read_if_exists(ERASED_FILE)? else { return Ok(None) };
-        let seconds = String::from_utf8_lossy(&text).parse();
-        seconds.map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+        self.read_json(ERASED_FILE)
     }
 
     pub fn save_erased_seconds(&self, seconds: i64) -> io::Result<()> {
         replace_file(&*self.disk, ERASED_FILE, seconds.to_string().as_bytes())
+    }
+
+    /// The node's record of the time that has passed. `None` in a new directory.
+    pub fn clock<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
+        self.read_json(CLOCK_FILE)
+    }
+
+    pub fn save_clock(&self, record: &impl Serialize) -> io::Result<()> {
+        replace_file(&*self.disk, CLOCK_FILE, &serde_json::to_vec(record)?)
     }
 
     /// Returns the total size of the store's files in bytes.
@@ -619,6 +628,12 @@ impl DataDir {
         self.change(|identity| {
             identity.other_incarnations.insert(node, incarnation.clone());
         })
+    }
+
+    fn read_json<T: DeserializeOwned>(&self, name: &str) -> io::Result<Option<T>> {
+        let Some(text) = self.read_if_exists(name)? else { return Ok(None) };
+        serde_json::from_slice(&text)
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
     fn read_if_exists(&self, name: &str) -> io::Result<Option<Vec<u8>>> {

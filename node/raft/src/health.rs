@@ -72,6 +72,8 @@ pub enum Condition {
     ClockAhead(Duration),
     #[error("the clock of this machine is {0:.1?} behind those of the quorum")]
     ClockBehind(Duration),
+    #[error("the time is unknown: {why}")]
+    TimeUnknown { why: String },
     #[error("the disk hangs: {operation} has not returned for {DISK_HANGS_AFTER:?}")]
     DiskHangs { operation: String },
     #[error("the node is drained; undo that with `everlog cluster resume`")]

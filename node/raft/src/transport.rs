@@ -21,18 +21,16 @@ use std::{
 use bytes::Bytes;
 use everlog_common::{clock::Clock, metrics::Metrics, status::not_applied};
 use everlog_proto::cluster::{self as proto, raft_message::Body};
-use everlog_types::{
-    id::{NodeId, ShardId},
-    time::Time,
-};
+use everlog_types::id::{NodeId, ShardId};
 use futures::future::BoxFuture;
 use tokio::{
     runtime::Handle,
     sync::{Notify, watch},
 };
-use tonic::{Request, Response, Status, metadata::MetadataMap};
+use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
 
 use crate::data_dir::DataDir;
+use connection::Connection;
 use fencing::Fencing;
 
 mod connection;
@@ -253,7 +251,7 @@ pub enum Source {
 struct Peer {
     address: String,
     source: Source,
-    channel: tonic::transport::Channel,
+    connection: Connection,
     link: Link,
 }
 
@@ -355,14 +353,13 @@ impl Peers {
             }
         }
 
-        let channel = self.inner.dialer.channel(address)?;
-        let heartbeat_channel = {
-            // A channel connects on the runtime that creates it.
-            let _entered = self.inner.runtimes.heartbeat.enter();
-            self.inner.dialer.heartbeat_channel(address)?
-        };
-        let link = Link::start(&self.inner, node, channel.clone(), heartbeat_channel);
-        table.insert(node, Arc::new(Peer { address: address.to_owned(), source, channel, link }));
+        let Inner { dialer, runtimes, .. } = &*self.inner;
+        let connection = Connection::new(dialer.clone(), address, runtimes.main.clone())?;
+        let for_heartbeats =
+            Connection::new(dialer.for_heartbeats(), address, runtimes.heartbeat.clone())?;
+        let link = Link::start(&self.inner, node, connection.clone(), for_heartbeats);
+        table
+            .insert(node, Arc::new(Peer { address: address.to_owned(), source, connection, link }));
         Ok(())
     }
 
@@ -511,13 +508,15 @@ impl Peers {
         }
     }
 
-    /// Reads the system clock of another node.
-    pub async fn machine_time(&self, node: NodeId) -> Result<Time, Status> {
-        let mut client = connection::peer_client(self.peer(node)?.channel.clone());
+    /// Reads the clocks of another node.
+    pub async fn time(&self, node: NodeId) -> Result<proto::TimeReply, Status> {
+        let peer = self.peer(node)?;
+        let mut client = connection::peer_client(peer.connection.channel());
         let mut request = Request::new(proto::TimeRequest {});
         connection::address(&mut request, &self.inner.identity, node)?;
-        let answer = connection::within(TIME_TIMEOUT, client.time(request)).await?;
-        Ok(Time(answer.into_inner().unix_nanos))
+
+        let timeout = TIME_TIMEOUT + peer.link.grace();
+        Ok(connection::within(timeout, client.time(request)).await?.into_inner())
     }
 
     /// Requests the hashes of another node's latest writes.
@@ -526,7 +525,7 @@ impl Peers {
         node: NodeId,
         request: proto::SpanHashesRequest,
     ) -> Result<proto::SpanHashesReply, Status> {
-        let mut client = connection::peer_client(self.peer(node)?.channel.clone());
+        let mut client = connection::peer_client(self.peer(node)?.connection.channel());
         let mut request = Request::new(request);
         connection::address(&mut request, &self.inner.identity, node)?;
         let answer = connection::within(INTERNAL_TIMEOUT, client.span_hashes(request)).await?;
@@ -573,11 +572,25 @@ impl Peers {
     /// Requests a node's status. Fails if another node answers at its address.
     pub async fn status(&self, node: NodeId) -> Result<proto::StatusReply, Status> {
         let peer = self.peer(node)?;
-        let mut client = connection::admin_over(peer.channel.clone());
+        let mut client = connection::admin_over(peer.connection.channel());
         let timeout = STATUS_TIMEOUT + peer.link.grace();
-        let reply =
-            connection::within(timeout, client.status(proto::StatusRequest {})).await?.into_inner();
+        let reply = connection::within(timeout, client.status(proto::StatusRequest {})).await;
 
+        // The link checks its party too, but it does not connect before the bootstrap, or while
+        // this node is recovering.
+        let is_ours =
+            |id: &str| id.is_empty() || self.identity().cluster_id().is_none_or(|it| it == id);
+        let is_right_party = match &reply {
+            Ok(reply) => {
+                reply.get_ref().node_id == node.get() && is_ours(&reply.get_ref().cluster_id)
+            }
+            Err(status) => status.code() == Code::DeadlineExceeded && peer.link.is_up(),
+        };
+        if !is_right_party {
+            peer.connection.replace();
+        }
+
+        let reply = reply?.into_inner();
         if reply.node_id != node.get() {
             return Err(Status::failed_precondition(format!(
                 "{} is node {} and not node {node}",
@@ -600,7 +613,7 @@ impl Peers {
     /// Assigns the cluster id to a node that has none.
     pub async fn adopt(&self, node: NodeId, cluster_id: &str) -> Result<(), Status> {
         let peer = self.peer(node)?;
-        let mut client = connection::admin_over(peer.channel.clone());
+        let mut client = connection::admin_over(peer.connection.channel());
         let request = proto::AdoptRequest {
             cluster_id: cluster_id.to_owned(),
             from: self.inner.identity.node_id.get(),
@@ -620,7 +633,7 @@ impl Peers {
         );
 
         if let Ok(peer) = self.peer(node) {
-            let mut client = connection::admin_over(peer.channel.clone());
+            let mut client = connection::admin_over(peer.connection.channel());
             let notified = client.recover(proto::RecoverRequest { reason: why });
             if let Err(status) = connection::within(INTERNAL_TIMEOUT, notified).await {
                 tracing::warn!(node = node.get(), why = status.message(), "cannot notify the node");

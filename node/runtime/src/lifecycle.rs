@@ -7,7 +7,7 @@
 
 pub mod application;
 pub mod backend;
-pub mod clocks;
+mod clocks;
 pub mod expiry;
 pub mod extension;
 pub mod health;
@@ -30,7 +30,7 @@ use std::{
 use everlog_admission::AdmissionQueue;
 use everlog_common::clock;
 use everlog_common::{
-    clock::Clock,
+    clock::{Clock, Confidence},
     config::Config,
     metrics::{HealthChecks, Metrics},
     net::{Network, OsNetwork},
@@ -95,6 +95,8 @@ pub enum ExitError {
     LinkPanicked(NodeId),
     #[error("the heartbeat thread has panicked; see the log")]
     HeartbeatsPanicked,
+    #[error("the clocks have gone back by {by:.0?}; the node restarts to follow them")]
+    ClockRolledBack { by: Duration },
     #[error("the shutdown took longer than {STOP_TIMEOUT:?} and was aborted")]
     ShutdownTimeout,
 }
@@ -137,9 +139,20 @@ pub trait Application: Send + Sync + 'static {
         Clock::default()
     }
 
+    /// Whether that clock skips time. It is then shared, and is not compared with any other.
+    fn skips_time(&self) -> bool {
+        false
+    }
+
+    /// Whether the node is started again after [`ExitError::ClockRolledBack`]. Otherwise its time
+    /// falls back at half speed, however long that takes.
+    fn is_restarted(&self) -> bool {
+        false
+    }
+
     /// The network on which the node listens and dials its peers.
     fn network(&self) -> Arc<dyn Network> {
-        Arc::new(OsNetwork)
+        Arc::new(OsNetwork::default())
     }
 
     /// The memory that counts towards the node's limit.
@@ -212,7 +225,11 @@ async fn lifecycle(
     }
 
     // Claim the directory and the ports. Health checks respond from here on.
-    let startup = Startup::begin(config, application.clock())?;
+    let clock = application.clock();
+    if !application.skips_time() {
+        clock.limit_confidence(Confidence::Unset);
+    }
+    let startup = Startup::begin(config, clock)?;
     let config = &startup.config;
     let network = application.network();
     let ports = Ports::bind(config, &network)?;
@@ -249,6 +266,10 @@ async fn lifecycle(
     let mut tasks = node_tasks(&node, &coverage, bootstrap, recovery);
     tasks.add_monitor("stop signal", stop.map(Ok));
     tasks.add("memory", node.memory.watch(&node.metrics, || application.resident_bytes()));
+    if !application.skips_time() {
+        let synchronize = clocks::synchronize(&node, application.is_restarted());
+        tasks.add_monitor("clocks", synchronize.map(|error| Err(error.into())));
+    }
     tasks.adopt(services.tasks);
     servers.supervise(&mut tasks);
     let exit = tasks.run().await.map_err(|error| root_cause(&node, error));
@@ -273,7 +294,7 @@ fn node_tasks<'a>(
     bootstrap: Bootstrap,
     recovery: Recovery,
 ) -> Supervisor<'a> {
-    let Node { config, clock, metrics, dir, node_health, store, groups, peers, .. } = node;
+    let Node { config, metrics, dir, store, groups, peers, .. } = node;
     let mut tasks = Supervisor::default();
 
     tasks.add_monitor(
@@ -292,24 +313,7 @@ fn node_tasks<'a>(
     tasks.add("latency", latency::monitor(node));
     tasks.add(
         "disk space",
-        disk_space::watch(
-            node.disk_space.clone(),
-            config.data_dir.clone(),
-            config.store.free_bytes_min,
-            groups.clone(),
-            config.node_id,
-            metrics,
-        ),
-    );
-    tasks.add(
-        "clocks",
-        clocks::synchronize(
-            clock.clone(),
-            groups.clone(),
-            peers.clone(),
-            node_health.clone(),
-            metrics,
-        ),
+        disk_space::watch(node.disk_space.clone(), config.clone(), groups.clone(), metrics),
     );
 
     tasks.add("log repair", repair::watch_log(store));

@@ -1,5 +1,6 @@
 //! The node's store: opening and closing it, its encryption key, and monitoring it for faults.
 
+pub(crate) mod ballast;
 pub mod data_key;
 pub mod disk_space;
 
@@ -36,7 +37,8 @@ pub enum Error {
     Close(#[source] StoreError),
     #[error(
         "no space is left on the disk of the data directory {path}: {error}. No acknowledged \
-         write is lost; free some space and restart the node"
+         write is lost. Restart the node, and delete workflows; if it does not start, enlarge the \
+         disk"
     )]
     DiskFull { path: PathBuf, error: Arc<StoreError> },
     #[error(

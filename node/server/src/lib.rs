@@ -9,6 +9,7 @@ pub mod admin;
 pub mod config;
 mod extension;
 pub mod http;
+pub mod http_client;
 pub mod join;
 mod jwt;
 mod listener;

@@ -4,8 +4,8 @@
 //! origin, and each request has a timeout and a limit on its response size.
 
 use std::{
-    net::ToSocketAddrs as _,
-    sync::{Arc, LazyLock, OnceLock},
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -41,11 +41,11 @@ use everlog_runtime::{
 };
 use everlog_state::base::codec::Proto;
 use http::{HeaderMap, StatusCode};
-use reqwest::{Client, Url, dns, redirect::Policy};
+use reqwest::{Client, Url, redirect::Policy};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
-use crate::{tls, urls};
+use crate::{http_client, urls};
 
 /// The response to a callback carries at most the reason for a rejection.
 const CALLBACK_RESPONSE_BYTES_MAX: usize = 64 << 10;
@@ -54,17 +54,17 @@ const REASON_CHARS_MAX: usize = 500;
 const REDIRECTS_MAX: usize = 10;
 /// Idle connections that are pooled for each endpoint host.
 const IDLE_CONNECTIONS_MAX: usize = 8;
-/// Maximum concurrent DNS lookups. Each occupies one of the blocking threads, which also read the
-/// tables.
-const DNS_LOOKUPS_MAX: usize = 64;
-static DNS_LOOKUPS: LazyLock<PermitPool> =
-    LazyLock::new(|| PermitPool::new(DNS_LOOKUPS_MAX, DNS_LOOKUPS_MAX / 4));
+/// After a failure, requests to an origin bypass the pool until its connections have expired.
+const UNPOOLED_FOR: Duration = http_client::IDLE_TIMEOUT.saturating_mul(2);
 
 pub(crate) struct External {
     dynamic: Arc<DynamicConfig>,
-    /// By receiver, without and with TLS. Built lazily, since a machine may have no root
-    /// certificates.
+    /// Without and with a pool, each without and with TLS. Built lazily, since a machine may have no
+    /// root certificates.
     clients: [[OnceLock<Client>; 2]; 2],
+    /// The origins of endpoints whose pooled connections may lead to the wrong party, with the time
+    /// of the failure.
+    failures: Mutex<HashMap<String, Instant>>,
     /// Limits concurrent requests by origin, so that they cannot use up the file descriptors that
     /// the log needs.
     permits: PermitPool,
@@ -78,21 +78,6 @@ enum Receiver {
     Endpoint,
     /// An address pattern can match any number of hosts, so these connections are not pooled.
     Callback,
-}
-
-struct Resolver;
-
-impl dns::Resolve for Resolver {
-    fn resolve(&self, name: dns::Name) -> dns::Resolving {
-        Box::pin(async move {
-            let permit = DNS_LOOKUPS.acquire(name.as_str()).await;
-            let found = tokio::task::spawn_blocking(move || {
-                let _permit = permit;
-                (name.as_str(), 0).to_socket_addrs()
-            });
-            Ok(Box::new(found.await??) as dns::Addrs)
-        })
-    }
 }
 
 struct HttpResponse {
@@ -124,6 +109,7 @@ impl External {
         External {
             dynamic,
             clients: Default::default(),
+            failures: Mutex::default(),
             permits,
             namespaces: WeakMap::default(),
             capacity,
@@ -211,23 +197,22 @@ impl External {
         let fault = |error: reqwest::Error| {
             transient(format!("{:#}", anyhow::Error::from(error.without_url())))
         };
-        let client = self.client(receiver, url.scheme() == "https").map_err(fault)?;
+        let origin = url.origin().ascii_serialization();
+        let is_pooled = receiver == Receiver::Endpoint && !self.failures().contains_key(&origin);
+        let client = self.client(is_pooled, url.scheme() == "https").map_err(fault)?;
 
         let until = Instant::now() + within;
-        let permit =
-            timeout(within / 4, self.acquire(namespace, &url.origin().ascii_serialization())).await;
+        let permit = timeout(within / 4, self.acquire(namespace, &origin)).await;
         let _permit =
             permit.map_err(|_| transient("too many requests to external servers are in flight"))?;
 
         let within = until - Instant::now();
-        let mut response = client
-            .post(url)
-            .headers(headers)
-            .body(body)
-            .timeout(within)
-            .send()
-            .await
-            .map_err(fault)?;
+        let response = client.post(url).headers(headers).body(body).timeout(within).send().await;
+        if is_pooled && !response.as_ref().is_ok_and(|it| it.status().is_success()) {
+            self.failures().insert(origin, Instant::now());
+        }
+
+        let mut response = response.map_err(fault)?;
         let headers = std::mem::take(response.headers_mut());
         let mut reply = HttpResponse {
             status: response.status(),
@@ -254,19 +239,24 @@ impl External {
         Ok(reply)
     }
 
-    fn client(&self, receiver: Receiver, has_tls: bool) -> reqwest::Result<&Client> {
-        let cell = &self.clients[receiver as usize][usize::from(has_tls)];
+    /// The recent failures.
+    fn failures(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
+        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        failures.retain(|_, at| at.elapsed() < UNPOOLED_FOR);
+        failures
+    }
+
+    fn client(&self, is_pooled: bool, has_tls: bool) -> reqwest::Result<&Client> {
+        let cell = &self.clients[usize::from(is_pooled)][usize::from(has_tls)];
         if let Some(client) = cell.get() {
             return Ok(client);
         }
 
-        tls::prepare();
-        let builder = Client::builder().user_agent(USER_AGENT).redirect(same_origin_redirects());
-        let idle_max = if receiver == Receiver::Endpoint { IDLE_CONNECTIONS_MAX } else { 0 };
-        let builder = builder
-            .pool_max_idle_per_host(idle_max)
-            .connect_timeout(REQUEST_TIMEOUT)
-            .dns_resolver(Arc::new(Resolver));
+        let builder = http_client::builder()
+            .user_agent(USER_AGENT)
+            .redirect(same_origin_redirects())
+            .pool_max_idle_per_host(if is_pooled { IDLE_CONNECTIONS_MAX } else { 0 })
+            .connect_timeout(REQUEST_TIMEOUT);
         let client =
             if has_tls { builder } else { builder.no_proxy().tls_certs_only([]) }.build()?;
         Ok(cell.get_or_init(|| client))

@@ -4,6 +4,7 @@ mod names;
 
 use std::{
     io,
+    ops::Range,
     path::Path,
     sync::{
         Arc, Mutex, MutexGuard, Once, PoisonError,
@@ -53,7 +54,7 @@ struct Sides {
 
 struct Loaded {
     sides: Arc<Sides>,
-    expires: [Option<Time>; 2],
+    validity: [Option<Range<Time>>; 2],
     /// Certificate, key and certificate authority as last read, and the time of that read.
     files: [Vec<u8>; 3],
     read: Instant,
@@ -78,23 +79,6 @@ pub fn prepare() {
     static ONCE: Once = Once::new();
     // This fails if the program has installed its own.
     ONCE.call_once(|| drop(provider().install_default()));
-}
-
-/// Returns an HTTP client for an identity provider. Fails unless the URL is HTTPS or on the
-/// loopback interface.
-pub fn client_for(url: &str, timeout: Duration) -> Result<reqwest::Client> {
-    prepare();
-    let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is not a URL"))?;
-    let client = reqwest::Client::builder().timeout(timeout);
-    if url.scheme() == "https" {
-        return Ok(client.https_only(true).build()?);
-    }
-
-    ensure!(
-        matches!(url.host_str(), Some("localhost" | "127.0.0.1" | "[::1]")),
-        "{url} is on another machine, and needs https"
-    );
-    Ok(client.no_proxy().tls_certs_only([]).build()?)
 }
 
 /// Loads the files of all ports.
@@ -126,7 +110,7 @@ pub fn endpoint(
         protocol,
         loaded: Mutex::new(Loaded {
             sides,
-            expires: expires(&files),
+            validity: validity(&files),
             files,
             read: Instant::now(),
             reloads: 0,
@@ -149,8 +133,8 @@ impl Tls for ReloadingTls {
         self.config.mode == Mode::Required
     }
 
-    fn expires(&self) -> [Option<Time>; 2] {
-        self.loaded().expires
+    fn validity(&self) -> [Option<Range<Time>>; 2] {
+        self.loaded().validity.clone()
     }
 
     async fn accept(
@@ -201,7 +185,7 @@ impl ReloadingTls {
                 match load(&self.config, &files, self.protocol) {
                     Ok(sides) => {
                         loaded.sides = sides;
-                        loaded.expires = expires(&files);
+                        loaded.validity = validity(&files);
                     }
                     Err(error) => {
                         tracing::warn!(%path, "cannot load the changed TLS files; the old ones stay in use: {error:#}")
@@ -292,11 +276,13 @@ fn check_algorithms(certificate: &CertificateDer<'_>) -> Result<()> {
     Ok(())
 }
 
-fn expires([certificate, _, authority]: &[Vec<u8>; 3]) -> [Option<Time>; 2] {
-    let not_after = |certificate: CertificateDer<'_>| {
+fn validity([certificate, _, authority]: &[Vec<u8>; 3]) -> [Option<Range<Time>>; 2] {
+    let time = |at: x509_parser::time::ASN1Time| Time(at.timestamp().saturating_mul(1_000_000_000));
+    let period = |certificate: CertificateDer<'_>| {
         let (_, certificate) = x509_parser::parse_x509_certificate(&certificate).ok()?;
-        Some(Time(certificate.validity().not_after.timestamp().saturating_mul(1_000_000_000)))
+        Some(time(certificate.validity().not_before)..time(certificate.validity().not_after))
     };
-    [certificate, authority]
-        .map(|file| CertificateDer::pem_slice_iter(file).flatten().filter_map(not_after).min())
+    [certificate, authority].map(|file| {
+        CertificateDer::pem_slice_iter(file).flatten().filter_map(period).min_by_key(|it| it.end)
+    })
 }

@@ -73,6 +73,8 @@ mutants! {
     HeartbeatsShareThreads "heartbeats_share_threads" "heartbeats wait for the threads that serve callers",
     UndeliveredTaskDropped "undelivered_task_dropped" "a task whose response is lost stays started until it times out",
     DispatchWithoutQuorum "dispatch_without_quorum" "a leader that has lost its quorum hands out its whole backlog",
+    EarliestClockGuessed "earliest_clock_guessed" "nodes whose clocks disagree use the earliest",
+    WrongNodeKept "wrong_node_kept" "a connection that has reached the wrong node stays in use",
     ;
     /// The mutants whose damage a node must limit to one entity.
     CONTAINED_MUTANTS:

@@ -27,6 +27,12 @@ pub(crate) fn read_cached(file: &File, offset: u64, buffer: &mut [u8]) -> bool {
         == Ok(bytes)
 }
 
+/// Allocates the blocks of a file's first `bytes` without writing them. Fails with `Unsupported` on
+/// a file system that cannot.
+pub(crate) fn allocate(file: &File, bytes: u64) -> std::io::Result<()> {
+    Ok(rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes)?)
+}
+
 /// Advises the system to drop a range from its page cache. Without a length, the range is the rest
 /// of the file.
 pub(crate) fn evict(file: &File, offset: u64, bytes: Option<NonZeroU64>) {

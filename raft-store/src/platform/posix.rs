@@ -17,6 +17,10 @@ pub(crate) fn read_cached(_: &File, _offset: u64, _: &mut [u8]) -> bool {
     false
 }
 
+pub(crate) fn allocate(_file: &File, _bytes: u64) -> std::io::Result<()> {
+    Err(std::io::ErrorKind::Unsupported.into())
+}
+
 pub(crate) fn evict(_: &File, _offset: u64, _bytes: Option<NonZeroU64>) {}
 
 pub(crate) fn creation_time(path: &Path) -> Option<Duration> {

@@ -27,6 +27,9 @@ use crate::{
 
 /// Retry interval on a full disk.
 const RETRY_EVERY: Duration = Duration::from_secs(1);
+/// A segment takes at most the free space divided by this, unless it is small. The rest is for
+/// checkpoints, without which no segment becomes obsolete.
+const FREE_SPACE_DIVISOR: u64 = 8;
 
 pub(crate) struct Preallocator {
     state: Mutex<State>,
@@ -211,7 +214,8 @@ fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -
     let spare = state.spare.take();
     drop(state);
 
-    let bytes = if number == 1 { segment_bytes.min(SMALL_SEGMENT_BYTES) } else { segment_bytes };
+    let affordable = if number == 1 { 0 } else { disk.free_bytes() / FREE_SPACE_DIVISOR };
+    let bytes = segment_bytes.min(affordable.max(SMALL_SEGMENT_BYTES));
     let made = segment::create(disk, number, bytes, spare);
 
     let mut state = preallocator.lock();

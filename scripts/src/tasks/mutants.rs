@@ -42,6 +42,8 @@ const NODE_PLANS: &[(&str, &[&str])] = &[
     ("heartbeats_share_threads", &["3 nodes", "BusyNode"]),
     ("undelivered_task_dropped", &["3 nodes", "Backlog"]),
     ("dispatch_without_quorum", &["3 nodes", "Backlog"]),
+    ("earliest_clock_guessed", &["3 nodes", "BootWithWrongClock(-2592000000)"]),
+    ("wrong_node_kept", &["3 nodes", "SwappedAddresses"]),
 ];
 
 const STORE_MUTANTS: &str = "raft-store/src/mutant.rs";

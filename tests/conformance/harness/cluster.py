@@ -22,7 +22,12 @@ STOP_SECONDS_MAX = 30
 LOG_LINES_SHOWN = 10
 # Random, so that suites that start at the same time do not compete for the same ports.
 FIRST_PORT = random.randrange(20000, 30000)
-SETTINGS = ("raft.shards=2", "store.segment_bytes=8388608", "store.batch_bytes_max=4194304")
+SETTINGS = (
+    "raft.shards=2",
+    "store.segment_bytes=8388608",
+    "store.batch_bytes_max=4194304",
+    "store.ballast_bytes=8388608",
+)
 
 
 def until(probe, expected, what):
@@ -167,6 +172,8 @@ class Node:
         self.settings += self.listen_settings()
         self.env = {}
         self.on_host = contextlib.nullcontext
+        # A command that executes the node.
+        self.launcher = []
 
     def listen_settings(self):
         return [f"{port}.listen={getattr(self, port)}" for port in ("api", "peer", "metrics")]
@@ -181,7 +188,7 @@ class Node:
         return ["--data-dir", self.data, *(f"--set={it}" for it in self.settings)]
 
     def start(self):
-        command = (self.cluster.binary, "server", *self.options())
+        command = (*self.launcher, self.cluster.binary, "server", *self.options())
         with self.on_host():
             self.process = self.cluster.spawn(self.name, *command, env=self.env)
 

@@ -117,12 +117,12 @@ def test_disks_fill(t):
     until(lambda: shutil.disk_usage(disk).total, DISK_BYTES, "the small disk")
     for node in t.nodes:
         node.data = disk / node.name
-    watch, ballast = Prometheus(t), disk / "ballast"
+    watch, filler = Prometheus(t), disk / "filler"
     for percent_free, alerts in (15, ["DiskFilling"]), (5, ["DiskFilling", "RejectingNewWork"]):
-        with ballast.open("ab") as file:
+        with filler.open("ab") as file:
             file.write(bytes(shutil.disk_usage(disk).free - DISK_BYTES * percent_free // 100))
         watch.until_alerts(*alerts)
-    ballast.unlink()
+    filler.unlink()
     watch.until_alerts()
 
 

@@ -10,7 +10,7 @@ BACKUP = "everlog_backup_last_success_timestamp_seconds"
 AGE, UNPOLLED = "approximate_backlog_age_seconds", "everlog_backlog_without_workers"
 ERRORS, CLOCK = 'service_errors service_name="frontend"', 'everlog_node_unhealthy kind="clock"'
 OLD, NEW = 'everlog_build_info version="1"', 'everlog_build_info version="2"'
-EXPIRY = 'everlog_expiry_timestamp_seconds kind="certificate"'
+EXPIRY, TIME = (f'everlog_cluster_check_failing check="{name}"' for name in ("expiry", "time"))
 LOST_ACTIONS = "schedule_action_errors", "schedule_missed_catchup_window", "schedule_buffer_overruns"
 DELIVERED, RETRIED = (f'callback_invocation_events outcome="{it}"' for it in ("success", "retryable_error"))
 LEADERS, REPLICAS = (f'everlog_cluster_check_failing check="{name}"' for name in ("leaders", "replicas"))
@@ -30,7 +30,8 @@ HEALTHY = {
     **{check(name): 0 for name in CHECKS},
     LEADERS: 0,
     REPLICAS: 0,
-    EXPIRY: 31 * 86400,
+    EXPIRY: 0,
+    TIME: 0,
     "everlog_store_damaged": 0,
     "up": 1,
     'everlog_raft_peer_lag peer="2"': 100,
@@ -71,7 +72,7 @@ FAULTS = [
     ("ShardWithoutLeader", {LEADERS: 1}),
     ("UnderReplicated", {REPLICAS: 1}),
     ("SettingsIgnored", {'everlog_cluster_check_failing check="settings"': 1}),
-    ("CredentialExpiring", {EXPIRY: 29 * 86400}),
+    ("CredentialExpiring", {EXPIRY: 1}),
     ("DataDamaged", {"everlog_store_damaged": 1}),
     ("ErasureOverdue", {"everlog_store_erased_timestamp_seconds": -86400}),
     ("NodeRecovering", {check("recovered"): 1}),
@@ -85,6 +86,7 @@ FAULTS = [
     ("RejectingNewWork", {"everlog_rejecting_new_work": 1}),
     ("DiskUnhealthy", {check("disk"): 1}),
     ("ClockSkew", {CLOCK: 1}),
+    ("ClockSkew", {TIME: 1}),
     ("NodeSlow", {SLOW: 1}),
     ("Overloaded", {WAITING: 900}),
     ("WorkflowTasksFailing", {problems("WORKFLOW_TASK_FAILING"): 1}),

@@ -40,7 +40,7 @@ const CONFIG: &str = r#"
     peer.listen = "127.0.0.1:0"
     metrics.listen = "127.0.0.1:0"
     data_dir = "DIRECTORY/data"
-    store = { segment_bytes = 8388608, batch_bytes_max = 4194304 }
+    store = { segment_bytes = 8388608, batch_bytes_max = 4194304, ballast_bytes = 0 }
     auth = { mode = "permissive", jwt = { keys = "DIRECTORY/keys.json", audience = "everlog" } }
     dynamic."frontend.httpAllowedHosts" = '["*.*.example", "*localhost*"]'
 "#;

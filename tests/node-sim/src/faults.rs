@@ -27,7 +27,7 @@ use crate::{
     trace,
     workload::Workload,
     world::{
-        World,
+        TICK, World,
         machine::{Down, Machine, State},
         network::LinkFault,
     },
@@ -54,6 +54,23 @@ pub(crate) async fn execute(operator: &Operator, step: &Step) -> Result<()> {
         Action::SlowNetwork => {
             (LinkFault::Slow(Duration::from_millis(random.random_range(50..600))), from_side)
         }
+        Action::BootWithWrongClock(millis) => {
+            let machine = &world.machines[step.machines[0]];
+            let wrong_clock = async {
+                // The process that is killed must not see it.
+                sleep(2 * TICK).await;
+                machine.step_clock(millis * 1_000_000);
+                sleep(step.lasts).await;
+                machine.step_clock(-millis * 1_000_000);
+            };
+            tokio::join!(restart_all(world, step.lasts, random), wrong_clock);
+            return Ok(());
+        }
+        Action::SwappedAddresses => {
+            let stale_names = world.network.swap_addresses(&step.machines, step.lasts);
+            tokio::join!(restart_all(world, step.lasts / 2, random), stale_names);
+            return Ok(());
+        }
         _ => {
             if step.action.loses_state() && random.random() {
                 leave_others_behind(world, step).await;
@@ -64,6 +81,13 @@ pub(crate) async fn execute(operator: &Operator, step: &Step) -> Result<()> {
     };
     world.network.during(outage, step.lasts).await;
     Ok(())
+}
+
+/// Kills all nodes. Each returns at another time, within this one.
+async fn restart_all(world: &World, within: Duration, random: &mut StdRng) {
+    let mut outage = || random.random_range(Duration::ZERO..within);
+    let outages = world.machines.iter().map(|machine| keep_down(machine, Down::Killed, outage()));
+    join_all(outages).await;
 }
 
 /// Cuts off all nodes that the step's machines do not need for a quorum, so that those alone have
@@ -187,6 +211,7 @@ async fn on_machine(operator: &Operator, step: &Step, machine: &Machine) -> Resu
             lasting.await;
             machine.step_clock(-millis * 1_000_000);
         }
+        Action::Suspend => machine.suspend(step.lasts).await,
         Action::EmptyDirectory => {
             operator.expect_lost_state(machine);
             let original = exchange(machine, |_| SimDisk::new(random.random())).await;

@@ -24,6 +24,11 @@ const SCHEDULE_MILLIS: u64 = 12_000;
 const AGING: Duration = Duration::from_secs(20);
 /// A clock that is wrong by more than any timeout, and than the shortest retention.
 const A_DAY_MILLIS: i64 = 25 * 3_600_000;
+const A_MONTH_MILLIS: i64 = 30 * 24 * 3_600_000;
+/// The largest error that a quorum of the clocks may have.
+const SHARED_ERROR_MILLIS_MAX: i64 = 5_000;
+/// The error of cluster time that nodes with right clocks tolerate among each other.
+const TIME_TOLERANCE: Duration = Duration::from_millis(2_500);
 
 #[derive(Clone, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -107,6 +112,12 @@ pub(crate) enum Action {
     HistoryLoss,
     /// The system clock is wrong by this many milliseconds.
     ClockStep(i64),
+    /// All nodes restart, in any order, and these machines boot with such a clock.
+    BootWithWrongClock(i64),
+    /// The machine sleeps, and its monotonic clock stands still.
+    Suspend,
+    /// All nodes restart at each other's addresses, and their names are stale for a while.
+    SwappedAddresses,
     /// The node starts on an empty directory, as after a missing mount.
     EmptyDirectory,
     /// The node is stopped, and its directory is moved to another disk.
@@ -178,6 +189,9 @@ impl Action {
             TableRot,
             HistoryLoss,
             ClockStep(0),
+            BootWithWrongClock(0),
+            Suspend,
+            SwappedAddresses,
             EmptyDirectory,
             CopiedDirectory,
             RolledBackDirectory,
@@ -225,6 +239,14 @@ impl Action {
                 | StaleLeader
                 | BusyNode
         )
+    }
+
+    /// The error of the clocks in milliseconds, if this is a fault of clocks.
+    fn clock_error(self) -> Option<i64> {
+        match self {
+            Action::ClockStep(millis) | Action::BootWithWrongClock(millis) => Some(millis),
+            _ => None,
+        }
     }
 
     /// Whether a node loses writes as soon as the step begins.
@@ -296,6 +318,16 @@ impl Plan {
         self.steps.iter().find(|step| step.action == action)
     }
 
+    /// The largest error of cluster time that the steps excuse: those that may affect a quorum.
+    pub(crate) fn time_tolerance(&self) -> Duration {
+        let faults = || self.steps.iter().filter(|step| step.action.clock_error().is_some());
+        if faults().map(|step| step.machines.len()).sum::<usize>() <= 1 {
+            return TIME_TOLERANCE;
+        }
+        let millis = faults().filter_map(|step| step.action.clock_error()).map(i64::unsigned_abs);
+        TIME_TOLERANCE + Duration::from_millis(millis.sum())
+    }
+
     /// The most copies of a row that the steps may destroy together.
     pub(crate) fn destroyed_copies(&self) -> usize {
         self.steps.iter().map(Step::destroyed_copies).sum()
@@ -347,8 +379,7 @@ fn schedule(random: &mut StdRng, nodes: usize) -> Vec<Step> {
         10 if random.random() => actions.push(Action::LargeTasks),
         _ => {}
     }
-    let clock_steps =
-        actions.iter().filter(|action| matches!(action, Action::ClockStep(_))).count();
+    let clock_steps = actions.iter().filter_map(|action| action.clock_error()).count();
     let mut steps: Vec<Step> =
         actions.into_iter().map(|action| step(random, action, nodes, clock_steps)).collect();
     steps.sort_by_key(|step| (step.action.is_final(), step.at));
@@ -358,15 +389,24 @@ fn schedule(random: &mut StdRng, nodes: usize) -> Vec<Step> {
 fn step(random: &mut StdRng, mut action: Action, nodes: usize, clock_steps: usize) -> Step {
     let count = match action {
         Action::PartialPartition => 2,
-        Action::HistoryLoss | Action::RolledBackCluster => nodes,
+        Action::HistoryLoss | Action::RolledBackCluster | Action::SwappedAddresses => nodes,
+        Action::BootWithWrongClock(_) => 1,
         _ if action.affects_one_machine() => 1,
         _ => one_of(random, &[1, 1, 1, 2, nodes / 2 + 1, nodes]),
     };
-    if let Action::ClockStep(millis) = &mut action {
-        // A quorum that agrees on a later day does move the cluster's time there, and retention
-        // deletes histories.
-        let largest = if count == 1 && clock_steps == 1 { A_DAY_MILLIS } else { 5_000 };
-        *millis = one_of(random, &[300, 2_000, largest]) * one_of(random, &[-1, 1]);
+    // A quorum that agrees on a later day does move the cluster's time there, and retention deletes
+    // histories.
+    let may_be_large = count == 1 && clock_steps == 1;
+    let limited = |millis| if may_be_large { millis } else { SHARED_ERROR_MILLIS_MAX };
+    match &mut action {
+        Action::ClockStep(millis) => {
+            *millis =
+                one_of(random, &[300, 2_000, limited(A_DAY_MILLIS)]) * one_of(random, &[-1, 1]);
+        }
+        Action::BootWithWrongClock(millis) => {
+            *millis = limited(A_MONTH_MILLIS) * one_of(random, &[-1, 1]);
+        }
+        _ => {}
     }
     let mut machines = (0..nodes).sample(random, count);
     machines.sort_unstable();

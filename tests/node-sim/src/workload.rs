@@ -5,6 +5,7 @@ pub(crate) mod events;
 pub(crate) mod journal;
 mod ledger;
 mod pairs;
+mod timers;
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -64,8 +65,8 @@ impl Workload {
         let mut worker = JoinSet::new();
         for polled in [queue.clone(), pairs.limited_queue()] {
             let runs = Worker::new(&client, polled).threads(1).lockstep().on_error(|_| {});
-            let runs = pairs
-                .register(runs.sticky_timeout(Duration::from_secs(2)).workflow(ledger::ledger));
+            let runs = runs.sticky_timeout(Duration::from_secs(2));
+            let runs = pairs.register(runs.workflow(ledger::ledger).workflow(timers::sleeper));
             worker.spawn(async move {
                 if let Err(error) = runs.run_until(pending()).await {
                     trace::violate(format_args!("a worker fails: {error}"));
@@ -77,6 +78,8 @@ impl Workload {
         for _ in 0..PAIR_CLIENTS {
             clients.spawn(pairs.clone().rounds(random::seed(), stop.subscribe()));
         }
+        let tolerance = operator.world.plan.time_tolerance();
+        clients.spawn(timers::check(client.clone(), tolerance, stop.subscribe()));
         let pause = Duration::from_secs(3);
         let options = mix::Options {
             features,

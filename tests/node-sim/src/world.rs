@@ -86,6 +86,8 @@ impl World {
         let mut config = self.plan.config.clone();
         config.name = format!("m{}", index + 1);
         config.data_dir = Path::new("/simulated").join(&config.name);
+        // A simulated disk is in memory.
+        config.store.ballast_bytes = 64 << 10;
         config.api.listen = Port::Api.of(index);
         config.peer.listen = Port::Peer.of(index);
         config.metrics.listen = Port::Metrics.of(index);

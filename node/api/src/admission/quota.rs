@@ -49,10 +49,17 @@ pub enum Growth {
     None,
     /// Completes a task, or closes or deletes something. A small request is always admitted.
     Finish,
-    /// Continues existing work. Rejected at the hard limit.
+    /// Continues existing work. Rejected at the hard limit, and when disk space is critical.
     Continue,
     /// Adds work. Rejected at the quota, and when the node is low on memory or disk space.
     NewWork,
+}
+
+impl Growth {
+    /// Whether a request of this size is admitted even when there is no space left for it.
+    pub(super) fn is_negligible(self, bytes: usize) -> bool {
+        self == Growth::None || (self == Growth::Finish && bytes <= FINISH_BYTES_MAX)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -161,8 +168,9 @@ impl Quotas {
             used = usage.measured + usage.admitted;
             let fits = used + bytes <= hard_limit(quota);
             let is_admitted = match growth {
-                Growth::None | Growth::Continue => fits,
-                Growth::Finish => fits || bytes <= FINISH_BYTES_MAX,
+                Growth::None | Growth::Finish | Growth::Continue => {
+                    fits || growth.is_negligible(bytes)
+                }
                 Growth::NewWork => fits && used < quota,
             };
             if is_admitted {

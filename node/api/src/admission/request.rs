@@ -41,6 +41,11 @@ pub(crate) trait ApiRequest: Send + Sync + 'static {
         0
     }
 
+    /// Whether the request ends a run with continue-as-new.
+    fn continues_as_new(&self) -> bool {
+        false
+    }
+
     /// The namespace states in which the request is allowed.
     fn allowed_states(&self) -> &'static [NamespaceState] {
         &[NamespaceState::Registered, NamespaceState::Deprecated]
@@ -146,6 +151,9 @@ requests! {
     RespondWorkflowTaskCompletedRequest {
         fn children(&self) -> usize {
             self.commands.iter().filter(|it| it.command_type() == CommandType::StartChildWorkflowExecution).count()
+        }
+        fn continues_as_new(&self) -> bool {
+            self.commands.iter().any(|it| it.command_type() == CommandType::ContinueAsNewWorkflowExecution)
         }
         fn growth(&self) -> Growth {
             if self.force_create_new_workflow_task { Growth::Continue } else { Growth::Finish }

@@ -54,6 +54,7 @@ pub(super) async fn verify(backend: &Backend, key: &str) -> Result<Arc<ApiKey>, 
     }
 
     let known = find().ok_or_else(unknown)?;
+    backend.wait_for_time().await?;
     if backend.node.now() < known.expires {
         Ok(known)
     } else {

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use everlog_common::random;
 use everlog_engine::deployment::WorkerVersion;
 use everlog_proto::api::{
     common::v1::WorkerVersionStamp,
@@ -34,7 +35,7 @@ const STANDBY_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 const STANDBY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn workflow_task(
-    scope: Scope,
+    mut scope: Scope,
     mut request: PollWorkflowTaskQueueRequest,
 ) -> CallResult {
     check_timeout(&scope)?;
@@ -67,7 +68,7 @@ pub(crate) async fn workflow_task(
         build_id,
         deployment,
         ..poll(
-            &scope,
+            &mut scope,
             queue,
             TaskQueueType::Workflow,
             &request.identity,
@@ -97,7 +98,7 @@ pub(crate) async fn workflow_task(
 }
 
 pub(crate) async fn activity_task(
-    scope: Scope,
+    mut scope: Scope,
     mut request: PollActivityTaskQueueRequest,
 ) -> CallResult {
     check_timeout(&scope)?;
@@ -119,7 +120,7 @@ pub(crate) async fn activity_task(
         tasks_per_second_max: tasks_per_second,
         control_queue: control_queue(&scope, &request.worker_control_task_queue),
         ..poll(
-            &scope,
+            &mut scope,
             &queue,
             TaskQueueType::Activity,
             &request.identity,
@@ -159,7 +160,10 @@ pub(super) fn finalize_activity_task(scope: &Scope, task: &mut PollActivityTaskQ
     scope.call.shared.signer().sign(&mut task.task_token);
 }
 
-pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequest) -> CallResult {
+pub(crate) async fn nexus_task(
+    mut scope: Scope,
+    mut request: PollNexusTaskQueueRequest,
+) -> CallResult {
     check_timeout(&scope)?;
     if scope.namespace.is_standby() {
         return await_cutover(&scope).await;
@@ -185,7 +189,7 @@ pub(crate) async fn nexus_task(scope: Scope, mut request: PollNexusTaskQueueRequ
         build_id,
         deployment,
         ..poll(
-            &scope,
+            &mut scope,
             &queue,
             TaskQueueType::Nexus,
             &request.identity,
@@ -218,6 +222,12 @@ async fn await_cutover(scope: &Scope) -> CallResult {
     Ok(bytes::Bytes::new())
 }
 
+/// Shortens the wait of a poll by a random amount: by 2 to 10 s of the default 60 s. So it ends
+/// before a proxy cuts it off, and the polls of a worker do not all end at once.
+fn shortened(wait: Duration) -> Duration {
+    wait - random::between(wait / 30, wait / 6)
+}
+
 fn check_timeout(scope: &Scope) -> Result<(), Status> {
     // A forwarded poll was checked by the first node, and has used some of its timeout since.
     match scope.call.remaining() {
@@ -230,7 +240,7 @@ fn check_timeout(scope: &Scope) -> Result<(), Status> {
 }
 
 fn poll(
-    scope: &Scope,
+    scope: &mut Scope,
     queue: &TaskQueue,
     kind: TaskQueueType,
     identity: &str,
@@ -239,8 +249,11 @@ fn poll(
     let sticky = queue.kind == TaskQueueKind::Sticky as i32;
     let normal_name = if sticky { &queue.normal_name } else { &queue.name };
     let api = scope.call.shared.dynamic.of_queue(&scope.namespace.name, normal_name, kind);
-    let timeout_max = api.poll_timeout + LONG_POLL_MARGIN;
+    let wait = if scope.call.forwarded { api.poll_timeout } else { shortened(api.poll_timeout) };
+    let timeout_max = wait + LONG_POLL_MARGIN;
     let deadline = scope.call.deadline_or(timeout_max).min(Instant::now() + timeout_max);
+    // A poll that is forwarded again, after a leader change, must not begin a new wait.
+    scope.call.deadline = Some(deadline);
 
     Poll {
         namespace_id: scope.namespace.id.clone(),

@@ -29,6 +29,7 @@ use tonic::Status;
 
 use crate::{
     auth::Requirement,
+    backend::DiskLevel,
     call::{CallResult, Scope, encode},
     checks::validate,
     methods::{events, poll, query, search_attributes, system_endpoint, workflow::call_local},
@@ -71,9 +72,10 @@ pub(crate) async fn completed(
 
     request.worker_control_task_queue =
         poll::control_queue(&scope, &request.worker_control_task_queue);
-    // At the hard limit of the quota, a worker gets no further task.
+    // At the hard limit of the quota or of the disks, a worker gets no further task.
     request.return_new_workflow_task &=
-        !scope.call.shared.admission.quotas.is_full(&scope.namespace);
+        !scope.call.shared.admission.quotas.is_full(&scope.namespace)
+            && scope.call.shared.backend.node.disk_level() < DiskLevel::Critical;
 
     let scope = &scope;
     let token = &workflow_token(scope)?;

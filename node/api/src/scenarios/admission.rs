@@ -17,6 +17,7 @@ use everlog_types::key::WorkflowKey;
 use tonic::{Code, Status};
 
 use crate::{
+    backend::DiskLevel,
     checks::dynamic_config::DynamicConfig,
     testing::{Fake, NAMESPACE, NAMESPACE_ID, OTHER, RUN_ID, namespace, signed},
 };
@@ -252,7 +253,43 @@ async fn deep_nesting_is_rejected_from_clients_and_peers() {
 
 #[tokio::test]
 async fn low_disk_space_rejects_only_new_work() {
-    rejects_only_new_work(Fake { is_low_on_disk: true, ..Fake::default() }).await;
+    rejects_only_new_work(Fake { disk_level: DiskLevel::Low, ..Fake::default() }).await;
+}
+
+#[tokio::test]
+async fn the_reserve_of_the_disks_holds_back_running_workflows() {
+    use DiskLevel::{Critical, Enough, Low};
+    use everlog_proto::api::{command::v1::Command, enums::v1::CommandType::*};
+
+    let padding = |bytes| everlog_proto::api::query::v1::WorkflowQueryResult {
+        error_message: "x".repeat(bytes),
+        ..Default::default()
+    };
+    for (command, padding_bytes, rejected_from) in [
+        (StartChildWorkflowExecution, 0, Some(Low)),
+        (ContinueAsNewWorkflowExecution, 0, Some(Low)),
+        (ScheduleActivityTask, 100_000, Some(Critical)),
+        (CompleteWorkflowExecution, 0, None),
+    ] {
+        let request = RespondWorkflowTaskCompletedRequest {
+            task_token: workflow_token(NAMESPACE_ID),
+            commands: vec![Command { command_type: command.into(), ..Command::default() }],
+            query_results: [(String::new(), padding(padding_bytes))].into(),
+            ..Default::default()
+        };
+        for disk_level in [Enough, Low, Critical] {
+            let server = Fake { disk_level, ..Fake::default() }.serve();
+            let outcome = server
+                .call::<RespondWorkflowTaskCompletedResponse>(
+                    "RespondWorkflowTaskCompleted",
+                    &request,
+                )
+                .await;
+            let is_rejected = outcome.is_err_and(|it| it.code == Code::ResourceExhausted);
+            let expected = rejected_from.is_some_and(|level| disk_level >= level);
+            assert_eq!(is_rejected, expected, "{command:?} at {disk_level:?}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -299,7 +336,7 @@ async fn a_full_disk_admits_only_batches_that_close_or_delete_runs() {
             operation: Some(operation),
             ..Default::default()
         };
-        let server = Fake { is_low_on_disk: true, ..Fake::default() }.serve();
+        let server = Fake { disk_level: DiskLevel::Low, ..Fake::default() }.serve();
         let started =
             server.call::<StartBatchOperationResponse>("StartBatchOperation", &request).await;
         assert_eq!(started.err().map(|status| status.code), expected, "{request:?}");

@@ -85,7 +85,8 @@ async fn an_empty_poll_returns_before_the_deadline() {
     assert_eq!(rejection(Some("1999m")).await, too_short(0));
     assert_eq!(rejection(Some("2S")).await, (String::new(), 1));
     assert_eq!(rejection(Some("10S")).await, (String::new(), 9));
-    assert_eq!(rejection(Some("120S")).await, (String::new(), 60));
+    let (message, seconds) = rejection(Some("120S")).await;
+    assert!(message.is_empty() && (50..=58).contains(&seconds), "{message} after {seconds} s");
     assert_eq!(rejection(None).await, ("Context timeout is not set.".to_owned(), 0));
 }
 

@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use everlog_common::clock::Clock;
 use everlog_proto::events::v1::Event;
-use everlog_server::{http::json_of_event, tls};
+use everlog_server::{http::json_of_event, http_client};
 use ring::{digest, hmac};
 
 use super::{Checkpoint, Sink};
@@ -25,7 +25,6 @@ pub(super) struct Webhook {
 
 impl Webhook {
     pub(super) fn new(url: &str, secret: &str) -> Result<Webhook> {
-        tls::prepare();
         let url: reqwest::Url = url.parse().with_context(|| format!("`{url}` is not a URL"))?;
         let key = STANDARD
             .decode(secret.trim_start_matches("whsec_"))
@@ -33,7 +32,7 @@ impl Webhook {
         ensure!(key.len() >= KEY_BYTES_MIN, "the secret is shorter than {KEY_BYTES_MIN} bytes");
 
         // A redirect may turn a POST into a GET, which would succeed without delivering the events.
-        let http = reqwest::Client::builder()
+        let http = http_client::builder()
             .timeout(POST_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none());
         let http = match url.scheme() {

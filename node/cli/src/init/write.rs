@@ -157,7 +157,7 @@ impl Host {
     fn listen(&self) -> String {
         match self {
             Host::Ip(_) => self.bracketed(),
-            Host::Name(_) => "0.0.0.0".to_owned(),
+            Host::Name(_) => "[::]".to_owned(),
         }
     }
 

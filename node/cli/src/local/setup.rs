@@ -96,6 +96,8 @@ pub(crate) fn node_configs(
         config.node_id = NodeId::new(node.into());
         config.data_dir = dir.of_node(node, nodes);
         config.bootstrap_expect = nodes.into();
+        // A developer has other ways to free space.
+        config.store.ballast_bytes = 0;
         listen(node, &mut config)?;
         configs.push(config);
     }

@@ -85,7 +85,7 @@ async fn expiry_is_announced_and_a_hangup_reloads() -> Result<()> {
     let path = certs.path().to_string_lossy();
     let issue =
         async |days| admin::everlog(&["cert", "node", "n", "--dir", &path, "--days", days]).await;
-    issue("29").await?;
+    issue("0").await?;
     let tls =
         format!("api.tls={{ mode='permissive', certificate='{path}/n.pem', key='{path}/n.key' }}");
     let mut cluster = Cluster::start_with(&["raft.shards=1", &tls]).await?;
@@ -100,7 +100,7 @@ async fn expiry_is_announced_and_a_hangup_reloads() -> Result<()> {
             .1
             .contains("expiry_timestamp_seconds{kind=\"certificate\"")
     );
-    issue("365").await?;
+    issue("7").await?;
     until_healthy(&cluster).await?;
     ensure!(count(&cluster, 1, "port expires")? == 1);
     let peer = format!("--peer={}", cluster.node(1).addresses.peer);

@@ -31,6 +31,7 @@ async fn a_shorter_retention_reaches_closed_runs() -> Result<()> {
     let settings = [
         "raft.shards=2",
         "store.checkpoint_seconds=2",
+        "store.ballast_bytes=0",
         "dynamic.\"system.namespaceMinRetentionLocal\"='1s'",
         "dynamic.\"retention.applyToClosedWorkflows\"=true",
     ];

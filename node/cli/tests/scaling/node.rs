@@ -42,6 +42,7 @@ const CONFIG: &str = r#"
     api.listen = "127.0.0.1:0"
     peer.listen = "127.0.0.1:0"
     metrics.listen = "127.0.0.1:0"
+    store.ballast_bytes = 0
     store.checkpoint_seconds = 3600
     [dynamic]
     "frontend.historyMaxPageSize" = 1

@@ -24,6 +24,7 @@ pub(super) const STABLE: &[&str] = &[
     "everlog_disk_free_bytes",
     "everlog_disk_size_bytes",
     "everlog_expiry_timestamp_seconds",
+    "everlog_log_dropped_lines",
     "everlog_memory_limit_bytes",
     "everlog_memory_shedding",
     "everlog_node_latency_seconds",

@@ -7,6 +7,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use everlog_types::time::Time;
+
 /// The limits of each schedule.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ScheduleLimits {
@@ -113,11 +115,12 @@ pub struct Limits {
     pub search_attributes_bytes_max: usize,
     /// How long a closed run is kept; the namespace's own setting.
     pub retention: Duration,
-    /// Whether closed runs are deleted after their retention. False while the clock cannot be
-    /// trusted.
-    pub deletes_closed: bool,
+    /// A time that has certainly passed, while the clock may be ahead. See [`Limits::may_expire`].
+    pub certain_time: Option<Time>,
     /// Whether the namespace has reached the hard limit of `quota.storedBytes`.
     pub is_storage_full: bool,
+    /// Whether only the reserve of the disks is free.
+    pub is_low_on_disk: bool,
     /// The cluster's feature level. A decision must not yield records that a later level
     /// introduced.
     pub feature_level: u32,
@@ -180,6 +183,16 @@ impl Default for RetryDefaults {
     }
 }
 
+/// The delay before a deletion is retried that [`Limits::may_expire`] has prevented.
+pub const EXPIRY_RETRY_DELAY: Duration = Duration::from_secs(600);
+
+impl Limits {
+    /// Whether a run whose retention has ended by the clock would be expired even if that is wrong.
+    pub fn may_expire(&self, close_time: Option<Time>) -> bool {
+        self.certain_time.is_none_or(|now| close_time.is_some_and(|at| at + self.retention <= now))
+    }
+}
+
 impl Default for Limits {
     fn default() -> Limits {
         const KIB: usize = 1 << 10;
@@ -221,8 +234,9 @@ impl Default for Limits {
             search_attribute_value_bytes_max: 2 * KIB,
             search_attributes_bytes_max: 40 * KIB,
             retention: Duration::from_secs(24 * 60 * 60),
-            deletes_closed: true,
+            certain_time: None,
             is_storage_full: false,
+            is_low_on_disk: false,
             feature_level: 1,
             queue_concurrency: Arc::default(),
             knows_queue_concurrency: true,

@@ -15,6 +15,7 @@ use super::{
     request::{StopRequest, in_terminal_state, invalid_transition},
     transaction::Transaction,
 };
+use crate::base::limits::EXPIRY_RETRY_DELAY;
 use crate::workflow::reply::Reply;
 
 pub fn request_cancel(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Reply, Reject> {
@@ -92,7 +93,11 @@ pub fn wake(tx: &mut Transaction<'_>) {
         if tx.state.retain_until.is_some_and(|until| until <= now)
             && pending_callbacks(&tx.state).next().is_none()
         {
-            delete(tx);
+            if tx.ctx.limits.may_expire(tx.state.close_time) {
+                delete(tx);
+            } else {
+                tx.record(StandaloneRecord::RetainUntil(now + EXPIRY_RETRY_DELAY));
+            }
         }
         return;
     }

@@ -303,6 +303,25 @@ fn callback_survives_failures_and_leader_changes_until_retention_expires() {
 }
 
 #[test]
+fn expiry_waits_while_the_clock_may_be_ahead() {
+    let mut world = World::new();
+    let run_id = world.start("one", |_| {});
+    let task = world.poll();
+    world.complete(&task).unwrap();
+    let exists = |world: &mut World| {
+        world.request(StandaloneRequest::Read { run_id: run_id.clone() }).is_ok()
+    };
+
+    world.tables.limits = Limits { certain_time: Some(world.now), ..Limits::default() }.into();
+    world.advance(2 * Limits::default().retention);
+    assert!(exists(&mut world));
+
+    world.tables.limits = Limits { certain_time: Some(world.now), ..Limits::default() }.into();
+    world.advance(crate::base::limits::EXPIRY_RETRY_DELAY);
+    assert!(!exists(&mut world));
+}
+
+#[test]
 fn a_start_and_a_completion_cost_an_entry_each() {
     let mut world = World::new();
     world.start("one", |_| {});

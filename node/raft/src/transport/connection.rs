@@ -1,6 +1,10 @@
 //! Dialing other nodes, addressing calls, and classifying their failures.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use everlog_proto::cluster::{
     admin_client::AdminClient, diagnostics_client::DiagnosticsClient,
@@ -10,6 +14,8 @@ use everlog_types::id::NodeId;
 use everlog_types::mutant::{self, Mutant};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Status};
@@ -20,10 +26,20 @@ use everlog_common::net::{Network, OsNetwork, Socket, Stream};
 use everlog_common::status::not_applied;
 use everlog_common::tls::Tls;
 
-/// The timeout for connecting to a peer, including the TLS handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeouts of an attempt to connect.
+#[derive(Clone, Copy)]
+struct Timeouts {
+    lookup: Duration,
+    /// Includes the TLS handshake.
+    connect: Duration,
+}
+
+/// A lookup that takes longer goes on, and serves a later attempt.
+const NODE_TIMEOUTS: Timeouts =
+    Timeouts { lookup: Duration::from_millis(500), connect: Duration::from_secs(1) };
 /// Longer, because a command does not retry as a node does.
-const OPERATOR_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const OPERATOR_TIMEOUTS: Timeouts =
+    Timeouts { lookup: Duration::from_secs(30), connect: Duration::from_secs(5) };
 /// HTTP/2 keepalive: the interval of pings on an idle connection, and their timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -67,23 +83,26 @@ impl Dialer {
 
     /// Like [`Dialer::new`], over TCP.
     pub fn tcp(tls: Option<Arc<dyn Tls>>) -> Self {
-        Self::new(Arc::new(OsNetwork), tls)
+        Self::new(Arc::new(OsNetwork::default()), tls)
     }
 
     /// Returns a channel that connects on first use, and reconnects after a failure.
     pub fn channel(&self, address: &str) -> Result<Channel, Error> {
-        let dialer = self.clone();
-        let connector = service_fn(move |uri| dialer.clone().dial_within(uri, CONNECT_TIMEOUT));
-        Ok(endpoint(address)?.connect_with_connector_lazy(connector))
+        Ok(self.channel_to(&endpoint(address)?))
     }
 
-    /// Like [`Dialer::channel`], for a connection that the other node serves on its heartbeat
-    /// thread.
-    pub(super) fn heartbeat_channel(&self, address: &str) -> Result<Channel, Error> {
+    fn channel_to(&self, endpoint: &Endpoint) -> Channel {
+        let dialer = self.clone();
+        let connector = service_fn(move |uri| dialer.clone().dial_within(uri, NODE_TIMEOUTS));
+        endpoint.connect_with_connector_lazy(connector)
+    }
+
+    /// Returns a dialer whose connections the other node serves on its heartbeat thread.
+    pub(super) fn for_heartbeats(&self) -> Dialer {
         if mutant::is(Mutant::HeartbeatsShareThreads) {
-            return self.channel(address);
+            return self.clone();
         }
-        Self { prefix: &[HEARTBEAT_PREFIX], ..self.clone() }.channel(address)
+        Self { prefix: &[HEARTBEAT_PREFIX], ..self.clone() }
     }
 
     /// Connects to the admin service at `address`, whichever node serves it.
@@ -108,25 +127,31 @@ impl Dialer {
 
     async fn connect(&self, address: &str) -> Result<Channel, Status> {
         let dialer = self.clone();
-        let connector =
-            service_fn(move |uri| dialer.clone().dial_within(uri, OPERATOR_CONNECT_TIMEOUT));
+        let connector = service_fn(move |uri| dialer.clone().dial_within(uri, OPERATOR_TIMEOUTS));
         endpoint(address)?.connect_with_connector(connector).await.map_err(|error| {
             Status::unavailable(format!("cannot reach {address}: {}", root_cause(&error)))
         })
     }
 
-    /// The timeout is inside the connector so that tonic reports it as a connect error: no request
-    /// was sent.
+    /// The timeouts are inside the connector so that tonic reports them as connect errors: no
+    /// request was sent.
     async fn dial_within(
         self,
         uri: http::Uri,
-        timeout: Duration,
+        Timeouts { lookup, connect }: Timeouts,
     ) -> io::Result<TokioIo<Box<dyn Stream>>> {
-        Ok(TokioIo::new(tokio::time::timeout(timeout, self.dial(&uri)).await??))
+        let (host, port) = host_and_port(&uri).ok_or(io::ErrorKind::InvalidInput)?;
+        let timed_out = |why: String| io::Error::new(io::ErrorKind::TimedOut, why);
+
+        let looked_up = timeout(lookup, self.network.look_up(host)).await;
+        looked_up.map_err(|_| timed_out(format!("the name server has not resolved {host} yet")))?;
+
+        let stream = timeout(connect, self.dial(host, port)).await;
+        let stream = stream.map_err(|_| timed_out(format!("connecting to {host} timed out")))?;
+        stream.map(TokioIo::new)
     }
 
-    async fn dial(&self, uri: &http::Uri) -> io::Result<Box<dyn Stream>> {
-        let (host, port) = host_and_port(uri).ok_or(io::ErrorKind::InvalidInput)?;
+    async fn dial(&self, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
         let connect = || async move {
             let mut socket = self.network.connect(host, port).await?;
             socket.write_all(self.prefix).await?;
@@ -137,10 +162,44 @@ impl Dialer {
             match tls.connect(host, connect().await?).await {
                 Ok(stream) => return Ok(stream),
                 Err(error) if tls.is_required() => return Err(error),
-                Err(why) => tracing::warn!(%uri, %why, "connecting to a node without TLS"),
+                Err(why) => tracing::warn!(host, port, %why, "connecting to a node without TLS"),
             }
         }
         Ok(connect().await?)
+    }
+}
+
+/// A lasting connection to an address. Clones share it.
+///
+/// A channel resolves its address only when it connects, and stays connected to whichever party
+/// answered. So the users of this one [replace](Self::replace) it if that may be the wrong party.
+#[derive(Clone)]
+pub(super) struct Connection {
+    channel: Arc<Mutex<Channel>>,
+    create: Arc<dyn Fn() -> Channel + Send + Sync>,
+}
+
+impl Connection {
+    /// Returns a connection that `runtime` drives. It connects on first use.
+    pub(super) fn new(dialer: Dialer, address: &str, runtime: Handle) -> Result<Connection, Error> {
+        let endpoint = endpoint(address)?;
+        let create = move || {
+            let _entered = runtime.enter();
+            dialer.channel_to(&endpoint)
+        };
+        Ok(Connection { channel: Arc::new(Mutex::new(create())), create: Arc::new(create) })
+    }
+
+    pub(super) fn channel(&self) -> Channel {
+        self.channel.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Makes the next call connect anew. The old connection is closed when its calls have ended.
+    pub(super) fn replace(&self) {
+        if !mutant::is(Mutant::WrongNodeKept) {
+            let channel = (self.create)();
+            *self.channel.lock().unwrap_or_else(PoisonError::into_inner) = channel;
+        }
     }
 }
 

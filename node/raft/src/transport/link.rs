@@ -31,11 +31,10 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
 use super::latency::{BATCH_DELAY, Samples};
-use super::{Identity, Inner, connection};
+use super::{Connection, Identity, Inner, connection};
 use everlog_common::message_sizes::FRAME_BYTES_FULL;
 use everlog_common::metrics::KindLabel;
 use everlog_common::random;
@@ -182,8 +181,8 @@ impl Link {
     pub(super) fn start(
         peers: &Inner,
         node: NodeId,
-        channel: Channel,
-        for_heartbeats: Channel,
+        connection: Connection,
+        for_heartbeats: Connection,
     ) -> Self {
         let latency = Arc::new(Latency::default());
         let stream = |priority, control: Option<&StreamHandle>| {
@@ -193,7 +192,7 @@ impl Link {
             let task = Task {
                 me: peers.identity.clone(),
                 node,
-                channel: if is_heartbeat { for_heartbeats.clone() } else { channel.clone() },
+                connection: if is_heartbeat { for_heartbeats.clone() } else { connection.clone() },
                 session_runtime: is_heartbeat.then(|| peers.runtimes.heartbeat.clone()),
                 changed: peers.connection_changed.clone(),
                 sent: peers.sent.clone(),
@@ -349,7 +348,7 @@ impl Link {
 struct Task {
     me: Identity,
     node: NodeId,
-    channel: Channel,
+    connection: Connection,
     /// The runtime of its sessions, unless that is the main one. Opening a stream takes the locks of
     /// the data directory, and so stays there.
     session_runtime: Option<Handle>,
@@ -459,7 +458,7 @@ impl Task {
         let mut request = Request::new(ReceiverStream::new(outbound));
         connection::address(&mut request, &self.me, self.node)?;
 
-        let mut client = connection::peer_client(self.channel.clone());
+        let mut client = connection::peer_client(self.connection.channel());
         let fencing = self.me.fencing.clone();
         let node = self.node;
         let open = connection::within(OPEN_TIMEOUT, async move {
@@ -474,6 +473,10 @@ impl Task {
                 opened = &mut open => {
                     self.is_rejected = opened.as_ref().is_err_and(is_misconfiguration);
                     self.is_port_closed = opened.as_ref().is_err_and(connection::is_port_closed);
+                    // Whoever has answered, the address may lead to the node next time.
+                    if opened.is_err() && self.control.is_none() {
+                        self.connection.replace();
+                    }
                     let answers = opened?.into_inner();
                     return Ok(Some((frames, answers)));
                 }

@@ -42,13 +42,13 @@ impl Peers {
     ) -> Result<T, Status> {
         let peer = self.peer(node)?;
         if peer.link.is_up() {
-            return while_up(&peer.link, call(peer.channel.clone(), metadata.clone())).await;
+            return while_up(&peer.link, call(peer.connection.channel(), metadata.clone())).await;
         }
 
         for (relay, peer) in self.others(node) {
             let mut metadata = metadata.clone();
             metadata.insert(VIA, connection::number(relay.get()));
-            match while_up(&peer.link, call(peer.channel.clone(), metadata)).await {
+            match while_up(&peer.link, call(peer.connection.channel(), metadata)).await {
                 Err(status) if status.metadata().contains_key(NO_ROUTE) => {}
                 outcome => return outcome,
             }
@@ -151,7 +151,7 @@ impl Peers {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Status> {
         let peer = self.next(request.headers())?;
-        let mut channel = peer.channel.clone();
+        let mut channel = peer.connection.channel();
         let answer = async {
             let sent = async {
                 std::future::poll_fn(|context| channel.poll_ready(context)).await?;

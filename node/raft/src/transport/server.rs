@@ -8,7 +8,7 @@ use axum::{
     middleware::{self, Next},
 };
 use bytes::Bytes;
-use everlog_common::{message_sizes::FRAME_BYTES_FULL, status::not_applied};
+use everlog_common::{clock::Confidence, message_sizes::FRAME_BYTES_FULL, status::not_applied};
 use everlog_proto::cluster::{self as proto, raft_message::Body};
 use everlog_types::{
     feature_level::FEATURE_LEVEL,
@@ -217,7 +217,15 @@ impl proto::peer_server::Peer for PeerService {
         request: Request<proto::TimeRequest>,
     ) -> Result<Response<proto::TimeReply>, Status> {
         check(&self.peers.inner.identity, request.metadata())?;
-        Ok(Response::new(proto::TimeReply { unix_nanos: self.peers.inner.clock.machine_time().0 }))
+
+        let clock = &self.peers.inner.clock;
+        let confidence = clock.confidence();
+        Ok(Response::new(proto::TimeReply {
+            unix_nanos: clock.machine_time().0,
+            cluster_unix_nanos: (confidence > Confidence::Unset).then(|| clock.time().0),
+            confirmed: confidence >= Confidence::Confirmed,
+            certain: confidence == Confidence::Certain,
+        }))
     }
 }
 

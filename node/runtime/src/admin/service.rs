@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use everlog_api::backend::DiskLevel;
 use everlog_common::{config::Member, metrics::HealthChecks, remote::Remote};
 use everlog_proto::cluster as proto;
 use everlog_raft::{
@@ -102,7 +103,8 @@ impl proto::admin_server::Admin for Admin {
             feature_level: everlog_types::feature_level::FEATURE_LEVEL,
             disk_free_bytes: self.disk_space.local().free,
             disk_size_bytes: self.disk_space.local().all,
-            low_disk_space: self.disk_space.is_low_locally(),
+            low_disk_space: self.disk_space.local_level() >= DiskLevel::Low,
+            critical_disk_space: self.disk_space.local_level() == DiskLevel::Critical,
             bootstrap_error: if self.dir.initialized() {
                 String::new()
             } else {

@@ -40,6 +40,8 @@ use super::{
     rpc::{Handlers, rpcs},
 };
 
+/// A change waits this long for cluster time to be confirmed.
+const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const DEFAULT_RETENTION_HOURS: i64 = 24;
 /// Timeout of a change, including its wait for earlier ones. A change that times out may still be
 /// committed.
@@ -145,6 +147,9 @@ async fn commit(
 
     // Apply everything that earlier leaders have committed before deciding.
     group.read_index().await.map_err(|_| unavailable())?;
+    tokio::time::timeout(CLOCK_TIMEOUT, context.clock.confirmed())
+        .await
+        .map_err(|_| unavailable())?;
     let now = context.clock.time();
     let view = context.cluster.borrow().clone();
     let seed = everlog_common::random::seed();

@@ -35,6 +35,7 @@ use super::{
     slots::ShardSlots,
     state_machine::{ClusterView, StateMachine},
 };
+use crate::storage::disk_space::DiskSpace;
 
 /// The time for which a report waits for a node that may be hung.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,6 +62,7 @@ pub struct Shared {
     pub audit: AuditBuffer,
     pub admission: AdmissionQueue,
     pub quotas: Arc<Quotas>,
+    pub disk_space: DiskSpace,
     /// Limits the rate at which schedules start workflows.
     pub schedule_starts: Pacer,
     pub readers: Readers,
@@ -90,6 +92,7 @@ impl NodeContext {
         clock: Clock,
         dynamic: Arc<DynamicConfig>,
         admission: AdmissionQueue,
+        disk_space: DiskSpace,
         metrics: &Metrics,
     ) -> NodeContext {
         let cluster = machine.cluster();
@@ -107,6 +110,7 @@ impl NodeContext {
             machine,
             cluster,
             admission,
+            disk_space,
             quotas: Arc::new(Quotas::new(dynamic.clone())),
             dynamic,
             clock,
@@ -124,13 +128,12 @@ impl NodeContext {
         self.router.me()
     }
 
-    /// Returns whether a namespace has reached the hard limit of its storage quota.
+    /// Returns whether the server must not add work to a namespace: the disks are nearly full, or it
+    /// has reached the hard limit of its storage quota.
     pub fn is_storage_full(&self, namespace_id: &NamespaceId) -> bool {
-        self.cluster
-            .borrow()
-            .namespaces
-            .get(namespace_id)
-            .is_some_and(|namespace| self.quotas.is_full(namespace))
+        let cluster = self.cluster.borrow();
+        let namespace = cluster.namespaces.get(namespace_id);
+        self.disk_space.is_low() || namespace.is_some_and(|it| self.quotas.is_full(it))
     }
 
     pub fn slots(&self) -> &ShardSlots {

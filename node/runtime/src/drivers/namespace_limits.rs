@@ -31,8 +31,8 @@ impl NamespaceLimits {
         NamespaceLimits { context, dynamic, skips_time, concurrency: Mutex::default() }
     }
 
-    /// The limits of a namespace. Retention deletes nothing while the clock is in doubt, or if time
-    /// is skipped.
+    /// The limits of a namespace. Retention does not follow a clock that is in doubt, or that
+    /// skips time.
     pub fn of(&self, namespace_id: &NamespaceId) -> Arc<Limits> {
         // Read first, so that the metadata below is at least as new.
         let has_caught_up = self.context.has_caught_up.load(Ordering::Acquire);
@@ -44,6 +44,9 @@ impl NamespaceLimits {
         // The limits are shared, so they are copied only if something differs.
         if namespace.is_some_and(|namespace| self.context.quotas.is_full(namespace)) {
             Arc::make_mut(&mut limits).is_storage_full = true;
+        }
+        if self.context.disk_space.is_low() {
+            Arc::make_mut(&mut limits).is_low_on_disk = true;
         }
         if limits.feature_level != cluster.feature_level {
             Arc::make_mut(&mut limits).feature_level = cluster.feature_level;
@@ -63,7 +66,7 @@ impl NamespaceLimits {
             Arc::make_mut(&mut limits).retention = DURATION_MAX;
         }
         if !self.context.clock.is_certain() {
-            Arc::make_mut(&mut limits).deletes_closed = false;
+            Arc::make_mut(&mut limits).certain_time = Some(self.context.clock.certain_time());
         }
         limits
     }

@@ -52,7 +52,7 @@ pub async fn send(
     if let OutboundRequest::Start(start) = &call {
         if context.is_storage_full(&workflow.namespace_id) {
             return OutboundReply::Rejected(Reject::Unavailable(
-                "namespace storage limit exceeded".into(),
+                "the disks are nearly full, or the namespace storage limit is exceeded".into(),
             ));
         }
         let rate = || {

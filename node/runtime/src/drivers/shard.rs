@@ -106,6 +106,7 @@ pub fn start(mut environment: Environment, inbox: Inbox) {
         turns: FuturesUnordered::new(),
         seats: Vec::new(),
         recovering: false,
+        has_time: true,
         led_term: 0,
         held_until: None,
         memory: ShardMemory::default(),
@@ -133,6 +134,8 @@ struct Driver {
     /// The seats of the entities that this tick has woken. Its proposal holds them.
     seats: Vec<Seats>,
     recovering: bool,
+    /// Whether cluster time is confirmed. Otherwise the shard does not act as the leader.
+    has_time: bool,
     /// The last term in which this node was the leader.
     led_term: u64,
     held_until: Option<Instant>,
@@ -144,6 +147,8 @@ impl Driver {
     async fn run(mut self, Inbox(mut inbox): Inbox) {
         // An outdated limit could terminate a workflow.
         self.environment.context.dynamic.loaded().await;
+        let mut clock_changes = self.environment.context.clock.changes();
+        self.environment.context.clock.confirmed().await;
 
         let mut leadership = self.environment.group.leadership();
         let quarantine = self.environment.context.machine.quarantine().clone();
@@ -209,8 +214,10 @@ impl Driver {
                     }
                 }
                 () = &mut timer => {}
+                Ok(()) = clock_changes.changed() => {}
             }
 
+            self.follow_clock();
             let began = Instant::now();
             // Everything else that has arrived joins the same entry.
             while let Ok(message) = inbox.try_recv() {
@@ -364,6 +371,16 @@ impl Driver {
         if is_scan { blocking(step) } else { step() }
     }
 
+    /// Steps down while the time is not confirmed, since whatever is decided then is misdated.
+    fn follow_clock(&mut self) {
+        let has_time = self.environment.context.clock.is_confirmed();
+        match (std::mem::replace(&mut self.has_time, has_time), has_time) {
+            (true, false) => self.input(Input::StepDown),
+            (false, true) => self.resume_as_leader(),
+            _ => {}
+        }
+    }
+
     fn follow_leadership(&mut self, known: Leadership) {
         // The release of a hold goes to the next leader, so drop it here.
         self.held_until = None;
@@ -372,7 +389,7 @@ impl Driver {
             return self.resume_as_leader();
         }
 
-        let input = if known.is_me {
+        let input = if known.is_me && self.has_time {
             Input::BecomeLeader { term: known.term, seed: random::seed() }
         } else {
             Input::StepDown
@@ -408,7 +425,7 @@ impl Driver {
     /// as a barrier: once that is applied, every earlier entry has been applied or discarded.
     fn resume_as_leader(&mut self) {
         let known = *self.environment.group.leadership().borrow();
-        if self.shard.is_leader() || !known.is_me || self.recovering {
+        if self.shard.is_leader() || !known.is_me || self.recovering || !self.has_time {
             return;
         }
 
@@ -428,7 +445,8 @@ impl Driver {
     fn barrier_finished(&mut self, term: u64, is_committed: bool) {
         self.recovering = false;
         let known = *self.environment.group.leadership().borrow();
-        if is_committed && known.is_me && known.term == term && !self.shard.is_leader() {
+        let may_lead = known.is_me && known.term == term && self.has_time;
+        if is_committed && may_lead && !self.shard.is_leader() {
             self.input(Input::BecomeLeader { term, seed: random::seed() });
         } else {
             self.resume_as_leader();

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 use super::{
     Application, Node, Services,
     backend::NodeBackend,
-    expiry::Expiring,
+    expiry::{Expiring, NOTICE_MAX},
     extension::{self, Extension},
     memory,
     ports::{PortRoutes, Protocols},
@@ -79,6 +79,7 @@ pub struct Everlog {
     /// Set on an embedded node.
     network: Option<Arc<dyn Network>>,
     has_only_own_workers: bool,
+    is_restarted: bool,
     /// Set in a simulation.
     clock: Option<Clock>,
     /// Set in a simulation, whose nodes share a process.
@@ -108,6 +109,11 @@ impl Everlog {
     /// still finish.
     pub fn with_only_own_workers(self, has_only_own_workers: bool) -> Everlog {
         Everlog { has_only_own_workers, ..self }
+    }
+
+    /// Declares that the caller starts the node again when the clocks go back.
+    pub fn with_restarts(self) -> Everlog {
+        Everlog { is_restarted: true, ..self }
     }
 
     /// Replaces the system clock.
@@ -221,13 +227,21 @@ impl Application for Everlog {
         skipping.or(self.clock.as_ref()).cloned().unwrap_or_default()
     }
 
+    fn skips_time(&self) -> bool {
+        self.test_clock.is_some()
+    }
+
+    fn is_restarted(&self) -> bool {
+        self.is_restarted
+    }
+
     fn resident_bytes(&self) -> u64 {
         let simulated = self.resident_bytes.as_ref();
         simulated.map_or_else(memory::resident_bytes, |bytes| bytes.load(Ordering::Relaxed))
     }
 
     fn network(&self) -> Arc<dyn Network> {
-        self.network.clone().unwrap_or_else(|| Arc::new(OsNetwork))
+        self.network.clone().unwrap_or_else(|| Arc::new(OsNetwork::default()))
     }
 
     fn protocols(&self) -> Option<Arc<dyn Protocols>> {
@@ -274,6 +288,7 @@ impl Application for Everlog {
             node.clock.clone(),
             dynamic.clone(),
             node.admission.clone(),
+            node.disk_space.clone(),
             &node.metrics,
         );
 
@@ -454,7 +469,12 @@ fn watch_health(node: &Node, view: &ClusterView, dynamic: Arc<DynamicConfig>) {
     node.expiry.add(move || {
         let keys = cluster.borrow().api_keys.clone();
         keys.values()
-            .map(|key| Expiring { at: key.expires, kind: "api_key", name: key.name.clone() })
+            .map(|key| Expiring {
+                at: key.expires,
+                kind: "api_key",
+                name: key.name.clone(),
+                notice: NOTICE_MAX,
+            })
             .collect()
     });
 }

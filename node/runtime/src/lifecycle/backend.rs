@@ -5,9 +5,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use everlog_admission::AdmissionQueue;
 use everlog_api::backend::{
-    CallError, ClusterInfo, EventLog, HistoryRead, ListKind, ListPage, Load, LocalNode, Matching,
-    Metadata, NexusTaskOutcome, Place, Poll, Shards, Usage, VersionedQueueStats, Versioning,
-    Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
+    CallError, ClusterInfo, DiskLevel, EventLog, HistoryRead, ListKind, ListPage, Load, LocalNode,
+    Matching, Metadata, NexusTaskOutcome, Place, Poll, Shards, Usage, VersionedQueueStats,
+    Versioning, Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
 };
 use everlog_common::time_skipping::TimeSkipping;
 use everlog_engine::{
@@ -159,6 +159,14 @@ impl LocalNode for NodeBackend {
         self.node.clock.time()
     }
 
+    fn is_time_confirmed(&self) -> bool {
+        self.node.clock.is_confirmed()
+    }
+
+    async fn time_confirmed(&self) {
+        self.node.clock.confirmed().await;
+    }
+
     fn check_initialized(&self) -> Result<(), tonic::Status> {
         (self.check_initialized)().map_err(|error| tonic::Status::unavailable(error.to_string()))
     }
@@ -175,8 +183,8 @@ impl LocalNode for NodeBackend {
         self.node.admission.clone()
     }
 
-    fn is_low_on_disk(&self) -> bool {
-        self.node.disk_space.is_low()
+    fn disk_level(&self) -> DiskLevel {
+        self.node.disk_space.level()
     }
 
     fn is_low_on_memory(&self) -> bool {

@@ -1,303 +1,213 @@
 //! Clock synchronization: samples the other nodes' clocks (Cristian's algorithm), reports skew, and
-//! slews cluster time towards the time that a quorum agrees on.
+//! steers cluster time towards the time that a quorum agrees on.
 
-use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
+use everlog_common::clock::{Clock, Confidence, STEP_MIN, nanos};
+use everlog_raft::{data_dir::DataDir, transport::Peers};
+use everlog_raft_store::threads::spawn_blocking;
 use everlog_types::id::NodeId;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{family::Family, gauge::Gauge},
 };
-use tokio::time::Instant;
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
-use agreement::{Reading, Verdict, evaluate};
-use everlog_common::{
-    clock::{Clock, Nanos, nanos},
-    metrics::Metrics,
+use self::{
+    agreement::{Clocks, Reading, is_within},
+    passed::Passed,
+    steering::{Steering, TimeError},
 };
-use everlog_raft::{
-    groups::Groups,
-    health::{Cause, Condition, NodeHealth},
-    transport::Peers,
-};
+use super::{ExitError, Node};
 
 mod agreement;
+mod passed;
+mod steering;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// The interval until the first verdict. Until then, this node does not stand for election.
-const STARTUP_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// A sample that has not been refreshed for this long is discarded.
-const SAMPLE_TTL: Duration = Duration::from_secs(600);
-/// If the agreed time jumps by at least this much, the whole quorum may be wrong.
-const JUMP_MIN: Duration = Duration::from_secs(60);
-/// Nothing is deleted for this long after such a jump, so that an operator can correct the clocks.
-const CERTAIN_AFTER_JUMP: Duration = Duration::from_secs(3600);
-
-/// A sample of another node's clock.
-#[derive(Clone, Copy, Debug)]
-struct ClockSample {
-    /// Its time when our clock was created, extrapolated from its current reading.
-    at_origin: Nanos,
-    error: Nanos,
-    at: Instant,
-}
-
-impl ClockSample {
-    /// Returns the more precise of two samples if they are consistent. Otherwise the clock was
-    /// stepped, and the later wins.
-    fn or_later(self, later: ClockSample) -> ClockSample {
-        let fits = (self.at_origin - later.at_origin).abs() <= self.error + later.error;
-        if fits && self.error < later.error { ClockSample { at: later.at, ..self } } else { later }
-    }
-}
+/// The interval while the time is not confirmed, and this node decides nothing.
+const UNCONFIRMED_SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval at which a time that has passed is written to the data directory.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct PeerLabel {
     peer: u64,
 }
 
-/// Compares the clocks and steers cluster time. Never returns.
-pub async fn synchronize(
-    clock: Clock,
-    groups: Groups,
-    peers: Peers,
-    node_health: NodeHealth,
-    metrics: &Metrics,
-) {
-    let offsets = Family::<PeerLabel, Gauge<f64, AtomicU64>>::default();
+/// Compares the clocks and steers cluster time.
+///
+/// If `can_restart`, it returns when the time must go back by more than a few minutes. Timers, rate
+/// limits and caches in memory all assume that it never does.
+pub(super) async fn synchronize(node: &Node, can_restart: bool) -> ExitError {
+    let Node { clock, dir, groups, peers, node_health, metrics, cluster_health, .. } = node;
     let help = "Seconds by which a peer's clock is ahead of this node's";
-    metrics.register(|registry| {
-        registry.register("everlog_clock_offset_seconds", help, offsets.clone())
-    });
+    let offsets = Family::<PeerLabel, Gauge<f64, AtomicU64>>::default();
+    let offsets = metrics.add("everlog_clock_offset_seconds", help, offsets);
 
-    let me = peers.identity().node_id;
-    let mut samples = BTreeMap::<NodeId, ClockSample>::new();
-    let mut steering = Steering::new();
-    loop {
-        let mut members = groups.voters();
-        let others = members.iter().copied().filter(|node| *node != me);
-        let requests = others.map(|node| read_clock(&clock, &peers, node));
-        for (node, now) in futures::future::join_all(requests).await.into_iter().flatten() {
-            samples.entry(node).and_modify(|before| *before = before.or_later(now)).or_insert(now);
-        }
-        samples.retain(|node, sample| members.contains(node) && sample.at.elapsed() < SAMPLE_TTL);
+    let (errors, error) = watch::channel(None::<TimeError>);
+    cluster_health.check("time", move || error.borrow().clone().map_or(Ok(()), Err));
 
-        let ours = clock.machine_at_origin();
-        let reading =
-            |sample: &ClockSample| Reading { ahead: sample.at_origin - ours, error: sample.error };
-        offsets.clear();
-        for (peer, sample) in &samples {
-            offsets
-                .get_or_create(&PeerLabel { peer: peer.get() })
-                .set(reading(sample).ahead as f64 / 1e9);
-        }
-        let others: Vec<Reading> = samples.values().map(reading).collect();
-
-        // A member with an empty directory knows no voters yet, but must not trust its own clock
-        // alone.
-        if members.is_empty() {
-            members.extend(peers.known().into_iter().map(|(node, _)| node));
-        }
-        members.insert(me);
-        // If the other nodes do not respond, the quorum of one shard is enough to agree on the
-        // time.
-        let replicas =
-            groups.iter().map(|group| group.voters().len()).max().filter(|most| *most > 0);
-        let counted = replicas.map_or(members.len(), |replicas| replicas.max(others.len() + 1));
-
-        steering.update(&clock, ours, &others, counted, &node_health);
-        tokio::time::sleep(if steering.is_stable {
-            SAMPLE_INTERVAL
-        } else {
-            STARTUP_SAMPLE_INTERVAL
-        })
-        .await;
-    }
-}
-
-async fn read_clock(clock: &Clock, peers: &Peers, node: NodeId) -> Option<(NodeId, ClockSample)> {
-    let before = clock.elapsed();
-    let time = peers.machine_time(node).await.ok()?;
-    let error = (clock.elapsed() - before) / 2;
-    Some((node, ClockSample { at_origin: time.0 - before - error, error, at: Instant::now() }))
-}
-
-/// Steers cluster time according to the verdicts, and logs their changes.
-struct Steering {
-    /// Set after the first verdict. Until then the time has had no effect, so it can be stepped.
-    is_stable: bool,
-    verdict: Verdict,
-    last_update: Instant,
-    jumped: Option<Instant>,
-}
-
-impl Steering {
-    fn new() -> Steering {
-        Steering {
-            is_stable: false,
-            verdict: Verdict::Unknown,
-            last_update: Instant::now(),
-            jumped: None,
-        }
-    }
-
-    fn update(
-        &mut self,
-        clock: &Clock,
-        ours: Nanos,
-        others: &[Reading],
-        members: usize,
-        node_health: &NodeHealth,
-    ) {
-        let was_wrong = matches!(self.verdict, Verdict::Wrong { .. });
-        let verdict = evaluate(others, members, was_wrong);
-        let wanted = match verdict {
-            // Cluster time keeps following the monotonic clock, whatever the system clock does.
-            Verdict::Unknown => return,
-            Verdict::Right => ours,
-            Verdict::Wrong { behind } => ours + behind,
-            Verdict::Disputed { earliest } => ours + earliest,
-        };
-
-        if std::mem::discriminant(&verdict) != std::mem::discriminant(&self.verdict) {
-            report(verdict, was_wrong, node_health);
-        }
-        self.verdict = verdict;
-
-        let since_last = std::mem::replace(&mut self.last_update, Instant::now()).elapsed();
-        if !self.is_stable {
-            self.is_stable = true;
-            clock.set(wanted);
-        } else {
-            let moves = clock.offset_to(wanted);
-            if moves.abs() >= nanos(JUMP_MIN) && self.jumped.is_none() {
-                let seconds = moves / 1_000_000_000;
-                tracing::error!(
-                    seconds,
-                    "the time has jumped; nothing is deleted for {CERTAIN_AFTER_JUMP:?}"
-                );
+    let (passed, to_save) = watch::channel(None);
+    let mut steering = Steering::new(clock.clone(), node_health.clone(), load(dir).await);
+    let steer = async {
+        let mut readings = BTreeMap::new();
+        loop {
+            // A member with an empty directory knows no voters yet, but must not trust its own clock
+            // alone.
+            let mut members = groups.voters();
+            if members.is_empty() {
+                members.extend(peers.known().into_iter().map(|(node, _)| node));
             }
-            if moves.abs() >= nanos(JUMP_MIN) {
-                self.jumped = Some(Instant::now());
-            }
-            clock.slew(wanted, since_last);
-        }
+            members.remove(&peers.identity().node_id);
 
-        self.jumped = self.jumped.filter(|jumped| jumped.elapsed() < CERTAIN_AFTER_JUMP);
-        clock.set_certain(self.jumped.is_none() && !matches!(verdict, Verdict::Disputed { .. }));
-    }
-}
-
-/// Logs a changed verdict, and updates the node's health.
-fn report(verdict: Verdict, was_wrong: bool, node_health: &NodeHealth) {
-    let fault = match verdict {
-        Verdict::Wrong { behind } => {
-            let by = Duration::from_nanos(behind.unsigned_abs());
-            let why =
-                if behind < 0 { Condition::ClockAhead(by) } else { Condition::ClockBehind(by) };
-            tracing::error!(
-                "{why}; this node is not eligible for leadership until it is corrected"
-            );
-            Some(why)
-        }
-        Verdict::Disputed { .. } => {
-            tracing::error!(
-                "no quorum agrees on the time: using the earliest clock, and nothing is deleted"
-            );
-            None
-        }
-        Verdict::Right | Verdict::Unknown => {
-            if was_wrong {
-                tracing::info!(
-                    "the clock of this machine is correct again; this node is eligible for leadership"
-                );
+            let before = clock.machine_at_origin();
+            readings = read_all(clock, peers, &members, readings).await;
+            let own = own_reading(clock);
+            // Readings from before a suspension would support the outdated time.
+            if !is_within(before, own.machine, nanos(STEP_MIN)) {
+                continue;
             }
-            None
+
+            offsets.clear();
+            for (peer, reading) in &readings {
+                let ahead = reading.machine.saturating_sub(own.machine) as f64 / 1e9;
+                offsets.get_or_create(&PeerLabel { peer: peer.get() }).set(ahead);
+            }
+
+            let others = readings.values().copied().collect();
+            let ahead = steering.update(&Clocks { own, others, members: members.len() + 1 });
+            if let Some(by) = ahead.filter(|_| can_restart) {
+                clock.limit_confidence(Confidence::Lost);
+                return ExitError::ClockRolledBack { by };
+            }
+
+            errors.send_replace(steering.error());
+            passed.send_replace(steering.passed().filter(|_| clock.is_confirmed()));
+            pause(clock).await;
         }
     };
-    node_health.set(Cause::Clock, fault);
+
+    tokio::select! {
+        error = steer => error,
+        never = save(dir, to_save) => match never {},
+    }
+}
+
+/// Waits until the next comparison is due.
+async fn pause(clock: &Clock) {
+    if clock.is_confirmed() {
+        let mut changes = clock.changes();
+        let _ = timeout(SAMPLE_INTERVAL, changes.wait_for(|it| *it < Confidence::Confirmed)).await;
+    } else {
+        sleep(UNCONFIRMED_SAMPLE_INTERVAL).await;
+    }
+}
+
+/// Our clocks. Like all readings, it refers to the origin of our monotonic clock.
+fn own_reading(clock: &Clock) -> Reading {
+    Reading {
+        machine: clock.machine_at_origin(),
+        cluster: clock.at_origin(),
+        confidence: clock.confidence(),
+        error: 0,
+    }
+}
+
+/// Reads the clocks of the nodes that respond. The `earlier` readings only add precision.
+async fn read_all(
+    clock: &Clock,
+    peers: &Peers,
+    nodes: &BTreeSet<NodeId>,
+    earlier: BTreeMap<NodeId, Reading>,
+) -> BTreeMap<NodeId, Reading> {
+    let requests = nodes.iter().map(async |node| {
+        let reading = read(clock, peers, *node).await?;
+        Some((*node, earlier.get(node).map_or(reading, |earlier| refined(reading, earlier))))
+    });
+    futures::future::join_all(requests).await.into_iter().flatten().collect()
+}
+
+async fn read(clock: &Clock, peers: &Peers, node: NodeId) -> Option<Reading> {
+    let before = clock.elapsed();
+    let reply = peers.time(node).await.ok()?;
+    let error = (clock.elapsed() - before) / 2;
+
+    let at_origin = |time: i64| time.saturating_sub(before + error);
+    let confidence = match reply.cluster_unix_nanos {
+        None => Confidence::Unset,
+        Some(_) if reply.certain => Confidence::Certain,
+        Some(_) if reply.confirmed => Confidence::Confirmed,
+        Some(_) => Confidence::Lost,
+    };
+    let machine = at_origin(reply.unix_nanos);
+    Some(Reading {
+        machine,
+        cluster: reply.cluster_unix_nanos.map_or(machine, at_origin),
+        confidence,
+        error,
+    })
+}
+
+/// Corrects a reading by an earlier one that is more precise, unless the clock was stepped since.
+fn refined(reading: Reading, earlier: &Reading) -> Reading {
+    let is_consistent = is_within(reading.machine, earlier.machine, reading.error + earlier.error);
+    if !is_consistent || reading.error <= earlier.error {
+        return reading;
+    }
+
+    let cluster = reading.cluster.saturating_add(earlier.machine - reading.machine);
+    Reading { cluster, confidence: reading.confidence, ..*earlier }
+}
+
+/// Reads the time that an earlier process has saved.
+async fn load(dir: &Arc<DataDir>) -> Option<Passed> {
+    let dir = dir.clone();
+    let saved = spawn_blocking(move || dir.clock()).await.ok()?;
+    saved.inspect_err(|error| tracing::warn!(%error, "cannot read the saved time")).ok()?
+}
+
+/// Keeps the saved time up to date. It runs beside the comparisons, since the disk may hang.
+async fn save(
+    dir: &Arc<DataDir>,
+    mut passed: watch::Receiver<Option<Passed>>,
+) -> std::convert::Infallible {
+    loop {
+        let time = passed.wait_for(Option::is_some).await.ok().and_then(|time| *time);
+        if let Some(time) = time {
+            let dir = dir.clone();
+            let saved = spawn_blocking(move || dir.save_clock(&time)).await;
+            if let Ok(Err(error)) = saved {
+                tracing::warn!(%error, "cannot save the time");
+            }
+        }
+        sleep(SAVE_INTERVAL).await;
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use everlog_raft::health::Grade;
-
     use super::*;
 
-    const SECOND: Nanos = 1_000_000_000;
-
-    fn sample_at(at_origin: Nanos, error: Nanos) -> ClockSample {
-        ClockSample { at_origin, error, at: Instant::now() }
-    }
-
     #[test]
-    fn the_more_precise_sample_is_kept_until_the_clock_is_stepped() {
-        let (exact, vague) = (sample_at(100, 5), sample_at(120, 50));
-        assert_eq!(exact.or_later(vague).at_origin, 100);
-        assert_eq!(vague.or_later(exact).at_origin, 100);
-        assert_eq!(exact.or_later(sample_at(200, 50)).at_origin, 200, "both can't be true");
-    }
-
-    /// Runs one update. `others` are offsets from our clock, which has moved by `ours` since the
-    /// start; all in seconds.
-    fn update(
-        steering: &mut Steering,
-        clock: &Clock,
-        node_health: &NodeHealth,
-        ours: Nanos,
-        others: [Nanos; 2],
-    ) {
-        let others = others.map(|ahead| Reading { ahead: ahead * SECOND, error: 0 });
-        let origin = clock.machine_at_origin() + ours * SECOND;
-        steering.update(clock, origin, &others, 3, node_health);
-    }
-
-    /// The offset of cluster time from the system clock, in seconds.
-    fn ahead(clock: &Clock) -> Nanos {
-        (clock.time().0 - clock.machine_time().0 + SECOND / 2).div_euclid(SECOND)
-    }
-
-    #[test]
-    fn a_local_clock_jump_does_not_move_cluster_time() {
-        let (clock, node_health, mut steering) =
-            (Clock::default(), NodeHealth::default(), Steering::new());
-        update(&mut steering, &clock, &node_health, 0, [0, 0]);
-        assert_eq!((node_health.grade(), clock.is_certain()), (Grade::Healthy, true));
-        // The machine's clock jumps forward by an hour, so the others seem to be behind.
-        update(&mut steering, &clock, &node_health, 3600, [-3600, -3600]);
-        assert_eq!(
-            (node_health.grade(), clock.is_certain(), ahead(&clock)),
-            (Grade::Unhealthy, true, 0)
-        );
-        assert!(
-            node_health
-                .check(Cause::Clock)
-                .is_err_and(|why| why.to_string().contains("3600.0s ahead of"))
-        );
-        update(&mut steering, &clock, &node_health, 0, [0, 0]);
-        assert_eq!((node_health.grade(), ahead(&clock)), (Grade::Healthy, 0));
-    }
-
-    #[test]
-    fn a_node_that_starts_with_a_wrong_clock_adopts_the_agreed_time() {
-        let (clock, node_health, mut steering) =
-            (Clock::default(), NodeHealth::default(), Steering::new());
-        update(&mut steering, &clock, &node_health, 0, [-90_000, -90_000]);
-        assert_eq!((node_health.grade(), ahead(&clock)), (Grade::Unhealthy, -90_000));
-    }
-
-    #[test]
-    fn nothing_is_deleted_while_the_time_is_disputed_or_has_jumped() {
-        let (clock, node_health, mut steering) =
-            (Clock::default(), NodeHealth::default(), Steering::new());
-        update(&mut steering, &clock, &node_health, 0, [3600, 7200]);
-        assert_eq!(
-            (node_health.grade(), clock.is_certain(), ahead(&clock)),
-            (Grade::Healthy, false, 0)
-        );
-        update(&mut steering, &clock, &node_health, 0, [0, 0]);
-        assert!(clock.is_certain());
-        update(&mut steering, &clock, &node_health, 3600, [0, 0]);
-        assert!(!clock.is_certain(), "all jumped together");
+    fn the_more_precise_reading_is_kept_until_the_clock_is_stepped() {
+        let reading = |machine, error| Reading {
+            machine,
+            cluster: machine + 7,
+            confidence: Confidence::Certain,
+            error,
+        };
+        let exact = reading(100, 5);
+        let vague = reading(120, 50);
+        assert_eq!(refined(vague, &exact), exact);
+        assert_eq!(refined(exact, &vague), exact);
+        assert_eq!(refined(reading(200, 50), &exact), reading(200, 50), "both cannot be true");
     }
 }

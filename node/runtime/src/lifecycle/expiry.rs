@@ -1,8 +1,9 @@
-//! Certificates and keys that expire: a metric for each, and a warning and a failing check 30 days
-//! before.
+//! Certificates and keys that expire: a metric for each, and a warning and a failing check in good
+//! time.
 
 use std::{
     collections::BTreeSet,
+    ops::Range,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
@@ -11,7 +12,11 @@ use everlog_common::{clock::Clock, metrics::Metrics, tls::Tls};
 use everlog_types::time::Time;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 
-const WARN_BEFORE: Duration = Duration::from_hours(30 * 24);
+/// The notice for an API key, and the longest for a certificate.
+pub(super) const NOTICE_MAX: Duration = Duration::from_hours(30 * 24);
+/// The notice for a certificate is its lifetime divided by this. Automatic renewal usually happens
+/// while a third is left.
+const NOTICE_DIVISOR: u32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Per source, only the earliest expiries are reported: a cluster may have thousands of keys.
 const REPORTED_MAX: usize = 100;
@@ -25,6 +30,19 @@ pub struct Expiring {
     pub kind: &'static str,
     /// The port, or the name of the key.
     pub name: String,
+    /// The warning begins this long before.
+    pub notice: Duration,
+}
+
+impl Expiring {
+    fn certificate(kind: &'static str, port: &str, validity: Range<Time>) -> Expiring {
+        let notice = NOTICE_MAX.min(validity.end.since(validity.start) / NOTICE_DIVISOR);
+        Expiring { at: validity.end, kind, name: port.to_owned(), notice }
+    }
+
+    fn is_due(&self, now: Time) -> bool {
+        self.at <= now + self.notice
+    }
 }
 
 impl std::fmt::Display for Expiring {
@@ -80,10 +98,8 @@ impl Expiry {
     pub(super) fn add_certificates(&self, port: &'static str, tls: Option<Arc<dyn Tls>>) {
         let Some(tls) = tls else { return };
         self.add(move || {
-            let found = ["certificate", "authority"].into_iter().zip(tls.expires());
-            found
-                .filter_map(|(kind, at)| Some(Expiring { at: at?, kind, name: port.to_owned() }))
-                .collect()
+            let found = ["certificate", "authority"].into_iter().zip(tls.validity());
+            found.filter_map(|(kind, it)| Some(Expiring::certificate(kind, port, it?))).collect()
         });
     }
 
@@ -110,8 +126,8 @@ impl Expiry {
                 times.get_or_create(&labels(new)).set(new.at.proto().seconds);
             }
 
-            let limit = self.clock.machine_time() + WARN_BEFORE;
-            let due: BTreeSet<Expiring> = all.iter().filter(|it| it.at <= limit).cloned().collect();
+            let now = self.clock.machine_time();
+            let due: BTreeSet<Expiring> = all.iter().filter(|it| it.is_due(now)).cloned().collect();
             let warned = std::mem::replace(
                 &mut *self.due.lock().unwrap_or_else(PoisonError::into_inner),
                 due.clone(),
@@ -130,5 +146,20 @@ impl Expiry {
         let earliest =
             |source: &Source| BTreeSet::from_iter(source()).into_iter().take(REPORTED_MAX);
         sources.iter().flat_map(earliest).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_notice_for_a_certificate_is_a_fraction_of_its_lifetime() {
+        let day = |number: u64| Time(0) + Duration::from_hours(24 * number);
+        for (lifetime, first_warning) in [(5, 4), (90, 72), (365, 335)] {
+            let certificate = Expiring::certificate("certificate", "api", day(0)..day(lifetime));
+            let is_due = [first_warning - 1, first_warning].map(|it| certificate.is_due(day(it)));
+            assert_eq!(is_due, [false, true], "{lifetime} days");
+        }
     }
 }

@@ -16,7 +16,7 @@ use everlog_common::clock;
 use everlog_proto::cluster::StatusReply;
 use everlog_raft::{
     groups::{Group, Groups},
-    health::Cause,
+    health::{Cause, Condition},
     transport::Peers,
 };
 use everlog_types::{
@@ -92,8 +92,12 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
         if checked.members().contains_key(&me) { Ok(()) } else { Err(NotReady::NotAMember) }
     });
 
-    let clock = node_health.clone();
-    health.check("clock", move || clock.check(Cause::Clock));
+    let clock = node.clock.clone();
+    let skew = node_health.clone();
+    health.check("clock", move || {
+        skew.check(Cause::Clock)?;
+        if clock.is_confirmed() { Ok(()) } else { Err(Condition::ClockUnchecked) }
+    });
 
     let latency = node_health.clone();
     health.check("latency", move || latency.check(Cause::Slow));

@@ -41,19 +41,14 @@ pub(super) async fn watch(node: &Node) -> Result<(), data_dir::Error> {
         }
         groups::follow_timeline(dir, groups, peers, &statuses)?;
         groups::refill_damaged(groups, peers, &statuses);
-        let low = statuses.iter().filter(|(_, status)| status.low_disk_space);
-        disk_space.set_low_peers(low.map(|(node, _)| *node).collect());
+        disk_space.set_peers(&statuses);
 
         let expected = if dir.initialized() { peers.known() } else { Vec::new() };
         for (node, address) in expected {
             let failures = unresponsive.entry(node).or_default();
             *failures = if statuses.contains_key(&node) { 0 } else { *failures + 1 };
             if *failures == FAILURES_MIN {
-                tracing::warn!(
-                    node = node.get(),
-                    address,
-                    "a node is not responding, or belongs to another cluster; restart, replace or remove it"
-                );
+                warn_unresponsive(peers, node, &address).await;
             }
         }
 
@@ -69,6 +64,20 @@ pub(super) async fn watch(node: &Node) -> Result<(), data_dir::Error> {
         }
         node_health.set(Cause::Network, (unreached >= FAILURES_MIN).then_some(why));
     }
+}
+
+async fn warn_unresponsive(peers: &Peers, node: NodeId, address: &str) {
+    let why = match peers.status(node).await {
+        Ok(status) if peers.identity().cluster_id() == Some(&status.cluster_id) => return,
+        Ok(_) => "it does not belong to this cluster".to_owned(),
+        Err(status) => status.message().to_owned(),
+    };
+    tracing::warn!(
+        node = node.get(),
+        address,
+        why,
+        "a node is not responding; check that it runs, and that its address leads to it"
+    );
 }
 
 /// Searches for unreachable members at the `--join` addresses, and at the addresses that those

@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     admin::{health::NotReady, service::Admin},
-    storage::disk_space::DiskSpace,
+    storage::{ballast::Ballast, disk_space::DiskSpace},
 };
 
 /// The parts of a node that exist from its first moment.
@@ -231,7 +231,7 @@ pub(super) async fn activate(node: &Node, others: Vec<NodeId>) -> anyhow::Result
     node_health.report(metrics);
     everlog_raft::health::watch_disk(store.waits(), node_health)?;
 
-    if dir.initialized() && !others.is_empty() {
+    if dir.initialized() && !others.is_empty() && !node.clock.is_confirmed() {
         node_health.set(Cause::Clock, Some(Condition::ClockUnchecked));
     }
     groups::activate_groups(dir, groups, !others.is_empty()).await?;
@@ -255,6 +255,11 @@ pub(super) fn start_application(
 }
 
 fn open_dir(config: &Config) -> anyhow::Result<DataDir> {
+    let ballast = Ballast::new(&config.data_dir, config.store.ballast_bytes);
+    if let Err(error) = ballast.prepare_start() {
+        tracing::warn!(%error, "cannot adjust the ballast");
+    }
+
     let dir = DataDir::open(&config.data_dir, config.node_id, config.raft.shards)?;
     if dir.shards() != config.raft.shards {
         let path = dir.path().to_owned();

@@ -65,7 +65,7 @@ impl Port {
 
 #[cfg(test)]
 pub(crate) fn tcp() -> Arc<dyn Network> {
-    Arc::new(everlog_common::net::OsNetwork)
+    Arc::new(everlog_common::net::OsNetwork::default())
 }
 
 #[cfg(test)]

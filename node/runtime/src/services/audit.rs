@@ -145,7 +145,8 @@ pub async fn expire(context: NodeContext, retention: Duration) {
     while !retention.is_zero() {
         sleep(EXPIRE_EVERY).await;
         for shard in context.router.shards() {
-            if let Err(reject) = expire_in(&context, shard, context.clock.time() - retention).await
+            if let Err(reject) =
+                expire_in(&context, shard, context.clock.certain_time() - retention).await
             {
                 tracing::warn!(
                     shard = shard.get(),
@@ -159,7 +160,7 @@ pub async fn expire(context: NodeContext, retention: Duration) {
 
 async fn expire_in(context: &NodeContext, shard: ShardId, before: Time) -> Result<(), Reject> {
     let mut cursor = AuditCursor::default();
-    while context.router.is_leader(shard) && context.clock.is_certain() {
+    while context.router.is_leader(shard) {
         let expired: Vec<_> = page(context, shard, cursor.clone(), before)
             .await?
             .iter()

@@ -36,6 +36,8 @@ use crate::drivers::{
     rpc::{Handlers, rpcs},
 };
 
+/// A purge that is noticed within this time has become due in the ordinary way.
+const JUST_DUE: Duration = Duration::from_secs(60);
 const PAGE_ENTITIES: usize = 500;
 /// Schedules go first, because they start workflows.
 const LISTS: [ListKind; 4] =
@@ -117,8 +119,15 @@ pub async fn purge_namespaces(context: NodeContext, metrics: Metrics) {
         purges.retain(|id, _| is_leader && cluster.purges.contains_key(id));
 
         let mut has_work = false;
-        for (namespace_id, _) in cluster.purges.iter().filter(|(_, due)| is_leader && **due <= now)
+        for (namespace_id, due) in
+            cluster.purges.iter().filter(|(_, due)| is_leader && **due <= now)
         {
+            // A delay must not end only because the clock has jumped past it.
+            let is_skipped = *due > context.clock.certain_time() && now.since(*due) > JUST_DUE;
+            if is_skipped && !purges.contains_key(namespace_id) {
+                continue;
+            }
+
             match purges.entry(namespace_id.clone()).or_default().step(&context, namespace_id).await
             {
                 Ok(continues) => has_work |= continues,

@@ -57,6 +57,7 @@ pub async fn report_used_again(context: NodeContext) {
 
 /// Checks the versions that are due, while this node is the leader of shard 0. Runs forever.
 pub async fn watch(context: NodeContext) {
+    context.clock.confirmed().await;
     let mut checked_all = context.clock.time();
     loop {
         tokio::time::sleep(CHECK_EVERY).await;

@@ -73,6 +73,7 @@ impl Eraser {
     /// Erases data within `period` of its deletion. Runs forever.
     pub async fn run(self, period: Duration) {
         loop {
+            self.context.clock.confirmed().await;
             let pause = self.erase_if_due(period).await.unwrap_or_else(|error| {
                 tracing::warn!("cannot erase deleted data; will retry: {error}");
                 CHECK_EVERY

@@ -136,7 +136,7 @@ pub async fn expire(context: NodeContext) {
 
 async fn expire_in(context: &NodeContext, shard: ShardId, block: BlockId) -> Result<(), Reject> {
     let mut has_more = true;
-    while has_more && context.router.is_leader(shard) && context.clock.is_certain() {
+    while has_more && context.router.is_leader(shard) {
         has_more = false;
         for head in
             in_tables(context, move |tables| heads(tables, block)).await?.map_err(internal)?
@@ -145,7 +145,7 @@ async fn expire_in(context: &NodeContext, shard: ShardId, block: BlockId) -> Res
                 continue;
             }
 
-            let now = context.clock.time();
+            let now = context.clock.certain_time();
             let command = if head.is_on() && is_deleted(context, &head.namespace_id).await? {
                 Some(EventLogCommand::Retain {
                     namespace_id: head.namespace_id,

@@ -23,9 +23,9 @@ pub async fn enforce(context: NodeContext) {
         let observed = Observed {
             cluster: &cluster,
             dynamic: &context.dynamic,
-            now: context.clock.time(),
+            now: context.clock.certain_time(),
             uptime: started.elapsed(),
-            may_delete: context.router.is_leader(ShardId::METADATA) && context.clock.is_certain(),
+            may_delete: context.router.is_leader(ShardId::METADATA) && context.clock.is_confirmed(),
         };
 
         let result = match sweeper.step(&observed, input) {

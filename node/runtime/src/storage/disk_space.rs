@@ -1,30 +1,29 @@
 //! Admission control by free disk space: new work is rejected before the disks are full.
 //!
 //! A node that cannot write exits, and nodes of the same size fill up at the same time. So each
-//! node monitors its disk, and reports low space in its status. When the voters with enough space
-//! are no longer a quorum of some shard, all nodes reject requests that start new work. Running
-//! workflows continue in the reserved space, and deletions free more.
+//! node monitors its disk, and reports its [`DiskLevel`] in its status. The cluster is at a level
+//! when the voters above it are no longer a quorum of some shard.
 
 use std::{
-    collections::BTreeSet,
-    path::PathBuf,
-    sync::{
-        Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
+use everlog_api::backend::DiskLevel;
+use everlog_proto::cluster::StatusReply;
 use everlog_types::id::NodeId;
 use prometheus_client::metrics::gauge::Gauge;
 
-use everlog_common::metrics::Metrics;
+use everlog_common::{config::Config, metrics::Metrics};
 use everlog_raft::groups::{Group, Groups};
 use everlog_raft_store::{
     disk::{self, Space},
     threads::spawn_blocking,
 };
 use tokio::sync::watch;
+
+use super::ballast::Ballast;
 
 /// Frequent enough for a disk that fills at a few hundred megabytes per second.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -44,11 +43,15 @@ pub struct DiskSpace {
 
 #[derive(Debug, Default)]
 struct Inner {
-    is_low_locally: AtomicBool,
-    is_low: AtomicBool,
-    local: Mutex<Space>,
-    /// The peers that have reported a nearly full disk.
-    low_peers: watch::Sender<BTreeSet<NodeId>>,
+    state: Mutex<State>,
+    peers: watch::Sender<BTreeMap<NodeId, DiskLevel>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    local: Space,
+    local_level: DiskLevel,
+    level: DiskLevel,
 }
 
 /// The free space below which new work is rejected, given the setting `store.free_bytes_min`.
@@ -60,41 +63,76 @@ fn is_below(space: Space, threshold: u64, was_below: bool) -> bool {
     space.free < if was_below { threshold + threshold / HYSTERESIS_DIVISOR } else { threshold }
 }
 
-fn is_low(space: Space, reserve_bytes: u64, was_low: bool) -> bool {
-    is_below(space, reserve(space, reserve_bytes), was_low)
+fn level(space: Space, reserve_bytes: u64, before: DiskLevel) -> DiskLevel {
+    let reserve = reserve(space, reserve_bytes);
+    if is_below(space, reserve / 2, before == DiskLevel::Critical) {
+        DiskLevel::Critical
+    } else if is_below(space, reserve, before >= DiskLevel::Low) {
+        DiskLevel::Low
+    } else {
+        DiskLevel::Enough
+    }
+}
+
+/// The best level that a quorum of these voters has.
+fn quorum_level(mut levels: Vec<DiskLevel>) -> DiskLevel {
+    levels.sort_unstable();
+    levels.get(levels.len() / 2).copied().unwrap_or_default()
 }
 
 impl DiskSpace {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn local(&self) -> Space {
-        *self.inner.local.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state().local
     }
 
-    /// Whether the disk of this node is nearly full.
-    pub fn is_low_locally(&self) -> bool {
-        self.inner.is_low_locally.load(Ordering::Relaxed)
+    /// The level of this node's disk.
+    pub fn local_level(&self) -> DiskLevel {
+        self.state().local_level
     }
 
-    pub fn set_low_peers(&self, peers: BTreeSet<NodeId>) {
-        self.inner
-            .low_peers
-            .send_if_modified(|before| std::mem::replace(before, peers.clone()) != peers);
+    /// Takes the levels of the peers from their statuses.
+    pub fn set_peers(&self, statuses: &BTreeMap<NodeId, StatusReply>) {
+        let level = |status: &StatusReply| match (status.low_disk_space, status.critical_disk_space)
+        {
+            (_, true) => DiskLevel::Critical,
+            (true, false) => DiskLevel::Low,
+            (false, false) => DiskLevel::Enough,
+        };
+        let levels: BTreeMap<_, _> = statuses.iter().map(|(node, it)| (*node, level(it))).collect();
+        self.inner.peers.send_if_modified(|it| std::mem::replace(it, levels.clone()) != levels);
+    }
+
+    /// The level of the cluster.
+    pub fn level(&self) -> DiskLevel {
+        self.state().level
     }
 
     /// Whether new work is rejected.
     pub fn is_low(&self) -> bool {
-        self.inner.is_low.load(Ordering::Relaxed)
+        self.level() >= DiskLevel::Low
     }
 }
 
+/// Measures the disk, and adjusts its ballast. Also returns the space that would be free with the
+/// whole ballast, so that releasing it admits no work. Blocks.
+fn measure(config: &Config) -> std::io::Result<(Space, Space)> {
+    let space = disk::at(&config.data_dir).space()?;
+    let reserve = reserve(space, config.store.free_bytes_min);
+
+    let ballast = Ballast::new(&config.data_dir, config.store.ballast_bytes);
+    let free = ballast.adjust(space, reserve).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot adjust the ballast");
+        space.free
+    });
+    Ok((space, Space { free, ..space }))
+}
+
 /// Polls the local disk, and combines that with the reports of the peers. Never returns.
-pub async fn watch(
-    disk_space: DiskSpace,
-    dir: PathBuf,
-    reserve_bytes: u64,
-    groups: Groups,
-    me: NodeId,
-    metrics: &Metrics,
-) {
+pub async fn watch(disk_space: DiskSpace, config: Arc<Config>, groups: Groups, metrics: &Metrics) {
     let gauge = |name: &str, help: &str| metrics.add(name, help, <Gauge>::default());
     let size = gauge("everlog_disk_size_bytes", "Size of the data directory's file system");
     let free = gauge("everlog_disk_free_bytes", "Free space on the data directory's file system");
@@ -104,15 +142,13 @@ pub async fn watch(
     );
 
     let mut is_warned = false;
-    let mut low_peers = disk_space.inner.low_peers.subscribe();
+    let mut peers = disk_space.inner.peers.subscribe();
     loop {
-        let path = dir.clone();
-        let was_low = disk_space.is_low_locally();
-        match spawn_blocking(move || disk::at(&path).space()).await {
-            Ok(Ok(space)) => {
+        let measured = config.clone();
+        match spawn_blocking(move || measure(&measured)).await {
+            Ok(Ok((space, usable))) => {
                 free.set(space.free as i64);
                 size.set(space.all as i64);
-                *disk_space.inner.local.lock().unwrap_or_else(PoisonError::into_inner) = space;
 
                 let should_warn = is_below(space, space.all / WARNING_DIVISOR, is_warned);
                 if should_warn && !is_warned {
@@ -123,9 +159,11 @@ pub async fn watch(
                 }
                 is_warned = should_warn;
 
-                let is_low = is_low(space, reserve_bytes, was_low);
-                disk_space.inner.is_low_locally.store(is_low, Ordering::Relaxed);
-                if is_low && !was_low {
+                let mut state = disk_space.state();
+                let before = state.local_level;
+                state.local = space;
+                state.local_level = level(usable, config.store.free_bytes_min, before);
+                if state.local_level > before {
                     tracing::error!(
                         free_bytes = space.free,
                         "the disk of the data directory is nearly full"
@@ -137,34 +175,55 @@ pub async fn watch(
         }
 
         // A node that does not respond is assumed to have space.
-        let mut low = low_peers.borrow_and_update().clone();
-        low.extend(disk_space.is_low_locally().then_some(me));
-        let has_space = |node: &&NodeId| !low.contains(node);
-        let mut shards = groups.iter().map(Group::voters).filter(|voters| !voters.is_empty());
-        let is_low =
-            shards.any(|voters| 2 * voters.iter().filter(has_space).count() <= voters.len());
+        let mut levels = peers.borrow_and_update().clone();
+        levels.insert(config.node_id, disk_space.local_level());
+        let of_shard = |group: &Group| {
+            let level_of = |node| levels.get(&node).copied().unwrap_or_default();
+            quorum_level(group.voters().into_iter().map(level_of).collect())
+        };
+        let level = groups.iter().map(of_shard).max().unwrap_or_default();
 
-        if disk_space.inner.is_low.swap(is_low, Ordering::Relaxed) != is_low {
-            if is_low {
-                tracing::error!("new work is rejected: too few nodes have enough disk space");
-            } else {
-                tracing::info!("disk space has recovered; new work is accepted again");
+        if std::mem::replace(&mut disk_space.state().level, level) != level {
+            match level {
+                DiskLevel::Enough => {
+                    tracing::info!("disk space has recovered; new work is accepted again");
+                }
+                DiskLevel::Low => {
+                    tracing::error!("new work is rejected: too few nodes have enough disk space");
+                }
+                DiskLevel::Critical => tracing::error!(
+                    "workers get no tasks: the disks are almost full; delete workflows, or shorten \
+                     their retention"
+                ),
             }
         }
-        rejecting.set(i64::from(is_low));
-        let _ = tokio::time::timeout(POLL_INTERVAL, low_peers.changed()).await;
+        rejecting.set(i64::from(level >= DiskLevel::Low));
+        let _ = tokio::time::timeout(POLL_INTERVAL, peers.changed()).await;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use DiskLevel::{Critical, Enough, Low};
 
     #[test]
     fn the_reserve_is_capped_and_has_hysteresis() {
-        let low = |free: u64, all: u64, was_low| is_low(Space { free, all }, 1_000, was_low);
-        assert!(low(999, 1 << 20, false) && !low(1_000, 1 << 20, false));
-        assert!(low(1_249, 1 << 20, true) && !low(1_250, 1 << 20, true));
-        assert!(low(99, 1_000, false) && !low(100, 1_000, false));
+        let levels = |free: [u64; 2], all, before| {
+            free.map(|free| level(Space { free, all }, 1_000, before))
+        };
+        assert_eq!(levels([999, 1_000], 1 << 20, Enough), [Low, Enough]);
+        assert_eq!(levels([1_249, 1_250], 1 << 20, Low), [Low, Enough]);
+        assert_eq!(levels([499, 500], 1 << 20, Low), [Critical, Low]);
+        assert_eq!(levels([624, 625], 1 << 20, Critical), [Critical, Low]);
+        assert_eq!(levels([99, 100], 1_000, Enough), [Low, Enough]);
+    }
+
+    #[test]
+    fn the_level_of_a_quorum_counts() {
+        assert_eq!(quorum_level(vec![Critical, Enough, Enough]), Enough);
+        assert_eq!(quorum_level(vec![Critical, Enough, Low]), Low);
+        assert_eq!(quorum_level(vec![Critical, Enough]), Critical);
+        assert_eq!(quorum_level(Vec::new()), Enough);
     }
 }

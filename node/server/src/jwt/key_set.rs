@@ -19,7 +19,7 @@ use tokio::{
 use tonic::Status;
 
 use super::jws::{Key, Token};
-use crate::tls::{self, WITHOUT_P521};
+use crate::{http_client, tls::WITHOUT_P521};
 
 /// The pause between two fetches, however many tokens name an unknown key.
 pub(crate) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
@@ -49,8 +49,10 @@ struct Cache {
 impl KeySet {
     pub(crate) fn new(config: &config::Jwt) -> Result<Arc<KeySet>> {
         let source = config.keys.clone();
-        let client =
-            source.contains("://").then(|| tls::client_for(&source, FETCH_TIMEOUT)).transpose()?;
+        let client = source
+            .contains("://")
+            .then(|| http_client::for_provider(&source, FETCH_TIMEOUT))
+            .transpose()?;
 
         let mut cache = Cache::default();
         if client.is_none() {

@@ -39,7 +39,7 @@ use url::Url;
 
 use self::provider::{Granted, Provider, Registration};
 use super::{csrf, is_set, variable};
-use crate::{http::parameter, jwt::key_set::FETCH_INTERVAL_MIN, tls};
+use crate::{http::parameter, http_client, jwt::key_set::FETCH_INTERVAL_MIN};
 
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The user's data is split into cookies of this size, which the UI reads as soon as it loads.
@@ -78,8 +78,8 @@ impl Login {
         }
 
         let provider = variable("AUTH_PROVIDER_URL");
-        let client =
-            tls::client_for(&provider, PROVIDER_TIMEOUT).context("TEMPORAL_AUTH_PROVIDER_URL")?;
+        let client = http_client::for_provider(&provider, PROVIDER_TIMEOUT)
+            .context("TEMPORAL_AUTH_PROVIDER_URL")?;
         let callback = variable("AUTH_CALLBACK_URL")
             .parse()
             .context("TEMPORAL_AUTH_CALLBACK_URL is not a valid URL")?;

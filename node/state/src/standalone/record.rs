@@ -60,6 +60,8 @@ pub enum StandaloneRecord {
     CallbackAttempted(Box<DeliveryResult>),
     /// The run that was the latest of this id before this one.
     Follows(String),
+    /// The deletion of a closed run is postponed.
+    RetainUntil(Time),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -193,6 +195,7 @@ pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
         }
 
         StandaloneRecord::Follows(run_id) => state.previous_run_id = run_id.clone(),
+        StandaloneRecord::RetainUntil(until) => state.retain_until = Some(*until),
         StandaloneRecord::Deleted => state.deleted = true,
 
         StandaloneRecord::Activity(records) => apply_to_activity(activity_of(state), records),
@@ -323,7 +326,8 @@ fn is_visible(record: &StandaloneRecord) -> bool {
         StandaloneRecord::Sdk { .. }
         | StandaloneRecord::StartDelay(_)
         | StandaloneRecord::Command(_)
-        | StandaloneRecord::Follows(_) => false,
+        | StandaloneRecord::Follows(_)
+        | StandaloneRecord::RetainUntil(_) => false,
         _ => true,
     }
 }

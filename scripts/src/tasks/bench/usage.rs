@@ -93,14 +93,15 @@ pub fn sequential_bytes_per_second(dir: &Path, bytes: f64) -> Result<f64> {
     Ok((blocks * PROBE_BLOCK_BYTES) as f64 / seconds)
 }
 
-/// The disk space of all files in a directory tree.
+/// The disk space of all files in a directory tree, except for the ballast of a node.
 pub fn dir_bytes(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
         entries => entries?,
     };
-    for entry in entries {
+    for entry in entries.filter(|entry| !entry.as_ref().is_ok_and(|it| it.file_name() == "ballast"))
+    {
         let Ok(metadata) =
             entry.as_ref().map_err(|_| ()).and_then(|entry| entry.metadata().map_err(|_| ()))
         else {

@@ -201,9 +201,14 @@ impl Node {
     }
 }
 
-/// A test is shorter than the default interval of checkpoints, and only they move histories to
-/// sled.
-const FREQUENT_CHECKPOINTS: &str = "store.checkpoint_bytes=1048576";
+/// Settings that scale a node down, unless a test sets them.
+const SMALL_SIZES: [&str; 2] = [
+    // A test is shorter than the default interval of checkpoints, and only they move histories to
+    // sled.
+    "store.checkpoint_bytes=1048576",
+    // Tests copy and search data directories.
+    "store.ballast_bytes=8388608",
+];
 
 /// The node's configuration file.
 fn config(node: &Node, members: &[Addresses], settings: &[&str]) -> Result<String> {
@@ -221,9 +226,9 @@ fn config(node: &Node, members: &[Addresses], settings: &[&str]) -> Result<Strin
         node.data_dir().display(),
         members.len()
     );
-    let is_set = |key: &str| settings.iter().any(|setting| setting.starts_with(key));
-    let checkpoints = (!is_set("store.checkpoint_bytes=")).then_some(&FREQUENT_CHECKPOINTS);
-    for setting in settings.iter().chain(checkpoints) {
+    let key = |setting: &str| setting.split('=').next().map(str::to_owned);
+    let is_unset = |size: &&&str| settings.iter().all(|setting| key(setting) != key(size));
+    for setting in settings.iter().chain(SMALL_SIZES.iter().filter(is_unset)) {
         let (key, value) = setting
             .split_once('=')
             .with_context(|| format!("{setting} is not a key=value setting"))?;

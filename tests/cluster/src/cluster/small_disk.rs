@@ -58,24 +58,24 @@ impl SmallDisk {
 
     /// Fills the disk until only `left_bytes` are free.
     pub fn fill(&self, left_bytes: u64) -> Result<()> {
-        let mut ballast = File::create(self.ballast())?;
+        let mut filler = File::create(self.filler())?;
         let chunk = vec![1; CHUNK_BYTES];
         let mut filled = 0;
-        while ballast.write_all(&chunk).is_ok() {
+        while filler.write_all(&chunk).is_ok() {
             filled += chunk.len() as u64;
         }
         ensure!(filled >= left_bytes, "only {filled} bytes were free");
-        ballast.set_len(filled - left_bytes)?;
+        filler.set_len(filled - left_bytes)?;
         Ok(())
     }
 
     /// Frees the space that [`SmallDisk::fill`] took.
     pub fn free_space(&self) -> Result<()> {
-        Ok(fs::remove_file(self.ballast())?)
+        Ok(fs::remove_file(self.filler())?)
     }
 
-    fn ballast(&self) -> PathBuf {
-        self.path.join("ballast")
+    fn filler(&self) -> PathBuf {
+        self.path.join("filler")
     }
 }
 

@@ -46,6 +46,11 @@ pub(crate) fn is_killing() -> bool {
     IS_KILLING.load(Ordering::Relaxed)
 }
 
+/// The time since the Unix epoch that a right clock shows.
+pub(crate) fn true_time() -> Duration {
+    Duration::from_nanos(EPOCH.unsigned_abs()) + trace::now()
+}
+
 /// Whether a node has exited because it is no longer a member.
 pub(crate) fn is_removal(exit_error: &str) -> bool {
     exit_error.contains("was removed")
@@ -201,6 +206,24 @@ impl Machine {
             .for_each(|clock| clock.step_machine_time(by));
     }
 
+    /// Stops the machine's clocks and its packets for a while. Its monotonic clock misses that time.
+    pub(crate) async fn suspend(&self, duration: Duration) {
+        let clock = self.state().process.as_ref().and_then(|process| process.clock.clone());
+        let runtime = self.state().process.as_ref().and_then(|process| process.runtime.clone());
+        let set_suspended = |is_suspended| {
+            // Each host has its own monotonic time.
+            let _entered = runtime.as_ref().map(Handle::enter);
+            clock.iter().for_each(|clock| clock.set_suspended(is_suspended));
+        };
+
+        self.network.begin(self.silence());
+        sleep(TICK).await;
+        set_suspended(true);
+        sleep(duration).await;
+        set_suspended(false);
+        self.network.end(&self.silence());
+    }
+
     /// The outage of a machine without power, which does not even close its connections.
     fn silence(&self) -> Outage {
         (LinkFault::Hold, self.network.links_from(&[self.index]))
@@ -297,7 +320,7 @@ impl Machine {
         let (stop, mut stopped) = oneshot::channel();
         let (config, clock) = {
             let mut state = self.state();
-            let clock = Clock::simulated(Time(EPOCH + nanos(trace::now()) + state.clock_error));
+            let clock = Clock::simulated(Time(nanos(true_time()) + state.clock_error));
             if let Some(process) = &mut state.process {
                 (process.runtime, process.clock) = (Some(Handle::current()), Some(clock.clone()));
                 process.stop = Some(stop);

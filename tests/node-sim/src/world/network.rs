@@ -82,6 +82,8 @@ struct State {
     /// The faults that turmoil knows of, for both directions of each link.
     applied: BTreeMap<(usize, usize), [Option<LinkFault>; 2]>,
     listening: BTreeSet<SocketAddr>,
+    /// For each fault with stale names: the machine that a node reaches when it dials another.
+    stale_names: Vec<BTreeMap<usize, usize>>,
     bytes_sent: BTreeMap<usize, u64>,
     /// The time until which the main threads of each host compute.
     busy_until: BTreeMap<usize, Duration>,
@@ -137,6 +139,16 @@ impl Network {
         self.begin(outage.clone());
         sleep(duration).await;
         self.end(&outage);
+    }
+
+    /// For some time, lets the name of each of these machines lead to the next one. Connections that
+    /// nodes open meanwhile outlast that.
+    pub(crate) async fn swap_addresses(&self, machines: &[usize], duration: Duration) {
+        let next = machines.iter().cycle().skip(1);
+        let names: BTreeMap<_, _> = machines.iter().copied().zip(next.copied()).collect();
+        self.state().stale_names.push(names.clone());
+        sleep(duration).await;
+        self.state().stale_names.retain(|it| *it != names);
     }
 
     /// Lets the main threads of a host compute. Meanwhile it neither reads nor writes on any
@@ -232,6 +244,18 @@ impl Host {
         }
     }
 
+    /// The address at which this host arrives when it dials one.
+    fn resolve(&self, dialed: SocketAddr) -> SocketAddr {
+        let state = self.network.state();
+        let mut stale = state.stale_names.iter().flatten();
+        match stale.find(|(named, _)| dialed.ip() == ip(**named)) {
+            Some((_, reached)) if self.index != self.network.client_host() => {
+                SocketAddr::from((ip(*reached), dialed.port()))
+            }
+            _ => dialed,
+        }
+    }
+
     fn socket(&self, stream: TcpStream) -> Box<dyn Socket> {
         Box::new(Connection { stream, host: self.clone(), is_for_heartbeats: None, stall: None })
     }
@@ -244,7 +268,7 @@ impl net::Network for Host {
         port: u16,
     ) -> BoxFuture<'a, io::Result<Box<dyn Socket>>> {
         Box::pin(async move {
-            let to = SocketAddr::new(host.parse().map_err(io::Error::other)?, port);
+            let to = self.resolve(SocketAddr::new(host.parse().map_err(io::Error::other)?, port));
             self.reach(to).await?;
             Ok(self.socket(TcpStream::connect(to).await?))
         })

@@ -134,6 +134,7 @@ fn config(dir: &Path) -> Config {
     (raft.shards, raft.snapshot_entries, raft.snapshot_keep_entries) = (2, 40, 5);
     (raft.heartbeat_ms, raft.election_min_ms, raft.election_max_ms) = (20, 40, 60);
     (store.segment_bytes, store.checkpoint_bytes, store.free_bytes_min) = (1 << 20, 32 << 10, 0);
+    store.ballast_bytes = 0;
     config
 }
 

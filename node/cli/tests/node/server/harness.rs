@@ -257,6 +257,7 @@ fn configs(nodes: u64, data: &Path, change: impl Fn(&mut Config)) -> Vec<Config>
             config.api.listen = address(at * 3 + 1);
             config.metrics.listen = address(at * 3 + 2);
             config.raft.shards = 3;
+            config.store.ballast_bytes = 1 << 20;
             // Leaders stay where a test put them, also when the machine stalls.
             (config.raft.election_min_ms, config.raft.election_max_ms) = (4_000, 6_000);
             config.raft.balance_ms = 0;

@@ -252,6 +252,25 @@ fn reset_points(tx: &Transaction<'_>) -> ResetPoints {
 /// The minimum delay of a run that follows a failed one, while its namespace is at the hard limit
 /// of its quota.
 const STORAGE_FULL_BACKOFF: Duration = Duration::from_secs(60 * 60);
+/// While the disks are nearly full, a run that the server starts waits a second for each this many
+/// bytes of its first event, and at most [`STORAGE_FULL_BACKOFF`].
+const LOW_DISK_BYTES_PER_SECOND: u64 = 100;
+
+/// The minimum delay of a run, for lack of space.
+fn storage_backoff(
+    tx: &Transaction<'_>,
+    started: &WorkflowExecutionStartedEventAttributes,
+) -> Duration {
+    // Runs that time out need no worker to follow each other, and each stores its input again.
+    if tx.ctx.limits.is_storage_full && started.continued_failure.is_some() {
+        return STORAGE_FULL_BACKOFF;
+    }
+    if !tx.ctx.limits.is_low_on_disk {
+        return Duration::ZERO;
+    }
+    let seconds = started.encoded_len() as u64 / LOW_DISK_BYTES_PER_SECOND;
+    Duration::from_secs(seconds).min(STORAGE_FULL_BACKOFF)
+}
 
 fn begin(
     tx: &mut Transaction<'_>,
@@ -259,9 +278,7 @@ fn begin(
     mut started: WorkflowExecutionStartedEventAttributes,
     backoff: Duration,
 ) {
-    // Runs that time out need no worker to follow each other, and each stores its input again.
-    let is_throttled = tx.ctx.limits.is_storage_full && started.continued_failure.is_some();
-    let backoff = if is_throttled { backoff.max(STORAGE_FULL_BACKOFF) } else { backoff };
+    let backoff = backoff.max(storage_backoff(tx, &started));
 
     // Enforce a minimum interval between runs, so that a tight loop cannot flood the log.
     let lifetime = tx.now().since(tx.execution.execution_time);

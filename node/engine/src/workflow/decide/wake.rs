@@ -1,7 +1,5 @@
 //! Timer processing: handles all expired deadlines of a run in one transaction.
 
-use std::time::Duration;
-
 use everlog_proto::api::{
     enums::v1::{RetryState, WorkflowTaskFailedCause},
     history::v1::{WorkflowExecutionTimedOutEventAttributes, history_event::Attributes},
@@ -9,6 +7,7 @@ use everlog_proto::api::{
 use everlog_state::workflow::record::InternalRecord;
 use everlog_types::time::Time;
 
+use crate::base::limits::EXPIRY_RETRY_DELAY;
 use crate::workflow::{
     SERVER_IDENTITY,
     decide::{
@@ -21,10 +20,6 @@ use crate::workflow::{
     transaction::Transaction,
 };
 
-/// The delay before a deletion is retried while retention is suspended because the clock is not
-/// trusted.
-const DELETION_RETRY_DELAY: Duration = Duration::from_secs(600);
-
 pub fn wake(tx: &mut Transaction<'_>) -> Decided {
     query::wake(tx);
     if tx.execution.deleted {
@@ -36,10 +31,10 @@ pub fn wake(tx: &mut Transaction<'_>) -> Decided {
     if !tx.execution.is_running() {
         let is_expired = tx.execution.retain_until.is_some_and(|until| until <= tx.now());
         if is_expired && pending::messages(&tx.execution).is_empty() {
-            if tx.ctx.limits.deletes_closed {
+            if tx.ctx.limits.may_expire(tx.execution.close_time) {
                 delete::erase(tx);
             } else {
-                tx.record(InternalRecord::RetainUntil(tx.now() + DELETION_RETRY_DELAY));
+                tx.record(InternalRecord::RetainUntil(tx.now() + EXPIRY_RETRY_DELAY));
             }
         }
         return Ok(Some(Reply::Done));

@@ -35,7 +35,7 @@ pub(super) struct Observed<'a> {
     pub now: Time,
     /// Monotonic.
     pub uptime: Duration,
-    /// This node is the leader of shard 0, and its clock agrees with those of its peers.
+    /// This node is the leader of shard 0, and knows the time.
     pub may_delete: bool,
 }
 

@@ -28,16 +28,16 @@ labels:
 # A subdirectory, because the node must own its data directory, and root owns the mount point.
 EVERLOG__DATA_DIR: /var/lib/everlog/data
 EVERLOG__AUTH__MODE: required
-EVERLOG__API__LISTEN: 0.0.0.0:7233
+EVERLOG__API__LISTEN: "[::]:7233"
 EVERLOG__API__TLS__CERTIFICATE: /etc/everlog-tls/api/tls.crt
 EVERLOG__API__TLS__KEY: /etc/everlog-tls/api/tls.key
-EVERLOG__PEER__LISTEN: 0.0.0.0:7333
+EVERLOG__PEER__LISTEN: "[::]:7333"
 EVERLOG__PEER__TLS__CERTIFICATE: /etc/everlog-tls/peer/tls.crt
 EVERLOG__PEER__TLS__KEY: /etc/everlog-tls/peer/tls.key
 EVERLOG__PEER__TLS__AUTHORITY: /etc/everlog-tls/peer/ca.crt
-EVERLOG__METRICS__LISTEN: 0.0.0.0:7433
+EVERLOG__METRICS__LISTEN: "[::]:7433"
 {{- if .Values.ui.enabled }}
-EVERLOG__UI__LISTEN: 0.0.0.0:8233
+EVERLOG__UI__LISTEN: "[::]:8233"
 {{- end }}
 {{- with .Values.backup.target }}
 EVERLOG__BACKUP__TARGET: {{ quote . }}

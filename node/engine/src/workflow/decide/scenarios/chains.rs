@@ -25,6 +25,19 @@ fn continue_as_new_leaves_or_replaces_the_cron_schedule() {
 }
 
 #[test]
+fn on_a_nearly_full_disk_a_run_with_a_large_input_begins_later() {
+    let delay = |is_low_on_disk, bytes| {
+        let mut scenario = Scenario::new(Limits { is_low_on_disk, ..Limits::default() });
+        let input = "x".repeat(bytes);
+        scenario.steps(&format!("start job cron=@every_60s input={input}; wait 60s; take job"));
+        scenario.step("finish job complete");
+        let next = scenario.tables.executions().into_iter().find(|run| run.is_running()).unwrap();
+        next.execution_time.since(scenario.now()).as_secs()
+    };
+    assert_eq!([delay(false, 1_000_000), delay(true, 10), delay(true, 1_000_000)], [60, 60, 3_600]);
+}
+
+#[test]
 fn a_cancel_request_ends_a_cron_schedule_only_if_the_run_closes_as_canceled() {
     let requested = "start job cron=@every_60s; wait 60s; cancel job; take job";
     assert!(open_run(&format!("{requested}; finish job complete")).is_some());
