@@ -177,6 +177,10 @@ impl Operator {
             let Some(loss) = status.loss.as_ref().filter(|loss| loss.kind() != Kind::Total) else {
                 continue;
             };
+            // A member that the copies do not know would stop them again at once.
+            if status.not_ready.contains("before the cluster grew") {
+                continue;
+            }
             trace::note(format_args!("the operator vouches for {machine}"));
             let is_complete = loss.kind() == Kind::Copied
                 && self.notes().copies.get(&machine.index) == Some(&false);
