@@ -63,6 +63,8 @@ pub(crate) struct Queue {
     taken: Notify,
     bytes_max: usize,
     is_full: AtomicBool,
+    /// Held by the appender that has waited longest for capacity.
+    turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -86,15 +88,20 @@ impl Queue {
     }
 
     /// Waits while the queue is full. Callers that queue only a few bytes may skip this.
+    ///
+    /// Appenders wait in line. Otherwise a busy group could refill the queue each time before
+    /// another one runs, for as long as the disk is the bottleneck.
     pub(crate) async fn wait_for_capacity(&self) {
-        while self.is_full.load(Ordering::Acquire) {
-            // Register before checking again, so that no wake-up is missed.
-            let taken = self.taken.notified();
-            tokio::pin!(taken);
-            taken.as_mut().enable();
-            if self.is_full.load(Ordering::Acquire) {
-                taken.await;
-            }
+        if !self.is_full.load(Ordering::Acquire) {
+            return;
+        }
+
+        let _turn = self.turn.lock().await;
+        // Register before checking again, so that no wake-up is missed.
+        let taken = self.taken.notified();
+        // One drain ends the wait, even if an appender that did not wait has refilled the queue.
+        if self.is_full.load(Ordering::Acquire) {
+            taken.await;
         }
     }
 
@@ -240,6 +247,37 @@ impl Drop for Batch<'_> {
         if !self.is_submitted {
             self.state.pending.records.truncate(self.at);
             self.state.pending.count = self.count;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::wal::record::Kind;
+
+    fn fill(queue: &Queue) {
+        let mut batch = queue.open();
+        batch.put(&Head { group: 1, kind: Kind::Entry, term: 1, index: 1 }, |_| {});
+        batch.submit(None);
+    }
+
+    #[test]
+    fn a_busy_appender_cannot_starve_those_that_wait() {
+        let queue = Queue::new(1);
+        fill(&queue);
+        let mut line = [queue.wait_for_capacity().boxed(), queue.wait_for_capacity().boxed()];
+
+        for next in 0..line.len() {
+            for waiter in &mut line[next..] {
+                assert!(waiter.now_or_never().is_none(), "the queue is full");
+            }
+
+            queue.take(&mut Pending::default(), 0, Duration::ZERO);
+            fill(&queue);
+            assert!((&mut line[next]).now_or_never().is_some(), "appender {next} has its turn");
         }
     }
 }

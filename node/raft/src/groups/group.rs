@@ -1,7 +1,7 @@
 //! A handle to one Raft group: proposals, leadership and its transfer.
 //!
-//! A background task derives [`Leadership`] from openraft's metrics. While openraft hangs on the
-//! disk, a view set from outside overrides it, until openraft reaches a later term.
+//! A background task derives [`Leadership`] from openraft's metrics. While openraft waits for the
+//! disk, a view set from outside overrides it, until openraft has caught up.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
@@ -54,7 +54,7 @@ struct Inner {
     machine: Arc<dyn Machine>,
     trust: Mutex<Trust>,
     leadership: watch::Receiver<Leadership>,
-    /// Overrides openraft's view, which is stale while the disk hangs.
+    /// Overrides openraft's view, which is stale while it waits for the disk.
     view_override: watch::Sender<Option<Leadership>>,
     gate: watch::Sender<Gate>,
     sampled: Mutex<Sampled>,
@@ -83,10 +83,11 @@ pub struct Leadership {
 }
 
 impl Leadership {
-    /// Whether this view overrides openraft's view of `term`: it has a later term, or this node has
-    /// resigned in that one.
-    fn overrides(&self, term: u64) -> bool {
-        self.term > term || (self.term == term && self.leader.is_none())
+    /// Whether this view overrides that of openraft on node `me`: it has a later term, or openraft
+    /// still takes the node for the leader of the term in which it has stepped down.
+    fn overrides(&self, term: u64, leader: Option<u64>, me: NodeId) -> bool {
+        let has_stepped_down = self.term == term && self.leader.is_none();
+        self.term > term || (has_stepped_down && leader == Some(me.get()))
     }
 }
 
@@ -365,7 +366,9 @@ impl Group {
         let membership = metrics.membership_config.membership();
         let leadership = *self.inner.leadership.borrow();
         let view_override =
-            self.inner.view_override.borrow().filter(|view| view.overrides(metrics.current_term));
+            self.inner.view_override.borrow().filter(|view| {
+                view.overrides(metrics.current_term, metrics.current_leader, self.me())
+            });
 
         GroupStatus {
             group: self.inner.id.group(),
@@ -683,8 +686,10 @@ async fn follow_leadership(
             term,
             is_me: elected && caught_up && has_rows(),
         };
-        let next =
-            view_override.borrow_and_update().filter(|view| view.overrides(term)).unwrap_or(own);
+        let next = view_override
+            .borrow_and_update()
+            .filter(|view| view.overrides(term, leader, me))
+            .unwrap_or(own);
 
         publish.send_if_modified(|before| {
             if before.leader != next.leader && next.leader.is_some() {

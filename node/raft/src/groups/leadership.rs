@@ -526,6 +526,10 @@ impl GroupState {
         if let Some(mut former) = self.leader.take_if(|leader| !leads || leader.term != term) {
             former.reject_reads(cx);
             self.lease_until = self.lease_until.max(cx.now);
+            // On a slow disk, openraft reports its new role many seconds after its vote.
+            if self.replica.role == Role::Leader && former.term == term {
+                cx.emit(Output::StepDown { group: self.id, term });
+            }
         }
 
         if leads && self.leader.is_none() {

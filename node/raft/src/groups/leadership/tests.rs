@@ -7,6 +7,7 @@ use everlog_common::config;
 use everlog_types::id::{NodeId, ShardId};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::view::Vote;
 use super::world::{Message, NODES, World, others};
 use super::{Gate, Input, Output, Target, Timeouts, TransferError};
 use crate::health::Grade;
@@ -164,6 +165,16 @@ fn a_leader_that_has_stepped_down_resumes_only_after_a_barrier() {
 
     cluster.world.handle(ONE, Input::BarrierFinished { group, term, is_applied: true });
     assert!(cluster.has_output(ONE, Output::Resume { group, term }));
+}
+
+#[test]
+fn a_leader_steps_down_with_its_vote_however_late_its_role_changes() {
+    let mut cluster = Cluster::start();
+    let term = cluster.world.elected[&FIRST].term;
+    cluster.world.replica_mut(ONE, FIRST).vote = Vote { term: term + 1, node: TWO };
+    cluster.world.wake(ONE, cluster.now);
+
+    assert!(cluster.has_output(ONE, Output::StepDown { group: FIRST, term }));
 }
 
 #[test]

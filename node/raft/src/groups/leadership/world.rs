@@ -101,7 +101,7 @@ impl World {
         self.processes.get_mut(&node).expect("one of the nodes")
     }
 
-    fn replica_mut(&mut self, node: NodeId, group: ShardId) -> &mut Replica {
+    pub(super) fn replica_mut(&mut self, node: NodeId, group: ShardId) -> &mut Replica {
         &mut self.process(node).replicas[group.index()]
     }
 
