@@ -61,9 +61,14 @@ pub trait Target: Send + Sync + 'static {
     /// Deploys the code for [`Kind::NextRelease`].
     fn deploy_next_release(&self) {}
 
-    /// Receives an attempt, before its worker does, if a fault will strike in the middle of it. A
-    /// target that runs the attempt itself can then make it slow, so that it has a middle.
+    /// Receives an attempt, before its worker does, if another one will run beside it. A target
+    /// that runs the attempt itself can then make it slow, so that the two overlap.
     fn slow_down(&self, _attempt: &AttemptId) {}
+
+    /// Receives an attempt, before its worker does, if the workers will be killed in the middle of
+    /// it. A target that runs the attempt itself can then stop it at this await, counted from 1,
+    /// and kill it there. No race then decides what it has done.
+    fn stop_at(&self, _attempt: &AttemptId, _await_number: usize) {}
 
     /// Receives each attempt whose outcome a fault has discarded. Unless it `is_retried`, it is
     /// left to time out.
@@ -111,8 +116,6 @@ pub struct Timing {
     pub delay: Duration,
     /// The longest that a delayed activity waits for concurrent ones to overtake it.
     pub overtake: Duration,
-    /// The least that an attempt takes after [`Target::slow_down`].
-    pub slow_attempt: Duration,
     /// From the death of the workers until they poll again.
     pub worker_restart: Duration,
     /// From the loss of a node until the cluster serves again.

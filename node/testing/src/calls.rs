@@ -1,4 +1,5 @@
-//! The record of activity attempts behind `Env::calls`, and the slowing of an attempt for a fault.
+//! The record of activity attempts behind `Env::calls`, and the slowing or stopping of an attempt
+//! for a fault.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -10,10 +11,13 @@ use std::{
 use everlog_chaos::AttemptId;
 use everlog_client::{Acx, activity::Activity, codec::Payloads};
 use futures_util::future::poll_immediate;
+use tokio::{sync::oneshot, time::timeout};
 
 /// A slow attempt pauses this long at an await.
-pub(crate) const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_millis(10);
 const PAUSES_MAX: usize = 8;
+/// Only catches an attempt that never reaches its worker.
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The attempts of all activities, without those that a fault has discarded.
 #[derive(Default)]
@@ -27,6 +31,9 @@ struct Record {
     /// An attempt can be discarded before it starts.
     discarded: HashSet<AttemptId>,
     slow: HashSet<AttemptId>,
+    /// The await at which each attempt stops, and a sender that it drops there or at its end.
+    stops: HashMap<AttemptId, (usize, oneshot::Sender<()>)>,
+    stopped: Vec<oneshot::Receiver<()>>,
 }
 
 impl Calls {
@@ -56,16 +63,44 @@ impl Calls {
         self.record().slow.insert(attempt.clone());
     }
 
+    pub(crate) fn stop_at(&self, attempt: &AttemptId, await_number: usize) {
+        let (sender, stopped) = oneshot::channel();
+        let mut record = self.record();
+        record.stops.insert(attempt.clone(), (await_number, sender));
+        record.stopped.push(stopped);
+    }
+
+    /// Waits until the attempts that are to [stop](Self::stop_at) have done so, or have ended.
+    pub(crate) async fn await_stops(&self) {
+        let all = std::mem::take(&mut self.record().stopped);
+        for stopped in all {
+            // Nothing is ever sent.
+            let _ = timeout(STOP_TIMEOUT, stopped).await;
+        }
+        self.record().stops.clear();
+    }
+
     /// Runs an attempt. A slow one pauses at each await, since the fakes of a test respond at once,
     /// and a fault would never strike between two of their calls.
     pub(crate) async fn run<T>(&self, acx: &Acx, attempt: impl Future<Output = T>) -> T {
-        let is_slow = self.record().slow.contains(&attempt_of(acx));
+        let id = attempt_of(acx);
+        let stop = self.record().stops.remove(&id);
+        let pauses = match &stop {
+            Some((await_number, _)) => *await_number,
+            None if self.record().slow.contains(&id) => PAUSES_MAX,
+            None => 0,
+        };
+
         let mut attempt = pin!(attempt);
-        for _ in 0..if is_slow { PAUSES_MAX } else { 0 } {
+        for _ in 0..pauses {
             if let Some(output) = poll_immediate(&mut attempt).await {
                 return output;
             }
             tokio::time::sleep(PAUSE).await;
+        }
+        if let Some((_, sender)) = stop {
+            drop(sender);
+            return std::future::pending().await;
         }
         attempt.await
     }

@@ -11,14 +11,13 @@ use everlog_chaos::{
 use everlog_embedded::testing::TimeSkipping;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
 
-use crate::{calls::PAUSE, server::Server, workers::Workers};
+use crate::{server::Server, workers::Workers};
 
 /// Deadlines pass in real time too, while a task is pending.
 pub(crate) const TIMING: Timing = Timing {
     retry: Duration::from_millis(50),
     delay: Duration::from_millis(10),
     overtake: Duration::from_millis(500),
-    slow_attempt: PAUSE.saturating_mul(3),
     worker_restart: Duration::from_millis(200),
     failover: Duration::from_secs(3),
 };
@@ -81,6 +80,7 @@ impl Target for Embedded {
     fn kill_workers(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             if let Some(workers) = self.workers() {
+                workers.calls.await_stops().await;
                 workers.kill().await;
             }
         })
@@ -105,6 +105,12 @@ impl Target for Embedded {
     fn slow_down(&self, attempt: &AttemptId) {
         if let Some(workers) = self.workers() {
             workers.calls.slow_down(attempt);
+        }
+    }
+
+    fn stop_at(&self, attempt: &AttemptId, await_number: usize) {
+        if let Some(workers) = self.workers() {
+            workers.calls.stop_at(attempt, await_number);
         }
     }
 

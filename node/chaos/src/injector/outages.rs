@@ -45,6 +45,11 @@ pub(super) struct Trigger<'a> {
     pub(super) may_kill_workers: bool,
 }
 
+/// Names one passage of a site, for a random choice.
+pub(super) fn occasion(site: &Site) -> String {
+    format!("{} {site} {}", site.path, site.occurrence)
+}
+
 impl Injector {
     /// Kills a node now, whatever is in flight. Resolves when the cluster is healthy again.
     pub async fn kill_node(&self) {
@@ -97,7 +102,7 @@ impl Injector {
         // The nodes pass the cancellations on.
         sleep(self.0.timing.delay).await;
 
-        let occasion = format!("{} {site} {}", site.path, site.occurrence);
+        let occasion = occasion(site);
         let millis = self.0.plan.choose(&occasion, WRITE_MILLIS_MAX) as u64;
         let moment = async {
             self.update(|state| state.holds_completions = false);

@@ -8,7 +8,11 @@ use std::time::Duration;
 
 use everlog_proto::api::workflowservice::v1::RecordActivityTaskHeartbeatRequest;
 
-use super::{Injector, State, activities::Running, outages::CALL_WAIT_MAX};
+use super::{
+    Injector, State,
+    activities::Running,
+    outages::{CALL_WAIT_MAX, occasion},
+};
 use crate::{
     fault::{Kind, Site, Step},
     upstream::{Call, Response},
@@ -16,6 +20,10 @@ use crate::{
 
 /// The workers die at most this long after the start of an attempt.
 const MIDDLE_MAX: Duration = Duration::from_secs(1);
+/// The least time that an attempt is assumed to take.
+const ATTEMPT_MIN: Duration = Duration::from_millis(10);
+/// If the target runs an attempt itself, its worker dies at one of this many first awaits.
+const AWAITS_MAX: usize = 3;
 /// An attempt is interrupted only if two more may follow, since the activity's own failures may
 /// need one of them.
 const RETRIES_MIN: i32 = 2;
@@ -32,7 +40,8 @@ impl Injector {
 
         if self.begin_outage(running.trigger(&site, true)).await.is_some() {
             self.note(running, Kind::KillWorker);
-            self.0.target.slow_down(&running.attempt.id);
+            let await_number = 1 + self.0.plan.choose(&occasion(&site), AWAITS_MAX);
+            self.0.target.stop_at(&running.attempt.id, await_number);
             if let Some(own) = self.state().attempts.get_mut(&running.attempt.token) {
                 own.is_doomed = true;
             }
@@ -57,10 +66,9 @@ impl Injector {
         let Step::ActivityRun(name) = &site.step else { return Duration::ZERO };
         let known = self.state().durations.get(name).copied();
         // The activities of most tests are short.
-        let duration = known.unwrap_or(self.0.timing.delay / 2).max(self.0.timing.slow_attempt);
+        let duration = known.unwrap_or(self.0.timing.delay / 2).max(ATTEMPT_MIN);
 
-        let occasion = format!("{} {site} {}", site.path, site.occurrence);
-        let percent = 10 + self.0.plan.choose(&occasion, 80) as u32;
+        let percent = 10 + self.0.plan.choose(&occasion(site), 80) as u32;
         (duration * percent / 100).min(MIDDLE_MAX)
     }
 

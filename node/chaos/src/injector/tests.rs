@@ -87,14 +87,8 @@ fn injector() -> Injector {
 
 fn injector_with(plan: Plan, target: Arc<Untouched>) -> Injector {
     let any = Duration::from_secs(1);
-    let timing = Timing {
-        retry: any,
-        delay: any,
-        overtake: any,
-        slow_attempt: any,
-        worker_restart: any,
-        failover: any,
-    };
+    let timing =
+        Timing { retry: any, delay: any, overtake: any, worker_restart: any, failover: any };
     Injector::new(vec![echo()], target, plan, timing)
 }
 

@@ -24,7 +24,6 @@ pub(super) const TIMING: Timing = Timing {
     retry: Duration::from_millis(200),
     delay: Duration::from_millis(150),
     overtake: Duration::from_secs(2),
-    slow_attempt: Duration::from_millis(10),
     worker_restart: Duration::from_secs(3),
     failover: Duration::from_secs(3),
 };
