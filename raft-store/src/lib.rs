@@ -62,8 +62,8 @@ pub use lineage::Lineage;
 #[cfg(feature = "testing")]
 pub use lsm::inspect::inspect_values;
 pub use lsm::{
-    Batch, Deferred, Gaps, KeyRange, Pointer, Repair, Repairs, Scan, Tables, Traffic, Value, View,
-    checkpoint::CheckpointOptions,
+    Batch, Deferred, Gaps, KeyRange, Pointer, Repair, Repairs, Scan, Scope, Tables, Traffic, Value,
+    View, checkpoint::CheckpointOptions,
 };
 pub use machine::Machine;
 pub use restore::Restore;

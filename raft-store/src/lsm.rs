@@ -31,10 +31,12 @@ mod cache;
 pub(crate) mod checkpoint;
 pub(crate) mod compaction;
 mod damage;
+mod erased;
 #[cfg(feature = "testing")]
 pub(crate) mod inspect;
 #[cfg(test)]
 mod invariants;
+mod isolation;
 mod merge;
 pub(crate) mod pointer;
 mod scan;
@@ -62,11 +64,13 @@ use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
 use serde::{Deserialize, Serialize};
 
 pub use batch::Batch;
+pub use erased::Scope;
 pub use pointer::Pointer;
 pub use scan::Scan;
 pub use value_log::repair::{Gaps, Repair, Repairs};
 pub use view::View;
 
+use isolation::{Isolation, UndoLog};
 use sstable::{KeyHash, Selection, SsTable};
 use value_log::{Generation, Reader, ValueLog};
 
@@ -346,6 +350,10 @@ pub(crate) struct Layers {
     frozen: Vec<Arc<FrozenMemtable>>,
     version: Arc<Version>,
     watermarks: Watermarks,
+    /// The ranges that were [erased](Batch::erase) since the last flush, oldest first.
+    erased: Vec<KeyRange>,
+    /// One for each [isolated](Tables::isolated) reader, by its id.
+    undo_logs: BTreeMap<u64, UndoLog>,
     rows_written: u64,
     bytes_written: u64,
 }
@@ -355,19 +363,22 @@ pub(crate) struct FrozenMemtable {
     bytes: usize,
 }
 
-impl Layers {
-    /// The newest write of a key in the memtables.
-    fn recent(&self, key: &[u8]) -> Option<&Write<Value>> {
-        self.active
-            .get(key)
-            .or_else(|| self.frozen.iter().rev().find_map(|frozen| frozen.rows.get(key)))
-    }
+/// The contents of a checkpoint.
+struct Unflushed {
+    /// Oldest first.
+    frozen: Vec<Arc<FrozenMemtable>>,
+    watermarks: Watermarks,
+    erased: Vec<KeyRange>,
+}
 
+impl Layers {
     /// Freezes the active memtable and starts an empty one.
     fn freeze(&mut self) {
         if !self.active.is_empty() {
             let rows = std::mem::take(&mut self.active);
-            self.frozen.push(Arc::new(FrozenMemtable { rows, bytes: self.active_bytes }));
+            let frozen = Arc::new(FrozenMemtable { rows, bytes: self.active_bytes });
+            self.end_undo_logs(&frozen);
+            self.frozen.push(frozen);
             self.active_bytes = 0;
         }
     }
@@ -404,6 +415,7 @@ pub struct Tables {
     shared: Arc<Shared>,
     /// An error unwinds to [`try_read`](Self::try_read), and does not stop the store.
     is_fallible: bool,
+    isolation: Option<Arc<Isolation>>,
 }
 
 struct Shared {
@@ -434,12 +446,12 @@ impl Tables {
             rows_read: AtomicU64::new(0),
             bytes_read: AtomicU64::new(0),
         };
-        Tables { shared: Arc::new(shared), is_fallible: false }
+        Tables { shared: Arc::new(shared), is_fallible: false, isolation: None }
     }
 
     /// Runs reads that change nothing. An I/O error or corrupt data fails only this call.
     pub fn try_read<T>(&self, read: impl FnOnce(&Tables) -> T) -> Result<T, Arc<Error>> {
-        let tables = Tables { shared: self.shared.clone(), is_fallible: true };
+        let tables = Tables { is_fallible: true, ..self.clone() };
         catch_unwind(AssertUnwindSafe(|| read(&tables))).map_err(|panic| {
             *panic.downcast::<Arc<Error>>().unwrap_or_else(|other| resume_unwind(other))
         })
@@ -479,10 +491,11 @@ impl Tables {
     fn lookup(&self, key: &[u8]) -> Option<Value> {
         let version = {
             let layers = self.layers();
-            if let Some(found) = layers.recent(key) {
+            let visible = self.visible(&layers);
+            if let Some(found) = visible.recent(key) {
                 return found.value.clone();
             }
-            layers.version.clone()
+            visible.version.clone()
         };
 
         if version.hidden().any(|range| range.contains(key)) {
@@ -497,7 +510,7 @@ impl Tables {
     pub fn get_for_repair(&self, key: &[u8]) -> Result<Option<Value>, Error> {
         let version = {
             let layers = self.layers();
-            if let Some(found) = layers.recent(key) {
+            if let Some(found) = self.visible(&layers).recent(key) {
                 return Ok(found.value.clone());
             }
             layers.version.clone()
@@ -521,7 +534,7 @@ impl Tables {
     fn may_point_to(&self, key: &[u8], pointer: Pointer) -> bool {
         let version = {
             let layers = self.layers();
-            if layers.recent(key).is_some() {
+            if self.visible(&layers).recent(key).is_some() {
                 return false;
             }
             layers.version.clone()
@@ -627,26 +640,23 @@ impl Tables {
         self.layers().version.clone()
     }
 
-    /// Freezes the active memtable. Returns all frozen memtables and the watermarks that they
-    /// reflect.
-    fn freeze(&self) -> (Vec<Arc<FrozenMemtable>>, Watermarks) {
+    /// Freezes the active memtable. Returns all that a checkpoint has to write.
+    fn freeze(&self) -> Unflushed {
         let mut layers = self.layers_mut();
         layers.freeze();
         layers.pinned_bytes = 0;
         self.shared.checkpoints.frozen();
-        (layers.frozen.clone(), layers.watermarks.clone())
+
+        let Layers { frozen, watermarks, erased, .. } = &*layers;
+        Unflushed { frozen: frozen.clone(), watermarks: watermarks.clone(), erased: erased.clone() }
     }
 
-    /// Publishes a new SSTable with the generations that it points into. It replaces the memtables
-    /// in `frozen`.
-    fn flushed(
-        &self,
-        frozen: &[Arc<FrozenMemtable>],
-        table: Arc<SsTable>,
-        generations: &[Arc<Generation>],
-    ) {
+    /// Publishes a new SSTable with the generations that it points into. It replaces `unflushed`.
+    fn flushed(&self, unflushed: &Unflushed, table: Arc<SsTable>, generations: &[Arc<Generation>]) {
+        let is_flushed = |layer: &_| unflushed.frozen.iter().any(|it| Arc::ptr_eq(layer, it));
         let mut layers = self.layers_mut();
-        layers.frozen.retain(|layer| !frozen.iter().any(|flushed| Arc::ptr_eq(layer, flushed)));
+        layers.frozen.retain(|layer| !is_flushed(layer));
+        layers.erased.drain(..unflushed.erased.len());
         layers.push(table, generations);
     }
 
@@ -713,7 +723,7 @@ impl Tables {
     /// Numbers the puts of a batch, and publishes its writes and the group's new watermark
     /// atomically.
     pub(crate) fn commit(&self, group: u64, batch: Batch, watermark: &mut Watermark) {
-        let writes = batch.into_writes();
+        let (writes, erased) = batch.into_writes();
         let mut replaced = Vec::new();
         {
             let mut layers = self.layers_mut();
@@ -725,6 +735,7 @@ impl Tables {
                 layers.rows_written += 1;
                 layers.bytes_written += write.value.as_ref().map_or(0, Value::encoded_bytes) as u64;
 
+                layers.save_for_undo(group, &key);
                 let key_bytes = key.len();
                 let bytes = row_bytes(key_bytes, &write);
                 let before = layers.active.len();
@@ -739,6 +750,7 @@ impl Tables {
                 }
             }
 
+            layers.erased.extend(erased);
             layers.watermarks.insert(group, watermark.clone());
             // Must happen under the lock: a stale size from before a freeze would stall all writers
             // with nothing to flush.

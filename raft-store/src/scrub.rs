@@ -2,10 +2,10 @@
 //! found while other members still have good copies.
 //!
 //! A pass covers the log, the SSTables and the value log. One starts shortly after the store opens,
-//! and then every half [period](crate::Options::scrub_period). It reads at
-//! [`BYTES_PER_SECOND_MIN`], or faster if that is needed to finish within the half period, so every
-//! byte is read at least once per period. Findings go to the [damage record](crate::damage), or to
-//! the [repair](crate::lsm::value_log::repair) of the value log.
+//! and then every half [period](crate::Options::scrub_period). It reads at a
+//! fixed [rate](crate::Options::scrub_bytes_per_second), so the passes over a large store follow
+//! each other without a pause. Findings go to the [damage record](crate::damage), or to the
+//! [repair](crate::lsm::value_log::repair) of the value log.
 
 use std::{
     sync::{
@@ -22,7 +22,6 @@ use crate::{
     wal::{Wal, segment},
 };
 
-const BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 /// Delay of the first pass, to keep it out of the way of startup.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(1);
 
@@ -40,6 +39,7 @@ pub(crate) struct Scrub {
     pub(crate) damage: Arc<DamageRecord>,
     pub(crate) metrics: Arc<ScrubMetrics>,
     pub(crate) period: Duration,
+    pub(crate) bytes_per_second: u64,
 }
 
 /// The store is closing.
@@ -71,13 +71,9 @@ impl Scrub {
         let names: Vec<String> =
             version.sstables.iter().map(|table| table.name().to_owned()).collect();
         let generations: Vec<_> = version.generations.iter().map(Arc::downgrade).collect();
-        let value_bytes: u64 =
-            version.generations.iter().map(|generation| generation.value_bytes()).sum();
-        let stored = self.wal.extent().bytes + version.sstable_bytes() + value_bytes;
         drop(version);
 
-        let rate =
-            (stored as f64 / (self.period / 2).as_secs_f64()).max(BYTES_PER_SECOND_MIN as f64);
+        let rate = self.bytes_per_second as f64;
         let pace = |bytes: u64| {
             self.metrics.bytes.fetch_add(bytes, Ordering::Relaxed);
             self.sleep_until(Instant::now() + Duration::from_secs_f64(bytes as f64 / rate))

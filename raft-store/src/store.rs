@@ -69,6 +69,10 @@ pub struct Options {
     /// rows between them, so that a series which grew slowly lies in few databases. By default
     /// every row is a series of its own.
     pub is_boundary: fn(&[u8], &[u8]) -> bool,
+    /// Selects the keys that get into the Bloom filters, which are in memory. Looking up any other
+    /// key reads a block of each SSTable, so leave out only ranges that are scanned. By default
+    /// none is left out.
+    pub is_filtered: fn(&[u8]) -> bool,
     /// Derives from the payload of an entry, without any state, the keys and values of the
     /// separated rows that it writes when it is applied. Repairs use it to find [`UnappliedRows`].
     pub separated_rows: SeparatedRows,
@@ -90,8 +94,10 @@ pub struct Options {
     /// Encrypts entries and rows. The key of a store can never be added, removed or changed; a
     /// wrong key is reported as damage.
     pub key: Option<Key>,
-    /// The scrub reads every stored byte at least once in this time.
+    /// The scrub reads every stored byte at least once in this time, if its rate allows that.
     pub scrub_period: Duration,
+    /// The rate at which the scrub reads. It must not be 0.
+    pub scrub_bytes_per_second: u64,
 }
 
 impl Default for Options {
@@ -101,6 +107,7 @@ impl Default for Options {
             checkpoint: CheckpointOptions::default(),
             is_separated: |_| false,
             is_boundary: |_, _| true,
+            is_filtered: |_| true,
             separated_rows: |_| Vec::new(),
             partition: |_| KeyRange::all(),
             has_replicas: false,
@@ -109,6 +116,7 @@ impl Default for Options {
             allow_tail_loss: false,
             key: None,
             scrub_period: Duration::from_secs(24 * 3600),
+            scrub_bytes_per_second: 4 << 20,
         }
     }
 }
@@ -143,6 +151,8 @@ struct Inner {
     groups: Mutex<BTreeMap<u64, LogStore>>,
     /// The key ranges of the open groups.
     ranges: Mutex<BTreeMap<u64, Vec<KeyRange>>>,
+    /// The free space of the disk at the last checkpoint. Asking for it may block.
+    free_bytes: AtomicU64,
     /// Set when entries were purged.
     purged: Arc<AtomicBool>,
     erasures: Arc<Erasures>,
@@ -243,8 +253,10 @@ impl Store {
         options: Options,
     ) -> Result<Store, Error> {
         let damage = Arc::new(DamageRecord::open(disk.clone())?);
-        let table_set =
-            Arc::new(TableSet::new(disk.clone(), options.key, options.partition, damage.clone())?);
+        let mut table_set =
+            TableSet::new(disk.clone(), options.key, options.partition, damage.clone())?;
+        table_set.is_filtered = options.is_filtered;
+        let table_set = Arc::new(table_set);
         let sstables = table_set.open_all()?;
         let (value_log, generations) = ValueLog::open(databases, options.value_log(), &sstables)?;
         let version = Version { sstables, generations, ..Version::default() };
@@ -265,6 +277,7 @@ impl Store {
         ));
 
         let inner = Arc::new(Inner {
+            free_bytes: AtomicU64::new(disk.free_bytes()),
             disk,
             wal,
             tables: tables.clone(),
@@ -306,6 +319,7 @@ impl Store {
             damage,
             metrics: inner.scrubbed.clone(),
             period: options.scrub_period,
+            bytes_per_second: options.scrub_bytes_per_second,
         };
         let compactor =
             Compactor::new(tables, table_set, options.checkpoint, inner.erasures.clone());

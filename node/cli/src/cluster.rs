@@ -98,7 +98,7 @@ enum Command {
         count: u8,
     },
     /// Remove deleted and expired data from the files of every node now. Waits until that is done.
-    /// A node that is down meanwhile needs snapshots when it returns.
+    /// All nodes must be up.
     Erase,
     /// Transfer the leadership of a shard.
     TransferLeader {

@@ -158,8 +158,9 @@ pub struct Raft {
     pub replicas: u8,
     /// The interval of the heartbeat that a node sends to each peer, for all shards that it leads.
     pub heartbeat_ms: u64,
-    /// A follower campaigns after `election_max_ms` plus `election_min_ms` without a heartbeat, plus
-    /// eight round trips to the leader. Further attempts follow at random times between the two.
+    /// A follower campaigns after `election_max_ms` plus `election_min_ms` without a heartbeat,
+    /// plus eight round trips to the leader. Further attempts follow at random times between the
+    /// two.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     /// The limits of one AppendEntries request, in entries and in bytes.
@@ -188,8 +189,8 @@ pub struct Raft {
 pub struct Store {
     /// The preallocated size of a log segment.
     pub segment_bytes: u64,
-    /// Above this size of the log, entries that are in the tables are purged. A follower that needs
-    /// them gets a snapshot.
+    /// Above this size of the log, entries that are in the tables are purged. Those that a
+    /// follower lacks are kept for as long as they are smaller than a snapshot.
     pub log_bytes_max: u64,
     /// The limit of one group commit.
     pub batch_bytes_max: usize,
@@ -204,9 +205,12 @@ pub struct Store {
     /// The size of the file that is released when the disk is full, so that the node can still
     /// delete workflows. At most a tenth of the disk. 0 disables it.
     pub ballast_bytes: u64,
-    /// The scrub verifies every stored byte at least once in this time.
+    /// The scrub verifies every stored byte at least once in this time, if its rate allows that.
     pub scrub_seconds: u64,
-    /// Deleted and expired data leaves every file of the store within this time.
+    /// The rate at which the scrub reads.
+    pub scrub_bytes_per_second: u64,
+    /// Deleted data leaves every file of the store within this time, and expired data within 30
+    /// times that.
     pub erase_seconds: u64,
     /// Truncate a damaged last write of the log instead of failing. Meant for one start of a single
     /// node.
@@ -333,7 +337,8 @@ impl Default for Raft {
 
 impl Default for Store {
     fn default() -> Self {
-        let Options { wal, checkpoint, cache_bytes, scrub_period, .. } = Options::default();
+        let Options { wal, checkpoint, cache_bytes, scrub_period, scrub_bytes_per_second, .. } =
+            Options::default();
         Self {
             segment_bytes: wal.segment_bytes,
             log_bytes_max: wal.log_bytes_max,
@@ -344,6 +349,7 @@ impl Default for Store {
             free_bytes_min: 1 << 30,
             ballast_bytes: 256 << 20,
             scrub_seconds: scrub_period.as_secs(),
+            scrub_bytes_per_second,
             erase_seconds: 86_400,
             truncate_damaged_tail: false,
         }
@@ -420,6 +426,11 @@ impl Config {
             (1..=365 * 86_400).contains(&self.store.scrub_seconds),
             "store.scrub_seconds",
             "must be between 1 second and a year",
+        )?;
+        require(
+            self.store.scrub_bytes_per_second >= 1 << 20,
+            "store.scrub_bytes_per_second",
+            "must be at least 1 MiB",
         )?;
         require(
             (10..=365 * 86_400).contains(&self.store.erase_seconds),
@@ -513,6 +524,7 @@ impl Store {
     pub fn options(&self) -> Options {
         let mut options = Options { cache_bytes: self.cache_bytes, ..Options::default() };
         options.scrub_period = Duration::from_secs(self.scrub_seconds);
+        options.scrub_bytes_per_second = self.scrub_bytes_per_second;
         options.wal.segment_bytes = self.segment_bytes;
         options.wal.log_bytes_max = self.log_bytes_max;
         options.wal.batch_bytes_max = self.batch_bytes_max;

@@ -28,7 +28,7 @@ use crate::{
     },
     standalone::{self, Standalone, StandaloneRun},
     testing::{MemoryTables, Scenario},
-    visibility::{PageToken, Row, index::Tally},
+    visibility::{PageToken, Row, tally::Tally},
     workflow::nexus::callback::OperationRef,
 };
 

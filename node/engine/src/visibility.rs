@@ -1,11 +1,13 @@
 //! Visibility: the rows, indexes and [query language] that serve the list and count APIs.
 //!
 //! A run's row is written in the same apply as its history, so unlike in Temporal a list sees every
-//! acknowledged write. Rows are stored in list order, with secondary [`index`]es for selective
-//! queries. A query is tokenized (`lexer`), parsed (`syntax`), type-checked (`filter`) and planned
-//! (`plan`); each shard scans and filters its rows (`search`), and the results are merged into a
-//! page (`page`). The row of an open run holds nothing that changes with every event: as in
-//! Temporal, history length and size appear when the run closes.
+//! acknowledged write. Rows are stored in list order, and every field is in an [`index`]. The row
+//! of an open run holds nothing that changes with every event: as in Temporal, history length and
+//! size appear when the run closes.
+//!
+//! A query is tokenized (`lexer`), parsed (`syntax`), type-checked (`filter`) and planned (`plan`,
+//! `lookup`). Each shard reads its `candidates`, and lists (`search`), sorts (`sorted`) or counts
+//! them (`count`). The results are merged into a page (`page`).
 //!
 //! The query language and its error messages are Temporal's, as recorded from version 1.32 with an
 //! SQL store. `LIKE`, `CONTAINS`, `ORDER BY`, `LIMIT`, grouping by any keyword, and relative times
@@ -14,13 +16,17 @@
 //! [query language]: https://docs.temporal.io/list-filter
 
 mod attributes;
+mod candidates;
 mod condition;
+mod count;
 mod datetime;
+mod encoding;
 mod error;
 mod fields;
 mod filter;
 pub mod index;
 mod lexer;
+mod lookup;
 mod order;
 mod page;
 pub(crate) mod pattern;
@@ -29,7 +35,10 @@ mod row;
 pub(crate) mod scan;
 mod search;
 mod sort_key;
+mod sorted;
+mod stored;
 pub(crate) mod syntax;
+pub mod tally;
 mod value;
 
 #[cfg(test)]
@@ -49,7 +58,8 @@ pub use self::{
     filter::{ExecutionKind, Filter, Purpose},
     page::{Counts, Found, PAGE_ROWS_DEFAULT, PAGE_ROWS_MAX, PageToken, Part, merge},
     row::{Closed, MEMO_TAG, OperationField, Parent, Row},
-    search::{Rows, RunState, Search, Stored},
+    search::Search,
+    stored::{Rows, RunState, Stored},
     syntax::check_batch,
 };
 pub(crate) use self::{

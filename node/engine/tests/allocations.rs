@@ -74,7 +74,7 @@ const IDENTITY: &str = "12345@worker";
 fn an_activity_step_on_the_leader() {
     let cost = Cost::of(|leader| count(|| leader.step()));
     // This includes the two costs that the next test explains.
-    cost.assert_within(Cost { allocations: 247, bytes: 69_100, payload_copies: 6 });
+    cost.assert_within(Cost { allocations: 247, bytes: 69_300, payload_copies: 6 });
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn an_activity_step_on_a_follower() {
     // - About 10 measure a changed activity, to decide whether it overflows into a row of its own.
     //   Otherwise each step would rewrite the payloads of all pending activities.
     // - About 2 rewrite the footprint of a growing run, which records its derived rows.
-    cost.assert_within(Cost { allocations: 123, bytes: 31_700, payload_copies: 4 });
+    cost.assert_within(Cost { allocations: 122, bytes: 31_900, payload_copies: 4 });
 }
 
 #[test]

@@ -58,6 +58,7 @@ pub async fn options(config: &Config, dir: &DataDir) -> Result<Options, Error> {
     Ok(Options {
         key,
         is_separated: rows::is_history,
+        is_filtered: rows::is_looked_up,
         is_boundary: history_rows::is_boundary,
         separated_rows: entry::derive_history,
         partition,

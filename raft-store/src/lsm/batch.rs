@@ -12,16 +12,18 @@ pub struct Batch {
     writes: Memtable,
     /// Writes since the savepoint, which can be undone.
     latest: Memtable,
+    erased: Vec<KeyRange>,
 }
 
 impl Batch {
     pub(crate) fn new(tables: Tables) -> Batch {
-        Batch { tables, writes: Memtable::new(), latest: Memtable::new() }
+        Batch { tables, writes: Memtable::new(), latest: Memtable::new(), erased: Vec::new() }
     }
 
-    pub(super) fn into_writes(mut self) -> Memtable {
+    /// Returns the writes, and the erased ranges.
+    pub(super) fn into_writes(mut self) -> (Memtable, Vec<KeyRange>) {
         self.keep();
-        self.writes
+        (self.writes, self.erased)
     }
 
     /// A hash of all writes, equal on all members.
@@ -72,7 +74,12 @@ impl Batch {
     /// Puts a row whose key must not exist. If it is deleted before the next checkpoint, it leaves
     /// no tombstone.
     pub fn put_new(&mut self, key: Vec<u8>, value: Value) {
-        debug_assert!(self.get(&key).is_none(), "a new row is there already");
+        // The check must not read blocks that the write itself would not.
+        debug_assert!(
+            !self.tables.version().sstables.iter().all(|table| table.has_filter(&key))
+                || self.get(&key).is_none(),
+            "a new row is there already"
+        );
         insert_write(
             &mut self.latest,
             key,
@@ -82,6 +89,13 @@ impl Batch {
 
     pub fn delete(&mut self, key: Vec<u8>) {
         insert_write(&mut self.latest, key, Write { value: None, sequence: 0, is_new: false });
+    }
+
+    /// Marks rows that this batch deletes for the next [erasure](crate::Store::erase_tables) of any
+    /// scope. That also removes the other rows which were written since the first of them, and are
+    /// deleted too, except for separated ones.
+    pub fn erase(&mut self, range: KeyRange) {
+        self.erased.push(range);
     }
 
     /// Deletes all rows of `from..to`.

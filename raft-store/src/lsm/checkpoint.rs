@@ -22,11 +22,11 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    FrozenMemtable, KeyRange, Memtable, Tables, Watermark, Watermarks,
+    FrozenMemtable, KeyRange, Memtable, Tables, Unflushed, Watermark, Watermarks,
     builder::TableBuilder,
     indexes,
     merge::merge_writes,
-    sstable::{Properties, SsTable},
+    sstable::{Erased, Properties, SsTable},
     table_set::{NewFile, TableSet},
     value_log::{Appended, is_unreadable},
 };
@@ -497,16 +497,10 @@ impl Flusher {
     }
 
     fn flush(&self, tables: &Tables, last: &mut u64) -> Result<Watermarks, Failure> {
-        let (frozen, watermarks) = tables.freeze();
+        let unflushed = tables.freeze();
         (self.log_barrier)().map_err(|error| Failure { is_final: true, error })?;
 
-        let properties = Properties {
-            first: *last + 1,
-            last: *last + 1,
-            cleared: Vec::new(),
-            watermarks: watermarks.clone(),
-        };
-        let written = self.write(tables, &frozen, properties);
+        let written = self.write(tables, &unflushed, *last + 1);
         let (table, values) =
             written.map_err(|error| Failure { is_final: !error.is_transient(), error })?;
         *last += 1;
@@ -518,17 +512,17 @@ impl Flusher {
             values.generations.iter().map(|generation| generation.disk_bytes()).sum();
         metrics.bytes.fetch_add(table.bytes() + value_bytes, Ordering::Relaxed);
 
-        tables.flushed(&frozen, table, &values.generations);
-        Ok(watermarks)
+        tables.flushed(&unflushed, table, &values.generations);
+        Ok(unflushed.watermarks)
     }
 
     fn write(
         &self,
         tables: &Tables,
-        frozen: &[Arc<FrozenMemtable>],
-        properties: Properties,
+        unflushed: &Unflushed,
+        number: u64,
     ) -> Result<(Arc<SsTable>, Appended), Error> {
-        let rows = match frozen {
+        let rows = match &unflushed.frozen[..] {
             [one] => &one.rows,
             several => &merge_memtables(several),
         };
@@ -539,6 +533,17 @@ impl Flusher {
             builder.put(key, write.to_stored())?;
         }
 
+        // Rows that were deleted without a tombstone have never reached the disk.
+        let has_tombstone = |range: &&KeyRange| {
+            rows.range(range.from.clone()..).next().is_some_and(|(key, _)| range.contains(key))
+        };
+        let properties = Properties {
+            first: number,
+            last: number,
+            cleared: Vec::new(),
+            watermarks: unflushed.watermarks.clone(),
+            erased: Erased::of_keys(unflushed.erased.iter().filter(has_tombstone).cloned()),
+        };
         let (table, values) = builder.finish(properties)?;
         Ok((self.table_set.commit(&file, table, &values)?, values))
     }
@@ -563,6 +568,7 @@ impl Flusher {
             last: *last + 1,
             cleared: ranges,
             watermarks: watermarks.clone(),
+            erased: Erased::default(),
         };
         let table = self.table_set.commit(file, file.open()?.with(properties)?, values)?;
         *last += 1;

@@ -10,7 +10,8 @@
 //!
 //! 1. Merge the newest tables, once a tier among them has as many tables as the fan-in ([`due`]).
 //! 2. Merge all tables (a major compaction), if tombstones are numerous or have waited long.
-//!    Deletions thus free their space without further writes. An erasure also begins with one.
+//!    Deletions thus free their space without further writes. An erasure also begins with one,
+//!    or with a merge of those tables that have [its data](super::erased).
 //! 3. [Collect the garbage](gc) of the value log that the merges have left.
 //!
 //! # Invariants
@@ -18,7 +19,7 @@
 //! - Only adjacent tables are merged, so the tables stay ordered by age. The inputs are deleted
 //!   only after the output is durable.
 //! - A tombstone is dropped only if no older layer can have its key: at the bottom of the tree
-//!   ([`Compactor::merge`]), or together with the put that created the key
+//!   or after a lookup ([`Compactor::merge`]), or together with the put that created the key
 //!   ([`merge_writes`](super::merge::merge_writes)).
 //! - Work starts only if its output is expected to fit on the disk, and a merge is aborted once it
 //!   has used half of the free space. The rest is reserved for the log and for checkpoints, without
@@ -39,8 +40,9 @@ use super::{
     KeyRange, Tables, Version, Write,
     builder::TableBuilder,
     checkpoint::CheckpointOptions,
+    erased::Scope,
     merge::Merge,
-    sstable::{Properties, SsTable},
+    sstable::{Erased, Properties, SsTable},
     table_set::TableSet,
     value_log::gc::{self, Garbage},
 };
@@ -76,26 +78,43 @@ pub(crate) struct Compactor {
     /// The last version in whose value log there was no garbage to collect, and when that was.
     collected: (Weak<Version>, Instant),
     erasures: Arc<Erasures>,
-    /// The ticket of the erasure whose major compaction is done, and the databases that it waits
-    /// for.
-    erasing: Option<(u64, Garbage)>,
+    erasing: Option<Erasing>,
+    /// The time at which an erasure that lacked disk space is tried again.
+    retry_erasure_at: Instant,
 }
 
-/// Counters of the requested and the completed erasures of the tables.
+/// An erasure whose tables are merged.
+struct Erasing {
+    scope: Scope,
+    ticket: u64,
+    /// The databases that it waits for.
+    garbage: Garbage,
+    /// The tables whose erased data it removes.
+    tables: Vec<Weak<SsTable>>,
+}
+
+/// Counters of the requested and the completed erasures of the tables, by scope.
 #[derive(Default)]
 pub(crate) struct Erasures {
-    wanted: AtomicU64,
-    done: AtomicU64,
+    wanted: [AtomicU64; 2],
+    done: [AtomicU64; 2],
 }
 
 impl Erasures {
     /// Returns the ticket for [`is_done`](Self::is_done).
-    pub(crate) fn request(&self) -> u64 {
-        self.wanted.fetch_add(1, Ordering::AcqRel) + 1
+    pub(crate) fn request(&self, scope: Scope) -> u64 {
+        self.wanted[scope as usize].fetch_add(1, Ordering::AcqRel) + 1
     }
 
-    pub(crate) fn is_done(&self, ticket: u64) -> bool {
-        self.done.load(Ordering::Acquire) >= ticket
+    pub(crate) fn is_done(&self, scope: Scope, ticket: u64) -> bool {
+        self.done[scope as usize].load(Ordering::Acquire) >= ticket
+    }
+
+    /// An erasure that is wanted, and its ticket.
+    fn due(&self) -> Option<(Scope, u64)> {
+        let latest = |scope: Scope| (scope, self.wanted[scope as usize].load(Ordering::Acquire));
+        let mut latest = [Scope::Marked, Scope::All].map(latest).into_iter();
+        latest.find(|(scope, ticket)| !self.is_done(*scope, *ticket))
     }
 }
 
@@ -123,6 +142,7 @@ impl Compactor {
             collected: (Weak::new(), now),
             erasures,
             erasing: None,
+            retry_erasure_at: now,
         }
     }
 
@@ -177,7 +197,7 @@ impl Compactor {
             return Ok(Step::Idle);
         }
 
-        self.merge(&sstables[due.clone()], due.start == 0)?;
+        self.merge(&sstables[..due.end], due.start, false)?;
         Ok(Step::Done)
     }
 
@@ -191,28 +211,51 @@ impl Compactor {
 
         let collected = self.collect_garbage()?;
         if collected == Step::Idle
-            && let Some((ticket, garbage)) = &self.erasing
+            && let Some(Erasing { scope, ticket, garbage, tables }) = &self.erasing
             && garbage.is_deleted(&self.tables)?
         {
-            self.erasures.done.store(*ticket, Ordering::Release);
+            tables.iter().filter_map(Weak::upgrade).for_each(|table| table.set_erased());
+            self.erasures.done[*scope as usize].store(*ticket, Ordering::Release);
             self.erasing = None;
         }
         merged.map(|_| collected)
     }
 
-    fn begin_erasure(&mut self, ticket: u64, sstables: &[Arc<SsTable>]) -> Result<Step, Error> {
-        if sstables.len() > 1 {
-            self.reclaimed = Instant::now();
-            self.merge(sstables, true)?;
+    /// Merges the tables that have data of the scope, if they fit on the disk.
+    fn begin_erasure(
+        &mut self,
+        (scope, ticket): (Scope, u64),
+        sstables: &[Arc<SsTable>],
+    ) -> Result<Step, Error> {
+        let erased = match scope {
+            Scope::Marked => Erased::locate(sstables, 0),
+            Scope::All => Erased::everything(),
+        };
+
+        let mut covered = sstables.len();
+        if let Some(since) = erased.since.filter(|_| sstables.len() > 1) {
+            let first = sstables.partition_point(|table| table.properties().last < since);
+            let first = first.min(sstables.len() - 2);
+            if !self.table_set.has_space_for(&sstables[first..]) {
+                return Ok(Step::Idle);
+            }
+            if first == 0 {
+                self.reclaimed = Instant::now();
+            }
+            self.merge(sstables, first, true)?;
+            covered = first + 1;
         }
-        self.erasing = Some((ticket, Garbage::mark(&self.tables)?));
+
+        let garbage = Garbage::mark(&self.tables, &erased.addresses())?;
+        let tables = self.tables.version().sstables[..covered].iter().map(Arc::downgrade).collect();
+        self.erasing = Some(Erasing { scope, ticket, garbage, tables });
         self.collected.0 = Weak::new();
         Ok(Step::Done)
     }
 
     fn compact(&mut self) -> Result<Step, Error> {
         // Read first, so that the tables include the checkpoint that has preceded the request.
-        let ticket = self.erasures.wanted.load(Ordering::Acquire);
+        let erasure = self.erasures.due().filter(|_| self.erasing.is_none());
         let version = self.tables.version();
         let (sstables, last_damaged) = (version.sstables.clone(), version.last_damaged());
         // It would keep obsolete generations on disk during the merge.
@@ -228,7 +271,7 @@ impl Compactor {
         {
             let first = damaged.min(sstables.len() - 2);
             if self.table_set.has_space_for(&sstables[first..first + 2]) {
-                self.merge(&sstables[first..first + 2], first == 0)?;
+                self.merge(&sstables[..first + 2], first, false)?;
                 return Ok(Step::Done);
             }
         }
@@ -237,11 +280,11 @@ impl Compactor {
             return Ok(Step::Done);
         }
 
-        if !self.erasures.is_done(ticket)
-            && self.erasing.is_none()
-            && self.table_set.has_space_for(&sstables)
-        {
-            return self.begin_erasure(ticket, &sstables);
+        if let Some(erasure) = erasure.filter(|_| self.retry_erasure_at <= Instant::now()) {
+            if self.begin_erasure(erasure, &sstables)? == Step::Done {
+                return Ok(Step::Done);
+            }
+            self.retry_erasure_at = Instant::now() + RETRY_AFTER_MIN;
         }
 
         let bytes: u64 = sstables.iter().map(|table| table.bytes()).sum();
@@ -255,7 +298,7 @@ impl Compactor {
             && self.table_set.has_space_for(&sstables)
         {
             self.reclaimed = Instant::now();
-            self.merge(&sstables, true)?;
+            self.merge(&sstables, 0, false)?;
             return Ok(Step::Done);
         }
         Ok(Step::Idle)
@@ -287,8 +330,14 @@ impl Compactor {
             .collect()
     }
 
-    /// Merges adjacent tables into one. If they are the bottom of the tree, tombstones are dropped.
-    fn merge(&self, old: &[Arc<SsTable>], is_bottom: bool) -> Result<(), Error> {
+    /// Merges the tables from `first` on into one. `tables` must begin with the oldest of all.
+    ///
+    /// Tombstones are dropped at the bottom of the tree. The key of one may itself be erased data,
+    /// so an erasure also drops those that hide nothing.
+    fn merge(&self, tables: &[Arc<SsTable>], first: usize, is_erasure: bool) -> Result<(), Error> {
+        let (below, old) = tables.split_at(first);
+        let below = Version { sstables: below.to_vec(), ..Version::default() };
+        let is_bottom = first == 0;
         let checkpoints = &self.tables.shared.checkpoints;
         let [oldest, .., newest] = old else { panic!("a merge has at least two inputs") };
         assert_eq!(
@@ -305,7 +354,9 @@ impl Compactor {
         let mut unchecked = 0;
         while let Some(row) = rows.next()? {
             unchecked += row.bytes();
-            if row.value().is_some() || !is_bottom {
+            let is_needed = row.value().is_some()
+                || if is_erasure { below.get(&row.key)?.is_some() } else { !is_bottom };
+            if is_needed {
                 builder
                     .put(&row.key, Write { is_new: row.write.is_new || is_bottom, ..row.write })?;
             }
@@ -327,7 +378,12 @@ impl Compactor {
         if !is_bottom {
             cleared.extend(old.iter().flat_map(|table| table.properties().cleared.clone()));
         }
+        let mut erased = Erased::locate(tables, first);
+        if is_bottom || is_erasure {
+            erased.since = None;
+        }
         let properties = Properties {
+            erased,
             first: oldest.properties().first,
             last: newest.properties().last,
             cleared: union(cleared),

@@ -1,8 +1,8 @@
 //! Range scans across all layers, in batches.
 //!
-//! Each batch is a consistent read, but entries may be applied between two batches; use a
-//! [`View`](super::View) for a point-in-time read. No lock is held during I/O or while the caller
-//! processes rows.
+//! Each batch is a consistent read, but entries may be applied between two batches, unless the
+//! handle is [isolated](Tables::isolated). No lock is held during I/O or while the caller processes
+//! rows.
 
 use std::{cmp::Ordering, collections::VecDeque, ops::Bound, sync::Arc};
 
@@ -120,8 +120,8 @@ impl Scan {
     fn fetch(&mut self) -> Result<(), Error> {
         let (active, frozen, version) = {
             let layers = self.tables.layers();
-            let active = self.cursor.batch_of(&layers.active).map(copy).collect();
-            (active, layers.frozen.clone(), layers.version.clone())
+            let visible = self.tables.visible(&layers);
+            (visible.active_batch(&self.cursor), visible.frozen.to_vec(), visible.version.clone())
         };
 
         // The iterator of the previous batch continues, unless the files have changed.
@@ -150,10 +150,10 @@ impl Iterator for Scan {
     }
 }
 
-type MemtableRow<'a> = (&'a Vec<u8>, &'a Write<Value>);
+pub(super) type MemtableRow<'a> = (&'a Vec<u8>, &'a Write<Value>);
 pub(super) type MemtableRows = Vec<(Vec<u8>, Write<Stored>)>;
 
-fn copy((key, write): MemtableRow<'_>) -> (Vec<u8>, Write<Stored>) {
+pub(super) fn copy((key, write): MemtableRow<'_>) -> (Vec<u8>, Write<Stored>) {
     (key.clone(), write.to_stored())
 }
 
@@ -167,19 +167,27 @@ impl Cursor {
     }
 
     /// Compares two keys in the direction of the scan.
-    fn order(&self, one: &[u8], other: &[u8]) -> Ordering {
+    pub(super) fn order(&self, one: &[u8], other: &[u8]) -> Ordering {
         if self.backward { other.cmp(one) } else { one.cmp(other) }
     }
 
     /// The next batch of a memtable. The cursor must not be empty.
-    fn batch_of<'a>(
+    pub(super) fn batch_of<'a>(
         &self,
         memtable: &'a Memtable,
     ) -> impl Iterator<Item = MemtableRow<'a>> + use<'a> {
         let KeyRange { from, to } = &self.selection.range;
+        self.batch(
+            memtable.range::<[u8], _>((Bound::Included(&from[..]), Bound::Excluded(&to[..]))),
+        )
+    }
+
+    /// The first rows in the direction of the scan.
+    pub(super) fn batch<I: DoubleEndedIterator>(
+        &self,
+        mut rows: I,
+    ) -> impl Iterator<Item = I::Item> + use<I> {
         let backward = self.backward;
-        let mut rows =
-            memtable.range::<[u8], _>((Bound::Included(&from[..]), Bound::Excluded(&to[..])));
         std::iter::from_fn(move || if backward { rows.next_back() } else { rows.next() })
             .take(self.batch_rows)
     }

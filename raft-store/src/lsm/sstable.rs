@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! block*       ( key bytes u32 | key | tag u32 | value | sequence number u64 )*
-//! meta block   see `MetaBlock`
+//! meta block   see `MetaBlock`; then `Erased`, unless that is empty
 //! gap, meta block
 //! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64
 //! gap, footer
@@ -40,6 +40,7 @@ use serde::{Deserialize, Serialize};
 
 use filter::Filter;
 pub(crate) use filter::KeyHash;
+pub(crate) use meta_block::Erased;
 use meta_block::read_meta_block;
 pub(crate) use writer::Writer;
 
@@ -122,6 +123,7 @@ pub(crate) struct Properties {
     pub(crate) cleared: Vec<KeyRange>,
     /// The watermarks of all groups at the last checkpoint.
     pub(crate) watermarks: Watermarks,
+    pub(super) erased: Erased,
 }
 
 impl Properties {
@@ -195,12 +197,22 @@ pub(crate) struct SsTable {
     /// Where bad blocks are reported, once the table is part of a store.
     damage: Option<Arc<DamageRecord>>,
     is_damaged: AtomicBool,
+    /// An erasure has removed all that its properties list. A restart forgets that.
+    is_erased: AtomicBool,
     bad_blocks: Mutex<BTreeSet<usize>>,
 }
 
 impl SsTable {
     pub(crate) fn properties(&self) -> &Properties {
         &self.properties
+    }
+
+    pub(super) fn is_erased(&self) -> bool {
+        self.is_erased.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_erased(&self) {
+        self.is_erased.store(true, Ordering::Relaxed);
     }
 
     /// The addresses of the value log that the rows point to.
@@ -243,17 +255,18 @@ impl SsTable {
 
         let Some(block) = self.block_of(key) else { return Ok(None) };
         let mut rows = Block { name: &self.name, rest: self.cached(block)? };
-        while let Some(row) = rows.next()? {
-            if *row.key >= *key {
-                return Ok((*row.key == *key).then_some(row.write));
-            }
-        }
-        Ok(None)
+        rows.seek(key);
+        Ok(rows.next()?.filter(|row| *row.key == *key).map(|row| row.write))
     }
 
     /// The filter partition that covers a key.
     fn filter_of(&self, key: &[u8]) -> Option<usize> {
         last_at(self.filters.len(), key, |at| self.index.key(self.filters[at].0 as usize))
+    }
+
+    /// Whether a filter answers most lookups of absent keys near this one.
+    pub(super) fn has_filter(&self, key: &[u8]) -> bool {
+        self.filter_of(key).is_none_or(|at| !self.filters[at].1.is_empty())
     }
 
     fn may_have(&self, key: &[u8], hash: KeyHash) -> bool {
@@ -414,6 +427,16 @@ impl Block<'_> {
         self.take_row().map(Some).ok_or_else(|| damaged(self.name, Corruption::RowTruncated))
     }
 
+    /// Skips the rows before a key, without decoding them. It stops at a truncated row, for
+    /// [`next`](Self::next) to report.
+    fn seek(&mut self, key: &[u8]) {
+        let mut rest = &self.rest[..];
+        while let Some((_, after)) = split_row(rest).filter(|(found, _)| *found < key) {
+            rest = after;
+        }
+        self.rest.advance(self.rest.len() - rest.len());
+    }
+
     fn take_row(&mut self) -> Option<Entry> {
         let key_bytes = self.take_number()?;
         let key = self.take(key_bytes)?;
@@ -445,6 +468,15 @@ impl Block<'_> {
     fn take(&mut self, bytes: usize) -> Option<Bytes> {
         (bytes <= self.rest.len()).then(|| self.rest.split_to(bytes))
     }
+}
+
+/// Returns the key of the first row, and the rows that follow it.
+fn split_row(mut rows: &[u8]) -> Option<(&[u8], &[u8])> {
+    let key_bytes = rows.try_get_u32_le().ok()? as usize;
+    let (key, mut rest) = rows.split_at_checked(key_bytes)?;
+    let tag = rest.try_get_u32_le().ok()? as usize;
+    let value_bytes = (tag >> FLAG_BITS).checked_sub(1);
+    Some((key, rest.get(value_bytes.map_or(0, |bytes| bytes + size_of::<u64>())..)?))
 }
 
 fn damaged(name: &str, what: Corruption) -> Error {
@@ -488,13 +520,12 @@ impl Rows {
             self.has_begun = true;
 
             let mut found = Block { name: &self.table.name, rest };
+            found.seek(from);
             let mut rows = Vec::new();
             while let Some(row) = found.next()?
                 && *row.key < **to
             {
-                if **from <= *row.key {
-                    rows.push(row);
-                }
+                rows.push(row);
             }
 
             if self.backward {
@@ -543,7 +574,8 @@ mod tests {
 
     fn properties() -> Properties {
         let cleared = vec![KeyRange { from: b"from".to_vec(), to: b"to".to_vec() }];
-        Properties { first: 3, last: 5, cleared, watermarks: [(7, Watermark::default())].into() }
+        let watermarks = [(7, Watermark::default())].into();
+        Properties { first: 3, last: 5, cleared, watermarks, ..Properties::default() }
     }
 
     /// A table whose keys are the even numbers.
@@ -661,6 +693,24 @@ mod tests {
             let ranges = [(&b""[..], &b"bb"[..]), (b"bb\0", b"dd"), (b"dd\0", b"xx"), (b"y", b"z")];
             assert_eq!(ranges.map(|(from, to)| count(from, to, backward)), [0, 0, 1, 0].map(Some));
         }
+    }
+
+    #[test]
+    fn keys_that_are_only_scanned_take_no_filter_and_are_still_found() {
+        let disk = SimDisk::new(1);
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        writer.is_filtered = |found| !(key(1_000)..key(9_000)).contains(&found.to_vec());
+        for number in 0..10_000 {
+            writer.put(&key(number), &write(None, false)).expect("it writes");
+        }
+        writer.finish(properties()).expect("it is intact");
+
+        let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).unwrap();
+        let is_found = |key: Vec<u8>| table.get(&key, KeyHash::of(&key)).unwrap().is_some();
+        assert!((0..10_000).map(key).all(is_found));
+        let filter_bytes =
+            table.filters.iter().map(|(_, it)| bincode::serialized_size(it).unwrap());
+        assert!((2_500..3_000).contains(&filter_bytes.sum::<u64>()));
     }
 
     #[test]

@@ -32,6 +32,7 @@ pub(crate) struct TableSet {
     disk: Arc<dyn Disk>,
     key: Option<Key>,
     partition: fn(&[u8]) -> KeyRange,
+    pub(crate) is_filtered: fn(&[u8]) -> bool,
     damage: Arc<DamageRecord>,
     next_new: AtomicU64,
 }
@@ -43,12 +44,15 @@ pub(crate) struct NewFile {
     name: String,
     file: Arc<dyn DiskFile>,
     partition: fn(&[u8]) -> KeyRange,
+    is_filtered: fn(&[u8]) -> bool,
     is_kept: AtomicBool,
 }
 
 impl NewFile {
     pub(crate) fn writer(&self) -> Writer {
-        Writer::new(self.name.clone(), self.file.clone()).partitioned(self.partition)
+        let mut writer = Writer::new(self.name.clone(), self.file.clone());
+        writer.is_filtered = self.is_filtered;
+        writer.partitioned(self.partition)
     }
 
     /// Whether the file has its final name, which may be durable.
@@ -79,7 +83,14 @@ impl TableSet {
         damage: Arc<DamageRecord>,
     ) -> Result<TableSet, Error> {
         disk.create_dir(DIR).map_err(Error::io(DIR))?;
-        Ok(TableSet { disk, key, partition, damage, next_new: AtomicU64::new(1) })
+        Ok(TableSet {
+            disk,
+            key,
+            partition,
+            is_filtered: |_| true,
+            damage,
+            next_new: AtomicU64::new(1),
+        })
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
@@ -98,6 +109,7 @@ impl TableSet {
             name,
             file,
             partition: self.partition,
+            is_filtered: self.is_filtered,
             is_kept: AtomicBool::new(false),
         })
     }

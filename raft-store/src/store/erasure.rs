@@ -1,15 +1,15 @@
 //! Erasure: removes the bytes of deleted and overwritten rows from every file.
 //!
-//! Ordinary garbage collection runs only where it frees enough space. An erasure merges all
-//! SSTables, rewrites each generation that has a dead byte, purges the log, and replaces all log
-//! segments with files that were never used. The background threads do the work; the functions here
-//! request it and wait.
+//! Ordinary garbage collection runs only where it frees enough space. An erasure merges the
+//! SSTables and rewrites the generations that have data of its [`Scope`], purges the log, and
+//! replaces all log segments with files that were never used. The background threads do the work;
+//! the functions here request it and wait.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use super::Store;
-use crate::Error;
 use crate::{Corruption, DamagedFile, disk::SSTABLE_DIR};
+use crate::{Error, Scope};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -18,22 +18,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 #[must_use = "the log still has the payloads"]
 pub struct ErasedTables(BTreeMap<u64, u64>);
 
+impl ErasedTables {
+    /// The last entry of a group that the erasure will purge.
+    pub fn applied(&self, group: u64) -> u64 {
+        self.0.get(&group).copied().unwrap_or(0)
+    }
+}
+
 impl Store {
-    /// Erases everything that was deleted before this call from the SSTables and the value log.
-    /// Waits for free disk space, and for snapshots and backups that still read an old generation.
+    /// Erases the data of a scope that was deleted before this call from the SSTables and the value
+    /// log. Waits for free disk space, and for snapshots and backups that still read an old
+    /// generation.
     ///
     /// # Errors
     ///
     /// Fails if an SSTable has a bad block, or if the store has failed or is closing.
-    pub async fn erase_tables(&self) -> Result<ErasedTables, Error> {
+    pub async fn erase_tables(&self, scope: Scope) -> Result<ErasedTables, Error> {
         let tables = &self.inner.tables;
         let applied = tables.all_applied();
 
         let checkpoint = tables.request_checkpoint();
         self.wait_until(|| tables.has_checkpoint(checkpoint)).await?;
 
-        let erasure = self.inner.erasures.request();
-        let is_done = || self.inner.erasures.is_done(erasure);
+        let erasure = self.inner.erasures.request(scope);
+        let is_done = || self.inner.erasures.is_done(scope, erasure);
         self.wait_until(|| is_done() || tables.version().last_damaged().is_some()).await?;
         if !is_done() {
             return Err(Error::Tables(DamagedFile {
@@ -78,6 +86,11 @@ impl Store {
             !inner.should_retire_log.load(Ordering::Acquire) && !inner.wal.has_retired()
         })
         .await
+    }
+
+    /// The last entry of a group that an erasure needs to be purged, or 0.
+    pub fn erased_index(&self, group: u64) -> u64 {
+        self.inner.erased_entries().get(&group).copied().unwrap_or(0)
     }
 
     async fn wait_until(&self, is_done: impl Fn() -> bool) -> Result<(), Error> {

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Inner;
+use super::{Inner, Store};
 use crate::{
     Error,
     group::LogStore,
@@ -26,6 +26,32 @@ const WASTE_FACTOR: u64 = 4;
 
 /// A log is idle if it grows by less than this in one checkpoint interval.
 const IDLE_BYTES_MAX: u64 = 1 << 20;
+
+/// The limits of a log that is kept for an absent member. Each segment is an open file that a
+/// restart reads, and each entry takes 24 bytes of memory.
+const KEPT_SEGMENTS_MAX: usize = 128;
+const KEPT_ENTRIES_MAX: u64 = 4_000_000;
+/// Such a log must leave this many times its own size free.
+const KEPT_FREE_FACTOR: u64 = 4;
+
+impl Store {
+    /// Whether the log may grow beyond its size limit for a member that lacks its entries. It may
+    /// while it is smaller than a snapshot of the tables, and there is room for it.
+    pub fn can_keep_log(&self) -> bool {
+        let inner = &self.inner;
+        let entries = |log: &LogStore| {
+            let (purged, last) = log.extent();
+            last.unwrap_or(0).saturating_sub(purged.unwrap_or(0))
+        };
+        let log = inner.wal.extent();
+        let version = inner.tables.version();
+
+        log.bytes <= version.sstable_bytes() + version.value_log_bytes()
+            && log.count <= KEPT_SEGMENTS_MAX
+            && inner.groups().values().map(entries).sum::<u64>() <= KEPT_ENTRIES_MAX
+            && log.bytes * KEPT_FREE_FACTOR <= inner.free_bytes.load(Ordering::Relaxed)
+    }
+}
 
 /// Measures the growth of the log to detect when it is idle.
 pub(super) struct IdleDetector {
@@ -83,6 +109,7 @@ impl Inner {
             for log in self.groups().values() {
                 log.clear_cache();
             }
+            self.free_bytes.store(self.disk.free_bytes(), Ordering::Relaxed);
         }
 
         if !self.purged.swap(false, Ordering::AcqRel) && !after_checkpoint {

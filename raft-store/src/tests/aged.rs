@@ -7,8 +7,8 @@ use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 
 use super::support::{Group, Model, World, key, log_id, noise, options, prefix, rows, run, until};
 use crate::{
-    Batch, ChunkReader, Export, Key, KeyRange, Machine, Options, Payload, Restore, Store, Value,
-    Verifier,
+    Batch, ChunkReader, Export, Key, KeyRange, Machine, Options, Payload, Restore, Scope, Store,
+    Value, Verifier,
     disk::Disk as _,
     lsm::{Stored, pointer::Addresses},
 };
@@ -16,8 +16,10 @@ use crate::{
 const GROUP: u64 = 1;
 /// The value that ends a series.
 const END: &[u8] = b"end";
+const ERASE: u64 = 1;
 
-/// An entry is a series, a number and a value. An empty value deletes the series.
+/// An entry is a series, a number and a value. An empty value deletes the series, and with the
+/// number [`ERASE`] also marks it for erasure.
 struct Series;
 
 impl Machine for Series {
@@ -33,6 +35,9 @@ impl Machine for Series {
             bincode::deserialize(&payload.bytes).unwrap();
         if value.is_empty() {
             batch.delete_numbered(&start(series));
+            if number == ERASE {
+                batch.erase(KeyRange { from: start(series), to: row_key(series, u64::MAX) });
+            }
         } else {
             batch.put_new(row_key(series, number), Value::Bytes(Bytes::copy_from_slice(value)));
         }
@@ -96,7 +101,21 @@ impl Node {
     }
 
     async fn compact(&self) {
-        drop(self.store.erase_tables().await.expect("a major compaction"));
+        drop(self.store.erase_tables(Scope::All).await.expect("a major compaction"));
+    }
+
+    /// Lets ordinary compaction merge all tables.
+    async fn merged(self) -> Node {
+        self.store.tables().checkpoint().expect("a checkpoint");
+        let mut options = lazy();
+        options.checkpoint.compaction_fan_in = 2;
+        let node = Node::open(self.stop().cut(), options);
+        until("the tables are merged", || node.store.metrics().sstables == 1).await;
+        Node::open(node.stop().cut(), lazy())
+    }
+
+    fn files(&self) -> Vec<String> {
+        ["sstables", "history"].iter().flat_map(|dir| self.world.disk.list(dir).unwrap()).collect()
     }
 
     fn rows(&self) -> Model {
@@ -117,14 +136,14 @@ impl Node {
 
     async fn refill(&mut self, options: Options) -> Node {
         let mut other = Node::open(World::new(2), options);
-        let sent = self.group.state.get_current_snapshot().await.unwrap().expect("a snapshot");
+        other.install_from(self).await;
         other
-            .group
-            .state
-            .install_snapshot(&sent.meta, sent.snapshot)
-            .await
-            .expect("it is installed");
-        other
+    }
+
+    async fn install_from(&mut self, sender: &mut Node) {
+        let sent = sender.group.state.get_current_snapshot().await.unwrap().expect("a snapshot");
+        let installed = self.group.state.install_snapshot(&sent.meta, sent.snapshot).await;
+        installed.expect("it is installed");
     }
 
     fn restore(chain: &[Vec<Bytes>], options: Options) -> io::Result<Node> {
@@ -358,7 +377,7 @@ fn an_erasure_removes_deleted_values_from_every_file() {
         let deletion = node.group.applied().await.unwrap();
         assert_eq!(node.dirs_with(&secret), ["history", "log", "sstables"]);
 
-        let erased = node.store.erase_tables().await.unwrap();
+        let erased = node.store.erase_tables(Scope::All).await.unwrap();
         assert_eq!(node.dirs_with(&secret), ["log"]);
 
         node.write("aged", 16, b"only in the log").await;
@@ -376,6 +395,98 @@ fn an_erasure_removes_deleted_values_from_every_file() {
         let mut node = Node::open(node.stop().cut(), lazy());
         node.group.state.apply_log().await.unwrap();
         assert!(node.rows() == expected);
+    });
+}
+
+/// Each checkpoint has rows that expire. Only the fifth to ninth have a piece of the erased series.
+#[test]
+fn a_routine_erasure_rewrites_only_the_files_with_marked_data() {
+    const NAME: &str = "a name that is secret too";
+    run(async {
+        // Merges and restarts may come before and after the deletion.
+        for case in 0..8 {
+            let [is_gathered, is_merged, is_restarted] = [1, 2, 4].map(|bit| case & bit != 0);
+            let mut node = Node::new();
+            let secret = noise(99, 16);
+            for number in 0..12 {
+                node.write("expired", number, &noise(100 + number, 100)).await;
+                match number {
+                    4..8 => node.write(NAME, number - 4, &secret).await,
+                    8 => node.write(NAME, 4, END).await,
+                    _ => {}
+                }
+                node.age(number, &noise(number, 6_000)).await;
+            }
+            node.write("expired", 0, b"").await;
+            if is_gathered {
+                node = node.merged().await;
+            }
+
+            node.store.tables().checkpoint().unwrap();
+            let before = node.files();
+            drop(node.store.erase_tables(Scope::Marked).await.unwrap());
+            assert_eq!(node.files(), before, "expired rows wait");
+
+            node.write(NAME, ERASE, b"").await;
+            node.store.tables().checkpoint().unwrap();
+            if is_merged {
+                node = node.merged().await;
+            }
+            if is_restarted {
+                node = Node::open(node.stop().cut(), lazy());
+            }
+
+            let rows = node.rows();
+            drop(node.store.erase_tables(Scope::Marked).await.unwrap());
+            assert_eq!(node.dirs_with(&secret), ["log"], "case {case}");
+            assert_eq!(node.dirs_with(NAME.as_bytes()), ["log"], "case {case}");
+            assert!(node.rows() == rows);
+            if !is_gathered && !is_merged {
+                let kept = before.iter().filter(|name| node.files().contains(name)).count();
+                assert_eq!(kept, 4, "the first tables; the small generations are merged");
+            }
+
+            let before = node.files();
+            drop(node.store.erase_tables(Scope::Marked).await.unwrap());
+            assert_eq!(node.files(), before, "nothing is erased twice");
+        }
+    });
+}
+
+#[test]
+fn only_a_full_erasure_rewrites_a_generation_for_its_expired_data() {
+    run(async {
+        let mut node = Node::new();
+        // Large enough not to be merged with each other.
+        node.write("expired", 0, b"expired").await;
+        node.age(0, &noise(0, 4_300_000)).await;
+        node.write("erased", 0, b"erased").await;
+        node.age(1, &noise(1, 4_300_000)).await;
+        node.write("expired", 0, b"").await;
+        node.write("erased", ERASE, b"").await;
+        let node = node.merged().await;
+
+        for (scope, megabytes) in [(Scope::Marked, 4), (Scope::All, 8)] {
+            drop(node.store.erase_tables(scope).await.unwrap());
+            assert_eq!(node.store.metrics().history_copied_bytes / 1_000_000, megabytes);
+        }
+    });
+}
+
+#[test]
+fn a_routine_erasure_removes_what_a_snapshot_has_replaced() {
+    run(async {
+        let secret = noise(99, 16);
+        let [mut leader, mut follower] = [Node::new(), Node::new()];
+        for node in [&mut leader, &mut follower] {
+            node.write("deleted", 0, &secret).await;
+            node.age(0, &noise(0, 6_000)).await;
+        }
+        leader.write("deleted", ERASE, b"").await;
+        follower.install_from(&mut leader).await;
+
+        drop(follower.store.erase_tables(Scope::Marked).await.unwrap());
+        assert_eq!(follower.dirs_with(&secret), ["log"]);
     });
 }
 

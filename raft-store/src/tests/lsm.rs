@@ -124,17 +124,23 @@ fn separating() -> Options {
     Options {
         is_separated: |key| key.last().is_some_and(|last| last % 100 == 0),
         is_boundary: |key, _| key.len() % 2 == 0,
+        is_filtered: |key| key.get(1) != Some(&150),
         ..options()
     }
 }
 
-/// After any writes, deletions and checkpoints, every scan matches a sorted map.
+/// After any writes, deletions and checkpoints, every scan matches a sorted map. That of an
+/// isolated reader matches the map as it was when the reader began.
 async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut driver = Driver::open(store);
     let mut model = Model::new();
     let tables = store.tables();
+    let mut isolated = Vec::new();
     for _ in 0..random.random_range(10..40) {
+        isolated.retain(|_| random.random_ratio(3, 4));
+        isolated.push((tables.isolated(1), model.clone()));
+
         let changes: Vec<Change> =
             (0..random.random_range(1..30)).map(|_| random_change(&mut random)).collect();
         for change in &changes {
@@ -169,7 +175,8 @@ async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
             _ => {}
         }
         store.check_invariants();
-        for _ in 0..4 {
+        let readers = isolated.iter().map(|(tables, model)| (tables, model));
+        for (tables, model) in readers.chain([(&tables, &model); 4]) {
             let (from, to) = (random_key(&mut random), random_key(&mut random));
             let expected: Vec<_> = if from < to {
                 model.range(from.clone()..to.clone()).map(|(k, v)| (k.clone(), v.clone())).collect()

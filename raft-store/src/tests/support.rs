@@ -48,6 +48,7 @@ pub(crate) fn options() -> Options {
         cache_bytes: 1 << 20,
         is_separated: |key| key.windows(6).any(|part| part == b"entry/"),
         is_boundary: |_, _| true,
+        is_filtered: |_| true,
         separated_rows: |_| Vec::new(),
         partition: |_| KeyRange::all(),
         has_replicas: false,
@@ -55,6 +56,7 @@ pub(crate) fn options() -> Options {
         allow_tail_loss: false,
         key: None,
         scrub_period: Duration::from_secs(3600),
+        scrub_bytes_per_second: 1 << 30,
     }
 }
 

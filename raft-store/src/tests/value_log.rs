@@ -7,7 +7,7 @@ use openraft::storage::RaftStateMachine as _;
 
 use super::support::{Group, Model, World, key, noise, options, prefix, rows, run, until, viewed};
 use crate::{
-    Batch, Error, Gaps, KeyRange, Machine, Options, Payload, Store, Value, disk::Disk as _,
+    Batch, Error, Gaps, KeyRange, Machine, Options, Payload, Scope, Store, Value, disk::Disk as _,
 };
 
 const GROUP: u64 = 3;
@@ -574,7 +574,7 @@ fn a_generation_for_which_nothing_was_found_stays_as_it_is() {
 
         let store = world.open_with(eager()).expect("it opens");
         assert_eq!(repair(&store, &Model::new()), (10, 10));
-        drop(store.erase_tables().await.expect("it does not wait for that generation"));
+        drop(store.erase_tables(Scope::All).await.expect("it does not wait for that generation"));
         drop(store);
 
         world.disk.open(name).and_then(|file| file.write_at(0, &content)).expect("it is restored");

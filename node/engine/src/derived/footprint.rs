@@ -20,7 +20,7 @@ use super::{
     problem::{self, Group},
     version::Version,
 };
-use crate::visibility::index;
+use crate::visibility::tally;
 
 const KIND: u8 = b'f';
 const VERSION: u8 = 1;
@@ -169,8 +169,8 @@ impl Section {
 /// namespace, and the run's sort key.
 ///
 /// ```text
-/// slot and kind | length of the shared prefix u8 | of the shared suffix u8 | of the middle u32 | the middle
-/// ```
+/// slot and kind | length of the shared prefix u8 | of the shared suffix u8 | of the middle u32 |
+/// the middle ```
 fn pack<'a>(keys: impl ExactSizeIterator<Item = &'a Vec<u8>>) -> ByteBuf {
     const TYPICAL_KEY_BYTES: usize = 96;
     let mut packed = ByteBuf::with_capacity(keys.len() * TYPICAL_KEY_BYTES);
@@ -239,7 +239,7 @@ impl Count {
     ) -> Result<(), CodecError> {
         match self {
             Count::Usage(amount) => usage::update(rows, key, Amount::default(), *amount),
-            Count::Tally(class) => index::add_to_tally(rows, key, *class, 1)?,
+            Count::Tally(class) => tally::add(rows, key, *class, 1)?,
             Count::Problem => problem::rows::add_run(rows, key.clone(), &groups[&key])?,
         }
         Ok(())
@@ -248,7 +248,7 @@ impl Count {
     fn subtract(&self, rows: &mut impl Rows, key: Vec<u8>) -> Result<(), CodecError> {
         match self {
             Count::Usage(amount) => usage::update(rows, key, *amount, Amount::default()),
-            Count::Tally(class) => index::add_to_tally(rows, key, *class, -1)?,
+            Count::Tally(class) => tally::add(rows, key, *class, -1)?,
             Count::Problem => problem::rows::remove_run(rows, key)?,
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! The online rebuild of a block's derived rows.
 //!
 //! The first step only sets the new version, so that every later change uses it. The following
-//! steps walk the footprints, and derive each outdated one again. Their progress is stored, so a
-//! new leader continues.
+//! steps walk the footprints, and derive each state again. Their progress is stored, so a new
+//! leader continues.
 
 use everlog_state::{
     base::{
@@ -22,7 +22,10 @@ use super::{
     source::Source,
     version::{Progress, Version},
 };
-use crate::{standalone::Standalone, visibility::Stored};
+use crate::{
+    standalone::Standalone,
+    visibility::{Stored, tally},
+};
 
 pub const COMMAND_KIND: u8 = b'R';
 const COMMAND_VERSION: u8 = 1;
@@ -41,14 +44,19 @@ pub struct RebuildStep {
 }
 
 impl RebuildStep {
-    /// The next step that brings a block to the `wanted` version, or `None` if it is there.
+    /// The next step that brings a block to the `wanted` version, and all its runs into the index.
+    /// `None` if it is there.
     pub fn next(
         stored: &dyn Stored,
         block: BlockId,
         wanted: Version,
     ) -> Result<Option<RebuildStep>, CodecError> {
         let Progress { version, resume_at } = Progress::read(block, |key| stored.get(key))?;
-        if version < wanted {
+        let is_unindexed = || {
+            let has_been_rebuilt = stored.get(&Progress::key(block)).is_some();
+            !has_been_rebuilt && tally::has_unindexed_runs(stored, block)
+        };
+        if version < wanted || is_unindexed() {
             let progress =
                 Progress { version: wanted, resume_at: Some(rows::slot_start(block.first_slot())) };
             return Ok(Some(RebuildStep { block, states: Vec::new(), progress }));
@@ -107,7 +115,7 @@ impl RebuildStep {
     }
 }
 
-/// Skips a state that was deleted or updated since the step was planned.
+/// Skips a state that was deleted since the step was planned.
 fn derive_again<S: Source>(
     rows: &mut impl Rows,
     state_key: &[u8],
@@ -116,9 +124,6 @@ fn derive_again<S: Source>(
     let key = footprint::key(state_key);
     let Some(row) = rows.get(&key) else { return Ok(()) };
     let mut footprint = Footprint::decode(&row)?;
-    if footprint.version >= version {
-        return Ok(());
-    }
 
     let state = rows.state::<S>(state_key)?.ok_or(CodecError::Short)?;
     footprint.version = version;

@@ -9,7 +9,7 @@ use everlog_state::{
 use everlog_types::id::{BlockId, SlotId};
 
 use super::{
-    Source, Version,
+    Progress, Source, Version,
     footprint::{self, Footprint},
     rebuild::RebuildStep,
     source, verify,
@@ -17,7 +17,7 @@ use super::{
 use crate::{
     base::limits::Limits,
     testing::{MemoryTables, Scenario},
-    visibility::Row,
+    visibility::{Filter, Row, Search},
 };
 
 const NEXT: Version = Version(Version::LATEST.0 + 1);
@@ -113,6 +113,44 @@ fn an_unreadable_state_stops_no_rebuild_and_leaves_no_rows_when_it_is_removed() 
     footprint::remove_all(tables, &key);
     tables.delete(key);
     assert_eq!(verify(tables.rows()), Ok(BTreeSet::from([NEXT])));
+}
+
+#[test]
+fn runs_from_before_the_index_are_found_before_during_and_after_their_rebuild() {
+    let mut scenario = paused_runs();
+    let expected = scenario.tables.rows().clone();
+    let tables = &mut scenario.tables;
+    for run in tables.executions() {
+        let mut listing = run.listing(Version::FIRST);
+        listing.rows.retain(|key, _| key[size_of::<u16>()] != Kind::Index as u8);
+        listing.counts[0].0[size_of::<u16>()] = Kind::UnindexedTally as u8;
+
+        let key = footprint::key(&run.state_key());
+        let mut footprint = Footprint::decode(&tables.get(&key).unwrap()).unwrap();
+        footprint.listing.replace(tables, listing).unwrap();
+        tables.put(key, footprint.encode());
+    }
+
+    let run = tables.executions().remove(0);
+    let block = run.slot().block();
+    let namespace_id = &run.key().workflow.namespace_id;
+    loop {
+        for query in
+            ["WorkflowId = 'order' AND HistoryLength > 0", "ExecutionStatus = 'Terminated'"]
+        {
+            let filter = &Filter::parse(query, &Default::default()).unwrap();
+            let search =
+                Search { namespace_id, filter, blocks: &[block], after: &[], reads_max: 100 };
+            assert_eq!(search.list(tables, 100).unwrap().rows.len(), 40);
+            assert_eq!(search.count(tables).unwrap().0.total, 40);
+        }
+        let Some(step) = RebuildStep::next(tables, block, Version::FIRST).unwrap() else { break };
+        step.apply(tables).unwrap();
+    }
+
+    tables.delete(Progress::key(block).to_vec());
+    assert!(*tables.rows() == expected);
+    assert_eq!(RebuildStep::next(tables, block, Version::FIRST).unwrap(), None);
 }
 
 #[test]

@@ -98,15 +98,16 @@ const ROW_BYTES: usize = 256;
 /// without encoding anything.
 pub fn output_bytes(before: &Execution, after: &Execution) -> usize {
     let index_rows = |run: &Execution| {
-        index::attribute_rows_max(
-            run.visible.search_attributes.values().map(|value| value.data.len()),
-        )
+        index::entries_max(run.visible.search_attributes.values().map(|value| value.data.len()))
     };
     let bytes = |fields: &BTreeMap<String, Proto<Payload>>| {
         fields.iter().map(|(name, value)| name.len() + value.encoded_len()).sum::<usize>()
     };
 
-    let index = (index_rows(before) + index_rows(after)) * ROW_BYTES;
+    // An attribute is in the keys as a whole and as words, and the footprint has those keys again.
+    let index_bytes =
+        |run: &Execution| index_rows(run) * ROW_BYTES + 4 * bytes(&run.visible.search_attributes);
+    let index = index_bytes(before) + index_bytes(after);
     // Any activity may get a new task row.
     let state =
         after.heap_bytes() + after.activities.len() * (2 * ROW_BYTES + after.workflow_id().len());

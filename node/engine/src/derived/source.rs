@@ -25,8 +25,8 @@ use crate::{
     schedule,
     standalone::{self, Standalone},
     visibility::{
-        Row,
-        index::{self, Tally},
+        Row, index,
+        tally::{self, Tally},
     },
 };
 
@@ -96,7 +96,7 @@ fn derived(rows: impl IntoIterator<Item = rows::Row>, charge: Option<Charge<'_>>
 pub(super) fn visibility(block: BlockId, row: &Row) -> Derived {
     let index_rows = index::keys(block, row).into_iter().map(|key| (key, Vec::new()));
     let mut listing = derived(index_rows.chain([index::listed(block, row)]), None);
-    listing.counts.push((index::tally_key(block, row).into(), Count::Tally(Tally::class(row))));
+    listing.counts.push((tally::key(block, row).into(), Count::Tally(Tally::class(row))));
     listing
 }
 

@@ -17,7 +17,7 @@ use super::{
 use crate::testing::MemoryTables;
 
 const STATES: &[Kind] = &[Kind::Execution, Kind::Schedule, Kind::Standalone];
-const COUNTERS: &[Kind] = &[Kind::Usage, Kind::Tally, Kind::ProblemCount];
+const COUNTERS: &[Kind] = &[Kind::Usage, Kind::Tally, Kind::UnindexedTally, Kind::ProblemCount];
 const LISTED: &[Kind] = &[
     Kind::Visibility,
     Kind::Index,

@@ -645,15 +645,15 @@ fn rows_written_by_a_workflow() {
         before = now;
     }
     expect![[r#"
-        start order-1                    11 rows, 2010 bytes,  0 removed
+        start order-1                    15 rows, 2583 bytes,  0 removed
         signal order-1 name=paid          2 rows,  795 bytes,  0 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 activity=charge    6 rows, 2035 bytes,  2 removed
+        finish order-1 activity=charge    7 rows, 2346 bytes,  2 removed
         take-activity order-1             0 rows,    0 bytes,  0 removed
         complete-activity order-1 charge ok  4 rows, 1218 bytes,  2 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done      9 rows, 1949 bytes,  6 removed
-        delete order-1                    0 rows,    0 bytes, 14 removed
+        finish order-1 complete=done     19 rows, 3185 bytes, 11 removed
+        delete order-1                    0 rows,    0 bytes, 24 removed
     "#]]
     .assert_eq(&table);
 }

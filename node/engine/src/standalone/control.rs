@@ -82,6 +82,7 @@ pub fn terminate(tx: &mut Transaction<'_>, request: &StopRequest) -> Result<Repl
 
 /// Deletes the run. Long polls on it fail with `NotFound`.
 pub fn delete(tx: &mut Transaction<'_>) -> Reply {
+    tx.record(StandaloneRecord::DeletionRequested);
     tx.record(StandaloneRecord::Deleted);
     Reply::Done
 }
@@ -94,7 +95,7 @@ pub fn wake(tx: &mut Transaction<'_>) {
             && pending_callbacks(&tx.state).next().is_none()
         {
             if tx.ctx.limits.may_expire(tx.state.close_time) {
-                delete(tx);
+                tx.record(StandaloneRecord::Deleted);
             } else {
                 tx.record(StandaloneRecord::RetainUntil(now + EXPIRY_RETRY_DELAY));
             }

@@ -138,7 +138,7 @@ impl Test {
         Test::In { not, values }
     }
 
-    fn holds(&self, value_type: ValueType, found: Option<&Value>) -> Option<bool> {
+    pub(super) fn holds(&self, value_type: ValueType, found: Option<&Value>) -> Option<bool> {
         if let (ValueType::Keyword, Some(Value::List(items))) = (value_type, found) {
             return Some(self.holds_for_several(items));
         }
@@ -179,7 +179,11 @@ impl Test {
         let holds = |item: &String| {
             self.holds(ValueType::Keyword, Some(&Value::Text(item.clone()))) == Some(true)
         };
-        let is_negation = match self {
+        if self.is_negation() { items.iter().all(holds) } else { items.iter().any(holds) }
+    }
+
+    pub(super) fn is_negation(&self) -> bool {
+        match self {
             Test::Compare { comparison, .. } => *comparison == Comparison::NotEqual,
             Test::In { not, .. }
             | Test::Between { not, .. }
@@ -189,8 +193,7 @@ impl Test {
             | Test::IsNull { not }
             | Test::ListHas { not, .. }
             | Test::TextHas { not, .. } => *not,
-        };
-        if is_negation { items.iter().all(holds) } else { items.iter().any(holds) }
+        }
     }
 }
 

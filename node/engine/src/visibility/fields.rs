@@ -184,7 +184,7 @@ fn schedule_id(name: &str) -> Option<(Source, ValueType)> {
     if name == SCHEDULE_ID { system("WorkflowId") } else { None }
 }
 
-fn system_value(name: &str, row: &Row) -> Option<Value> {
+pub(super) fn system_value(name: &str, row: &Row) -> Option<Value> {
     let text = |text: &str| Some(Value::Text(text.to_owned()));
     let closed =
         |number: fn(&super::row::Closed) -> i64| row.closed.as_ref().map(number).map(Value::Int);

@@ -15,7 +15,7 @@ use super::{
     fields::Field,
     order::Order,
     pattern::{PATTERN_CHARS_MAX, Pattern},
-    plan::Plan,
+    plan,
     row::Row,
     sort_key::SortKeys,
     syntax::{self, Expr},
@@ -63,11 +63,6 @@ const USUAL_COST: usize = 1024;
 const COST_MAX: usize = 1 << 18;
 
 impl Filter {
-    /// Whether it has an `ORDER BY` other than the order of the list.
-    pub fn is_sorted(&self) -> bool {
-        !self.order_by.is_empty()
-    }
-
     /// Parses a query over workflows for [`Purpose::Match`], without relative times. `custom` holds
     /// the namespace's custom search attributes.
     pub fn parse(query: &str, custom: &BTreeMap<String, ValueType>) -> Result<Filter, FilterError> {
@@ -145,13 +140,11 @@ impl Filter {
         }
     }
 
-    pub(super) fn plan(&self) -> Plan<'_> {
-        Plan::new(self.condition.as_ref())
-    }
-
     /// Whether `ORDER BY` is equivalent to the default list order.
     fn is_list_order(&self) -> bool {
-        let is_open_only = || self.plan().within.iter().all(SortKeys::is_open);
+        let is_open_only = || {
+            plan::within(&plan::conjuncts(self.condition.as_ref())).iter().all(SortKeys::is_open)
+        };
         match &self.order_by[..] {
             [by] => {
                 by.is_latest_first("CloseTime") || by.is_latest_first("StartTime") && is_open_only()

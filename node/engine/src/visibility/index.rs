@@ -1,113 +1,151 @@
-//! Secondary indexes and per-type counters (*tallies*), which are updated together with a run's
-//! visibility row.
+//! The secondary index: one *entry* for each value of each field of a run. It is written together
+//! with the run's visibility row.
 //!
-//! Lists scan one block of slots at a time, so all these keys start with the first slot of the
-//! run's block:
+//! Lists scan one block of slots at a time, so both keys start with the first slot of the run's
+//! block:
 //!
 //! ```text
-//! V namespace, sort key                            the visibility row
-//! I namespace, 'T', type, status, sort key         index by type and status
-//! I namespace, 'W', id prefix, id, sort key        index by workflow id; the prefix ends with a zero byte
-//! I namespace, 'P', workflow id, sort key          index by parent
-//! I namespace, 'A', attribute, text, sort key      index by a keyword, or by an item of a keyword list
-//! I namespace, 'O', attribute, sort key            overflow: the values of this attribute are not indexed
-//! N namespace, type                                the number of runs, by status
+//! V namespace, sort key                                          the visibility row
+//! I namespace, field, section, value, sort key, status, flags    an entry, without a value
 //! ```
 //!
-//! Ids, attributes and values are hashed to keep the keys short. A collision only costs a read,
-//! because every run found through an index is checked against the query. For the same reason, a
-//! run with too many values needs only an overflow row, which every query on that attribute reads.
+//! The field is a hash of its name, and the value is [encoded](super::encoding) in order. So the
+//! entries of one value are in list order, and a range of values is a range of keys.
+//!
+//! An apply does not know the registered type of an attribute, which may also change. A value is
+//! therefore indexed for each type as which it can be read, in a [`Section`] for each.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use everlog_proto::api::common::v1::Payload;
 use everlog_state::base::{
-    codec::{self, CodecError},
     json::{self, Json},
-    rows::{Kind, Rows, kind_start, namespace_start, push_text, take_text},
+    rows::{Kind, namespace_start},
 };
 use everlog_types::id::{BlockId, NamespaceId};
-use serde::{Deserialize, Serialize};
+use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{fields::NAMESPACE_DIVISION, row::Row};
-use crate::visibility::{REPORTED_PROBLEMS, predefined_attributes};
+use super::{
+    ValueType, datetime,
+    encoding::{self, NUMBER_BYTES},
+    fields::{NAMESPACE_DIVISION, system_value},
+    row::Row,
+    system_attributes,
+    value::{Value, words},
+};
 
-/// Maximum number of attribute values of one run that get an index row.
+/// Maximum number of list items and words of one run that get an entry.
 pub(super) const INDEXED_TEXTS_MAX: usize = 256;
-/// Maximum length of the indexed prefix of a workflow id.
-const ID_PREFIX_BYTES_MAX: usize = 128;
-/// The only predefined attributes that are indexed. Most runs have the others, and few queries use
-/// them.
-const INDEXED_PREDEFINED: [&str; 2] = ["TemporalScheduledById", REPORTED_PROBLEMS];
 
-const TALLY_KIND: u8 = b'U';
-const TALLY_VERSION: u8 = 1;
+/// The run has a namespace division, so lists hide it by default.
+const HAS_DIVISION: u8 = 1;
+/// The value is one of several in a list.
+const IS_ITEM: u8 = 2;
+/// The number is not written as an `i64`, so an Int attribute does not have it.
+const IS_NOT_INT: u8 = 4;
 
-/// An index term: a value by which runs are looked up.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Term<'a> {
-    Class { workflow_type: &'a str, status: i32 },
-    Id(&'a str),
-    Parent(&'a str),
-    Attribute { name: &'a str, text: &'a str },
-    Overflow { name: &'a str },
+/// The entries of a field that have one kind of value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub(super) enum Section {
+    Bool = b'B',
+    Datetime = b'D',
+    /// Strings whose words are not indexed.
+    Keyword = b'K',
+    Number = b'N',
+    /// One entry without a value, for a list with too many items. Every lookup of a string reads
+    /// it.
+    Overflow = b'O',
+    /// Strings whose words are indexed too.
+    Text = b'T',
+    Word = b'W',
 }
 
-impl Term<'_> {
-    /// The key prefix of this term's index rows, which follow in list order.
-    pub(super) fn start(&self, block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
-        let mut key = kind_start(block, Kind::Index);
-        push_text(&mut key, namespace_id);
+impl Section {
+    /// The section of a system field that is not a string.
+    pub(super) fn of_int(value_type: ValueType) -> Section {
+        if value_type == ValueType::Datetime { Section::Datetime } else { Section::Number }
+    }
 
-        match self {
-            Term::Class { workflow_type, status } => {
-                key.push(b'T');
-                push_text(&mut key, workflow_type);
-                key.push(*status as u8);
-            }
-            Term::Id(workflow_id) => {
-                push_id_prefix(&mut key, workflow_id);
-                key.push(0);
-                push_hash(&mut key, workflow_id);
-            }
-            Term::Parent(workflow_id) => {
-                key.push(b'P');
-                push_hash(&mut key, workflow_id);
-            }
-            Term::Attribute { name, text } => {
-                key.push(b'A');
-                push_hash(&mut key, name);
-                push_hash(&mut key, text);
-            }
-            Term::Overflow { name } => {
-                key.push(b'O');
-                push_hash(&mut key, name);
-            }
-        }
-        key
+    /// The length of the value with which `bytes` begin.
+    pub(super) fn value_bytes(self, bytes: &[u8]) -> Option<usize> {
+        let length = match self {
+            Section::Overflow => 0,
+            Section::Bool => 1,
+            Section::Datetime | Section::Number => NUMBER_BYTES,
+            Section::Keyword | Section::Text | Section::Word => encoding::text_bytes(bytes)?,
+        };
+        (length <= bytes.len()).then_some(length)
     }
 }
 
-/// Appends the first bytes of a workflow id. Zeros are replaced, because one marks the end.
-fn push_id_prefix(key: &mut Vec<u8>, id: &str) {
-    key.push(b'W');
-    key.extend(id.bytes().take(ID_PREFIX_BYTES_MAX).map(|byte| byte.max(1)));
+/// A parsed key of the index.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Entry<'a> {
+    pub(super) section: Section,
+    pub(super) value: &'a [u8],
+    pub(super) sort_key: &'a [u8],
+    pub(super) status: i32,
+    flags: u8,
 }
 
-/// The key prefix of the index rows of all workflow ids that may start with `prefix`.
-pub(super) fn ids_start(block: BlockId, namespace_id: &NamespaceId, prefix: &str) -> Vec<u8> {
+impl<'a> Entry<'a> {
+    /// Parses the `rest` of a key, after its [`section_start`].
+    pub(super) fn parse(section: Section, rest: &'a [u8]) -> Option<Entry<'a>> {
+        let (rest, &[status, flags]) = rest.split_last_chunk()?;
+        let (value, sort_key) = rest.split_at(section.value_bytes(rest)?);
+        Some(Entry { section, value, sort_key, status: status.into(), flags })
+    }
+
+    pub(super) fn has_division(&self) -> bool {
+        self.flags & HAS_DIVISION != 0
+    }
+
+    pub(super) fn is_item(&self) -> bool {
+        self.flags & IS_ITEM != 0
+    }
+
+    /// The value, if a field of this type has it.
+    pub(super) fn decode(&self, value_type: ValueType) -> Option<Value> {
+        match self.section {
+            Section::Overflow => None,
+            Section::Bool => Some(Value::Bool(self.value == [1])),
+            Section::Keyword | Section::Text | Section::Word => {
+                encoding::decode_text(self.value).map(Value::Text)
+            }
+            Section::Datetime | Section::Number => {
+                let (double, int) = encoding::decode_number(self.value)?;
+                match value_type {
+                    ValueType::Double => Some(Value::Double(double)),
+                    _ => (self.flags & IS_NOT_INT == 0).then_some(Value::Int(int)),
+                }
+            }
+        }
+    }
+}
+
+/// The key prefix of the entries of a section.
+pub(super) fn section_start(
+    block: BlockId,
+    namespace_id: &NamespaceId,
+    field: &str,
+    section: Section,
+) -> Vec<u8> {
     let mut key = namespace_start(block, Kind::Index, namespace_id);
-    push_id_prefix(&mut key, prefix);
+    key.extend(xxh3_64(field.as_bytes()).to_be_bytes());
+    key.push(section as u8);
     key
 }
 
-/// The sort key in the `rest` of an index key, after its [`ids_start`].
-pub(super) fn sort_key_after_id(rest: &[u8]) -> Option<&[u8]> {
-    rest.get(rest.iter().position(|byte| *byte == 0)? + 1 + size_of::<u64>()..)
-}
-
-fn push_hash(key: &mut Vec<u8>, text: &str) {
-    key.extend(xxh3_64(text.as_bytes()).to_be_bytes());
+/// The field that this one equals in most runs. Only a value that differs from it is indexed.
+pub(super) fn usually_equal(field: &str) -> Option<&'static str> {
+    match field {
+        "ExecutionTime" => Some("StartTime"),
+        "RootWorkflowId" => Some("WorkflowId"),
+        "RootRunId" => Some("RunId"),
+        _ => None,
+    }
 }
 
 /// The key and value of a run's visibility row.
@@ -117,136 +155,138 @@ pub fn listed(block: BlockId, row: &Row) -> (Vec<u8>, Vec<u8>) {
     (key, row.encode())
 }
 
-/// The key prefix of a namespace's visibility rows in the block of `slot`.
-pub fn listed_prefix(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
-    let mut key = kind_start(block, Kind::Visibility);
-    push_text(&mut key, namespace_id);
-    key
+/// The key prefix of a namespace's visibility rows in a block.
+pub(super) fn listed_prefix(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
+    namespace_start(block, Kind::Visibility, namespace_id)
 }
 
-/// The keys of all index rows of a run.
-pub fn keys(block: BlockId, row: &Row) -> BTreeSet<Vec<u8>> {
-    let class = Term::Class { workflow_type: &row.workflow_type, status: row.status };
-    let mut keys = BTreeSet::new();
-    let sort_key = row.sort_key();
-    let mut add = |term: Term<'_>| {
-        keys.insert([term.start(block, &row.namespace_id), sort_key.clone()].concat());
+/// The keys of all entries of a run. A list that repeats an item has its key twice.
+pub fn keys(block: BlockId, row: &Row) -> Vec<Vec<u8>> {
+    let has_division = row.search_attributes.contains_key(NAMESPACE_DIVISION);
+    let mut keys = Keys {
+        start: namespace_start(block, Kind::Index, &row.namespace_id),
+        sort_key: row.sort_key(),
+        status: row.status as u8,
+        flags: if has_division { HAS_DIVISION } else { 0 },
+        all: Vec::new(),
     };
 
-    add(class);
-    add(Term::Id(&row.workflow_id));
-    if let Some(parent) = &row.parent {
-        add(Term::Parent(&parent.workflow_id));
-    }
-
-    let names = row.search_attributes.keys().filter(|name| is_indexed(name));
-    let mut attributes: Vec<_> = names.map(|name| (name, texts(row, name))).collect();
-    // The longest lists overflow first.
-    attributes.sort_by_key(|(_, texts)| texts.len());
-    let mut count = 0;
-    for (name, texts) in attributes {
-        count += texts.len();
-        if count <= INDEXED_TEXTS_MAX {
-            for text in &texts {
-                add(Term::Attribute { name, text });
-            }
-        } else {
-            add(Term::Overflow { name });
+    for (name, value_type) in system_attributes() {
+        let Some(value) = system_value(name, row) else { continue };
+        let usual = usually_equal(name).and_then(|other| system_value(other, row));
+        match value {
+            _ if usual.as_ref() == Some(&value) => {}
+            Value::Text(_) => keys.add(name, Section::Keyword, Some(&value), 0),
+            _ => keys.add(name, Section::of_int(*value_type), Some(&value), 0),
         }
     }
-    keys
-}
 
-/// An upper bound of the index rows for search attributes whose values have these sizes, without
-/// parsing them.
-pub(crate) fn attribute_rows_max(value_bytes: impl ExactSizeIterator<Item = usize>) -> usize {
-    let attributes = value_bytes.len();
-    let texts: usize = value_bytes.map(|bytes| bytes / r#""","#.len()).sum();
-    attributes + texts.min(INDEXED_TEXTS_MAX)
-}
-
-pub(super) fn is_indexed(attribute: &str) -> bool {
-    INDEXED_PREDEFINED.contains(&attribute)
-        || !predefined_attributes().iter().any(|(predefined, _)| *predefined == attribute)
-}
-
-/// The string values of an attribute. Queries use its registered type, which may differ from the
-/// one that the client put into the payload. So all strings are indexed; a superset is harmless,
-/// since results are rechecked.
-fn texts(row: &Row, attribute: &str) -> Vec<String> {
-    let Some(payload) = row.search_attribute(attribute) else { return Vec::new() };
-    let values = match json::parse(&payload.data) {
-        Some(Json::List(values)) => values,
-        Some(value) => vec![value],
-        None => Vec::new(),
-    };
-    let text = |value| if let Json::Text(text) = value { Some(text) } else { None };
-    values.into_iter().filter_map(text).collect()
-}
-
-/// The number of runs of one workflow type in a block, by presence of a namespace division and by
-/// status.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
-    counts: BTreeMap<(bool, i32), i64>,
-}
-
-impl Tally {
-    /// The counter to which a run belongs.
-    pub(crate) fn class(row: &Row) -> (bool, i32) {
-        (row.search_attributes.contains_key(NAMESPACE_DIVISION), row.status)
+    let mut strings = Vec::new();
+    for (name, encoded) in &row.search_attributes {
+        let Ok(payload) = Payload::decode(encoded.as_slice()) else { continue };
+        let items = match json::parse(&payload.data) {
+            Some(Json::List(items)) => items,
+            value => Vec::from_iter(value),
+        };
+        if let [scalar] = &items[..] {
+            keys.add_scalar(name, scalar);
+        }
+        strings.extend(Strings::of(name, &payload, items));
     }
 
-    /// Each count with its key: whether the runs have a division, and their status.
-    pub(super) fn counts(&self) -> impl Iterator<Item = (bool, i32, i64)> + '_ {
-        self.counts.iter().map(|((division, status), count)| (*division, *status, *count))
+    // The attributes with the most entries are the first to get fewer.
+    strings.sort_by_key(Strings::entries);
+    let mut room = INDEXED_TEXTS_MAX;
+    for strings in strings {
+        keys.add_strings(strings, &mut room);
+    }
+    keys.all
+}
+
+/// An upper bound of the entries of a run whose search attributes have these sizes, without parsing
+/// them.
+pub(crate) fn entries_max(value_bytes: impl ExactSizeIterator<Item = usize>) -> usize {
+    // A string may be a datetime too.
+    let scalars = system_attributes().len() + 2 * value_bytes.len();
+    let texts: usize = value_bytes.sum();
+    scalars + texts.min(INDEXED_TEXTS_MAX)
+}
+
+/// The value of an attribute that is a string, or a list of them.
+struct Strings<'a> {
+    name: &'a str,
+    items: Vec<String>,
+    /// `None` unless the attribute is likely to be a Text.
+    words: Option<BTreeSet<String>>,
+}
+
+impl<'a> Strings<'a> {
+    fn of(name: &'a str, payload: &Payload, items: Vec<Json>) -> Option<Strings<'a>> {
+        let text = |item| if let Json::Text(text) = item { Some(text) } else { None };
+        let items: Vec<String> = items.into_iter().map(text).collect::<Option<_>>()?;
+
+        // The API adds the registered type, unless the client has claimed one.
+        let claimed = payload.metadata.get("type");
+        let is_text = claimed.is_none_or(|claimed| claimed == ValueType::Text.name().as_bytes());
+        let words = is_text.then(|| items.iter().flat_map(|item| words(item)).collect());
+        Some(Strings { name, items, words })
     }
 
-    pub fn encode(&self) -> Vec<u8> {
-        codec::encode(TALLY_KIND, TALLY_VERSION, self)
-    }
-
-    pub fn decode(bytes: &[u8]) -> Result<Tally, CodecError> {
-        codec::decode(TALLY_KIND, TALLY_VERSION, bytes)
+    fn entries(&self) -> usize {
+        self.items.len() + self.words.as_ref().map_or(0, BTreeSet::len)
     }
 }
 
-pub fn tally_key(block: BlockId, row: &Row) -> Vec<u8> {
-    let mut key = tally_prefix(block, &row.namespace_id);
-    push_text(&mut key, &row.workflow_type);
-    key
+/// The keys of one run.
+struct Keys {
+    start: Vec<u8>,
+    sort_key: Vec<u8>,
+    status: u8,
+    flags: u8,
+    all: Vec<Vec<u8>>,
 }
 
-/// The key prefix of a namespace's tallies in the block of `slot`.
-pub(super) fn tally_prefix(block: BlockId, namespace_id: &NamespaceId) -> Vec<u8> {
-    let mut key = kind_start(block, Kind::Tally);
-    push_text(&mut key, namespace_id);
-    key
-}
-
-/// The workflow type of a tally's key.
-pub(super) fn tally_type<'a>(key: &'a [u8], start: &[u8]) -> Option<&'a str> {
-    take_text(key.get(start.len()..)?).map(|(workflow_type, _)| workflow_type)
-}
-
-/// Adds a run to a [class](Tally::class) of the tally under `key`, or removes one.
-pub(crate) fn add_to_tally(
-    rows: &mut impl Rows,
-    key: Vec<u8>,
-    class: (bool, i32),
-    by: i64,
-) -> Result<(), CodecError> {
-    let mut tally =
-        rows.get(&key).map(|bytes| Tally::decode(&bytes)).transpose()?.unwrap_or_default();
-    let count = tally.counts.entry(class).or_default();
-    *count += by;
-    debug_assert!(*count >= 0, "a run leaves only a class that counts it");
-
-    tally.counts.retain(|_, count| *count > 0);
-    if tally.counts.is_empty() {
-        rows.delete(key);
-    } else {
-        rows.put(key, tally.encode());
+impl Keys {
+    fn add(&mut self, field: &str, section: Section, value: Option<&Value>, flags: u8) {
+        let field = xxh3_64(field.as_bytes()).to_be_bytes();
+        let value = value.map(encoding::encode).unwrap_or_default();
+        let tail = [self.status, self.flags | flags];
+        let parts = [&self.start[..], &field, &[section as u8], &value, &self.sort_key, &tail];
+        self.all.push(parts.concat());
     }
-    Ok(())
+
+    /// Adds the readings of a value other than as a string.
+    fn add_scalar(&mut self, name: &str, scalar: &Json) {
+        let (section, value, flags) = match scalar {
+            Json::Bool(value) => (Section::Bool, Some(Value::Bool(*value)), 0),
+            Json::Text(text) => (Section::Datetime, datetime::parse(text).map(Value::Int), 0),
+            Json::Number(number) => match number.parse() {
+                Ok(int) => (Section::Number, Some(Value::Int(int)), 0),
+                Err(_) => (Section::Number, number.parse().ok().map(Value::Double), IS_NOT_INT),
+            },
+            Json::Null | Json::List(_) => return,
+        };
+        if value.is_some() {
+            self.add(name, section, value.as_ref(), flags);
+        }
+    }
+
+    /// Adds strings and their words, as far as there is `room`. A single string always has room.
+    fn add_strings(&mut self, Strings { name, items, words }: Strings<'_>, room: &mut usize) {
+        let is_list = items.len() > 1;
+        if is_list && items.len() > *room {
+            return self.add(name, Section::Overflow, None, 0);
+        }
+        *room -= if is_list { items.len() } else { 0 };
+
+        let words = words.filter(|words| words.len() <= *room);
+        let section = if words.is_some() { Section::Text } else { Section::Keyword };
+        for item in items {
+            self.add(name, section, Some(&Value::Text(item)), if is_list { IS_ITEM } else { 0 });
+        }
+        for word in words.into_iter().flatten() {
+            self.add(name, Section::Word, Some(&Value::Text(word)), 0);
+            *room -= 1;
+        }
+    }
 }

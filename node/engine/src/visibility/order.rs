@@ -1,12 +1,15 @@
-//! `ORDER BY`, implemented with an order-preserving (memcomparable) key for each row.
+//! The keys by which `ORDER BY` sorts rows.
 //!
 //! These keys merge the results of shards and continue pages, just like the keys of the default
-//! order. Ties are broken by start time, latest first, so a run that closes between two pages keeps
-//! its position.
+//! order. Ties are in list order, as they are in the index. So a run that closes between two pages
+//! moves to a later position, and is not missed.
 
-use super::{fields::Field, row::Row, value::Value};
+use super::{ValueType, encoding, fields::Field, row::Row, value::Value};
 
-const SIGN: u64 = 1 << 63;
+/// The first byte of a field's part of a key.
+const MISSING_FIRST: u8 = 0;
+pub(super) const PRESENT: u8 = 1;
+pub(super) const MISSING_LAST: u8 = 2;
 
 #[derive(Clone, Debug)]
 pub(super) struct Order {
@@ -19,37 +22,35 @@ impl Order {
         self.descending && self.field.is_system(name)
     }
 
-    /// Appends the row's value to a key. Missing values sort last in both directions, except that
+    /// This field's part of a row's key. Missing values sort last in both directions, except that
     /// an open run has the greatest close time.
-    fn push(&self, row: &Row, key: &mut Vec<u8>) {
-        let open = || self.field.is_system("CloseTime").then_some(Value::Int(i64::MAX));
-        let bytes = match self.field.value(row).or_else(open) {
-            None | Some(Value::List(_)) => return key.push(1),
-            Some(Value::Bool(value)) => vec![u8::from(value)],
-            Some(Value::Int(int)) => (int as u64 ^ SIGN).to_be_bytes().to_vec(),
-            Some(Value::Double(double)) => {
-                let bits = if double == 0.0 { 0 } else { double.to_bits() };
-                (if bits & SIGN == 0 { bits ^ SIGN } else { !bits }).to_be_bytes().to_vec()
-            }
-            // UTF-8 never contains byte 255, so adding one frees zero as the terminator.
-            Some(Value::Text(text)) => text.bytes().map(|byte| byte + 1).chain([0]).collect(),
-        };
+    pub(super) fn key(&self, row: &Row) -> Vec<u8> {
+        match self.value(row) {
+            None if self.is_latest_first("CloseTime") => vec![MISSING_FIRST],
+            None | Some(Value::List(_)) => vec![MISSING_LAST],
+            Some(value) => self.key_of(&encoding::encode(&value)),
+        }
+    }
 
-        key.push(0);
-        key.extend(bytes.into_iter().map(|byte| if self.descending { !byte } else { byte }));
+    /// This field's part of the key of a row with an encoded value.
+    pub(super) fn key_of(&self, encoded: &[u8]) -> Vec<u8> {
+        [PRESENT].into_iter().chain(self.directed(encoded)).collect()
+    }
+
+    /// Inverts the bytes of a descending order. It is its own inverse.
+    pub(super) fn directed(&self, bytes: &[u8]) -> impl Iterator<Item = u8> {
+        bytes.iter().map(|byte| if self.descending { !byte } else { *byte })
+    }
+
+    /// The value as the index has it, which keeps all digits of an integer.
+    fn value(&self, row: &Row) -> Option<Value> {
+        let as_int = || Field { value_type: ValueType::Int, ..self.field.clone() }.value(row);
+        let int = if self.field.value_type == ValueType::Double { as_int() } else { None };
+        int.or_else(|| self.field.value(row))
     }
 }
 
-/// The sort key of a row: the default one if `order` is empty.
+/// The key of a row in an order.
 pub(super) fn sort_key(order: &[Order], row: &Row) -> Vec<u8> {
-    if order.is_empty() {
-        return row.sort_key();
-    }
-
-    let mut key = Vec::new();
-    for by in order {
-        by.push(row, &mut key);
-    }
-    row.push_tiebreaker(&mut key);
-    key
+    order.iter().flat_map(|by| by.key(row)).chain(row.sort_key()).collect()
 }

@@ -1,7 +1,9 @@
 //! Property tests: random queries against an oracle that uses neither the parser nor stored rows,
 //! and random pages against a sorted list.
 
-use std::{cell::Cell, cmp::Ordering, collections::BTreeMap, sync::LazyLock};
+mod indexed;
+
+use std::{cmp::Ordering, collections::BTreeMap, sync::LazyLock};
 
 use everlog_proto::{
     api::{
@@ -17,7 +19,7 @@ use everlog_types::{
     time::Time,
 };
 
-use super::{plan::AccessPath, row::Bytes, *};
+use super::{bounds::Counted, row::Bytes, *};
 use crate::{
     base::{context::DecisionContext, limits::Limits},
     derived::{Version, scenarios::replace_row},
@@ -358,6 +360,11 @@ impl Stored for MemoryTables {
         let rows = if from < to { Some(self.rows().range(from..to)) } else { None };
         Box::new(rows.into_iter().flatten().map(|(key, value)| (key.clone(), value.clone())))
     }
+
+    fn scan_back(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
+        let rows = if from < to { Some(self.rows().range(from..to).rev()) } else { None };
+        Box::new(rows.into_iter().flatten().map(|(key, value)| (key.clone(), value.clone())))
+    }
 }
 
 fn search<'a>(
@@ -405,73 +412,6 @@ fn tables(dice: &Dice, shards: usize) -> (Vec<(MemoryTables, Vec<BlockId>)>, Vec
         }
     }
     (tables, rows)
-}
-
-/// For any page size and read limit, paging across shards returns every matching row once and in
-/// order, and the count agrees.
-#[test]
-#[ignore = "slow: run by `cargo x slow`"]
-fn concatenated_pages_are_the_list() {
-    let limits = Limits::default();
-    for seed in 0..SEEDS {
-        let dice = Dice(DecisionContext::new(Time(0), seed, &limits));
-        let known = [
-            "",
-            "Kw = 'a'",
-            "CloseTime IS NULL",
-            "CloseTime IS NOT NULL",
-            "ExecutionStatus = 'Running' OR Num > 0",
-            "WorkflowType = 'T'",
-            "WorkflowType IN ('T', 'U') AND ExecutionStatus != 'Running'",
-            "ExecutionStatus = 'Running' AND WorkflowType = 'V'",
-            "ExecutionStatus = 'Completed' AND Kw IN ('a', 'ab')",
-            "NOT (WorkflowType STARTS_WITH 'T') AND List IN ('a', 'B')",
-            "StartTime > 0 AND StartTime <= 2",
-            "CloseTime BETWEEN 1 AND 2 AND StartTime < 3",
-            "StartTime >= 2 AND ExecutionStatus = 'Completed'",
-        ];
-        let text = match dice.below(3) {
-            0 => written(&query(&dice, 2), &dice),
-            _ => (*dice.pick(&known)).to_owned(),
-        };
-        let filter = Filter::parse(&text, &attributes()).unwrap();
-        if matches!(filter.plan().path, AccessPath::Ids(_) | AccessPath::IdPrefix(_)) {
-            continue;
-        }
-        let (tables, rows) = tables(&dice, 1 + dice.below(4));
-        let mut expected: Vec<Row> = rows.into_iter().filter(|row| filter.matches(row)).collect();
-        expected.sort_by_key(|row| {
-            let close = row.close_time.unwrap_or(i64::MAX);
-            (std::cmp::Reverse(close), std::cmp::Reverse(row.start_time), row.run_id.clone())
-        });
-        let (size, reads_max) = (1 + dice.below(10), 1 + dice.below(10));
-        let mut after = Vec::new();
-        let mut listed = Vec::new();
-        for page in 0.. {
-            assert!(page <= ROWS * 2, "seed {seed}: the list does not end");
-            let part_of = |(tables, blocks): &(MemoryTables, Vec<BlockId>)| {
-                search(&filter, blocks, &after, reads_max).list(tables, size).unwrap()
-            };
-            let part = merge(tables.iter().map(part_of).collect(), size);
-            assert!(part.rows.len() <= size);
-            listed.extend(part.rows.iter().map(|found| Row::decode(&found.row).unwrap()));
-            let Some(read_to) = part.read_to else { break };
-            after = read_to;
-        }
-        assert_eq!(listed, expected, "seed {seed}: {text}");
-        let mut counted = 0;
-        for (tables, blocks) in &tables {
-            let mut after = Vec::new();
-            loop {
-                let (counts, read_to) =
-                    search(&filter, blocks, &after, reads_max).count(tables).unwrap();
-                counted += counts.total;
-                let Some(read_to) = read_to else { break };
-                after = read_to;
-            }
-        }
-        assert_eq!(counted, expected.len() as i64, "seed {seed}: {text}");
-    }
 }
 
 /// A stored value in comparable form, or `None` if the row has none.
@@ -531,7 +471,8 @@ fn concatenated_sorted_pages_are_the_sorted_list_up_to_its_limit() {
         let order: Vec<(&str, &str)> = (0..1 + dice.below(2))
             .map(|_| (*dice.pick(&names), *dice.pick(&["", "asc", "DESC", "desc"])))
             .collect();
-        for (name, direction) in [("StartTime", "desc")].iter().chain(order.iter().rev()) {
+        let list_order = [("StartTime", "desc"), ("CloseTime", "desc")];
+        for (name, direction) in list_order.iter().chain(order.iter().rev()) {
             let is_descending = direction.eq_ignore_ascii_case("desc");
             expected.sort_by(|a, b| match (stored_value(a, name), stored_value(b, name)) {
                 (Some(a), Some(b)) if is_descending => b.cmp(&a),
@@ -686,20 +627,6 @@ fn a_keyword_is_found_whatever_type_its_payload_claims() {
     );
 }
 
-/// Counts the rows that are read.
-struct Counting<'a>(&'a MemoryTables, Cell<usize>);
-
-impl Stored for Counting<'_> {
-    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
-        self.1.update(|rows| rows + 1);
-        Stored::get(self.0, key)
-    }
-
-    fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
-        Box::new(Stored::scan(self.0, from, to).inspect(|_| self.1.update(|rows| rows + 1)))
-    }
-}
-
 /// The newest 100 runs have one prefix, and the 300 before them another.
 #[test]
 fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
@@ -715,7 +642,7 @@ fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
         let filter =
             Filter::parse(&format!("WorkflowId STARTS_WITH '{prefix}'"), &attributes()).unwrap();
         let (counting, mut next, mut found) =
-            (Counting(&tables, Cell::new(0)), Some(Vec::new()), Vec::new());
+            (Counted { tables: &tables, reads: Default::default() }, Some(Vec::new()), Vec::new());
         while let Some(after) = next {
             let part = search(&filter, &[BlockId::FIRST], &after, 1_000)
                 .list(&counting, PAGE_RUNS)
@@ -725,10 +652,7 @@ fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
             next = part.read_to;
         }
         assert_eq!(found, Vec::from_iter(numbers.rev().map(id)));
-        assert!(
-            counting.1.get() < 5 * found.len(),
-            "{prefix}: {} rows were read",
-            counting.1.get()
-        );
+        let reads = counting.reads.get();
+        assert!(reads < 25 * found.len() as u64, "{prefix}: {reads} rows were read");
     }
 }

@@ -28,13 +28,25 @@ impl Row {
     /// Appends the suffix that makes a sort key unique. The run id alone is not enough, because an
     /// import can store one history under several workflow ids. The workflow id is hashed, since it
     /// may be long.
-    pub(super) fn push_tiebreaker(&self, key: &mut Vec<u8>) {
+    fn push_tiebreaker(&self, key: &mut Vec<u8>) {
         key.extend(latest_first(self.start_time).to_be_bytes());
         key.extend(self.run_id.as_bytes());
         let workflow_id =
             if mutant::is(Mutant::ListKeyNotUnique) { "" } else { &*self.workflow_id };
         key.extend(xxh3_64(workflow_id.as_bytes()).to_be_bytes());
     }
+}
+
+/// The start time and the close time in a sort key.
+pub(super) fn times(sort_key: &[u8]) -> Option<(i64, Option<i64>)> {
+    let time = |bytes: &[u8; 8]| (!u64::from_be_bytes(*bytes) ^ (1 << 63)) as i64;
+    let (close, rest) = sort_key.split_first_chunk()?;
+    Some((time(rest.first_chunk()?), (*close != OPEN).then(|| time(close))))
+}
+
+/// The least key that is greater than this one.
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
 }
 
 /// Whether runs with this status are sorted among the closed ones.
@@ -44,7 +56,7 @@ pub(super) fn is_closed(status: i32) -> bool {
 }
 
 /// Maps times to integers in descending order.
-pub(super) fn latest_first(nanos: i64) -> u64 {
+fn latest_first(nanos: i64) -> u64 {
     !((nanos as u64) ^ (1 << 63))
 }
 
@@ -59,15 +71,6 @@ pub(super) struct SortKeys {
 impl SortKeys {
     pub(super) fn all() -> SortKeys {
         SortKeys { from: Vec::new(), to: vec![u8::MAX; 9] }
-    }
-
-    /// The part of the range after `key`, unless it is empty.
-    pub(super) fn after(&self, key: &[u8]) -> Option<SortKeys> {
-        let mut from = self.from.clone();
-        if !key.is_empty() && *key >= *from {
-            from = [key, &[0]].concat();
-        }
-        (from < self.to).then(|| SortKeys { from, to: self.to.clone() })
     }
 
     /// Whether the range covers only open runs.

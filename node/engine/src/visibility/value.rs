@@ -66,7 +66,7 @@ pub(super) fn text_contains(text: &str, query: &str) -> bool {
 
 /// Splits a text as Elasticsearch's standard tokenizer does: by Unicode's Annex 29, with each emoji
 /// as a word.
-fn words(text: &str) -> Vec<String> {
+pub(super) fn words(text: &str) -> Vec<String> {
     let is_emoji = |letter| matches!(letter, '\u{2600}'..='\u{27BF}' | '\u{1F000}'..='\u{1FAFF}');
     let is_word =
         |part: &&str| part.chars().any(|letter| letter.is_alphanumeric() || is_emoji(letter));

@@ -81,6 +81,10 @@ impl Stored for WithQueuedTasks<'_> {
         self.stored.scan(from, to)
     }
 
+    fn scan_back(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
+        self.stored.scan_back(from, to)
+    }
+
     fn queued_tasks(&self, row: &Row) -> BTreeSet<String> {
         if row.close_time.is_some() {
             return BTreeSet::new();

@@ -81,6 +81,42 @@ fn a_follower_catches_up_by_snapshot() {
     assert_eq!(cluster.store(absent).metrics().snapshots_installed, 1);
 }
 
+/// The absence takes more than the log's limit, and the leader changes meanwhile.
+#[test]
+fn a_returning_member_gets_the_log_if_that_is_smaller_than_a_snapshot() {
+    const ENTRY_BYTES: usize = 256 << 10;
+    let text: String = (0..ENTRY_BYTES).map(|_| char::from(random::seed() as u8 % 128)).collect();
+    for (stored_entries, snapshots) in [(60, 0), (0, 1)] {
+        let mut cluster = Cluster::start(3, |config| {
+            config.raft.shards = 1;
+            config.raft.snapshot_entries = 4;
+            config.raft.snapshot_keep_entries = 4;
+            config.store.log_bytes_max = 4 << 20;
+        });
+        let write = |cluster: &Cluster, entries| {
+            for _ in 0..entries {
+                cluster.propose_anywhere(0, &text);
+                cluster.run_for(Duration::from_millis(250));
+            }
+        };
+        write(&cluster, stored_entries);
+
+        let (leader, _) = cluster.leader(0);
+        let absent = cluster.other(&[leader]);
+        cluster.kill(absent);
+        write(&cluster, 24);
+        cluster.run(cluster.group(leader, 0).transfer_leader(Target::Any)).expect("a transfer");
+        cluster.run_for(Duration::from_secs(3));
+
+        cluster.start_node(absent);
+        assert_eq!(cluster.converged(0), stored_entries + 24);
+        assert_eq!(cluster.store(absent).metrics().snapshots_installed, snapshots);
+        cluster.wait_until("the log is within its limit again", || {
+            cluster.ids().into_iter().all(|id| cluster.store(id).metrics().log_segments <= 4)
+        });
+    }
+}
+
 #[test]
 fn replayed_entries_are_purged_only_after_a_checkpoint() {
     const COUNT: u64 = 200;

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use everlog_engine::visibility::{Rows, RunState, Stored};
-use everlog_raft_store::Tables;
+use everlog_raft_store::{Scan, Tables};
 use everlog_state::{base::overflow::StateRow, workflow::execution::Execution};
 
 use super::decoded::state_row;
@@ -22,6 +22,16 @@ impl CountingReader<'_> {
     pub fn rows_read(&self) -> u64 {
         self.reads.get()
     }
+
+    fn counted(&self, mut scan: Scan) -> Rows<'_> {
+        let mut known = 0;
+        Box::new(std::iter::from_fn(move || {
+            let row = scan.next();
+            self.reads.set(self.reads.get() + scan.rows_read() - known);
+            known = scan.rows_read();
+            row.map(|(key, value)| (key, value.to_bytes().to_vec()))
+        }))
+    }
 }
 
 impl Stored for CountingReader<'_> {
@@ -39,13 +49,10 @@ impl Stored for CountingReader<'_> {
     }
 
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
-        let mut scan = self.tables.scan(from, to);
-        let mut known = 0;
-        Box::new(std::iter::from_fn(move || {
-            let row = scan.next();
-            self.reads.set(self.reads.get() + scan.rows_read() - known);
-            known = scan.rows_read();
-            row.map(|(key, value)| (key, value.to_bytes().to_vec()))
-        }))
+        self.counted(self.tables.scan(from, to))
+    }
+
+    fn scan_back(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
+        self.counted(self.tables.scan_back(from, to))
     }
 }

@@ -429,6 +429,10 @@ impl Rows for BatchRows<'_> {
         self.batch.delete_numbered(&beginning);
     }
 
+    fn erase(&mut self, prefix: Vec<u8>) {
+        self.batch.erase(KeyRange { to: rows::end_of(&prefix), from: prefix });
+    }
+
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Vec<rows::Row> {
         let rows = self.batch.tables().scan(from, to);
         rows.map(|(key, value)| (key, value.to_bytes().to_vec())).collect()

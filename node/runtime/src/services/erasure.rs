@@ -4,6 +4,9 @@
 //! With a period of a day, the tables are erased within twelve hours of the last erasure, and the
 //! log at least six hours later. A follower that is away for less than those six hours therefore
 //! needs no snapshot.
+//!
+//! Such a routine erasure removes only what was deleted on request. Expired data is everywhere, so
+//! it waits for ordinary compaction, or for a full erasure, which comes once in thirty periods.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,13 +14,18 @@ use everlog_common::metrics::Metrics;
 use everlog_engine::cluster::Cluster;
 use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Operation;
 use everlog_raft::data_dir::DataDir;
-use everlog_raft_store::threads::spawn_blocking;
-use everlog_types::{id::ShardId, time::Time};
+use everlog_raft_store::{ErasedTables, Scope, threads::spawn_blocking};
+use everlog_types::{
+    id::{NodeId, ShardId},
+    time::Time,
+};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::time::{Instant, sleep};
 
 use crate::drivers::{barrier, context::NodeContext, retry::Retry};
 
+/// The periods between two full erasures. Each may come up to one period late.
+const FULL_ERASURE_PERIODS: i64 = 29;
 /// The least time that followers get to receive the entries that an erasure purges.
 const LOG_GRACE_MIN: Duration = Duration::from_secs(2);
 /// The longest sleep, after which the clock is read again. Also the delay after a failure.
@@ -34,6 +42,8 @@ pub enum EraseError {
     NoLeader(ShardId),
     #[error("the node lags in shard {0}")]
     Lagging(ShardId),
+    #[error("node {0} lacks recent writes, and would have to copy all data; start or remove it")]
+    VoterBehind(NodeId),
     #[error("cannot record the time of the erasure: {0}")]
     Record(#[from] std::io::Error),
     #[error(transparent)]
@@ -54,7 +64,7 @@ pub struct Eraser {
 
 impl Eraser {
     pub fn new(context: NodeContext, dir: Arc<DataDir>, metrics: &Metrics) -> Eraser {
-        let help = "Data that was deleted before this time is in no file of the store; in seconds since the Unix epoch";
+        let help = "Data that was deleted on request before this time is in no file of the store; in seconds since the Unix epoch";
         let erased =
             metrics.add("everlog_store_erased_timestamp_seconds", help, <Gauge>::default());
 
@@ -95,7 +105,12 @@ impl Eraser {
         // Each node has its own interval, so that the replicas do not all compact at once.
         let interval = period / 2 - period / 64 * (self.context.me().get() % 8) as u32;
         if elapsed >= interval {
-            self.erase((period * 3 / 4).saturating_sub(elapsed)).await?;
+            let scope = scope(self.erased.get(), now.proto().seconds, period, self.context.me());
+            let grace = (period * 3 / 4).saturating_sub(elapsed);
+            let erased = self.erase_tables(scope, grace).await?;
+            // An overdue erasure, such as the one after a long outage, has had no grace period.
+            self.wait_for_voters(&erased.1, (period / 4).saturating_sub(grace)).await;
+            self.erase_log(erased).await?;
         }
         Ok(interval.saturating_sub(elapsed))
     }
@@ -108,7 +123,12 @@ impl Eraser {
         if is_deleting {
             return Err(EraseError::StillDeleting);
         }
-        self.erase(Duration::ZERO).await
+
+        let erased = self.erase_tables(Scope::All, Duration::ZERO).await?;
+        if let Some(voter) = self.wait_for_voters(&erased.1, CATCH_UP_TIMEOUT).await {
+            return Err(EraseError::VoterBehind(voter));
+        }
+        self.erase_log(erased).await
     }
 
     async fn catch_up(&self, shard: ShardId) -> Result<(), EraseError> {
@@ -129,19 +149,38 @@ impl Eraser {
         Ok(())
     }
 
-    async fn erase(&self, log_grace: Duration) -> Result<(), EraseError> {
+    /// Returns the time at which it began. It takes at least `log_grace`.
+    async fn erase_tables(
+        &self,
+        scope: Scope,
+        log_grace: Duration,
+    ) -> Result<(Time, ErasedTables), EraseError> {
         let began = self.context.clock.time();
         for shard in self.context.router.shards() {
             self.catch_up(shard).await?;
         }
 
         let grace = sleep(log_grace.max(LOG_GRACE_MIN));
-        let store = self.context.groups.store();
-
-        let tables = store.erase_tables().await?;
+        let tables = self.context.groups.store().erase_tables(scope).await?;
         grace.await;
-        store.erase_log(tables).await?;
+        Ok((began, tables))
+    }
 
+    /// Waits until the other voters have the entries that the erasure purges. After the timeout,
+    /// returns one that does not.
+    async fn wait_for_voters(&self, erased: &ErasedTables, timeout: Duration) -> Option<NodeId> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let behind = self.context.groups.voter_behind(erased);
+            if behind.is_none() || Instant::now() >= deadline {
+                return behind;
+            }
+            sleep(LOG_GRACE_MIN).await;
+        }
+    }
+
+    async fn erase_log(&self, (began, tables): (Time, ErasedTables)) -> Result<(), EraseError> {
+        self.context.groups.store().erase_log(tables).await?;
         tracing::info!(deleted_before = %began.proto(), "erased deleted data");
         self.record(began).await
     }
@@ -153,6 +192,15 @@ impl Eraser {
         self.erased.set(seconds);
         Ok(())
     }
+}
+
+/// The scope of a routine erasure, given its time and that of the last one in seconds. It is full
+/// if a new cycle has begun in between. The cycles of the nodes begin at different times.
+fn scope(last: i64, now: i64, period: Duration, node: NodeId) -> Scope {
+    let period = period.as_secs() as i64;
+    let offset = period * 3 * (node.get() % 8) as i64;
+    let cycle = |seconds: i64| (seconds + offset).div_euclid(period * FULL_ERASURE_PERIODS);
+    if cycle(last) == cycle(now) { Scope::Marked } else { Scope::All }
 }
 
 /// Whether a deletion was acknowledged, and continues in the background.
@@ -172,4 +220,22 @@ fn is_deleting(cluster: &Cluster, now: Time) -> bool {
                 )
             )
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_node_has_one_full_erasure_in_thirty_periods() {
+        const DAY: i64 = 86_400;
+        let full_days = |node| {
+            let period = Duration::from_secs(DAY as u64);
+            let is_full = |now: &i64| scope(now - DAY / 2, *now, period, node) == Scope::All;
+            Vec::from_iter(
+                (1..=120).map(|half| half * DAY / 2).filter(is_full).map(|now| now / DAY),
+            )
+        };
+        assert_eq!([1, 2].map(NodeId::new).map(full_days), [[26, 55], [23, 52]]);
+    }
 }

@@ -1,5 +1,5 @@
 //! Rebuilds the [derived rows](everlog_engine::derived) of this node's shards after the feature
-//! level was raised.
+//! level was raised, or if they have runs that are not indexed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,18 +20,16 @@ pub async fn run(context: NodeContext) {
         let wanted = Version::at_feature_level(context.cluster.borrow().feature_level);
 
         for shard in context.router.shards() {
-            let version = reached.entry(shard).or_insert(Version::FIRST);
-            if *version >= wanted || !context.router.is_leader(shard) {
+            if reached.get(&shard) >= Some(&wanted) || !context.router.is_leader(shard) {
                 continue;
             }
             match rebuild_shard(&context, shard, wanted).await {
-                Ok(()) => {
-                    tracing::info!(
-                        shard = shard.get(),
-                        version = wanted.0,
-                        "derived rows are up to date"
-                    );
-                    *version = wanted;
+                Ok(steps) => {
+                    if steps > 0 || wanted > Version::FIRST {
+                        let (shard, version) = (shard.get(), wanted.0);
+                        tracing::info!(shard, version, "derived rows are up to date");
+                    }
+                    reached.insert(shard, wanted);
                 }
                 Err(reject) => {
                     tracing::warn!(
@@ -45,21 +43,24 @@ pub async fn run(context: NodeContext) {
     }
 }
 
+/// Returns the number of steps.
 async fn rebuild_shard(
     context: &NodeContext,
     shard: ShardId,
     wanted: Version,
-) -> Result<(), Reject> {
+) -> Result<u64, Reject> {
+    let mut steps = 0;
     for block in context.slots().blocks(shard) {
         while let Some(step) = next_step(context, block, wanted).await? {
             let started = Instant::now();
             context.propose(shard, step.encode()).await?;
+            steps += 1;
 
             // Leaves the shard at least half of its time.
             sleep(started.elapsed()).await;
         }
     }
-    Ok(())
+    Ok(steps)
 }
 
 async fn next_step(

@@ -5,13 +5,14 @@
 //! the results and repeats until the page is full, so a cancelled call stops after one round. A
 //! query is parsed once on the coordinator, and once per request on other nodes.
 //!
-//! Visibility rows are written in the same apply as the history, so lists are linearizable per
-//! shard.
+//! Visibility rows are written in the same apply as the history, and a shard reads each round
+//! from one snapshot. So a list has every acknowledged write, and every run that matches
+//! throughout.
 
 mod memos;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, OnceLock},
     time::Duration,
 };
@@ -142,7 +143,7 @@ impl ListQuery {
     }
 }
 
-/// For each shard, the sort key up to and including which it has been read. Empty at the start.
+/// For each shard, the position up to and including which it has been read. Empty at the start.
 type Cursors = BTreeMap<ShardId, Vec<u8>>;
 
 /// Requests the first `limit` matches of some shards, merged.
@@ -228,7 +229,11 @@ pub async fn page(
         listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
     let rows = rows.map_err(|error| Reject::Internal(error.to_string()))?;
 
-    let (rows, consumed) = memos::add(context, query.kind, rows).await?;
+    let (mut rows, consumed) = memos::add(context, query.kind, rows).await?;
+    // A run that closes between two rounds is found in both.
+    let mut seen = BTreeSet::new();
+    rows.retain(|row| seen.insert((row.workflow_id.clone(), row.run_id.clone())));
+
     if consumed < listed.rows.len() {
         listed = merge(vec![listed], consumed);
     }
@@ -245,9 +250,9 @@ pub async fn list(
     mut after: Vec<u8>,
     mut limit: usize,
 ) -> Result<Part, Reject> {
-    // Runs are spread evenly, so each shard reads a little more than its share. A sorted round
-    // reads all rows anyway.
-    let shares = if query.filter(context)?.is_sorted() { 1 } else { context.shards.len() };
+    query.filter(context)?;
+    // Runs are spread evenly, so each shard reads a little more than its share.
+    let shares = context.shards.len();
     let mut shard_limit = limit / shares + limit / shares / 2 + SHARD_SLACK_ROWS;
     let deadline = Instant::now() + LIST_TIMEOUT;
     let mut listed = Part::default();
@@ -345,7 +350,8 @@ impl Scanner {
                     self.context.readers.run(Class::Scan, &namespace_id, move |tables, _| {
                         let Scanner { context, metrics } = &scanner;
                         let blocks: Vec<BlockId> = context.slots().blocks(shard).collect();
-                        let tables = CountingReader::new(tables);
+                        let tables = tables.isolated(shard.group());
+                        let tables = CountingReader::new(&tables);
                         let queue_of = |offer: &Offer| {
                             queued::queue_of(&context.machine.deployments().read(), offer)
                         };

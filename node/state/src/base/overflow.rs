@@ -6,8 +6,8 @@
 //!
 //! ```text
 //! state row      the state without its overflowing fields | the number of its overflow rows u32
-//! overflow key   slot | Kind::Overflow | the rest of the state's key | the field's tag | the item's key
-//! ```
+//! overflow key   slot | Kind::Overflow | the rest of the state's key | the field's tag | the
+//! item's key ```
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -105,6 +105,7 @@ pub fn replace<S: StoredState>(
 pub fn remove(rows: &mut impl Rows, key: Vec<u8>) {
     let (from, to) = range(&key);
     rows.delete_range(from, to);
+    rows.erase(key.clone());
     rows.delete(key);
 }
 

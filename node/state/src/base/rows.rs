@@ -50,12 +50,14 @@ pub enum Kind {
     Execution = b'X',
     /// History events of a run, one row per change.
     History = b'H',
-    /// Secondary indexes of runs on commonly filtered fields, in list order.
+    /// The secondary index of runs, by field and value.
     Index = b'I',
     /// Visibility rows of schedules, in list order.
     ScheduleList = b'L',
     /// Run counts.
-    Tally = b'N',
+    Tally = b'n',
+    /// The counts of runs that were stored before all fields were indexed. A rebuild removes them.
+    UnindexedTally = b'N',
     /// Runs that a new leader must load: they have pending messages, updates or a sticky task.
     PendingWork = b'O',
     /// Runs that are stuck, by group and age.
@@ -135,6 +137,9 @@ pub trait Rows {
         let end = end_of(&prefix);
         self.delete_range(prefix, end);
     }
+    /// Marks the deleted rows with this prefix as deleted on request. They then leave all files
+    /// sooner than expired ones, together with the other rows of their entity.
+    fn erase(&mut self, _prefix: Vec<u8>) {}
     /// The rows in `from..to` as they were before this entry.
     fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Vec<Row>;
     /// Runs `work` atomically: if it fails, its writes are rolled back.
@@ -237,6 +242,11 @@ pub fn is_execution(key: &[u8]) -> bool {
 /// Whether a key is that of a history row. The store keeps the values of these rows in sled.
 pub fn is_history(key: &[u8]) -> bool {
     key.get(2) == Some(&(Kind::History as u8))
+}
+
+/// Whether a key is ever looked up. The index of runs is only scanned.
+pub fn is_looked_up(key: &[u8]) -> bool {
+    key.get(2) != Some(&(Kind::Index as u8))
 }
 
 pub fn execution_key(run: &RunKey) -> Vec<u8> {

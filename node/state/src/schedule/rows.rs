@@ -37,6 +37,9 @@ pub fn apply(
 
     let wake = |state: &ScheduleState| Some((wake_row(state)?, Vec::new()));
     rows::replace(rows, before.and_then(wake), wake(&after));
+    if after.purged {
+        rows.erase(key.clone());
+    }
     overflow::replace(rows, key, before, (!after.purged).then_some(&after));
     Ok(Applied { before: stored, after })
 }

@@ -62,6 +62,8 @@ pub enum StandaloneRecord {
     Follows(String),
     /// The deletion of a closed run is postponed.
     RetainUntil(Time),
+    /// The deletion in this change was requested, and is not an expiry.
+    DeletionRequested,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -197,6 +199,7 @@ pub fn apply(state: &mut Standalone, record: &StandaloneRecord) {
         StandaloneRecord::Follows(run_id) => state.previous_run_id = run_id.clone(),
         StandaloneRecord::RetainUntil(until) => state.retain_until = Some(*until),
         StandaloneRecord::Deleted => state.deleted = true,
+        StandaloneRecord::DeletionRequested => {}
 
         StandaloneRecord::Activity(records) => apply_to_activity(activity_of(state), records),
         StandaloneRecord::Sdk { name, version } => {
@@ -327,6 +330,7 @@ fn is_visible(record: &StandaloneRecord) -> bool {
         | StandaloneRecord::StartDelay(_)
         | StandaloneRecord::Command(_)
         | StandaloneRecord::Follows(_)
+        | StandaloneRecord::DeletionRequested
         | StandaloneRecord::RetainUntil(_) => false,
         _ => true,
     }

@@ -11,7 +11,7 @@ use everlog_types::{
 
 use super::{
     Kind as StandaloneKind, StandaloneKey, StandaloneRun,
-    record::{StandaloneChange, apply_change},
+    record::{StandaloneChange, StandaloneRecord, apply_change},
     state::Standalone,
 };
 use crate::{
@@ -53,6 +53,9 @@ pub fn apply(
     rows::replace(rows, before.and_then(wake_row), wake_row(&after));
     if after.deleted && rows.get(&current).as_deref() == Some(change.run.run.run_id.as_bytes()) {
         rows.delete(current);
+    }
+    if change.records.contains(&StandaloneRecord::DeletionRequested) {
+        rows.erase(state_key(&change.run));
     }
 
     overflow::replace(rows, state_key(&change.run), before, (!after.deleted).then_some(&after));

@@ -232,6 +232,7 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::ClockRolledBack(now) => execution.roll_back_clock(*now),
         R::Superseded => {}
         R::Deleted => execution.deleted = true,
+        R::DeletionRequested => execution.is_deletion_requested = true,
         R::TargetNotified(target) => {
             let versioning = &mut *execution.versioning;
             versioning.notified = target.clone();

@@ -66,6 +66,8 @@ impl DraftCommand {
                 if rows.get(&key(run)).is_some() {
                     rows.delete(key(run));
                     rows.delete_numbered(rows::history_start(run));
+                    // These are copies, which a later deletion of their source would miss.
+                    rows.erase(rows::history_start(run));
                 }
             }
         }

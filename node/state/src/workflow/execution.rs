@@ -149,6 +149,11 @@ pub struct Execution {
     /// The run's claim on a semaphore slot, if it has a concurrency limit.
     #[serde(skip)]
     pub claim: Option<Box<Claim>>,
+
+    /// The run is deleted on request, so its rows are erased sooner than expired ones.
+    #[serde(rename = "+is_deletion_requested", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub is_deletion_requested: bool,
 }
 
 impl Execution {

@@ -282,6 +282,8 @@ pub enum InternalRecord {
     },
     /// The run was copied into a standby namespace.
     Copied(crate::workflow::execution::SourceRevision),
+    /// The run is deleted on request, now or when its shortened retention ends.
+    DeletionRequested,
 }
 
 /// The records of one run in one log entry.

@@ -123,6 +123,9 @@ fn delete(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
     }
     overflow::replace(rows, execution_key(run), before, None);
     rows.delete_numbered(history_start(run));
+    if after.is_deletion_requested {
+        rows.erase(history_start(run));
+    }
 
     // Deleting a missing row would leave a tombstone, which every new leader has to scan.
     if before.is_none_or(pending::has_work) {
@@ -173,6 +176,7 @@ impl EntityKey for WorkflowKey {
         }
 
         let (from, to) = rows::histories_of(self);
+        rows.erase(from.clone());
         rows.delete_range(from, to);
         rows.delete_range(draft::start(self), rows::end_of(&draft::start(self)));
         rows.delete(current_key(self));

@@ -18,6 +18,7 @@ const LINE_BITS_LOG: u32 = 9;
 const NUMBER_BYTES: usize = size_of::<u64>();
 const PREFIX_SEED: u64 = 1;
 
+/// An empty filter lets every key pass.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Filter {
     words: Vec<u64>,
@@ -79,9 +80,13 @@ impl Hashes {
 }
 
 impl Filter {
+    pub(super) fn is_empty(&self) -> bool {
+        self.words.is_empty()
+    }
+
     pub(super) fn may_have(&self, hash: KeyHash) -> bool {
         let line = self.line(hash);
-        let Some(line) = self.words.get(line..line + LINE_WORDS) else { return false };
+        let Some(line) = self.words.get(line..line + LINE_WORDS) else { return true };
         bits(hash).all(|(word, bit)| line[word] & bit != 0)
     }
 
@@ -125,9 +130,5 @@ mod tests {
         assert!(wrong < KEYS as usize / 40, "{wrong} false positives for keys");
         let wrong = others.filter(|number| filter.may_have(all(*number))).count();
         assert!(wrong < KEYS as usize / 40, "{wrong} false positives for prefixes");
-        assert!(
-            !Hashes::default().take().may_have(KeyHash::of(b"key")),
-            "an empty filter matches nothing"
-        );
     }
 }

@@ -32,6 +32,17 @@ struct MetaBlock {
     references: Vec<(u64, u64)>,
 }
 
+/// The [erased](crate::lsm::erased) data that a table knows of.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Erased {
+    /// The ranges of keys that are not located yet.
+    pub(crate) keys: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The tables from this checkpoint on may have erased rows.
+    pub(crate) since: Option<u64>,
+    /// The dead bytes in these ranges of the value log may be erased ones.
+    pub(crate) addresses: Vec<(u64, u64)>,
+}
+
 impl SsTable {
     /// Opens a complete file, reading only its footer and meta block.
     pub(crate) fn open(name: String, file: Arc<dyn DiskFile>) -> Result<SsTable, Error> {
@@ -40,9 +51,8 @@ impl SsTable {
 
         let bytes = file.bytes().map_err(failed)?;
         let (meta_block, _) = read_meta_block(&name, &*file, bytes)?;
-        let decoded =
-            bincode::DefaultOptions::new().with_fixint_encoding().deserialize(&meta_block);
-        let meta_block: MetaBlock =
+        let decoded = decode(&meta_block);
+        let (meta_block, erased) =
             decoded.map_err(|error| damaged(Corruption::MetaBlock(error)))?;
 
         let watermarks = meta_block
@@ -56,6 +66,7 @@ impl SsTable {
             last: meta_block.last,
             cleared: cleared.collect(),
             watermarks: watermarks.map_err(|error| damaged(Corruption::Watermark(error)))?,
+            erased,
         };
 
         Ok(SsTable {
@@ -71,6 +82,7 @@ impl SsTable {
             references: meta_block.references.into_iter().map(|(start, end)| start..end).collect(),
             damage: None,
             is_damaged: AtomicBool::new(false),
+            is_erased: AtomicBool::new(false),
             bad_blocks: Mutex::default(),
         })
     }
@@ -104,7 +116,7 @@ impl SsTable {
             references: self.references.iter().map(|range| (range.start, range.end)).collect(),
         };
 
-        let encoded = bincode::DefaultOptions::new().with_fixint_encoding().serialize(&meta_block);
+        let encoded = encode(&meta_block, &self.properties.erased);
         let encoded = encoded.map_err(|error| damaged(&self.name, Corruption::MetaBlock(error)))?;
         let crc = crc32c::crc32c(&encoded);
         let at = *meta_block.index.offsets.last().expect("a writer begins with the offset 0");
@@ -121,6 +133,27 @@ impl SsTable {
         self.file.write_at(at, &end).map_err(failed)?;
         self.file.set_bytes(self.bytes).map_err(failed)
     }
+}
+
+fn format() -> impl bincode::Options {
+    bincode::DefaultOptions::new().with_fixint_encoding()
+}
+
+fn encode(meta_block: &MetaBlock, erased: &Erased) -> bincode::Result<Vec<u8>> {
+    let mut encoded = format().serialize(meta_block)?;
+    if *erased != Erased::default() {
+        format().serialize_into(&mut encoded, erased)?;
+    }
+    Ok(encoded)
+}
+
+fn decode(encoded: &[u8]) -> bincode::Result<(MetaBlock, Erased)> {
+    let meta_block: MetaBlock = format().allow_trailing_bytes().deserialize(encoded)?;
+    let erased = match &encoded[format().serialized_size(&meta_block)? as usize..] {
+        [] => Erased::default(),
+        rest => format().deserialize(rest)?,
+    };
+    Ok((meta_block, erased))
 }
 
 /// Reads the meta block of a file. Also returns whether both copies of it and of the footer are

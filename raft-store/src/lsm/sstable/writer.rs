@@ -31,6 +31,10 @@ pub(crate) struct Writer {
     /// The end of the partition of the last row.
     partition_end: Vec<u8>,
     references: Addresses,
+    /// See [`Options::is_filtered`](crate::Options::is_filtered).
+    pub(crate) is_filtered: fn(&[u8]) -> bool,
+    /// Whether the current filter partition has filtered keys.
+    is_filtering: bool,
     hashes: Hashes,
     filter_from: usize,
     rows: u64,
@@ -53,6 +57,8 @@ impl Writer {
             partition: |_| KeyRange::all(),
             partition_end: Vec::new(),
             references: Addresses::new(),
+            is_filtered: |_| true,
+            is_filtering: true,
             hashes: Hashes::default(),
             filter_from: 0,
             rows: 0,
@@ -94,6 +100,13 @@ impl Writer {
 
     fn put_encoded(&mut self, key: &[u8], tag: usize, fields: &[&[u8]]) -> Result<(), Error> {
         let bytes = key.len() + fields.iter().map(|field| field.len()).sum::<usize>();
+        let is_filtered = (self.is_filtered)(key);
+        if is_filtered != self.is_filtering {
+            self.end_block()?;
+            self.end_filter();
+            self.is_filtering = is_filtered;
+        }
+
         if *key >= *self.partition_end {
             let partition = (self.partition)(key);
             if !partition.contains(key) {
@@ -122,7 +135,9 @@ impl Writer {
             self.block.extend_from_slice(field);
         }
 
-        self.hashes.add(key);
+        if is_filtered {
+            self.hashes.add(key);
+        }
         self.rows += 1;
         self.tombstones += u64::from(tag == 0);
         key.clone_into(&mut self.last_key);
@@ -164,9 +179,12 @@ impl Writer {
         if self.chunk.len() >= CHUNK_BYTES { self.write_chunk() } else { Ok(()) }
     }
 
+    /// Ends the filter partition, unless it has no row.
     fn end_filter(&mut self) {
-        self.filters.push((self.filter_from as u32, self.hashes.take()));
-        self.filter_from = self.index.blocks();
+        if self.hashes.len() > 0 || !self.is_filtering {
+            self.filters.push((self.filter_from as u32, self.hashes.take()));
+            self.filter_from = self.index.blocks();
+        }
     }
 
     fn write_chunk(&mut self) -> Result<(), Error> {
@@ -187,9 +205,7 @@ impl Writer {
         if self.rows > 0 {
             self.end_partition(&KeyRange::all().to)?;
         }
-        if self.hashes.len() > 0 {
-            self.end_filter();
-        }
+        self.end_filter();
         self.write_chunk()?;
         assert_eq!(self.index.offsets.len(), self.index.blocks() + 1, "every block has an end");
         assert_eq!(
@@ -211,6 +227,7 @@ impl Writer {
             references: self.references,
             damage: None,
             is_damaged: AtomicBool::new(false),
+            is_erased: AtomicBool::new(false),
             bad_blocks: Mutex::default(),
         };
         table.write_meta_block()?;

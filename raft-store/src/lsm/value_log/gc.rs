@@ -107,8 +107,9 @@ fn version_and_reservations(tables: &Tables) -> (Arc<Version>, Addresses) {
 pub(crate) struct Garbage(BTreeSet<String>);
 
 impl Garbage {
-    /// Makes the following steps rewrite every generation that has a dead byte now.
-    pub(crate) fn mark(tables: &Tables) -> Result<Garbage, Error> {
+    /// Makes the following steps rewrite every generation that has a dead byte now among some
+    /// addresses.
+    pub(crate) fn mark(tables: &Tables, among: &Addresses) -> Result<Garbage, Error> {
         let mut names = BTreeSet::from_iter(tables.value_log().databases.list()?);
         let (version, reserved) = version_and_reservations(tables);
         names.retain(|name| {
@@ -118,7 +119,10 @@ impl Garbage {
 
         for generation in &version.generations {
             let live: Addresses = generation.live(&version.sstables).collect();
-            if count(difference(&live, &written_off)) < generation.value_bytes {
+            let live = difference(&live, &written_off);
+            let mut suspects = overlap(among, generation.addresses.clone());
+            let is_suspect = suspects.any(|range| live.gaps(&range).next().is_some());
+            if is_suspect && count(live) < generation.value_bytes {
                 generation.must_be_rewritten.store(true, Ordering::Relaxed);
                 names.insert(generation.database.name.clone());
             } else {

@@ -24,6 +24,7 @@ pub fn delete(tx: &mut Transaction<'_>) -> Decided {
         terminate::end(tx, "Delete workflow execution", None, SERVER_IDENTITY, Vec::new());
     }
 
+    tx.record(InternalRecord::DeletionRequested);
     if tx.is_watched || !tx.leader_state.queries.is_empty() {
         let until =
             tx.execution.retain_until.unwrap_or(Time::NEVER).min(tx.now() + AWAITED_RUN_KEPT);

@@ -30,6 +30,7 @@ const KINDS: [(&str, &[Kind]); 7] = [
             Kind::Footprint,
             Kind::DerivedVersion,
             Kind::Tally,
+            Kind::UnindexedTally,
             Kind::ScheduleList,
             Kind::StandaloneList,
         ],

@@ -145,6 +145,7 @@ impl Batch<RunChanges> {
         }
 
         let mut tx = Transaction::new(ctx, run.execution.clone(), run.leader_state.clone());
+        tx.record(InternalRecord::DeletionRequested);
         tx.record(InternalRecord::Deleted);
         self.accept(workflow, tx, false);
         // The commit then evicts the run, so that it can be imported again.
