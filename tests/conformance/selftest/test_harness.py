@@ -7,7 +7,8 @@ import time
 from unittest import mock
 
 import pytest
-from harness import stalls, transcripts
+from differential import case
+from harness import stalls, transcripts, wire
 from harness.parallel import Results
 from harness.report import Result
 from harness.wire import grpc
@@ -171,3 +172,11 @@ def test_failed_or_missing_case_fails_its_test():
         results.check("wrong")
     with pytest.raises(pytest.fail.Exception, match="did not run"):
         results.check("missing")
+
+
+@pytest.mark.parametrize(("message", "calls"), [(case.SHED, 2), ("namespace rate limit exceeded", 1)])
+def test_only_a_shed_call_is_repeated(message, calls):
+    send = mock.Mock()
+    with mock.patch.object(wire, "finish", side_effect=[wire.Failure("ResourceExhausted", message, []), "response"]):
+        case.Pending(mock.MagicMock(), METHOD, None, send).join()
+    assert send.call_count == calls
