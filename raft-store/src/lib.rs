@@ -71,7 +71,7 @@ pub use running_hash::{RunningHash, SpanHash};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
 pub use store::{ErasedTables, Options, Salvaged, Store, StoreMetrics};
-pub use transfer::{ChunkReader, Export, Inventory, Verifier};
+pub use transfer::{BackupEnd, ChunkReader, Export, Inventory, Verifier};
 pub use types::{Member, Payload, Types};
 pub use unapplied::{SeparatedRows, UnappliedRows};
 pub use wal::{WalOptions, record::RECORD_BYTES_MAX};

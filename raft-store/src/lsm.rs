@@ -624,6 +624,11 @@ impl Tables {
         self.layers().bytes()
     }
 
+    /// The memory of the block indexes and Bloom filters of all SSTables, in bytes.
+    pub fn meta_bytes(&self) -> usize {
+        self.version().sstables.iter().map(|table| table.meta_bytes()).sum()
+    }
+
     pub(crate) fn damage(&self) -> &DamageRecord {
         &self.shared.damage
     }

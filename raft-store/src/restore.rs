@@ -7,6 +7,7 @@ use std::{
 
 use crate::{
     StateMachine,
+    lsm::sstable::{Erased, Properties},
     transfer::{Importer, Inventory},
 };
 
@@ -16,6 +17,8 @@ pub struct Restore<'a> {
     inventory: Inventory,
     /// The streams of the current backup.
     streams: BTreeMap<u64, Importer>,
+    /// Whether the full backup has ended.
+    is_increment: bool,
     /// The last sequence number. Rows get new ones, because those of several groups may end up in
     /// one.
     sequence: u64,
@@ -25,7 +28,7 @@ impl<'a> Restore<'a> {
     /// `groups` are all groups of the store, which need not be those of the backups.
     pub fn new(groups: &'a mut [StateMachine], inventory: Inventory) -> Self {
         assert!(!groups.is_empty(), "a store has a group");
-        Restore { groups, inventory, streams: BTreeMap::new(), sequence: 0 }
+        Restore { groups, inventory, streams: BTreeMap::new(), is_increment: false, sequence: 0 }
     }
 
     /// Writes the next chunk of one of the current backup's streams.
@@ -34,7 +37,9 @@ impl<'a> Restore<'a> {
         let importer = match self.streams.entry(stream) {
             Entry::Occupied(found) => found.into_mut(),
             Entry::Vacant(vacant) => {
-                vacant.insert(Importer::new(tables, &flusher.table_set, None)?)
+                let mut importer = Importer::new(tables, &flusher.table_set, None)?;
+                importer.is_increment = self.is_increment;
+                vacant.insert(importer)
             }
         };
 
@@ -57,15 +62,20 @@ impl<'a> Restore<'a> {
         for importer in std::mem::take(&mut self.streams).into_values() {
             let received = importer.finish()?;
             tables.wait_for_compaction();
+            // Nothing tells which of the rows that an increment removes were deleted explicitly.
+            let erased = if self.is_increment { Erased::everything() } else { Erased::default() };
+            let properties = Properties { erased, ..Properties::default() };
             flusher.install(
                 tables,
                 &received.file,
                 &received.values,
-                Vec::new(),
+                properties,
                 *group,
                 watermark,
             )?;
         }
+
+        self.is_increment = true;
         Ok(())
     }
 }

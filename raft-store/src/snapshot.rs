@@ -20,7 +20,9 @@ use bytes::Bytes;
 use crate::{
     Corruption, DamagedFile, Error, Place, UnappliedRows,
     lsm::{
-        Gaps, KeyRange, Tables, View, Watermark, checkpoint::Flusher, sstable::SsTable,
+        Gaps, KeyRange, Tables, View, Watermark,
+        checkpoint::Flusher,
+        sstable::{Properties, SsTable},
         table_set::TableSet,
     },
     transfer::{self, Export, Importer, Received},
@@ -100,7 +102,7 @@ impl SnapshotData {
             return Err(io::Error::other("this snapshot has no rows to stream"));
         };
 
-        let all = Export { group: source.group, ranges: source.ranges.clone(), after: 0 };
+        let all = Export { group: source.group, ranges: source.ranges.clone(), base: None };
         let rows = transfer::export(&source.view, &[all], false, gaps, &mut send)?;
         source.metrics.written.fetch_add(1, Ordering::Relaxed);
         tracing::info!(group = source.group, rows, "sent a snapshot to a lagging member");
@@ -188,7 +190,8 @@ impl Installation<'_> {
 
         let cleared =
             if self.tables.is_metadata_only(self.group) { Vec::new() } else { self.ranges };
-        self.flusher.install(self.tables, file, values, cleared, self.group, &self.watermark)?;
+        let properties = Properties { cleared, ..Properties::default() };
+        self.flusher.install(self.tables, file, values, properties, self.group, &self.watermark)?;
         self.tables.damage().forget(|damage| damage.place == Place::Rows(self.group))?;
         self.metrics
             .installed

@@ -73,6 +73,10 @@ pub struct Options {
     /// key reads a block of each SSTable, so leave out only ranges that are scanned. By default
     /// none is left out.
     pub is_filtered: fn(&[u8]) -> bool,
+    /// The memory for the block indexes and Bloom filters of all SSTables. A new table that would
+    /// exceed it gets larger blocks, and filters for only some of its keys. Even the largest blocks
+    /// need about a thousandth of their size.
+    pub meta_bytes_max: usize,
     /// Derives from the payload of an entry, without any state, the keys and values of the
     /// separated rows that it writes when it is applied. Repairs use it to find [`UnappliedRows`].
     pub separated_rows: SeparatedRows,
@@ -108,6 +112,7 @@ impl Default for Options {
             is_separated: |_| false,
             is_boundary: |_, _| true,
             is_filtered: |_| true,
+            meta_bytes_max: usize::MAX,
             separated_rows: |_| Vec::new(),
             partition: |_| KeyRange::all(),
             has_replicas: false,
@@ -184,6 +189,8 @@ pub struct StoreMetrics {
     pub log_moved: u64,
     pub log_segments: u64,
     pub memtable_bytes: u64,
+    /// The memory of the block indexes and Bloom filters.
+    pub sstable_meta_bytes: u64,
     pub checkpoints: u64,
     pub checkpoints_failed: u64,
     pub checkpoint_rows: u64,
@@ -256,6 +263,7 @@ impl Store {
         let mut table_set =
             TableSet::new(disk.clone(), options.key, options.partition, damage.clone())?;
         table_set.is_filtered = options.is_filtered;
+        table_set.meta_bytes_max = options.meta_bytes_max;
         let table_set = Arc::new(table_set);
         let sstables = table_set.open_all()?;
         let (value_log, generations) = ValueLog::open(databases, options.value_log(), &sstables)?;
@@ -516,6 +524,7 @@ impl Store {
             log_moved: read(&wal.moved),
             log_segments: self.inner.wal.extent().count as u64,
             memtable_bytes: self.inner.tables.memtable_bytes() as u64,
+            sstable_meta_bytes: self.inner.tables.meta_bytes() as u64,
             checkpoints: read(&made.made),
             checkpoints_failed: read(&made.failed),
             checkpoint_rows: read(&made.rows),

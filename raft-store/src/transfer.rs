@@ -13,7 +13,7 @@ mod import;
 mod inventory;
 
 pub use chunk::ChunkReader;
-pub use export::Export;
 pub(crate) use export::export;
+pub use export::{BackupEnd, Export};
 pub(crate) use import::{Importer, Received};
 pub use inventory::{Inventory, Verifier};

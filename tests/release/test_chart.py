@@ -45,7 +45,7 @@ VALUES = {
         storage: {size: 1Ti, className: fast}
         tls: {apiSecret: own-api, peerSecret: own-peer}
         service: {type: LoadBalancer, annotations: {internal: "true"}}
-        backup: {target: "gs://bucket/everlog", spoolVolume: {emptyDir: {sizeLimit: 50Gi}}}
+        backup: {target: "gs://bucket/everlog"}
         monitoring: {serviceMonitor: true, alerts: true, dashboard: true, labels: {team: a}}
         config: encryption.key_file = "/keys/keys"
         env: {EVERLOG__API__LISTEN: "0.0.0.0:7233"}

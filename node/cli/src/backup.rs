@@ -193,7 +193,7 @@ fn show_progress(action: String, total_bytes: u64) -> Box<dyn FnMut(u64)> {
     Box::new(move |bytes| progress.advance(bytes))
 }
 
-fn fetch(address: &str, base: String, to: &mut impl Write) -> Result<()> {
+fn fetch(address: &str, base: String, to: &mut dyn Write) -> Result<()> {
     Handle::current().block_on(async {
         let mut client = dialer().operator_client(address).await.map_err(to_anyhow)?;
         let mut chunks =

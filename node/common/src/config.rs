@@ -507,7 +507,7 @@ impl Config {
         let mut store = self.store.clone();
         store.checkpoint_bytes = store.checkpoint_bytes.min(budget.memtable_bytes());
         store.cache_bytes = store.cache_bytes.min(budget.cache_bytes());
-        store.options()
+        Options { meta_bytes_max: budget.sstable_meta_bytes(), ..store.options() }
     }
 
     /// Renders the configuration as an equivalent file, in which unstable keys are marked.

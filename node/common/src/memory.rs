@@ -61,6 +61,12 @@ impl MemoryBudget {
         saturate((self.limit_bytes / 8).min(256 << 20))
     }
 
+    /// The limit of the block indexes and Bloom filters of the SSTables, including those of a
+    /// table that is being written.
+    pub fn sstable_meta_bytes(self) -> usize {
+        saturate(self.limit_bytes / 4)
+    }
+
     /// The limit of `store.cache_bytes`.
     pub fn cache_bytes(self) -> u64 {
         self.limit_bytes / 32

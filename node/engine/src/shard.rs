@@ -487,7 +487,7 @@ impl Shard {
     /// Starts the scans for timers and undelivered messages.
     fn find_pending_work(&mut self, now: Time, reader: &dyn StateReader) {
         self.kinds.become_leader(&self.slots, reader);
-        self.unseen = self.kinds.workflows.sleeping_slots().map(|slot| (slot, now)).collect();
+        self.unseen = self.kinds.workflows.slots_ahead_of(now, reader);
         self.takeover = PendingScan::of(&self.slots);
     }
 

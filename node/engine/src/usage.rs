@@ -188,7 +188,8 @@ mod tests {
         ["delete done", "delete long", "delete large"]
             .into_iter()
             .for_each(|line| scenario.step(line));
-        assert_eq!(scenario.tables.rows().len(), 0);
+        let mut kinds = scenario.tables.rows().keys().map(|key| key[size_of::<u16>()]);
+        assert!(kinds.all(|kind| kind == Kind::WakeWatermark as u8));
     }
 
     #[test]

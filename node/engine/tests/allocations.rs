@@ -73,8 +73,8 @@ const IDENTITY: &str = "12345@worker";
 #[test]
 fn an_activity_step_on_the_leader() {
     let cost = Cost::of(|leader| count(|| leader.step()));
-    // This includes the two costs that the next test explains.
-    cost.assert_within(Cost { allocations: 247, bytes: 69_300, payload_copies: 6 });
+    // This includes the three costs that the next test explains.
+    cost.assert_within(Cost { allocations: 250, bytes: 69_600, payload_copies: 6 });
 }
 
 #[test]
@@ -85,11 +85,12 @@ fn an_activity_step_on_a_follower() {
         leader.step();
         count(|| leader.log.iter().for_each(|entry| follower.apply(entry, None)))
     });
-    // Decoding the entry takes about 55. Two costs are deliberate:
+    // Decoding the entry takes about 55. Three costs are deliberate:
     // - About 10 measure a changed activity, to decide whether it overflows into a row of its own.
     //   Otherwise each step would rewrite the payloads of all pending activities.
     // - About 2 rewrite the footprint of a growing run, which records its derived rows.
-    cost.assert_within(Cost { allocations: 122, bytes: 31_900, payload_copies: 4 });
+    // - About 3 check the watermark of the wake-up rows, which spares a new leader their scan.
+    cost.assert_within(Cost { allocations: 125, bytes: 32_200, payload_copies: 4 });
 }
 
 #[test]

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    Stored, Write,
+    Stored, Tables, Write,
     pointer::Pointer,
     sstable::{Properties, SsTable, Writer},
     table_set::NewFile,
@@ -58,9 +58,10 @@ struct PendingRow {
 }
 
 impl TableBuilder {
-    pub(crate) fn new(file: &NewFile, log: &Arc<ValueLog>) -> TableBuilder {
+    pub(crate) fn new(file: &NewFile, tables: &Tables) -> TableBuilder {
+        let log = tables.value_log();
         TableBuilder {
-            table: file.writer(),
+            table: file.writer(tables.meta_bytes()),
             log: log.clone(),
             values: Appender::new(log),
             series: Vec::new(),

@@ -528,7 +528,7 @@ impl Flusher {
         };
 
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
-        let mut builder = TableBuilder::new(&file, tables.value_log());
+        let mut builder = TableBuilder::new(&file, tables);
         for (key, write) in rows {
             builder.put(key, write.to_stored())?;
         }
@@ -548,13 +548,14 @@ impl Flusher {
         Ok((self.table_set.commit(&file, table, &values)?, values))
     }
 
-    /// Ingests a snapshot file as the newest SSTable, replacing all older rows in `ranges`.
+    /// Ingests a snapshot file as the newest SSTable, with the range tombstones and the erased
+    /// data of `properties`.
     pub(crate) fn install(
         &self,
         tables: &Tables,
         file: &NewFile,
         values: &Appended,
-        ranges: Vec<KeyRange>,
+        properties: Properties,
         group: u64,
         watermark: &Watermark,
     ) -> Result<(), Error> {
@@ -566,9 +567,8 @@ impl Flusher {
         let properties = Properties {
             first: *last + 1,
             last: *last + 1,
-            cleared: ranges,
             watermarks: watermarks.clone(),
-            erased: Erased::default(),
+            ..properties
         };
         let table = self.table_set.commit(file, file.open()?.with(properties)?, values)?;
         *last += 1;

@@ -9,7 +9,8 @@
 //! A low-priority thread repeatedly performs the first step that applies:
 //!
 //! 1. Merge the newest tables, once a tier among them has as many tables as the fan-in ([`due`]).
-//! 2. Merge all tables (a major compaction), if tombstones are numerous or have waited long.
+//! 2. Merge all tables (a major compaction), if tombstones are numerous, or have waited long in a
+//!    small store or on a disk that is filling up.
 //!    Deletions thus free their space without further writes. An erasure also begins with one,
 //!    or with a merge of those tables that have [its data](super::erased).
 //! 3. [Collect the garbage](gc) of the value log that the merges have left.
@@ -68,6 +69,9 @@ const ROWS_PER_TOMBSTONE: u64 = 4;
 /// A few tombstones may shadow large rows. To reclaim those, major compactions rewrite on average
 /// this many bytes per checkpoint interval.
 const RECLAIM_BYTES_PER_INTERVAL: u64 = 8 << 20;
+/// Larger tables are rewritten for a few tombstones only if disk space is short. Otherwise a row
+/// would be written more often the longer it is kept.
+const RECLAIM_BYTES_MAX: u64 = 32 << 20;
 
 pub(crate) struct Compactor {
     tables: Tables,
@@ -258,6 +262,7 @@ impl Compactor {
         let erasure = self.erasures.due().filter(|_| self.erasing.is_none());
         let version = self.tables.version();
         let (sstables, last_damaged) = (version.sstables.clone(), version.last_damaged());
+        let stored_bytes = version.sstable_bytes() + version.value_log_bytes();
         // It would keep obsolete generations on disk during the merge.
         drop(version);
 
@@ -291,7 +296,8 @@ impl Compactor {
         let since_reclaim = self.reclaimed.elapsed();
         let intervals = u32::try_from(bytes / RECLAIM_BYTES_PER_INTERVAL + 1).unwrap_or(u32::MAX);
         let is_overdue = since_reclaim / intervals >= self.options.every
-            && sstables.iter().skip(1).any(|table| table.tombstones() > 0);
+            && sstables.iter().skip(1).any(|table| table.tombstones() > 0)
+            && (bytes <= RECLAIM_BYTES_MAX || self.table_set.free_bytes() < stored_bytes / 2);
         if since_reclaim >= self.options.every
             && sstables.len() > 1
             && (is_overdue || is_wasteful(&sstables))
@@ -348,7 +354,7 @@ impl Compactor {
 
         let mut rows = Merge::new(old, self.cleared_after(newest), &KeyRange::all().into(), false)?;
         let file = self.table_set.new_file().map_err(Error::io("a new table"))?;
-        let mut builder = TableBuilder::new(&file, self.tables.value_log());
+        let mut builder = TableBuilder::new(&file, &self.tables);
 
         let reserve = self.table_set.free_bytes() / 2;
         let mut unchecked = 0;

@@ -28,7 +28,7 @@ impl Erased {
         Erased { keys: ranges.map(|range| (range.from, range.to)).collect(), ..Erased::default() }
     }
 
-    pub(super) fn everything() -> Erased {
+    pub(crate) fn everything() -> Erased {
         Erased { keys: Vec::new(), since: Some(1), addresses: vec![(0, u64::MAX)] }
     }
 

@@ -40,6 +40,13 @@ pub(crate) struct Row {
     pub(crate) sequence: u64,
 }
 
+impl Row {
+    /// Returns `None` for a tombstone.
+    pub(super) fn of((key, write): (Vec<u8>, Write<Stored>)) -> Option<Row> {
+        Some(Row { key, value: write.value?, sequence: write.sequence })
+    }
+}
+
 /// The unread part of a scan.
 pub(super) struct Cursor {
     pub(super) selection: Selection,
@@ -133,7 +140,8 @@ impl Scan {
             }
         };
 
-        self.rows = self.cursor.read_batch(&mut self.disk.insert(disk).0, &frozen, active)?;
+        let writes = self.cursor.read_batch(&mut self.disk.insert(disk).0, &frozen, active)?;
+        self.rows = writes.into_iter().filter_map(Row::of).collect();
         self.tables.count_reads(self.rows.len(), 0);
         self.rows_read += self.rows.len() as u64;
         Ok(())
@@ -193,13 +201,13 @@ impl Cursor {
     }
 
     /// Reads a batch from each layer and merges them up to the *horizon*: the last key that all
-    /// batches cover. Returns the rows, and advances past the horizon.
+    /// batches cover. Returns the newest write of each key, and advances past the horizon.
     pub(super) fn read_batch(
         &mut self,
         disk_rows: &mut DiskRows,
         frozen: &[Arc<FrozenMemtable>],
         active: MemtableRows,
-    ) -> Result<VecDeque<Row>, Error> {
+    ) -> Result<MemtableRows, Error> {
         // A memtable that has a full batch may have more rows after its last key.
         let last_row = self.batch_rows - 1;
         let ends =
@@ -237,9 +245,7 @@ impl Cursor {
         rows.dedup_by(|(later, _), (earlier, _)| later == earlier);
 
         self.advance(horizon);
-        let live =
-            |(key, Write { value, sequence, .. })| Some(Row { key, value: value?, sequence });
-        Ok(rows.into_iter().filter_map(live).collect())
+        Ok(rows)
     }
 
     /// Advances past the horizon, or to the end of the range if there is none.

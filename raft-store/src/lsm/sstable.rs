@@ -41,7 +41,7 @@ use serde::{Deserialize, Serialize};
 use filter::Filter;
 pub(crate) use filter::KeyHash;
 pub(crate) use meta_block::Erased;
-use meta_block::read_meta_block;
+use meta_block::find_meta_block;
 pub(crate) use writer::Writer;
 
 use super::{
@@ -54,7 +54,8 @@ use crate::{Corruption, DamagedFile, Error, damage::DamageRecord, disk::DiskFile
 const IS_NEW: usize = 1;
 const IS_POINTER: usize = 2;
 const FLAG_BITS: u32 = 2;
-/// A block ends with the row that crosses this size. Every point read decompresses a whole block.
+/// A block ends with the row that crosses this size, unless [memory](crate::Options::meta_bytes_max)
+/// is short. Every point read decompresses a whole block.
 const BLOCK_BYTES: usize = 8 << 10;
 /// The block of a row of this size covers no other key, so that no read of a neighbour or of an
 /// empty range touches it. Such a block may be too large for the cache.
@@ -123,7 +124,7 @@ pub(crate) struct Properties {
     pub(crate) cleared: Vec<KeyRange>,
     /// The watermarks of all groups at the last checkpoint.
     pub(crate) watermarks: Watermarks,
-    pub(super) erased: Erased,
+    pub(crate) erased: Erased,
 }
 
 impl Properties {
@@ -148,6 +149,10 @@ struct Index {
 impl Index {
     fn blocks(&self) -> usize {
         self.key_ends.len()
+    }
+
+    fn bytes(&self) -> usize {
+        self.keys.len() + size_of_val(&self.key_ends[..]) + size_of_val(&self.offsets[..])
     }
 
     /// Whether the last block was begun and not yet ended.
@@ -236,6 +241,11 @@ impl SsTable {
     /// The size of the file.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// The memory of the block index and the filters.
+    pub(super) fn meta_bytes(&self) -> usize {
+        self.index.bytes() + self.filters.iter().map(|(_, filter)| filter.bytes()).sum::<usize>()
     }
 
     /// The number of rows, including tombstones.
@@ -377,7 +387,7 @@ impl SsTable {
         let begin = *self.index.offsets.get(from)?;
         if from == self.blocks() {
             self.file.evict(begin, self.bytes - begin);
-            match read_meta_block(&self.name, &*self.file, self.bytes) {
+            match find_meta_block(&self.name, &*self.file, self.bytes) {
                 Ok((_, true)) => {}
                 Ok((_, false)) => self.report(&damaged(&self.name, Corruption::MetaBlockCopy)),
                 Err(error) => self.report(&error),
@@ -711,6 +721,30 @@ mod tests {
         let filter_bytes =
             table.filters.iter().map(|(_, it)| bincode::serialized_size(it).unwrap());
         assert!((2_500..3_000).contains(&filter_bytes.sum::<u64>()));
+    }
+
+    #[test]
+    fn a_table_that_is_short_of_memory_has_all_its_rows() {
+        const ROWS: u32 = 200_000;
+        let write_with = |meta_bytes_max| {
+            let disk = SimDisk::new(1);
+            let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+            writer.meta_bytes_max = meta_bytes_max;
+            for number in 0..ROWS {
+                writer.put(&key(number), &write(None, false)).expect("it writes");
+            }
+            writer.finish(properties()).expect("it is intact")
+        };
+
+        let ample = write_with(usize::MAX);
+        let short = write_with(8 << 10);
+        assert!(ample.meta_bytes() > 270_000, "{}", ample.meta_bytes());
+        // The partition that crosses the limit keeps its filter.
+        assert!(short.meta_bytes() < 95_000, "{}", short.meta_bytes());
+        assert!(short.blocks() < ample.blocks() / 4, "{} blocks", short.blocks());
+        for key in (0..ROWS).step_by(97).map(key) {
+            assert!(short.get(&key, KeyHash::of(&key)).expect("it reads").is_some());
+        }
     }
 
     #[test]

@@ -33,6 +33,7 @@ pub(crate) struct TableSet {
     key: Option<Key>,
     partition: fn(&[u8]) -> KeyRange,
     pub(crate) is_filtered: fn(&[u8]) -> bool,
+    pub(crate) meta_bytes_max: usize,
     damage: Arc<DamageRecord>,
     next_new: AtomicU64,
 }
@@ -45,12 +46,16 @@ pub(crate) struct NewFile {
     file: Arc<dyn DiskFile>,
     partition: fn(&[u8]) -> KeyRange,
     is_filtered: fn(&[u8]) -> bool,
+    meta_bytes_max: usize,
     is_kept: AtomicBool,
 }
 
 impl NewFile {
-    pub(crate) fn writer(&self) -> Writer {
+    /// `meta_bytes` is the memory that the existing tables take. The new one may take half of the
+    /// rest, which leaves some for those that follow it.
+    pub(crate) fn writer(&self, meta_bytes: usize) -> Writer {
         let mut writer = Writer::new(self.name.clone(), self.file.clone());
+        writer.meta_bytes_max = self.meta_bytes_max.saturating_sub(meta_bytes) / 2;
         writer.is_filtered = self.is_filtered;
         writer.partitioned(self.partition)
     }
@@ -88,6 +93,7 @@ impl TableSet {
             key,
             partition,
             is_filtered: |_| true,
+            meta_bytes_max: usize::MAX,
             damage,
             next_new: AtomicU64::new(1),
         })
@@ -110,6 +116,7 @@ impl TableSet {
             file,
             partition: self.partition,
             is_filtered: self.is_filtered,
+            meta_bytes_max: self.meta_bytes_max,
             is_kept: AtomicBool::new(false),
         })
     }
@@ -224,7 +231,7 @@ mod tests {
     fn put(table_set: &TableSet, first: u64, last: u64) -> Arc<SsTable> {
         let file = table_set.new_file().expect("a file");
         let table = file
-            .writer()
+            .writer(0)
             .finish(Properties { first, last, ..Properties::default() })
             .expect("it is intact");
         table_set.put(&file, table).expect("it is durable")

@@ -10,9 +10,10 @@ use openraft::type_config::alias::LogIdOf;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::{
-    FrozenMemtable, KeyRange, Stored, Tables, Version, Watermark, Watermarks,
+    FrozenMemtable, KeyRange, Stored, Tables, Version, Watermark, Watermarks, Write,
     pointer::Addresses,
     scan::{Cursor, DiskRows, Row},
+    sstable::SsTable,
     value_log::{
         ReadAhead, Reader, ValueLog,
         repair::{Gaps, RepairedReader},
@@ -85,6 +86,29 @@ impl View {
         self.watermarks.get(&group).map_or(0, |watermark| watermark.sequence)
     }
 
+    /// The newest layers, which have all writes of a group after the entry `index`, and the last
+    /// sequence number of the older ones. It keeps all layers if that is not known.
+    pub(crate) fn since(&self, group: u64, ranges: &[KeyRange], index: u64) -> (View, u64) {
+        let tables = &self.version.sstables;
+        let watermark = |table: &SsTable| table.properties().watermarks.get(&group).cloned();
+        let applied = |table: &SsTable| watermark(table)?.index();
+        let older = tables.iter().take_while(|table| applied(table) <= Some(index)).count();
+
+        // A watermark counts neither the rows of a restore, which precede the first entry, nor
+        // those that are on other nodes.
+        let last_older = tables[..older].last().and_then(|table| watermark(table));
+        let last_older = last_older.filter(|it| it.applied.is_some() && !it.is_metadata_only);
+        // A snapshot deletes rows without a tombstone.
+        let mut cleared = self.version.cleared_from(older);
+        let has_snapshot = cleared.any(|it| ranges.iter().any(|range| range.overlaps(it)));
+        let Some(last_older) = last_older.filter(|_| !has_snapshot) else {
+            return (self.clone(), 0);
+        };
+
+        let version = Version { sstables: tables[older..].to_vec(), ..(*self.version).clone() };
+        (View { version: Arc::new(version), ..self.clone() }, last_older.sequence)
+    }
+
     /// A hash of the rows of some ranges and their sequence numbers. A separated value counts by
     /// its checksum, so sled is not read. Blocks.
     pub fn hash(&self, ranges: Vec<KeyRange>) -> Result<u128, Error> {
@@ -133,17 +157,27 @@ pub(crate) struct ViewRows {
     view: View,
     ranges: VecDeque<KeyRange>,
     range: Option<(Cursor, DiskRows)>,
-    batch: VecDeque<Row>,
+    batch: VecDeque<(Vec<u8>, Write<Stored>)>,
 }
 
 impl ViewRows {
     pub(crate) fn next(&mut self) -> Result<Option<Row>, Error> {
+        while let Some(write) = self.next_write()? {
+            if let Some(row) = Row::of(write) {
+                return Ok(Some(row));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The next key with its newest write, which may be a tombstone.
+    pub(crate) fn next_write(&mut self) -> Result<Option<(Vec<u8>, Write<Stored>)>, Error> {
         while self.batch.is_empty() {
             self.view.check_open()?;
             if let Some((cursor, disk_rows)) =
                 self.range.as_mut().filter(|(cursor, _)| !cursor.is_empty())
             {
-                self.batch = cursor.read_batch(disk_rows, &self.view.frozen, Vec::new())?;
+                self.batch = cursor.read_batch(disk_rows, &self.view.frozen, Vec::new())?.into();
             } else if let Some(range) = self.ranges.pop_front() {
                 let cursor = Cursor::all(range.into());
                 let merge = self.view.version.merge(&cursor.selection, false)?;

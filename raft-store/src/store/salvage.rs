@@ -43,7 +43,7 @@ impl Salvaged {
     /// Rewrites a table without its bad blocks.
     fn rewrite(&mut self, table_set: &TableSet, table: &SsTable) -> Result<(), Error> {
         let file = table_set.new_file().map_err(Error::io("a new table"))?;
-        let mut writer = file.writer();
+        let mut writer = file.writer(0);
 
         let mut blocks = 0;
         for block in 0..table.blocks() {

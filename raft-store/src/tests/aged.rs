@@ -5,10 +5,11 @@ use std::{io, sync::Arc};
 use bytes::Bytes;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 
-use super::support::{Group, Model, World, key, log_id, noise, options, prefix, rows, run, until};
+use super::support::{
+    Group, Model, World, back_up, key, log_id, noise, options, prefix, restore, rows, run, until,
+};
 use crate::{
-    Batch, ChunkReader, Export, Key, KeyRange, Machine, Options, Payload, Restore, Scope, Store,
-    Value, Verifier,
+    BackupEnd, Batch, Key, KeyRange, Machine, Options, Payload, Scope, Store, Value,
     disk::Disk as _,
     lsm::{Stored, pointer::Addresses},
 };
@@ -122,16 +123,8 @@ impl Node {
         rows(&self.store, GROUP)
     }
 
-    fn back_up(&self, after: u64) -> (Vec<Bytes>, u64) {
-        let view = self.store.tables().pin();
-        let mut chunks = Vec::new();
-        let send = |chunk| {
-            chunks.push(chunk);
-            Ok(())
-        };
-        view.back_up(&[Export { group: GROUP, ranges: Series.ranges(GROUP), after }], send)
-            .expect("a backup");
-        (chunks, view.sequence(GROUP))
+    fn back_up(&self, base: Option<BackupEnd>) -> (Vec<Bytes>, BackupEnd) {
+        back_up(&self.store.tables().pin(), GROUP, Series.ranges(GROUP), base)
     }
 
     async fn refill(&mut self, options: Options) -> Node {
@@ -147,20 +140,8 @@ impl Node {
     }
 
     fn restore(chain: &[Vec<Bytes>], options: Options) -> io::Result<Node> {
-        let mut verifier = Verifier::default();
-        for backup in chain.iter().rev() {
-            let mut stream = ChunkReader::default();
-            backup.iter().try_for_each(|chunk| verifier.read(&mut stream, chunk).map(drop))?;
-            stream.finish()?;
-        }
-
         let mut node = Node::open(World::new(3), options);
-        let mut restore =
-            Restore::new(std::slice::from_mut(&mut node.group.state), verifier.finish([GROUP])?);
-        for backup in chain {
-            backup.iter().try_for_each(|chunk| restore.write(0, chunk))?;
-            restore.end_backup()?;
-        }
+        restore(chain, &mut node.group.state)?;
         Ok(node)
     }
 
@@ -210,15 +191,15 @@ fn a_series_has_few_pieces_at_any_age_and_in_every_copy() {
             values.extend(is_closed.then(|| END.to_vec()));
             let mut node = Node::open(World::new(1), options);
             let mut chain = Vec::new();
-            let mut after = 0;
+            let mut base = None;
             for (number, value) in (0..).zip(&values) {
                 node.age(number, value).await;
                 if number % 7 == 6 {
                     node.compact().await;
                 }
-                let (backup, sequence) = node.back_up(after);
+                let (backup, end) = node.back_up(base);
                 chain.push(backup);
-                after = sequence;
+                base = Some(end);
             }
 
             node.assert_cheap(&values, "as written");
@@ -306,7 +287,7 @@ fn another_replica_continues_a_chain_with_only_the_new_rows() {
         let mut node = Node::new();
         node.age(0, &noise(0, 100_000)).await;
         node.write("deleted", 0, b"in the full backup").await;
-        let (full, after) = node.back_up(0);
+        let (full, end) = node.back_up(None);
 
         let mut other = node.refill(lazy()).await;
         let applied = other.group.applied().await.unwrap();
@@ -314,10 +295,10 @@ fn another_replica_continues_a_chain_with_only_the_new_rows() {
         other.write("deleted", 0, b"").await;
         other.age(1, &noise(1, 5_000)).await;
         other.compact().await;
-        let (first, after) = other.back_up(after);
+        let (first, end) = other.back_up(Some(end));
         assert!((5_000..5_500).contains(&first.concat().len()), "{} bytes", first.concat().len());
 
-        let (idle, _) = other.back_up(after);
+        let (idle, _) = other.back_up(Some(end));
         assert!(idle.concat().len() < 200);
         assert!(
             Node::restore(&[full.clone(), idle.clone()], lazy()).is_err(),
@@ -336,7 +317,7 @@ fn blocks_travel_as_they_are_stored_and_deleted_values_stay_behind() {
         node.age(0, &b"compressible".repeat(6_000)).await;
         node.write("deleted", 0, b"").await;
 
-        let sent = node.back_up(0).0.concat();
+        let sent = node.back_up(None).0.concat();
         let stored = node
             .world
             .disk
@@ -354,7 +335,7 @@ fn a_golden_backup_is_restored() {
         let mut node = Node::new();
         node.age(0, b"in a block").await;
         node.age(1, b"a copy").await;
-        let chunks: Vec<Vec<u8>> = node.back_up(0).0.into_iter().map(Vec::from).collect();
+        let chunks: Vec<Vec<u8>> = node.back_up(None).0.into_iter().map(Vec::from).collect();
         let golden = super::golden::read("stream-1.bin", &bincode::serialize(&chunks).unwrap());
         let chunks =
             bincode::deserialize::<Vec<Vec<u8>>>(&golden).unwrap().into_iter().map(Bytes::from);

@@ -15,7 +15,8 @@ use openraft::storage::RaftStateMachine;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::support::{
-    Group, Model, TestMachine, World, entry, expected_rows, options, payload, rows, run,
+    Group, Model, TestMachine, World, back_up, entry, expected_rows, noise, options, payload,
+    restored, rows, run,
 };
 use crate::{Batch, Deferred, KeyRange, Machine, Options, Payload, StateMachine, Store, Value};
 
@@ -130,13 +131,15 @@ fn separating() -> Options {
 }
 
 /// After any writes, deletions and checkpoints, every scan matches a sorted map. That of an
-/// isolated reader matches the map as it was when the reader began.
+/// isolated reader matches the map as it was when the reader began. A chain of backups restores it.
 async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut driver = Driver::open(store);
     let mut model = Model::new();
     let tables = store.tables();
     let mut isolated = Vec::new();
+    let mut chain = Vec::new();
+    let mut base = None;
     for _ in 0..random.random_range(10..40) {
         isolated.retain(|_| random.random_ratio(3, 4));
         isolated.push((tables.isolated(1), model.clone()));
@@ -174,6 +177,11 @@ async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
             1 => drop(driver.state.get_current_snapshot().await.expect("a snapshot")),
             _ => {}
         }
+        if random.random_ratio(1, 3) {
+            let (backup, end) = back_up(&tables.pin(), 1, driver.machine.ranges(1), base);
+            chain.push(backup);
+            base = Some(end);
+        }
         store.check_invariants();
         let readers = isolated.iter().map(|(tables, model)| (tables, model));
         for (tables, model) in readers.chain([(&tables, &model); 4]) {
@@ -193,11 +201,9 @@ async fn reads_like_a_sorted_map(seed: u64, store: &Store) {
             assert_eq!(found.as_ref(), model.get(&from), "seed {seed}");
         }
     }
-    assert_eq!(
-        super::support::viewed(&tables.pin(), 1, driver.machine.ranges(1)),
-        model,
-        "seed {seed}"
-    );
+
+    chain.push(back_up(&tables.pin(), 1, driver.machine.ranges(1), base).0);
+    assert_eq!(restored(&chain, 1), model, "seed {seed}");
 }
 
 #[test]
@@ -218,6 +224,69 @@ fn scans_read_like_a_sorted_map_over_sled() {
             let store = Store::open(dir.path(), separating()).expect("it opens");
             reads_like_a_sorted_map(seed, &store).await;
         }
+    });
+}
+
+/// The row that replaces the first is created and deleted between two checkpoints, so the second
+/// increment has no tombstone for it.
+#[test]
+fn a_row_that_an_increment_has_replaced_does_not_return() {
+    run(async {
+        let mut options = options();
+        options.checkpoint.compaction_fan_in = 1_000;
+        let store = World::new(1).open_with(options).expect("it opens");
+        let tables = store.tables();
+        let mut driver = Driver::open(&store);
+        let ranges = driver.machine.ranges(1);
+        let put = |batch: &mut Batch| batch.put_new(b"k".to_vec(), Value::Bytes("value".into()));
+        let delete = |batch: &mut Batch| batch.delete(b"k".to_vec());
+
+        driver.apply(put).await;
+        tables.checkpoint().expect("a checkpoint");
+        let (full, end) = back_up(&tables.pin(), 1, ranges.clone(), None);
+        driver.apply(delete).await;
+        tables.checkpoint().expect("a checkpoint");
+        driver.apply(put).await;
+        let (first, end) = back_up(&tables.pin(), 1, ranges.clone(), Some(end));
+        driver.apply(delete).await;
+        tables.checkpoint().expect("a checkpoint");
+        let (second, _) = back_up(&tables.pin(), 1, ranges, Some(end));
+
+        assert_eq!(restored(&[full, first, second], 1), Model::new());
+    });
+}
+
+/// The older SSTable is corrupt, so an increment that reads it fails.
+#[test]
+fn an_increment_reads_no_sstable_that_is_older_than_its_base() {
+    run(async {
+        let world = World::new(1);
+        let store = world.open().expect("it opens");
+        let tables = store.tables();
+        let mut driver = Driver::open(&store);
+        let ranges = driver.machine.ranges(1);
+        // A scan bypasses the cache from its second block on.
+        let value = |seed: u64| Bytes::from(noise(seed, 10_000));
+        let put = |key: u8, seed: u64| {
+            move |batch: &mut Batch| batch.put(vec![key], Value::Bytes(value(seed)))
+        };
+
+        for key in 1..=3 {
+            driver.apply(put(key, 0)).await;
+        }
+        tables.checkpoint().expect("a checkpoint");
+        let (full, end) = back_up(&tables.pin(), 1, ranges.clone(), None);
+        let older = tables.version().sstables[0].name().to_owned();
+        world.disk.flip_bit(&older, 25_000, 0);
+        assert!(tables.pin().hash(ranges.clone()).is_err());
+
+        driver.apply(|batch| batch.delete(vec![1])).await;
+        tables.checkpoint().expect("a checkpoint");
+        driver.apply(put(2, 1)).await;
+        let (increment, _) = back_up(&tables.pin(), 1, ranges, Some(end));
+
+        let expected = [(vec![2], value(1)), (vec![3], value(0))];
+        assert_eq!(restored(&[full, increment], 1), Model::from(expected));
     });
 }
 

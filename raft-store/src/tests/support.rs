@@ -3,13 +3,14 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use crate::{
-    Batch, CheckpointOptions, ChunkReader, Error, Export, KeyRange, LogStore, Machine, Options,
-    Payload, Restore, StateMachine, Store, Types, Value, Verifier, View, WalOptions,
+    BackupEnd, Batch, CheckpointOptions, ChunkReader, Error, Export, KeyRange, LogStore, Machine,
+    Options, Payload, Restore, StateMachine, Store, Types, Value, Verifier, View, WalOptions,
     disk::sim::SimDisk,
 };
 use bytes::Bytes;
@@ -27,7 +28,7 @@ use openraft::{
 pub(crate) type Entry = EntryOf<Types>;
 
 /// Resolves when an append is durable.
-pub(crate) type Durable = OneshotReceiverOf<Types, Result<(), std::io::Error>>;
+pub(crate) type Durable = OneshotReceiverOf<Types, io::Result<()>>;
 
 /// Options with small segments, and checkpoints only on request. The row of each entry is
 /// separated.
@@ -49,6 +50,7 @@ pub(crate) fn options() -> Options {
         is_separated: |key| key.windows(6).any(|part| part == b"entry/"),
         is_boundary: |_, _| true,
         is_filtered: |_| true,
+        meta_bytes_max: usize::MAX,
         separated_rows: |_| Vec::new(),
         partition: |_| KeyRange::all(),
         has_replicas: false,
@@ -282,22 +284,51 @@ pub(crate) fn rows(store: &Store, group: u64) -> Model {
 
 /// The rows of a view, as a backup delivers them.
 pub(crate) fn viewed(view: &View, group: u64, ranges: Vec<KeyRange>) -> Model {
-    let exports = [Export { group, ranges, after: 0 }];
-    let mut verifier = Verifier::default();
-    let mut stream = ChunkReader::default();
-    view.back_up(&exports, |chunk| verifier.read(&mut stream, &chunk).map(drop))
-        .expect("it is valid");
+    restored(&[back_up(view, group, ranges, None).0], group)
+}
 
+/// The chunks of a backup, and its end.
+pub(crate) fn back_up(
+    view: &View,
+    group: u64,
+    ranges: Vec<KeyRange>,
+    base: Option<BackupEnd>,
+) -> (Vec<Bytes>, BackupEnd) {
+    let mut chunks = Vec::new();
+    let send = |chunk| {
+        chunks.push(chunk);
+        Ok(())
+    };
+    view.back_up(&[Export { group, ranges, base }], send).expect("a backup");
+
+    let index = view.applied(group).unwrap_or_default();
+    (chunks, BackupEnd { index, sequence: view.sequence(group) })
+}
+
+/// Verifies a chain of backups, given oldest first, and restores it.
+pub(crate) fn restore(chain: &[Vec<Bytes>], state: &mut StateMachine) -> io::Result<()> {
+    let mut verifier = Verifier::default();
+    for backup in chain.iter().rev() {
+        let mut stream = ChunkReader::default();
+        backup.iter().try_for_each(|chunk| verifier.read(&mut stream, chunk).map(drop))?;
+        stream.finish()?;
+    }
+
+    let inventory = verifier.finish([state.group])?;
+    let mut restore = Restore::new(std::slice::from_mut(state), inventory);
+    for backup in chain {
+        backup.iter().try_for_each(|chunk| restore.write(0, chunk))?;
+        restore.end_backup()?;
+    }
+    Ok(())
+}
+
+/// The rows that a chain of backups restores.
+pub(crate) fn restored(chain: &[Vec<Bytes>], group: u64) -> Model {
     let store = World::new(0).open().expect("it opens");
-    let mut groups = [Group::open(&store, group).expect("a group").state];
-    let mut restore = Restore::new(&mut groups, verifier.finish([group]).expect("it is complete"));
-    view.back_up(&exports, |chunk| restore.write(0, &chunk)).expect("it arrives");
-    restore.end_backup().expect("it is installed");
-    store
-        .tables()
-        .scan(Vec::new(), vec![u8::MAX; 16])
-        .map(|(key, value)| (key, value.to_bytes()))
-        .collect()
+    restore(chain, &mut Group::open(&store, group).expect("a group").state).expect("a restore");
+    let rows = store.tables().scan(Vec::new(), vec![u8::MAX; 16]);
+    rows.map(|(key, value)| (key, value.to_bytes())).collect()
 }
 
 pub(crate) async fn until(what: &str, mut is_done: impl FnMut() -> bool) {

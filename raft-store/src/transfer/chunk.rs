@@ -54,6 +54,10 @@ pub(super) enum Record<'a> {
     Gap(u64),
     /// The [forks](crate::Lineage) of a snapshot's group.
     Forks(Vec<LogId>),
+    /// The `Sequences` and the `Checksum` that follow omit the rows up to this sequence number.
+    Floor { group: u64, sequence: u64 },
+    /// A key that has no row. It is in key order with the rows.
+    Tombstone(#[serde(with = "serde_bytes")] &'a [u8]),
 }
 
 pub(super) struct ChunkWriter<'a> {

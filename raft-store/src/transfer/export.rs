@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::{
     chunk::{ChunkWriter, Record},
@@ -11,7 +12,7 @@ use super::{
 use crate::{
     Error,
     lsm::{
-        Gaps, KeyRange, Stored, View,
+        Gaps, KeyRange, Stored, View, Write,
         pointer::{self, Addresses},
         value_log::Extent,
     },
@@ -26,14 +27,42 @@ const BYTES_AFTER_DAMAGE: u64 = 8 << 20;
 pub struct Export {
     pub group: u64,
     pub ranges: Vec<KeyRange>,
-    /// Only the rows that were written after this [sequence number](View::sequence). 0 selects all.
-    pub after: u64,
+    /// Selects only what has changed since this backup.
+    pub base: Option<BackupEnd>,
+}
+
+/// The last log entry and the last [sequence number](View::sequence) of a group that a backup
+/// includes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupEnd {
+    pub index: u64,
+    pub sequence: u64,
+}
+
+/// An export, with the layers that it has to read.
+struct Source<'a> {
+    export: &'a Export,
+    layers: View,
+    /// The rows up to this sequence number are in older layers.
+    floor: u64,
+    /// The rows up to this sequence number are in the base.
+    after: u64,
+}
+
+impl Source<'_> {
+    fn new<'a>(view: &View, export: &'a Export) -> Source<'a> {
+        let Some(base) = export.base else {
+            return Source { export, layers: view.clone(), floor: 0, after: 0 };
+        };
+        let (layers, floor) = view.since(export.group, &export.ranges, base.index);
+        Source { export, layers, floor, after: base.sequence }
+    }
 }
 
 impl View {
     /// Passes the chunks of a backup to `send`: the selected rows, and the
-    /// [inventory](super::Inventory) of their groups. Scans the SSTables twice, and reads only the
-    /// selected values from sled. Blocks.
+    /// [inventory](super::Inventory) of their groups. Scans the SSTables that were written since
+    /// the base twice, and reads only the selected values from sled. Blocks.
     pub fn back_up(
         &self,
         exports: &[Export],
@@ -53,22 +82,23 @@ pub(crate) fn export(
 ) -> io::Result<u64> {
     let mut out = ChunkWriter::new(send);
 
+    let sources: Vec<Source<'_>> = exports.iter().map(|it| Source::new(view, it)).collect();
     let mut addresses = Addresses::new();
-    for export in exports {
+    for Source { export, layers, floor, after } in &sources {
         // A restored cluster has a log of its own.
         let forks = view.forks(export.group);
         if !has_inventory && !forks.is_empty() {
             out.put(&Record::Forks(forks.iter().copied().map(Into::into).collect()))?;
         }
 
-        let mut live = has_inventory.then(LiveRows::default);
-        let mut rows = view.rows(export.ranges.clone());
+        let mut live = has_inventory.then(|| LiveRows::above(*floor));
+        let mut rows = layers.rows(export.ranges.clone());
         while let Some(row) = rows.next()? {
             if let Some(live) = &mut live {
                 live.insert(&row.key, row.sequence)?;
             }
             if let Stored::Separated(pointer) = row.value
-                && row.sequence > export.after
+                && row.sequence > *after
             {
                 addresses.insert(pointer.addresses());
             }
@@ -80,7 +110,7 @@ pub(crate) fn export(
 
     let offsets = Offsets::new(&addresses);
     send_values(view, addresses, gaps, &mut out)?;
-    let rows = send_rows(view, exports, &offsets, &mut out)?;
+    let rows = send_rows(&sources, &offsets, &mut out)?;
     out.finish()?;
     Ok(rows)
 }
@@ -134,29 +164,36 @@ fn send_extent(extent: &Extent, left: &mut Addresses, out: &mut ChunkWriter<'_>)
 }
 
 fn send_rows(
-    view: &View,
-    exports: &[Export],
+    sources: &[Source<'_>],
     offsets: &Offsets,
     out: &mut ChunkWriter<'_>,
 ) -> io::Result<u64> {
     let mut in_key_order = BTreeMap::new();
-    for export in exports {
-        in_key_order.extend(export.ranges.iter().map(|range| (&range.from, (range, export))));
+    for source in sources {
+        let ranges = source.export.ranges.iter();
+        in_key_order.extend(ranges.map(|range| (&range.from, (range, source))));
     }
 
     let mut count = 0;
-    for (range, export) in in_key_order.into_values() {
-        out.put(&Record::Group { group: export.group, sequence: view.sequence(export.group) })?;
-        let mut rows = view.rows(vec![range.clone()]);
-        while let Some(row) = rows.next()? {
-            if row.sequence <= export.after {
+    for (range, Source { export, layers, floor, after }) in in_key_order.into_values() {
+        out.put(&Record::Group { group: export.group, sequence: layers.sequence(export.group) })?;
+        let mut rows = layers.rows(vec![range.clone()]);
+        while let Some((key, Write { value, sequence, .. })) = rows.next_write()? {
+            let Some(value) = value else {
+                // The inventory tells of all deleted rows above its floor.
+                if *floor > 0 {
+                    out.put(&Record::Tombstone(&key))?;
+                }
+                continue;
+            };
+            if sequence <= *after {
                 continue;
             }
 
             let mut put = |is_pointer, value: &[u8]| {
-                out.put(&Record::Row { key: &row.key, sequence: row.sequence, is_pointer, value })
+                out.put(&Record::Row { key: &key, sequence, is_pointer, value })
             };
-            match row.value {
+            match value {
                 Stored::Inline(value) => put(false, &value.to_bytes())?,
                 // The receiver appends it to its own value log, next to the other copies of its
                 // series.

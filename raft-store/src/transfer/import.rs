@@ -24,6 +24,8 @@ pub(crate) struct Importer {
     tables: Tables,
     /// The rows in the entries that a snapshot skips.
     unapplied: Option<UnappliedRows>,
+    /// Whether the rows go on top of those of an earlier stream.
+    pub(crate) is_increment: bool,
     chunks: ChunkReader,
     file: NewFile,
     table: TableBuilder,
@@ -52,10 +54,11 @@ impl Importer {
         unapplied: Option<UnappliedRows>,
     ) -> io::Result<Importer> {
         let file = table_set.new_file()?;
-        let table = TableBuilder::new(&file, tables.value_log());
+        let table = TableBuilder::new(&file, tables);
         Ok(Importer {
             tables: tables.clone(),
             unapplied,
+            is_increment: false,
             chunks: ChunkReader::default(),
             file,
             table,
@@ -76,7 +79,7 @@ impl Importer {
     ) -> io::Result<()> {
         let mut chunks = std::mem::take(&mut self.chunks);
         chunks.read(chunk, |group, record| match record {
-            Record::Sequences { .. } | Record::Checksum { .. } => Ok(()),
+            Record::Floor { .. } | Record::Sequences { .. } | Record::Checksum { .. } => Ok(()),
             Record::Size(bytes) => self.expect_values(bytes),
             Record::Values(bytes) => self.append(Extent::Plain(Bytes::copy_from_slice(bytes))),
             Record::Block { encoded, .. } => {
@@ -93,8 +96,11 @@ impl Importer {
             }
             Record::Row { key, sequence, is_pointer, value } => match renumber(group, sequence) {
                 Some(sequence) => self.put(key, sequence, is_pointer, value),
+                // The row may be all that tells of the end of an earlier one.
+                None if self.is_increment => self.delete(key),
                 None => Ok(()),
             },
+            Record::Tombstone(key) => self.delete(key),
         })?;
         self.chunks = chunks;
         Ok(())
@@ -139,6 +145,13 @@ impl Importer {
             Stored::Inline(Value::Bytes(Bytes::copy_from_slice(value)))
         };
         Ok(self.table.put(key, Write { value: Some(value), sequence, is_new: false })?)
+    }
+
+    fn delete(&mut self, key: &[u8]) -> io::Result<()> {
+        if !self.is_increment || self.expected_bytes > 0 {
+            return Err(damaged());
+        }
+        Ok(self.table.put(key, Write { value: None, sequence: 0, is_new: false })?)
     }
 
     /// This store's value of a row that the stream lacks. It may be the last copy, which the stream

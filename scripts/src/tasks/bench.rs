@@ -25,6 +25,7 @@ use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 mod aged;
 mod backlog;
 mod client;
+mod growth;
 mod kind;
 mod load;
 mod overload;
@@ -36,6 +37,7 @@ mod scenario;
 mod size;
 mod subject;
 mod turnover;
+mod upkeep;
 mod usage;
 
 use kind::Kind;
@@ -50,7 +52,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios a,b] [--seconds N]
                 [--warmup N] [--idle N] [--idle-peers N]
                 [--size GB | --replace GB | --turnover MINUTES | --backlog N | --scale N | --due N | --client]
-                [--overload | --aged [--workflows N]]
+                [--growth N | --upkeep GB | --overload | --aged [--workflows N]]
                 [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
 
   --server     the Everlog binary to measure, such as an older one (default: build one)
@@ -62,6 +64,8 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --idle       sleeping workflows for measuring Everlog's memory (default 100000; 0 skips it)
   --idle-peers the same for Temporal and Restate, which take longer to start them (default 2000)
   --size       only: store so many GB of payloads; then kill -9, back up and restore
+  --growth     only: search, inspect, restart and back up a tenth of N small workflows, and all N
+  --upkeep     only: store so many GB a month, with mixed retention; then let one of three nodes return
   --replace    only: store so many GB on three nodes, and resync one that has lost its disk
   --turnover   only: start, complete and expire workflows for so many minutes; then delete all
   --backlog    only: start N workflows with a memory limit of 512 MB; then serve them
@@ -71,7 +75,8 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --client     only: compare the Rust crate with the official SDK: crates, build, processor time
   --aged       only: resume, back up and copy workflows that are 365 checkpoints old, and young ones
   --workflows  for --aged (default 200)
-  --payload    of each workflow, for --size and --replace (default 8192), --turnover (4096), --backlog (128)
+  --payload    of each workflow, for --size, --upkeep and --replace (default 8192), --turnover (4096),
+               --growth and --backlog (128)
   --set        a configuration key of Everlog; can be repeated
   --generators a directory with built load generators (default: build them)
   --markdown   output file for the tables (default target/bench.md); a chart is written beside it";
@@ -98,6 +103,8 @@ struct Options {
 #[derive(Clone, Copy, Debug)]
 enum Campaign {
     Size(f64),
+    Growth(u64),
+    Upkeep(f64),
     Replace(f64),
     Turnover(f64),
     Backlog(u64),
@@ -164,6 +171,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let outcome = match bench.options.campaign {
         None => return scenarios(&bench, &mut page),
         Some(Campaign::Size(gigabytes)) => size::run(&bench, &mut page, gigabytes),
+        Some(Campaign::Growth(workflows)) => growth::run(&bench, &mut page, workflows),
+        Some(Campaign::Upkeep(gigabytes)) => upkeep::run(&bench, &mut page, gigabytes),
         Some(Campaign::Replace(gigabytes)) => replace::run(&bench, &mut page, gigabytes),
         Some(Campaign::Turnover(minutes)) => turnover::run(&bench, &mut page, minutes),
         Some(Campaign::Backlog(workflows)) => backlog::run(&bench, &mut page, workflows),
@@ -276,6 +285,8 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             "--set" => options.settings.push(value()?.clone()),
             "--generators" => options.generators = Some(value()?.into()),
             "--size" => options.campaign = Some(Campaign::Size(value()?.parse()?)),
+            "--growth" => options.campaign = Some(Campaign::Growth(value()?.parse()?)),
+            "--upkeep" => options.campaign = Some(Campaign::Upkeep(value()?.parse()?)),
             "--replace" => options.campaign = Some(Campaign::Replace(value()?.parse()?)),
             "--backlog" => options.campaign = Some(Campaign::Backlog(value()?.parse()?)),
             "--turnover" => options.campaign = Some(Campaign::Turnover(value()?.parse()?)),

@@ -55,6 +55,8 @@ def test_manually(t):
     node, names = t.bootstrap()[0], [f"large-{number}" for number in range(10)]
     for name in names:
         node.start_workflow(name, input={"payloads": [{"data": os.urandom(1 << 20)}]})
+    t.env["TMPDIR"] = "/nonexistent"
+    assert "cannot upload" in t.everlog("backup", "create", "s3://missing/bucket", code=1)
     t.everlog("backup", "create", TARGET)
     node.start_workflow("later")
     t.everlog("backup", "create", TARGET, "--incremental")

@@ -37,17 +37,37 @@ pub(crate) async fn accept(_cx: &Cx, _text: String) -> Result<()> {
     Ok(())
 }
 
+pub(crate) fn json(text: String) -> Payload {
+    Payload {
+        metadata: [("encoding".to_owned(), b"json/plain".to_vec())].into(),
+        data: text.into_bytes(),
+        ..Payload::default()
+    }
+}
+
 /// A [`fresh_payload`] as the only argument of a call.
 pub(crate) fn fresh_input(bytes: usize) -> Payloads {
-    let payload = Payload {
-        metadata: [("encoding".to_owned(), b"json/plain".to_vec())].into(),
-        data: [b"\"", fresh_payload(bytes).as_bytes(), b"\""].concat(),
-        ..Payload::default()
-    };
+    let payload = json(format!("\"{}\"", fresh_payload(bytes)));
     Payloads { payloads: vec![payload], ..Default::default() }
 }
 
-/// Starts [`accept`] on the client's task queue, and does not wait for a worker.
+/// A start of [`accept`] on the client's task queue, with a new id.
+pub(crate) fn start_request(
+    client: &Client,
+    payload_bytes: usize,
+) -> StartWorkflowExecutionRequest {
+    StartWorkflowExecutionRequest {
+        namespace: client.namespace().to_owned(),
+        workflow_id: new_id(),
+        request_id: new_id(),
+        workflow_type: Some(WorkflowType { name: "accept".to_owned() }),
+        task_queue: Some(TaskQueue { name: client.queue().to_owned(), ..TaskQueue::default() }),
+        input: Some(fresh_input(payload_bytes)),
+        ..Default::default()
+    }
+}
+
+/// Starts [`accept`], and does not wait for a worker.
 pub(crate) async fn start(
     client: &Client,
     plan: Plan,
@@ -55,15 +75,7 @@ pub(crate) async fn start(
 ) -> anyhow::Result<Outcome> {
     let client = client.clone();
     repeat(plan, move |_| {
-        let request = StartWorkflowExecutionRequest {
-            namespace: client.namespace().to_owned(),
-            workflow_id: new_id(),
-            request_id: new_id(),
-            workflow_type: Some(WorkflowType { name: "accept".to_owned() }),
-            task_queue: Some(TaskQueue { name: client.queue().to_owned(), ..TaskQueue::default() }),
-            input: Some(fresh_input(payload_bytes)),
-            ..Default::default()
-        };
+        let request = start_request(&client, payload_bytes);
         let mut service = client.service();
         async move { Ok(service.start_workflow_execution(request).await.map(drop)?) }
     })

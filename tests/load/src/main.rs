@@ -3,6 +3,7 @@
 
 mod aged;
 mod bulk;
+mod orders;
 mod overload;
 mod scale;
 
@@ -43,12 +44,18 @@ struct Options {
     /// The task queue. By default a new one.
     #[arg(long, default_value_t = everlog_client::new_id())]
     queue: String,
-    /// Bytes of input of each workflow, for `start`, `hello` and `offer`.
+    /// Bytes of input of each workflow, for `start`, `hello`, `offer` and `orders`.
     #[arg(long, default_value_t = 16)]
     payload: usize,
-    /// For `hello`: one in this many workflows never closes.
+    /// For `hello` and `orders`: one in this many workflows never closes.
     #[arg(long, default_value_t = u64::MAX)]
     open_every: u64,
+    /// For `orders`: the number of the first.
+    #[arg(long, default_value_t = 0)]
+    first: u64,
+    /// For `list` and `count`.
+    #[arg(long, default_value = "")]
+    query: String,
     /// Activities of each workflow.
     #[arg(long, default_value_t = 10)]
     n: u32,
@@ -90,6 +97,11 @@ enum Scenario {
     Offer,
     /// A worker for those, which also runs activities that heartbeat.
     Heartbeat,
+    /// Starts of workflows with eight search attributes, which time out without a worker.
+    Orders,
+    /// The first results of a `query`.
+    List,
+    Count,
     // The phases of `scale.rs`, in their order.
     Fill,
     Drain,
@@ -196,6 +208,12 @@ async fn main() -> anyhow::Result<()> {
             overload::offer(&nodes, options.rate, options.plan.seconds, options.payload).await?
         }
         Scenario::Heartbeat => worker.run_during(overload::heartbeat(&client)).await??,
+        Scenario::Orders => {
+            let Options { plan, first, open_every, payload, .. } = options;
+            orders::start(&client, plan, first, open_every, payload).await?
+        }
+        Scenario::List => orders::list(&client, options.plan, &options.query).await?,
+        Scenario::Count => orders::count(&client, options.plan, &options.query).await?,
         Scenario::Fill => scale::fill(&client, options.plan).await?,
         Scenario::Drain => scale::drain(&client, options.plan).await?,
         Scenario::StartTimers => scale::start_timers(&client, options.plan).await?,

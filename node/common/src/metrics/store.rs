@@ -31,13 +31,16 @@ const COUNTERS: [Metric; 12] = [
     ("everlog_store_scrub_passes", "Complete passes of the scrub", |it| it.scrub_passes),
 ];
 
-const GAUGES: [Metric; 8] = [
+const GAUGES: [Metric; 9] = [
     ("everlog_raft_log_segments", "Segments of the log on disk", |it| it.log_segments),
     ("everlog_store_memtable_bytes", "Bytes of rows that no checkpoint has written yet", |it| {
         it.memtable_bytes
     }),
     ("everlog_store_sstables", "SSTables on disk", |it| it.sstables),
     ("everlog_store_sstable_bytes", "Bytes of the SSTables", |it| it.sstable_bytes),
+    ("everlog_store_sstable_meta_bytes", "Memory of the block indexes and Bloom filters", |it| {
+        it.sstable_meta_bytes
+    }),
     ("everlog_store_history_generations", "sled databases that hold histories", |it| {
         it.history_generations
     }),

@@ -63,6 +63,7 @@ pub fn decide(
         ScheduleRequest::Patch(patch) => Ok(self::patch(tx, patch)),
         ScheduleRequest::Delete => {
             let keep_until = tx.ctx.now + tx.ctx.limits.retention;
+            tx.record(ScheduleRecord::DeletionRequested);
             tx.record(ScheduleRecord::Ended { keep_until });
             Ok(ScheduleReply::Done)
         }

@@ -70,6 +70,7 @@ pub fn import(tx: &mut ScheduleTransaction<'_>, import: &ScheduleImport) -> Resu
 
 /// Removes the schedule without a retention period.
 pub fn discard(tx: &mut ScheduleTransaction<'_>) {
+    tx.record(ScheduleRecord::DeletionRequested);
     tx.record(ScheduleRecord::Ended { keep_until: tx.ctx.now });
     tx.record(ScheduleRecord::Purged);
 }

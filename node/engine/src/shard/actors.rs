@@ -322,8 +322,12 @@ impl<A: Actor> Actors<A> {
 
     pub(super) fn become_leader(&mut self, slots: &[SlotId], reader: &dyn StateReader) {
         for slot in slots {
-            if let Some(at) = first_wake::<A>(*slot, Time(i64::MIN), reader) {
-                self.sleep(*slot, at);
+            let Some(at) = first_wake::<A>(*slot, Time(i64::MIN), reader) else { continue };
+            self.sleep(*slot, at);
+
+            // The next read need not skip the tombstones before that row again.
+            if let Some(kind) = A::WAKE_ROWS.filter(|_| A::SWEEP_PAUSE.is_none()) {
+                self.sleeping.entry(*slot).or_default().read = rows::time_key(*slot, kind, at);
             }
         }
     }

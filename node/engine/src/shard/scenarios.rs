@@ -463,6 +463,22 @@ fn a_new_leader_serves_calls_before_it_has_offered_all_tasks() {
 }
 
 #[test]
+fn a_new_leader_scans_the_timers_only_if_some_were_written_in_the_future() {
+    let mut scenario = Scenario::new(Limits::default());
+    run_each(&mut scenario, 20, &["start ID", "take ID", "finish ID timer=nap,1h"]);
+    scenario.step("start last");
+    let now = scenario.waits_since("last").expect("a task");
+
+    let scans = |now| {
+        let mut shard = Shard::new(SlotId::all().collect());
+        shard.handle(now, Input::BecomeLeader { term: 2, seed: 7 }, &scenario.tables);
+        !shard.unseen.is_empty()
+    };
+    assert!(!scans(now));
+    assert!(scans(now - Duration::from_secs(60)));
+}
+
+#[test]
 fn a_change_of_leader_repeats_only_the_offers_to_its_queues() {
     let mut scenario = Scenario::new(Limits::default());
     run_each(&mut scenario, 20, &["start ID queue=ID"]);
@@ -652,7 +668,7 @@ fn rows_written_by_a_workflow() {
         take-activity order-1             0 rows,    0 bytes,  0 removed
         complete-activity order-1 charge ok  4 rows, 1218 bytes,  2 removed
         take order-1                      0 rows,    0 bytes,  0 removed
-        finish order-1 complete=done     19 rows, 3185 bytes, 11 removed
+        finish order-1 complete=done     20 rows, 3196 bytes, 11 removed
         delete order-1                    0 rows,    0 bytes, 24 removed
     "#]]
     .assert_eq(&table);

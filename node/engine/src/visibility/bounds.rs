@@ -345,3 +345,32 @@ fn a_sorted_page_reads_few_rows_or_is_rejected() {
         "'ORDER BY' would read more than 10 rows of a shard: narrow the query"
     );
 }
+
+#[test]
+fn a_list_by_two_fields_ends_if_its_filter_requires_the_first() {
+    let mut tables = MemoryTables::default();
+    for number in 0..100 {
+        let row = Row {
+            namespace_id: NAMESPACE.clone(),
+            run_id: number.to_string(),
+            status: 2,
+            close_time: Some(number + 1),
+            ..Row::default()
+        };
+        replace_row(&mut tables, SlotId::FIRST, None, Some(&row));
+    }
+
+    let query = "ExecutionDuration > 0 ORDER BY ExecutionDuration, RunId";
+    let filter =
+        Filter::parse_for(Purpose::List, ExecutionKind::Workflows, query, &BTreeMap::new(), None);
+    let filter = filter.unwrap();
+    let mut listed = 0;
+    let mut next = Some(Vec::new());
+    while let Some(after) = &next {
+        let search = Search { reads_max: 20, after, ..search(&filter, &[BlockId::FIRST]) };
+        let part = search.list(&tables, 3).unwrap();
+        listed += part.rows.len();
+        next = part.read_to;
+    }
+    assert_eq!(listed, 100);
+}

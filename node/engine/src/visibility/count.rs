@@ -79,7 +79,7 @@ impl Search<'_> {
             let (workflow_type, tally) = read?;
             for (has_division, status, runs) in tally.counts() {
                 let row = plan::row_of_class(&workflow_type, status);
-                if !has_division && self.filter.matches(&row) {
+                if (self.filter.all_divisions || !has_division) && self.filter.matches(&row) {
                     counts.add_runs(self.filter, &row, runs);
                 }
             }

@@ -101,6 +101,7 @@ impl Filter {
             )));
         }
 
+        let condition = condition.and_then(without_all_divisions);
         let group_by = resolver.group_by(&statement.group_by)?;
         let order_by = resolver.order_by(&statement.order_by)?;
         let mut filter =
@@ -183,6 +184,26 @@ struct Resolver<'a> {
     all_divisions: bool,
     /// All fields that the query mentions.
     fields: Vec<Field>,
+}
+
+/// Removes the conjunct [`ALL_DIVISIONS`](super::ALL_DIVISIONS). Every run matches it, and it would
+/// keep a count from using the tallies.
+fn without_all_divisions(mut condition: Condition) -> Option<Condition> {
+    let is_always_true = |condition: &Condition| {
+        let Condition::Or(operands) = condition else { return false };
+        [false, true].into_iter().all(|wanted| {
+            operands.iter().any(|it| {
+                matches!(it, Condition::Test(field, Test::IsNull { not })
+                    if *not == wanted && field.is_namespace_division())
+            })
+        })
+    };
+
+    if let Condition::And(operands) = &mut condition {
+        operands.retain(|it| !is_always_true(it));
+        return (!operands.is_empty()).then_some(condition);
+    }
+    (!is_always_true(&condition)).then_some(condition)
 }
 
 impl Resolver<'_> {

@@ -45,7 +45,7 @@ pub(super) struct Lookup<'a> {
     pub(super) field: &'a str,
     value_type: ValueType,
     /// A run has at most one value.
-    is_scalar: bool,
+    pub(super) is_scalar: bool,
     /// Empty if every entry in the spans matches.
     tests: Vec<&'a Test>,
     /// Disjoint, and in key order.

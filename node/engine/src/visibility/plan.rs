@@ -363,6 +363,12 @@ pub(super) fn within(conjuncts: &[&Condition]) -> Vec<SortKeys> {
             open &= !not;
             closed &= *not;
         }
+        // A run's tasks leave their queues when it closes.
+        if let Condition::Test(field, Test::ListHas { not: false, .. }) = conjunct
+            && matches!(&field.source, Source::Attribute(name) if name == QUEUED_TASK)
+        {
+            closed = false;
+        }
     }
 
     // An open run has no close time, so any bound on that excludes it.

@@ -629,6 +629,26 @@ fn a_keyword_is_found_whatever_type_its_payload_claims() {
 
 /// The newest 100 runs have one prefix, and the 300 before them another.
 #[test]
+fn a_count_of_all_divisions_reads_only_the_tallies() {
+    let mut tables = MemoryTables::default();
+    for number in 0..100 {
+        let key = Some(WorkflowKey::new(&NAMESPACE, &format!("order-{number}")).run("run"));
+        let mut row = Row::of(&Execution { key, ..Execution::default() }, Version::FIRST);
+        if number < 10 {
+            row.search_attributes.insert(super::NAMESPACE_DIVISION.to_owned(), Vec::new().into());
+        }
+        replace_row(&mut tables, SlotId::FIRST, None, Some(&row));
+    }
+
+    let query = format!("ExecutionStatus != 'Failed' AND ({})", super::ALL_DIVISIONS);
+    let filter = Filter::parse(&query, &attributes()).unwrap();
+    let counting = Counted { tables: &tables, reads: Default::default() };
+    let (counts, _) = search(&filter, &[BlockId::FIRST], &[], 1_000).count(&counting).unwrap();
+    assert_eq!(counts.total, 100);
+    assert!(counting.reads.get() < 10, "{} rows were read", counting.reads.get());
+}
+
+#[test]
 fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
     const PAGE_RUNS: usize = 5;
     let mut tables = MemoryTables::default();
@@ -653,6 +673,6 @@ fn a_page_by_a_common_prefix_does_not_read_all_its_matches() {
         }
         assert_eq!(found, Vec::from_iter(numbers.rev().map(id)));
         let reads = counting.reads.get();
-        assert!(reads < 25 * found.len() as u64, "{prefix}: {reads} rows were read");
+        assert!(reads < 20 * found.len() as u64, "{prefix}: {reads} rows were read");
     }
 }

@@ -110,7 +110,8 @@ impl Search<'_> {
 
         let is_single = self.filter.order_by.len() == 1;
         let mut top = TopK::new(self, limit);
-        let is_optional = order.field.value(&Row::default()).is_none();
+        let is_required = reader.plan.lookups().any(|it| it.field == all.field && it.is_scalar);
+        let is_optional = !is_required && order.field.value(&Row::default()).is_none();
         let mut read_to = is_optional.then(|| vec![MISSING_LAST]);
         for (rank, candidate) in merge(streams) {
             // No further row has a lesser key.

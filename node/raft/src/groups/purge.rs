@@ -50,7 +50,7 @@ struct Purger<'a> {
 }
 
 impl Purger<'_> {
-    /// Adds the voters whose entries it purges to `abandoned`, and keeps nothing for those in it.
+    /// Adds the voters that the log has outgrown to `abandoned`, and keeps nothing for those in it.
     async fn purge(&self, groups: &[Group], abandoned: &mut BTreeSet<NodeId>) {
         let Purger { store, transfers, .. } = self;
         let excess = store.log_excess();
@@ -72,8 +72,9 @@ impl Purger<'_> {
             let kept = kept.map(|kept| kept.max(store.erased_index(id)));
             let upto = kept.map_or(upto, |kept| upto.min(kept)).max(first);
             let upto = transfers.retained(group).map_or(upto, |retained| upto.min(retained));
-            abandoned
-                .extend(held.iter().filter(|(_, index)| *index < upto).map(|(voter, _)| voter));
+            // An erasure abandons no voter: a follower only assumes what the others lack.
+            let outgrown = held.iter().filter(|(_, index)| !keeps_log && *index < upto);
+            abandoned.extend(outgrown.map(|(voter, _)| voter));
 
             let triggered =
                 if upto > status.snapshot_index && status.applied_index > status.snapshot_index {

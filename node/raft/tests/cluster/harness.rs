@@ -128,6 +128,12 @@ impl Cluster {
             .block_on(async { tokio::time::timeout(TIMEOUT, future).await.expect("it completes") })
     }
 
+    /// Like [`run`](Self::run), for a future that waits for the threads of a store. Those do not
+    /// follow the simulated time, so it has no timeout.
+    pub(crate) fn run_unlimited<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
+    }
+
     pub(crate) fn run_for(&self, duration: Duration) {
         self.runtime.block_on(async { tokio::time::sleep(duration).await });
     }

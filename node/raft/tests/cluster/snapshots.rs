@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use everlog_common::random;
 use everlog_raft::groups::Target;
-use everlog_raft_store::disk::DataDisk as _;
+use everlog_raft_store::{Scope, disk::DataDisk as _};
 use everlog_types::id::NodeId;
 
 use crate::harness::Cluster;
@@ -81,7 +81,8 @@ fn a_follower_catches_up_by_snapshot() {
     assert_eq!(cluster.store(absent).metrics().snapshots_installed, 1);
 }
 
-/// The absence takes more than the log's limit, and the leader changes meanwhile.
+/// The absence takes more than the log's limit. Meanwhile the others erase the entries that the
+/// member has, and the leader changes.
 #[test]
 fn a_returning_member_gets_the_log_if_that_is_smaller_than_a_snapshot() {
     const ENTRY_BYTES: usize = 256 << 10;
@@ -103,7 +104,16 @@ fn a_returning_member_gets_the_log_if_that_is_smaller_than_a_snapshot() {
 
         let (leader, _) = cluster.leader(0);
         let absent = cluster.other(&[leader]);
+        let present = [leader, cluster.other(&[leader, absent])];
+        let erase = |id| cluster.run_unlimited(cluster.store(id).erase_tables(Scope::Marked));
+        let erased = present.map(|id| erase(id).expect("the tables are erased"));
+        cluster.converged(0);
         cluster.kill(absent);
+        cluster.run_for(Duration::from_secs(3));
+        for (id, erased) in present.into_iter().zip(erased) {
+            cluster.run_unlimited(cluster.store(id).erase_log(erased)).expect("the log is erased");
+        }
+
         write(&cluster, 24);
         cluster.run(cluster.group(leader, 0).transfer_leader(Target::Any)).expect("a transfer");
         cluster.run_for(Duration::from_secs(3));

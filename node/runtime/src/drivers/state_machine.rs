@@ -322,11 +322,18 @@ impl StateMachine {
             // On a copy, so that a record that fails halfway changes nothing.
             let mut cluster = (*known).clone();
             let applied = quarantine::catch_panic(|| {
-                codec::decode_body(frame).map(|record| cluster::rows::apply(&mut cluster, &record))
+                codec::decode_body(frame).map(|record| {
+                    let is_expiry = matches!(record, cluster::Record::BatchDeleted { .. });
+                    (cluster::rows::apply(&mut cluster, &record), is_expiry)
+                })
             });
             match applied {
-                Ok(rows) => {
+                Ok((rows, is_expiry)) => {
                     for (key, value) in rows {
+                        if value.is_none() && !is_expiry {
+                            let to = [&key[..], &[0]].concat();
+                            batch.erase(KeyRange { from: key.clone(), to });
+                        }
                         match value {
                             Some(value) => batch.put(key, Value::Bytes(value.into())),
                             None => batch.delete(key),

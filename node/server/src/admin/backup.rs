@@ -259,20 +259,20 @@ impl Cut {
             }
         }
 
-        let mut after = vec![0; header.ends.len()];
+        let mut base_ends = vec![None; header.ends.len()];
         match base.map(|base| check_base(base, &header, unmarked)) {
             Some(Ok(base)) => {
                 header.base = Some(base.name());
-                after = base.ends.iter().map(|end| end.sequence).collect();
+                base_ends = base.ends.iter().copied().map(Some).collect();
             }
             Some(Err(why)) => header.full_because = Some(why.to_string()),
             None => {}
         }
 
         let mut streams = BTreeMap::new();
-        for ((shard, node), after) in context.router.shards().zip(&pinned.nodes).zip(after) {
+        for ((shard, node), end) in context.router.shards().zip(&pinned.nodes).zip(base_ends) {
             let first_page = ReadBackupPage { id, shards: BTreeMap::new(), page: 0 };
-            streams.entry(*node).or_insert(first_page).shards.insert(shard, after);
+            streams.entry(*node).or_insert(first_page).shards.insert(shard, end);
         }
         Ok(Cut { header, pinned, streams: streams.into_iter().collect() })
     }

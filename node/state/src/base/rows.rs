@@ -78,6 +78,8 @@ pub enum Kind {
     Visibility = b'V',
     /// Runs by their next wake-up time.
     Wake = b'W',
+    /// A time after which no wake-up row of a block was written.
+    WakeWatermark = b'm',
     /// The tickets of semaphores.
     Semaphore = b'Y',
     /// Semaphores with waiters or unconfirmed grants.
@@ -299,7 +301,7 @@ pub fn split_time(key: &[u8]) -> Option<(Time, &[u8])> {
     Some((Time((u64::from_be_bytes(*time) ^ (1 << 63)) as i64), rest))
 }
 
-/// The time at which a wake-up row was written, from its value.
+/// The time at which a wake-up row was written, or that of a [`Kind::WakeWatermark`], from its value.
 pub fn wake_written(value: &[u8]) -> Time {
     Time(value.try_into().map_or(0, i64::from_be_bytes))
 }

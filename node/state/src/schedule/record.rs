@@ -75,6 +75,8 @@ pub enum ScheduleRecord {
     Purged,
     /// Follows the creation of a copy.
     Imported(Box<Past>),
+    /// Precedes an `Ended` that is not an expiry.
+    DeletionRequested,
 }
 
 /// The actions and counts of a schedule on another server.
@@ -236,6 +238,7 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
             state.closed_until = Some(*keep_until);
             state.wake = None;
         }
+        ScheduleRecord::DeletionRequested => state.is_deletion_requested = true,
         ScheduleRecord::Purged => state.purged = true,
         ScheduleRecord::Imported(past) => {
             let Past { update_time, counts, recent, running, last_result, last_failure } =

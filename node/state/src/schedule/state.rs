@@ -121,6 +121,10 @@ pub struct ScheduleState {
     pub closed_until: Option<Time>,
     /// The retention period is over, and the state is deleted.
     pub purged: bool,
+    /// It was deleted on request, so its rows are erased sooner than those of one that has expired.
+    #[serde(rename = "+is_deletion_requested", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub is_deletion_requested: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -238,6 +242,7 @@ impl ScheduleState {
             future: Vec::new(),
             closed_until: None,
             purged: false,
+            is_deletion_requested: false,
         }
     }
 

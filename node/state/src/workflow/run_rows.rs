@@ -1,11 +1,12 @@
 //! Storage layout of workflow runs: the rows that a change writes and deletes.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use everlog_types::{
-    id::NamespaceId,
+    id::{BlockId, NamespaceId},
     key::WorkflowKey,
     mutant::{self, Mutant},
+    time::Time,
 };
 
 use crate::{
@@ -102,7 +103,10 @@ fn write(
         if let Some(new) = new_wake
             && !mutant::is(Mutant::WakeRowMissing)
         {
-            rows.put_new(wake_key(new, run), wake_value(after));
+            // The value is the time of the run's latest activity, to detect a clock rollback.
+            let written = after.wall_time(after.latest);
+            rows.put_new(wake_key(new, run), written.0.to_be_bytes().to_vec());
+            raise_watermark(rows, run.workflow.slot().block(), written);
         }
     }
 
@@ -136,10 +140,16 @@ fn delete(rows: &mut impl Rows, before: Option<&Execution>, after: &Execution) {
     }
 }
 
-/// The value of a wake-up row: the wall-clock time of the run's latest activity, to detect a clock
-/// rollback.
-fn wake_value(execution: &Execution) -> Vec<u8> {
-    execution.wall_time(execution.latest).0.to_be_bytes().to_vec()
+/// Lets a new leader see without a scan that no wake-up row was written under a clock that was
+/// [ahead](rows::wake_written).
+fn raise_watermark(rows: &mut impl Rows, block: BlockId, written: Time) {
+    /// The watermark is raised this far, so that few changes have to write it.
+    const LEAD: Duration = Duration::from_secs(2);
+
+    let key = rows::kind_start(block, Kind::WakeWatermark);
+    if rows.get(&key).is_none_or(|watermark| rows::wake_written(&watermark) < written) {
+        rows.put(key, (written + LEAD).0.to_be_bytes().to_vec());
+    }
 }
 
 impl EntityKey for WorkflowKey {

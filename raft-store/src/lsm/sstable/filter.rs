@@ -84,6 +84,10 @@ impl Filter {
         self.words.is_empty()
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        size_of_val(&self.words[..])
+    }
+
     pub(super) fn may_have(&self, hash: KeyHash) -> bool {
         let line = self.line(hash);
         let Some(line) = self.words.get(line..line + LINE_WORDS) else { return true };

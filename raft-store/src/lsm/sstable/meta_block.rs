@@ -1,9 +1,15 @@
 //! The end of an SSTable: its meta block and its footer, each stored twice.
+//!
+//! A meta block may take hundreds of megabytes, so its encoding is streamed.
 
-use std::sync::{Arc, Mutex, atomic::AtomicBool};
+use std::{
+    io::{self, BufRead as _, BufReader, BufWriter, Read, Write},
+    sync::{Arc, Mutex, atomic::AtomicBool},
+};
 
 use bincode::Options as _;
 use bytes::Buf as _;
+use crc32c::{Crc32cReader, Crc32cWriter};
 use serde::{Deserialize, Serialize};
 
 use super::{Index, Properties, SsTable, damaged, filter::Filter};
@@ -17,6 +23,7 @@ const MAGIC: &[u8; 8] = b"EVERSST5";
 pub(super) const FOOTER_BYTES: usize = 8 + 4 + 4 + MAGIC.len();
 /// The zeros between two copies.
 pub(super) const GAP_BYTES: usize = 4 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 #[derive(Default, Serialize, Deserialize)]
 struct MetaBlock {
@@ -50,10 +57,8 @@ impl SsTable {
         let damaged = |what| damaged(&name, what);
 
         let bytes = file.bytes().map_err(failed)?;
-        let (meta_block, _) = read_meta_block(&name, &*file, bytes)?;
-        let decoded = decode(&meta_block);
-        let (meta_block, erased) =
-            decoded.map_err(|error| damaged(Corruption::MetaBlock(error)))?;
+        let (copy, _) = find_meta_block(&name, &*file, bytes)?;
+        let (meta_block, erased) = copy.decode(&name)?;
 
         let watermarks = meta_block
             .watermarks
@@ -116,62 +121,135 @@ impl SsTable {
             references: self.references.iter().map(|range| (range.start, range.end)).collect(),
         };
 
-        let encoded = encode(&meta_block, &self.properties.erased);
-        let encoded = encoded.map_err(|error| damaged(&self.name, Corruption::MetaBlock(error)))?;
-        let crc = crc32c::crc32c(&encoded);
-        let at = *meta_block.index.offsets.last().expect("a writer begins with the offset 0");
+        let written = write_end(&*self.file, &meta_block, &self.properties.erased);
         self.index = meta_block.index;
         self.filters = meta_block.filters;
-
-        let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
-        let footer = [&fields[..], &crc32c::crc32c(&fields).to_le_bytes(), MAGIC].concat();
-        let gap = [0; GAP_BYTES];
-        let end = [&encoded[..], &gap, &encoded, &footer, &gap, &footer].concat();
-
-        let failed = |error| Error::io(self.name.clone())(error);
-        self.bytes = at + end.len() as u64;
-        self.file.write_at(at, &end).map_err(failed)?;
-        self.file.set_bytes(self.bytes).map_err(failed)
+        self.bytes = written.map_err(Error::io(self.name.clone()))?;
+        Ok(())
     }
 }
 
-fn format() -> impl bincode::Options {
+fn format() -> impl bincode::Options + Copy {
     bincode::DefaultOptions::new().with_fixint_encoding()
 }
 
-fn encode(meta_block: &MetaBlock, erased: &Erased) -> bincode::Result<Vec<u8>> {
-    let mut encoded = format().serialize(meta_block)?;
-    if *erased != Erased::default() {
-        format().serialize_into(&mut encoded, erased)?;
+/// Writes all that follows the blocks, and returns the size of the file.
+fn write_end(file: &dyn DiskFile, meta_block: &MetaBlock, erased: &Erased) -> io::Result<u64> {
+    let at = *meta_block.index.offsets.last().expect("a writer begins with the offset 0");
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, FileCursor { file, at });
+    let gap = [0; GAP_BYTES];
+
+    let mut first = Crc32cWriter::new(&mut out);
+    encode(meta_block, erased, &mut first)?;
+    let crc = first.crc32c();
+    out.write_all(&gap)?;
+    encode(meta_block, erased, &mut out)?;
+
+    let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
+    let footer = [&fields[..], &crc32c::crc32c(&fields).to_le_bytes(), MAGIC].concat();
+    out.write_all(&[&footer[..], &gap, &footer].concat())?;
+
+    let end = out.into_inner()?.at;
+    file.set_bytes(end)?;
+    Ok(end)
+}
+
+fn encode(meta_block: &MetaBlock, erased: &Erased, out: &mut impl Write) -> io::Result<()> {
+    let mut encoded = format().serialize_into(&mut *out, meta_block);
+    if encoded.is_ok() && *erased != Erased::default() {
+        encoded = format().serialize_into(out, erased);
     }
-    Ok(encoded)
+    encoded.map_err(|error| match *error {
+        // The caller must recognize a full disk.
+        bincode::ErrorKind::Io(error) => error,
+        other => io::Error::other(other),
+    })
 }
 
-fn decode(encoded: &[u8]) -> bincode::Result<(MetaBlock, Erased)> {
-    let meta_block: MetaBlock = format().allow_trailing_bytes().deserialize(encoded)?;
-    let erased = match &encoded[format().serialized_size(&meta_block)? as usize..] {
-        [] => Erased::default(),
-        rest => format().deserialize(rest)?,
-    };
-    Ok((meta_block, erased))
+/// Reads or writes a file sequentially.
+struct FileCursor<'a> {
+    file: &'a dyn DiskFile,
+    at: u64,
 }
 
-/// Reads the meta block of a file. Also returns whether both copies of it and of the footer are
-/// intact.
-pub(super) fn read_meta_block(
-    name: &str,
-    file: &dyn DiskFile,
+impl Read for FileCursor<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.file.read_at(self.at, into).inspect(|bytes| self.at += *bytes as u64)
+    }
+}
+
+impl Write for FileCursor<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_at(self.at, bytes)?;
+        self.at += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// One of the two copies of a meta block.
+pub(super) struct MetaBlockCopy<'a> {
+    file: &'a dyn DiskFile,
+    at: u64,
     bytes: u64,
-) -> Result<(Vec<u8>, bool), Error> {
-    let read = |at: u64, bytes: u64| {
-        let mut content = vec![0; bytes as usize];
-        file.read_at(at, &mut content).map(|_| content).map_err(Error::io(name))
-    };
+    crc: u32,
+}
 
+impl MetaBlockCopy<'_> {
+    fn reader(&self) -> BufReader<Crc32cReader<io::Take<FileCursor<'_>>>> {
+        let content = FileCursor { file: self.file, at: self.at }.take(self.bytes);
+        BufReader::with_capacity(BUFFER_BYTES, Crc32cReader::new(content))
+    }
+
+    /// Reads the rest of the copy, and compares the checksum.
+    fn verify(
+        &self,
+        name: &str,
+        mut reader: BufReader<Crc32cReader<impl Read>>,
+    ) -> Result<(), Error> {
+        io::copy(&mut reader, &mut io::sink()).map_err(Error::io(name))?;
+        if reader.get_ref().crc32c() != self.crc {
+            return Err(damaged(name, Corruption::MetaBlockChecksum));
+        }
+        Ok(())
+    }
+
+    fn decode(&self, name: &str) -> Result<(MetaBlock, Erased), Error> {
+        let failed = |error: bincode::Error| match *error {
+            bincode::ErrorKind::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+                Error::io(name)(error)
+            }
+            _ => damaged(name, Corruption::MetaBlock(error)),
+        };
+
+        let format = format().with_limit(self.bytes);
+        let mut reader = self.reader();
+        let meta_block = format.deserialize_from(&mut reader).map_err(failed)?;
+        let mut erased = Erased::default();
+        if !reader.fill_buf().map_err(Error::io(name))?.is_empty() {
+            erased = format.deserialize_from(&mut reader).map_err(failed)?;
+        }
+
+        self.verify(name, reader)?;
+        Ok((meta_block, erased))
+    }
+}
+
+/// Finds an intact copy of the meta block of a file. Also returns whether both copies of it and of
+/// the footer are intact.
+pub(super) fn find_meta_block<'a>(
+    name: &str,
+    file: &'a dyn DiskFile,
+    bytes: u64,
+) -> Result<(MetaBlockCopy<'a>, bool), Error> {
     let footers_at = bytes.checked_sub((2 * FOOTER_BYTES + GAP_BYTES) as u64);
     let footers_at = footers_at.ok_or_else(|| damaged(name, Corruption::Truncated))?;
     let footers = [footers_at, bytes - FOOTER_BYTES as u64].map(|at| {
-        let footer = read(at, FOOTER_BYTES as u64)?;
+        let mut footer = [0; FOOTER_BYTES];
+        file.read_at(at, &mut footer).map_err(Error::io(name))?;
         parse_footer(&footer).ok_or_else(|| damaged(name, Corruption::Footer))
     });
     let has_both_footers = footers.iter().all(Result::is_ok);
@@ -182,11 +260,9 @@ pub(super) fn read_meta_block(
         footers_at.checked_sub(at).and_then(|bytes| bytes.checked_sub(GAP_BYTES as u64));
     let copy_bytes = both_bytes.ok_or_else(|| damaged(name, Corruption::MetaBlockOffset))? / 2;
     let [first, second] = [at, footers_at - copy_bytes].map(|at| {
-        let copy = read(at, copy_bytes)?;
-        if crc32c::crc32c(&copy) != crc {
-            return Err(damaged(name, Corruption::MetaBlockChecksum));
-        }
-        Ok(copy)
+        let copy = MetaBlockCopy { file, at, bytes: copy_bytes, crc };
+        let verified = copy.verify(name, copy.reader());
+        verified.map(|()| copy)
     });
 
     let is_intact = has_both_footers && first.is_ok() && second.is_ok();

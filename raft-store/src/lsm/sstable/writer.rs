@@ -17,6 +17,9 @@ use crate::{
     },
 };
 
+/// Blocks grow by at most this factor to keep the index small.
+const BLOCK_GROWTH_MAX: usize = 8;
+
 /// Writes a table into an empty file.
 pub(crate) struct Writer {
     name: String,
@@ -33,6 +36,9 @@ pub(crate) struct Writer {
     references: Addresses,
     /// See [`Options::is_filtered`](crate::Options::is_filtered).
     pub(crate) is_filtered: fn(&[u8]) -> bool,
+    /// The memory that the table may take: half for its filters, and half for its index.
+    pub(crate) meta_bytes_max: usize,
+    filter_bytes: usize,
     /// Whether the current filter partition has filtered keys.
     is_filtering: bool,
     hashes: Hashes,
@@ -58,6 +64,8 @@ impl Writer {
             partition_end: Vec::new(),
             references: Addresses::new(),
             is_filtered: |_| true,
+            meta_bytes_max: usize::MAX,
+            filter_bytes: 0,
             is_filtering: true,
             hashes: Hashes::default(),
             filter_from: 0,
@@ -100,7 +108,7 @@ impl Writer {
 
     fn put_encoded(&mut self, key: &[u8], tag: usize, fields: &[&[u8]]) -> Result<(), Error> {
         let bytes = key.len() + fields.iter().map(|field| field.len()).sum::<usize>();
-        let is_filtered = (self.is_filtered)(key);
+        let is_filtered = self.filter_bytes < self.meta_bytes_max / 2 && (self.is_filtered)(key);
         if is_filtered != self.is_filtering {
             self.end_block()?;
             self.end_filter();
@@ -142,13 +150,22 @@ impl Writer {
         self.tombstones += u64::from(tag == 0);
         key.clone_into(&mut self.last_key);
 
-        if self.block.len() >= BLOCK_BYTES {
+        if self.block.len() >= BLOCK_BYTES && self.block.len() >= self.block_bytes() {
             self.end_block()?;
         }
         if bytes >= HUGE_ROW_BYTES {
             self.index.begin_block(&[key, &[0]].concat());
         }
         Ok(())
+    }
+
+    /// The size at which a block ends. It doubles whenever half of the index's remaining memory is
+    /// used.
+    fn block_bytes(&self) -> usize {
+        let share = self.meta_bytes_max / 2;
+        let left = share.saturating_sub(self.index.bytes());
+        BLOCK_BYTES
+            * share.checked_div(left).map_or(BLOCK_GROWTH_MAX, |it| it.min(BLOCK_GROWTH_MAX))
     }
 
     /// Ends the last block of a partition, and covers the keys between that partition and `next`
@@ -182,7 +199,9 @@ impl Writer {
     /// Ends the filter partition, unless it has no row.
     fn end_filter(&mut self) {
         if self.hashes.len() > 0 || !self.is_filtering {
-            self.filters.push((self.filter_from as u32, self.hashes.take()));
+            let filter = self.hashes.take();
+            self.filter_bytes += filter.bytes();
+            self.filters.push((self.filter_from as u32, filter));
             self.filter_from = self.index.blocks();
         }
     }

@@ -39,8 +39,6 @@ service:
 backup:
   # The s3://, gs:// or az:// URL for scheduled backups. Empty: disabled.
   target: ""
-  # The source of the volume at /tmp, which must have space for a full backup. Empty: an emptyDir.
-  spoolVolume: {}
 
 monitoring:
   # A ServiceMonitor and a PrometheusRule, for the Prometheus Operator.

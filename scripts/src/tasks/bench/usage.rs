@@ -71,6 +71,11 @@ pub fn read_bytes(pid: u32) -> Result<u64> {
     counter(pid, "io", "rchar:")
 }
 
+/// Bytes that a process has written, whether or not they have reached the device.
+pub fn written_bytes(pid: u32) -> Result<u64> {
+    counter(pid, "io", "wchar:")
+}
+
 fn counter(pid: u32, file: &str, name: &str) -> Result<u64> {
     let text = fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let line =

@@ -1,7 +1,7 @@
 //! Backups, and the two ways to a new cluster: `everlog backup restore` and
 //! `everlog cluster recover`.
 
-use std::{io::Write as _, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use everlog_proto::cluster::BackupRequest;

@@ -39,6 +39,7 @@ const KINDS: [(&str, &[Kind]); 7] = [
         "wake",
         &[
             Kind::Wake,
+            Kind::WakeWatermark,
             Kind::PendingWork,
             Kind::ScheduleWake,
             Kind::StandaloneWake,

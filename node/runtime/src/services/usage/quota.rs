@@ -1,9 +1,15 @@
-//! Storage usage of a namespace, for its quota. Each measurement scans all its rows, but reads no
-//! history.
+//! Storage usage of a namespace, for its quota.
+//!
+//! An exact measurement scans all its rows, but reads no history. A large namespace is scanned only
+//! now and then. In between, the last scan is adjusted by the change of the usage counters.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
-use everlog_engine::derived::footprint;
+use everlog_engine::{derived::footprint, usage::Usage};
 use everlog_raft_store::{Tables, threads::spawn_blocking};
 use everlog_state::{
     base::{
@@ -16,14 +22,22 @@ use everlog_state::{
 };
 use everlog_types::id::{BlockId, NamespaceId, ShardId, SlotId};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::drivers::{
     barrier,
     context::NodeContext,
     rpc::{Handlers, rpcs},
+    scan::CountingReader,
 };
 
 const SHARD_TIMEOUT: Duration = Duration::from_secs(120);
+/// A namespace is large in a shard if its counters there exceed this.
+const LARGE_BYTES: u64 = 16 << 20;
+/// A large namespace is scanned again after this time, or once its counters have changed by one
+/// part in this many.
+const RESCAN_AFTER: Duration = Duration::from_hours(24);
+const RESCAN_DIVISOR: u64 = 8;
 /// The most rows that have the key of an entity: its state, its wake-up time, the pointer to its
 /// latest run, and a ticket of a semaphore. Only the first is scanned.
 const KEY_COPIES: usize = 4;
@@ -43,7 +57,35 @@ struct MeasureUsage {
 rpcs! { MeasureUsage => u64; }
 
 pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(context, measure);
+    let state = (context.clone(), Scans::default());
+    handlers.add(&state, async |(context, scans), request| measure(context, scans, request).await);
+}
+
+/// The last scan of each large namespace in each shard.
+#[derive(Clone, Default)]
+struct Scans(Arc<Mutex<BTreeMap<(ShardId, NamespaceId), Scan>>>);
+
+impl Scans {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(ShardId, NamespaceId), Scan>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Scan {
+    at: Instant,
+    bytes: u64,
+    /// The sum of the usage counters at that time.
+    counted_bytes: u64,
+}
+
+impl Scan {
+    /// The current size, or `None` if it takes another scan to know it.
+    fn adjusted(self, now: Instant, counted_bytes: u64) -> Option<u64> {
+        let change = counted_bytes.abs_diff(self.counted_bytes);
+        let is_valid = now - self.at < RESCAN_AFTER && change < self.counted_bytes / RESCAN_DIVISOR;
+        is_valid.then(|| (self.bytes + counted_bytes).saturating_sub(self.counted_bytes))
+    }
 }
 
 /// The size of a namespace's rows and cluster metadata, for one replica and before compression.
@@ -61,12 +103,31 @@ pub async fn stored_bytes(
 
 async fn measure(
     context: NodeContext,
+    scans: Scans,
     MeasureUsage { shard, namespace_id }: MeasureUsage,
 ) -> Result<u64, Reject> {
     barrier::read_index(&context, shard).await?;
+    let now = Instant::now();
     let sum = spawn_blocking(move || {
-        let scanner = Scanner { tables: &context.tables, namespace_id: &namespace_id };
-        context.slots().blocks(shard).map(|block| scanner.block_bytes(block)).sum()
+        let blocks: Vec<BlockId> = context.slots().blocks(shard).collect();
+        let reader = CountingReader::new(&context.tables);
+        let counted_bytes =
+            Usage::read(&reader, &blocks, Some(&[namespace_id.to_string()])).total_bytes();
+
+        let key = (shard, namespace_id);
+        let last = scans.lock().get(&key).copied();
+        if let Some(bytes) = last.and_then(|scan| scan.adjusted(now, counted_bytes)) {
+            return bytes;
+        }
+
+        let scanner = Scanner { tables: &context.tables, namespace_id: &key.1 };
+        let bytes = blocks.iter().map(|block| scanner.block_bytes(*block)).sum();
+        let mut scans = scans.lock();
+        scans.retain(|other, scan| *other != key && now - scan.at < RESCAN_AFTER);
+        if counted_bytes > LARGE_BYTES {
+            scans.insert(key, Scan { at: now, bytes, counted_bytes });
+        }
+        bytes
     });
     sum.await.map_err(|error| Reject::Internal(error.to_string()))
 }
@@ -141,5 +202,19 @@ impl Scanner<'_> {
                 .sum::<u64>();
         }
         bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scan_follows_the_counters_until_they_have_changed_much() {
+        let now = Instant::now();
+        let scan = Scan { at: now, bytes: 1_000, counted_bytes: 800 };
+        let adjusted = [700, 750, 899, 900].map(|counted| scan.adjusted(now, counted));
+        assert_eq!(adjusted, [None, Some(950), Some(1_099), None]);
+        assert_eq!(scan.adjusted(now + RESCAN_AFTER, 800), None);
     }
 }

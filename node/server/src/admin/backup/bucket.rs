@@ -18,8 +18,8 @@ const VARIABLES: [&str; 3] = ["AWS_", "GOOGLE_", "AZURE_"];
 const PIECE_BYTES: u64 = 8 << 20;
 /// The first ranged read is small, because most callers need only the header.
 const FIRST_PIECE_BYTES: u64 = 32 << 10;
-/// S3 allows 10,000 parts.
-const PARTS_MAX: u64 = 9_000;
+/// S3 allows 10,000 parts, so an object may be two and a half times as large as expected.
+const PARTS_EXPECTED: u64 = 4_000;
 
 pub(super) struct Bucket {
     store: Arc<dyn ObjectStore>,
@@ -52,8 +52,11 @@ impl Bucket {
             .collect())
     }
 
-    pub(super) fn put(&self, name: &str, bytes: u64, file: impl Read) -> Result<()> {
-        Handle::current().block_on(upload(&self.store, self.key(name), bytes, file))
+    /// Begins to write an object of roughly this size. It holds three parts in memory.
+    pub(super) fn upload(&self, name: &str, expected_bytes: u64) -> Upload {
+        let part_bytes = PIECE_BYTES.max(expected_bytes / PARTS_EXPECTED) as usize;
+        let object = BufWriter::with_capacity(self.store.clone(), self.key(name), part_bytes);
+        Upload { object: Some(object.with_max_concurrency(2)), error: None }
     }
 
     pub(super) fn get(&self, name: &str) -> Result<(Box<dyn Read>, u64)> {
@@ -72,29 +75,53 @@ impl Bucket {
     }
 }
 
-async fn upload(
-    store: &Arc<dyn ObjectStore>,
-    key: Key,
-    bytes: u64,
-    mut file: impl Read,
-) -> Result<()> {
-    let part = PIECE_BYTES.max(bytes / PARTS_MAX) as usize;
-    let mut object = BufWriter::with_capacity(store.clone(), key, part).with_max_concurrency(2);
-    let mut piece = vec![0; PIECE_BYTES as usize];
-    let copy = async {
-        // Reading may block this thread: the parts are uploaded by tasks of their own.
-        while let length @ 1.. = file.read(&mut piece)? {
-            object.write_all(&piece[..length]).await?;
-        }
-        io::Result::Ok(())
-    };
+/// An object that is being written. It is discarded unless it is [finished](Self::finish).
+pub(super) struct Upload {
+    object: Option<BufWriter>,
+    error: Option<io::Error>,
+}
 
-    if let Err(error) = copy.await {
-        // The error of the upload is more useful than an error of the abort.
-        let _ = object.abort().await;
-        return Err(error.into());
+impl Upload {
+    /// Returns a reader that appends all that it reads to the object.
+    pub(super) fn tee(&mut self, from: impl Read) -> impl Read {
+        Tee { from, upload: self }
     }
-    Ok(object.shutdown().await?)
+
+    /// Returns the error of the object store that has ended a [`tee`](Self::tee).
+    pub(super) fn check(&mut self) -> io::Result<()> {
+        self.error.take().map_or(Ok(()), Err)
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        let mut object = self.object.take().expect("only this and the drop take the object");
+        Handle::current().block_on(object.shutdown())
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if let Some(mut object) = self.object.take() {
+            // The error that has ended the upload is more useful than one of the abort.
+            let _ = Handle::current().block_on(object.abort());
+        }
+    }
+}
+
+struct Tee<'a, R> {
+    from: R,
+    upload: &'a mut Upload,
+}
+
+impl<R: Read> Read for Tee<'_, R> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.from.read(into)?;
+        let object = self.upload.object.as_mut().expect("the upload is not finished");
+        if let Err(error) = Handle::current().block_on(object.write_all(&into[..bytes])) {
+            self.upload.error = Some(error);
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        Ok(bytes)
+    }
 }
 
 /// Reads an object by ranged requests: a single request for a large object would time out.

@@ -16,7 +16,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use everlog_raft::data_dir::FORMAT_VERSION;
-use everlog_raft_store::{ChunkReader, Verifier};
+use everlog_raft_store::{BackupEnd, ChunkReader, Verifier};
 use everlog_state::base::backup_mark::BackupMark;
 use everlog_types::{feature_level::FEATURE_LEVEL, time::Time};
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ pub struct Header {
     /// The time of the cut.
     pub time: Time,
     /// By shard.
-    pub ends: Vec<End>,
+    pub ends: Vec<BackupEnd>,
     /// The name of the base backup, if this one is incremental.
     pub base: Option<String>,
     /// Why this backup is full, although an incremental one was wanted.
@@ -49,13 +49,6 @@ pub struct Header {
     pub id: u64,
     /// An estimate of the size of a full backup at this time.
     pub stored_bytes: u64,
-}
-
-/// The last log entry and the last sequence number of a shard that a backup includes.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct End {
-    pub index: u64,
-    pub sequence: u64,
 }
 
 /// The start of an incremental backup.
@@ -210,7 +203,7 @@ mod tests {
             release: "1.2.3".into(),
             cluster_id: "id".into(),
             feature_level: 1,
-            ends: vec![End { index: 3, sequence: 9 }],
+            ends: vec![BackupEnd { index: 3, sequence: 9 }],
             base: None,
             full_because: None,
             id: 4,

@@ -104,7 +104,8 @@ fn create_backup(backups: &Backups, target: &mut Target, is_forced: bool) -> Res
 
     let base = target.base(newest, config.increments_max);
     let (cut, _guard) = block_on(Cut::find(backups, Some(&base)))?;
-    let header = target.save(|file| Ok(cut.write(file, &target.encryption)?))?.header;
+    let encryption = &target.encryption;
+    let header = target.save(|file| Ok(cut.write(file, encryption)?))?.header;
     tracing::info!(name = header.name(), base = header.base, "backup completed");
     backups.set_newest(Some(&header));
     backups.status().error = None;

@@ -11,7 +11,7 @@ use std::{
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use everlog_raft_store::{
-    Export, View,
+    BackupEnd, Export, View,
     threads::{block_on, spawn_blocking},
 };
 use everlog_runtime::drivers::{
@@ -27,7 +27,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{CHUNKS_AHEAD, READER_TIMEOUT, file::End};
+use super::{CHUNKS_AHEAD, READER_TIMEOUT};
 
 /// A page ends with the chunk that exceeds this size, or after this time: an increment may scan for
 /// long between two.
@@ -58,7 +58,7 @@ pub(super) struct PinnedShards {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct PinnedShard {
-    pub end: End,
+    pub end: BackupEnd,
     /// Whether the shard has the mark of the earlier backup.
     pub continues_base: bool,
     pub stored_bytes: u64,
@@ -78,8 +78,8 @@ pub(super) struct MarkBackup {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ReadBackupPage {
     pub id: u64,
-    /// The shards, each with the last sequence number that the base has, or 0.
-    pub shards: BTreeMap<ShardId, u64>,
+    /// The shards, each with its end in the base of an incremental backup.
+    pub shards: BTreeMap<ShardId, Option<BackupEnd>>,
     pub page: u64,
 }
 
@@ -161,7 +161,7 @@ fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> 
 
         let slot = context.slots().of(shard).first().copied().unwrap_or_default();
         let pinned = PinnedShard {
-            end: End { index, sequence: view.sequence(shard.group()) },
+            end: BackupEnd { index, sequence: view.sequence(shard.group()) },
             continues_base: base.is_some_and(|mark| context.tables.get(&mark.key(slot)).is_some()),
             stored_bytes: context.tables.estimated_bytes(&context.slots().ranges(shard)),
         };
@@ -204,11 +204,15 @@ async fn read(context: &NodeContext, pins: &Pins, request: ReadBackupPage) -> an
 }
 
 impl Stream {
-    fn start(context: &NodeContext, view: &View, shards: &BTreeMap<ShardId, u64>) -> Stream {
-        let export = |(&shard, &after): (&ShardId, &u64)| Export {
+    fn start(
+        context: &NodeContext,
+        view: &View,
+        shards: &BTreeMap<ShardId, Option<BackupEnd>>,
+    ) -> Stream {
+        let export = |(&shard, &base): (&ShardId, &Option<BackupEnd>)| Export {
             group: shard.group(),
             ranges: context.slots().ranges(shard),
-            after,
+            base,
         };
         let exports: Vec<Export> = shards.iter().map(export).collect();
 

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io::{self, Read},
+    io::{self, Read, Seek as _, Write},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -21,7 +21,7 @@ use everlog_common::encryption::Encryption;
 use everlog_raft_store::{Inventory, Verifier};
 
 #[cfg(feature = "object-store")]
-use super::bucket::Bucket;
+use super::bucket::{Bucket, Upload};
 
 /// A chain ends once it is this many times larger than the stored data, unless it is small. That
 /// limits the time of a restore and the size of the target, and adds at most half to the bytes that
@@ -112,77 +112,115 @@ impl Target {
     }
 
     /// Stores the backup that `write` produces, after verifying it. Only the owner can read the
-    /// file.
-    pub fn save(&self, write: impl FnOnce(&mut File) -> Result<()>) -> Result<Summary> {
-        let fill = |file: &mut File| {
-            write(file)?;
-
-            io::Seek::rewind(file)?;
-            let has_expected_key = sealed::is_wrapped_by(&mut *file, &self.encryption.keys()?)?;
-            ensure!(
-                has_expected_key,
-                "the node's master keys do not match those of --key-file or --key-command"
-            );
-
-            let file = self.reread("verifying", file)?;
-            let file =
-                sealed::reader(file, &self.encryption).context("cannot verify the backup")?;
-            let mut verifier = Verifier::default();
-            let summary = file::verify(file, &mut verifier)?;
-            if summary.header.base.is_none() {
-                verifier.finish(0..summary.header.ends.len() as u64)?;
-            }
-            Ok(summary)
-        };
-
+    /// file. `write` may run on another thread.
+    pub fn save(&self, write: impl FnOnce(&mut dyn Write) -> Result<()> + Send) -> Result<Summary> {
         match &self.medium {
-            Medium::Directory(dir) => {
-                fs::create_dir_all(dir)
-                    .with_context(|| format!("cannot create the directory {}", dir.display()))?;
-                for (name, metadata) in files(dir, PARTIAL)? {
-                    if metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
-                        self.remove_file(&name)?;
-                    }
-                }
-
-                let mut partial =
-                    tempfile::Builder::new().prefix(PREFIX).suffix(PARTIAL).tempfile_in(dir)?;
-                let summary = fill(partial.as_file_mut())?;
-                partial.as_file().sync_all()?;
-                if let Some(note) = loss_note(&summary) {
-                    File::create(dir.join(note))?;
-                }
-                partial.persist(dir.join(summary.header.name()))?;
-                File::open(dir)?.sync_all()?;
-                Ok(summary)
-            }
+            Medium::Directory(dir) => self.save_file(dir, write),
             #[cfg(feature = "object-store")]
-            Medium::Bucket(bucket) => {
-                let mut spool = tempfile::tempfile().with_context(|| {
-                    let dir = std::env::temp_dir();
-                    format!(
-                        "cannot create a file in {}; set TMPDIR to a directory with space for a backup",
-                        dir.display()
-                    )
-                })?;
-
-                let summary = fill(&mut spool)?;
-                if let Some(note) = loss_note(&summary) {
-                    bucket.put(&note, 0, io::empty())?;
-                }
-                bucket.put(
-                    &summary.header.name(),
-                    spool.metadata()?.len(),
-                    self.reread("uploading", &spool)?,
-                )?;
-                Ok(summary)
-            }
+            Medium::Bucket(bucket) => self.save_object(bucket, write),
         }
     }
 
-    fn reread<'a>(&self, verb: &str, mut file: &'a File) -> Result<Counted<&'a File>> {
-        io::Seek::rewind(&mut file)?;
-        Ok(Counted(file, (self.progress)(format!("{verb} the backup"), file.metadata()?.len())))
+    fn save_file(
+        &self,
+        dir: &Path,
+        write: impl FnOnce(&mut dyn Write) -> Result<()>,
+    ) -> Result<Summary> {
+        fs::create_dir_all(dir)
+            .with_context(|| format!("cannot create the directory {}", dir.display()))?;
+        for (name, metadata) in files(dir, PARTIAL)? {
+            if metadata.modified()?.elapsed().is_ok_and(|age| age > ABANDONED_AFTER) {
+                self.remove_file(&name)?;
+            }
+        }
+
+        let mut partial =
+            tempfile::Builder::new().prefix(PREFIX).suffix(PARTIAL).tempfile_in(dir)?;
+        let file = partial.as_file_mut();
+        write(file)?;
+
+        file.rewind()?;
+        self.check_key(&mut *file)?;
+        file.rewind()?;
+        let progress = (self.progress)("verifying the backup".into(), file.metadata()?.len());
+        let summary = self.verify_new(Counted(&mut *file, progress))?;
+
+        file.sync_all()?;
+        if let Some(note) = loss_note(&summary) {
+            File::create(dir.join(note))?;
+        }
+        partial.persist(dir.join(summary.header.name()))?;
+        File::open(dir)?.sync_all()?;
+        Ok(summary)
+    }
+
+    /// Verifies and uploads a backup while it is written. The object appears once all is done.
+    #[cfg(feature = "object-store")]
+    fn save_object(
+        &self,
+        bucket: &Bucket,
+        write: impl FnOnce(&mut dyn Write) -> Result<()> + Send,
+    ) -> Result<Summary> {
+        let (mut from, mut to) = io::pipe()?;
+        let runtime = tokio::runtime::Handle::current();
+        let (upload, summary) = std::thread::scope(|scope| {
+            let writing = scope.spawn(move || {
+                let _entered = runtime.enter();
+                write(&mut to)
+            });
+            let uploaded = self.upload(bucket, &mut from);
+
+            // If the pipe has ended, the writer's error is the cause. Otherwise it is an effect.
+            let has_ended = matches!(from.read(&mut [0]), Ok(0));
+            drop(from);
+            let written = writing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            if has_ended {
+                written?;
+            }
+            uploaded
+        })?;
+
+        if let Some(note) = loss_note(&summary) {
+            bucket.upload(&note, 0).finish()?;
+        }
+        upload.finish()?;
+        Ok(summary)
+    }
+
+    #[cfg(feature = "object-store")]
+    fn upload(&self, bucket: &Bucket, mut from: impl Read) -> Result<(Upload, Summary)> {
+        /// More than any header takes.
+        const HEAD_BYTES: u64 = 1 << 20;
+
+        let mut head = Vec::new();
+        from.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
+        self.check_key(&head[..])?;
+        let (header, _) = Reader::new(sealed::reader(&head[..], &self.encryption)?)?;
+
+        let mut upload = bucket.upload(&header.name(), header.stored_bytes);
+        let verified = self.verify_new(upload.tee(head.chain(from)));
+        // The verifier would take a failed upload for damage.
+        upload.check().context("cannot upload the backup")?;
+        Ok((upload, verified?))
+    }
+
+    fn check_key(&self, stored: impl Read) -> Result<()> {
+        ensure!(
+            sealed::is_wrapped_by(stored, &self.encryption.keys()?)?,
+            "the node's master keys do not match those of --key-file or --key-command"
+        );
+        Ok(())
+    }
+
+    /// Verifies a backup without its base.
+    fn verify_new(&self, stored: impl Read) -> Result<Summary> {
+        let file = sealed::reader(stored, &self.encryption).context("cannot verify the backup")?;
+        let mut verifier = Verifier::default();
+        let summary = file::verify(file, &mut verifier)?;
+        if summary.header.base.is_none() {
+            verifier.finish(0..summary.header.ends.len() as u64)?;
+        }
+        Ok(summary)
     }
 
     /// Lists the file names of all backups, with their sizes in bytes.

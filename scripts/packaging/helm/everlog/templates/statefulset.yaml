@@ -100,7 +100,7 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /var/lib/everlog }
-            - { name: spool, mountPath: /tmp }
+            - { name: tmp, mountPath: /tmp }
             - { name: config, mountPath: /etc/everlog, readOnly: true }
             - { name: api-tls, mountPath: /etc/everlog-tls/api, readOnly: true }
             - { name: peer-tls, mountPath: /etc/everlog-tls/peer, readOnly: true }
@@ -108,8 +108,8 @@ spec:
             - {{ toJson . }}
             {{- end }}
       volumes:
-        - name: spool
-          {{- .Values.backup.spoolVolume | default (dict "emptyDir" dict) | toYaml | nindent 10 }}
+        - name: tmp
+          emptyDir: {}
         - name: config
           configMap: { name: {{ $name }}, defaultMode: 0555 }
         - name: api-tls

@@ -114,6 +114,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
             if is_history_or_current(key) || key[2] == Kind::Semaphore as u8 {
                 continue;
             }
+            if key[2] == Kind::WakeWatermark as u8 {
+                continue;
+            }
+            if key[2] == Kind::Wake as u8 && !is_below_watermark(&log.reference, key, value) {
+                return wrong(key, "was written after the watermark of its block");
+            }
             match expected.remove(key) {
                 Some(Some(expected)) if expected != *value => {
                     return wrong(key, "has another value");
@@ -127,6 +133,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         }
     }
     Ok(())
+}
+
+fn is_below_watermark(tables: &MemoryTables, key: &[u8], value: &[u8]) -> bool {
+    let Some((_, run)) = rows::parse_wake(key) else { return false };
+    let watermark = rows::kind_start(run.workflow.slot().block(), Kind::WakeWatermark);
+    let watermark = tables.rows().get(&watermark).map(|it| rows::wake_written(it));
+    watermark >= Some(rows::wake_written(value))
 }
 
 fn derive<S: Source>(tables: &mut MemoryTables, state: &S) {
