@@ -129,6 +129,11 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The scheduled backup is overdue. Check the log of the leader of shard 0."
+      - alert: EverlogArchivalDelayed
+        expr: max by (namespace) (everlog_archival_delay_seconds) > 900
+        labels: { severity: warning }
+        annotations:
+          summary: "Closed workflows of namespace {{ $labels.namespace }} are not being archived, so they do not expire. The nodes' logs have the error."
       - alert: EverlogCallsFailing
         expr: sum(rate(service_errors[5m])) / sum(rate(service_requests{service_name="frontend"}[5m])) > 0.05
         for: 5m
@@ -148,6 +153,18 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.name }} in namespace {{ $labels.namespace }} keeps failing for {{ $value }} workflows. `everlog problems` shows the error."
+      - alert: EverlogWorkflowsFailed
+        expr: sum by (namespace, name) (everlog_problems{cause="WORKFLOW_FAILED"}) >= 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} workflows of type {{ $labels.name }} in namespace {{ $labels.namespace }} have failed or timed out within an hour. `everlog problems` shows the errors."
+      - alert: EverlogScheduleFailing
+        expr: sum by (namespace) (everlog_problems{cause="SCHEDULE_FAILING"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The workflows of a schedule in namespace {{ $labels.namespace }} all fail. `everlog problems` names it, and shows the error."
       - alert: EverlogQueueWithoutWorkers
         expr: sum by (namespace_name, taskqueue_name) (everlog_backlog_without_workers) > 0
         for: 5m

@@ -1295,6 +1295,9 @@ pub struct SourceRevision {
     pub history_length: i64,
     #[prost(int64, tag = "2")]
     pub state_transitions: i64,
+    /// The attempts of its pending activities that have failed or timed out.
+    #[prost(int64, tag = "3")]
+    pub failed_attempts: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImportedSchedule {
@@ -1329,7 +1332,7 @@ pub struct ImportedEntity {
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub run_id: ::prost::alloc::string::String,
-    /// In a list: whether the run is open, and then its revision if it is a copy.
+    /// In a list: whether the run is open, and its revision if it is a copy and open, or the namespace is active.
     #[prost(bool, tag = "4")]
     pub is_open: bool,
     #[prost(message, optional, tag = "5")]

@@ -696,6 +696,14 @@ pub struct Wait {
     pub skipped_actions: u64,
     #[prost(uint64, tag = "20")]
     pub buffered_actions: u64,
+    #[prost(message, optional, tag = "21")]
+    pub heartbeat_time: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(string, tag = "22")]
+    pub heartbeat_details: ::prost::alloc::string::String,
+    #[prost(string, tag = "23")]
+    pub handler_namespace: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "24")]
+    pub caught_failure: ::core::option::Option<CaughtFailure>,
 }
 impl ::prost::Name for Wait {
     const NAME: &'static str = "Wait";
@@ -705,6 +713,27 @@ impl ::prost::Name for Wait {
     }
     fn type_url() -> ::prost::alloc::string::String {
         "/everlog.inspect.v1.Wait".into()
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CaughtFailure {
+    #[prost(string, tag = "1")]
+    pub activity_type: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub error: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub time: ::core::option::Option<::prost_types::Timestamp>,
+    #[prost(uint32, tag = "4")]
+    pub count: u32,
+}
+impl ::prost::Name for CaughtFailure {
+    const NAME: &'static str = "CaughtFailure";
+    const PACKAGE: &'static str = "everlog.inspect.v1";
+    fn full_name() -> ::prost::alloc::string::String {
+        "everlog.inspect.v1.CaughtFailure".into()
+    }
+    fn type_url() -> ::prost::alloc::string::String {
+        "/everlog.inspect.v1.CaughtFailure".into()
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1035,6 +1064,8 @@ pub enum Cause {
     CancellationPending = 17,
     UpdateUnfinished = 18,
     ScheduleBlocked = 19,
+    WorkflowFailed = 31,
+    ScheduleFailing = 32,
     WorkflowTaskRunning = 20,
     ActivityRunning = 21,
     ActivityDelayed = 22,
@@ -1074,6 +1105,8 @@ impl Cause {
             Self::CancellationPending => "CAUSE_CANCELLATION_PENDING",
             Self::UpdateUnfinished => "CAUSE_UPDATE_UNFINISHED",
             Self::ScheduleBlocked => "CAUSE_SCHEDULE_BLOCKED",
+            Self::WorkflowFailed => "CAUSE_WORKFLOW_FAILED",
+            Self::ScheduleFailing => "CAUSE_SCHEDULE_FAILING",
             Self::WorkflowTaskRunning => "CAUSE_WORKFLOW_TASK_RUNNING",
             Self::ActivityRunning => "CAUSE_ACTIVITY_RUNNING",
             Self::ActivityDelayed => "CAUSE_ACTIVITY_DELAYED",
@@ -1110,6 +1143,8 @@ impl Cause {
             "CAUSE_CANCELLATION_PENDING" => Some(Self::CancellationPending),
             "CAUSE_UPDATE_UNFINISHED" => Some(Self::UpdateUnfinished),
             "CAUSE_SCHEDULE_BLOCKED" => Some(Self::ScheduleBlocked),
+            "CAUSE_WORKFLOW_FAILED" => Some(Self::WorkflowFailed),
+            "CAUSE_SCHEDULE_FAILING" => Some(Self::ScheduleFailing),
             "CAUSE_WORKFLOW_TASK_RUNNING" => Some(Self::WorkflowTaskRunning),
             "CAUSE_ACTIVITY_RUNNING" => Some(Self::ActivityRunning),
             "CAUSE_ACTIVITY_DELAYED" => Some(Self::ActivityDelayed),

@@ -114,11 +114,41 @@ def test_migration(terminal, guide, dev):
         assert "is in standby" in terminal.run(copy)
         terminal.run(take("--discard") + copy)
         assert "is active" in terminal.run(take("--cutover"))
+        terminal.run(take("--verify"))
         export, load = take("everlog export").splitlines()
     terminal.run(export)
     terminal.run("kill %1; wait %1; everlog dev --namespace orders &", until=READY)
     terminal.run(load)
     assert "order-1" in terminal.run("temporal workflow list -n orders")
+
+
+def test_archival(terminal, guide, dev):
+    terminal.run("mkdir archive; everlog config set system.namespaceMinRetentionLocal 1s")
+    terminal.run("everlog config set history.archivalProcessorArchiveDelay 1s")
+    prefix = "s3://company-archive/everlog"
+    with guide("archival") as take:
+        terminal.run(take("allowedPrefixes", {prefix: "file://'$PWD'/archive"}))
+        terminal.run(take("namespace update", {prefix: "file://$PWD/archive"}))
+        terminal.run(take("failedWorkflows"))
+        find, show = take("--archived", {"RUN_ID": "$run"}).splitlines()
+
+    terminal.run("temporal operator namespace update -n orders --retention 1s")
+    terminal.run(f"{START} late -n orders --run-timeout 1s")
+    terminal.poll("temporal workflow list -n orders", until="TimedOut")
+    terminal.run(f"run=$({START} order-1042 -n orders | awk '$1 == \"RunId\" {{print $2}}')")
+    terminal.run("temporal workflow terminate -n orders -w order-1042")
+    terminal.poll("! temporal workflow describe -n orders -w order-1042")
+    assert "Terminated" in terminal.run(find)
+    assert "WorkflowExecutionTerminated" in terminal.run(show)
+    assert "late" in terminal.run("temporal workflow list -n orders")
+
+
+def test_agents(terminal, guide, dev):
+    with guide("agents") as take:
+        terminal.run(take("pauseAtLimit", {"chat": "orders"}))
+    terminal.run(f"everlog config set limit.historyCount.error 3 -n orders; {START} long -n orders")
+    terminal.run("for _ in 1 2; do temporal workflow signal -n orders -w long --name grow; done")
+    terminal.poll("everlog problems", until="long")
 
 
 def test_nexus(terminal, guide):

@@ -17,7 +17,9 @@
 //! | [`Workers`]    | worker heartbeats and shutdown                             |
 //! | [`Visibility`] | lists and counts across all shards                         |
 //! | [`EventLog`]   | the event log of a namespace                               |
+//! | [`Archive`]    | archived runs; implemented by `everlog-server`             |
 
+mod archive;
 mod load;
 mod matching;
 mod metadata;
@@ -41,6 +43,7 @@ use tonic::Status;
 use crate::status;
 
 pub use self::{
+    archive::{Archive, ArchivedPage},
     load::Load,
     matching::{Matching, NexusTaskOutcome, Poll},
     metadata::{ClusterInfo, DEFAULT_NAMESPACE, Metadata, namespace_state},

@@ -3,6 +3,7 @@
 //! Validation runs in Temporal's order and uses Temporal's error texts.
 
 pub mod addresses;
+pub mod archival;
 pub mod dynamic_config;
 pub(crate) mod ids;
 pub mod nesting;

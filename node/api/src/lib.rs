@@ -44,7 +44,7 @@ pub use self::system_endpoint::SystemEndpoint;
 use self::{
     admission::{Admission, quota::Quotas},
     auth::Authenticator,
-    backend::Backend,
+    backend::{Archive, Backend},
     checks::{addresses::UrlChecker, dynamic_config::DynamicConfig},
     grpc::service::{EventApi, InspectApi, OperatorApi, TestApi, WorkflowApi},
     shared::{Observer, Shared},
@@ -61,6 +61,7 @@ impl Frontend {
         backend: Backend,
         authenticator: Option<Authenticator>,
         url_checker: Option<Box<dyn UrlChecker>>,
+        archive: Option<Arc<dyn Archive>>,
         dynamic: Arc<DynamicConfig>,
         quotas: Arc<Quotas>,
         observer: Arc<dyn Observer>,
@@ -73,6 +74,7 @@ impl Frontend {
                 observer,
                 authenticator,
                 url_checker,
+                archive,
             }),
         }
     }

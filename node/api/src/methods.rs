@@ -4,6 +4,7 @@
 pub(crate) mod activity;
 pub(crate) mod activity_execution;
 pub(crate) mod activity_operations;
+pub(crate) mod archival;
 pub(crate) mod batch;
 pub(crate) mod callbacks;
 pub(crate) mod deployment;

@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::{
     admission::Admission,
     auth::{Authenticator, Caller, Requirement, signature::Signer},
-    backend::{Backend, CallError, DEFAULT_NAMESPACE},
+    backend::{Archive, Backend, CallError, DEFAULT_NAMESPACE},
     checks::{
         addresses::{NO_HTTP, UrlChecker},
         dynamic_config::{ApiLimits, DynamicConfig},
@@ -58,6 +58,7 @@ pub struct Shared {
     pub admission: Admission,
     pub authenticator: Option<Authenticator>,
     pub(crate) url_checker: Option<Box<dyn UrlChecker>>,
+    pub(crate) archive: Option<Arc<dyn Archive>>,
 }
 
 impl Shared {

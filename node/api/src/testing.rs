@@ -155,6 +155,7 @@ pub fn namespace(name: &str, id: &str) -> Namespace {
         created: Time(0),
         restore: None,
         wants_archival: [false; 2],
+        archival_uris: Default::default(),
         import: None,
         retention: Duration::from_secs(24 * 60 * 60),
     }
@@ -226,6 +227,7 @@ impl Fake {
         let quotas = Arc::new(Quotas::new(dynamic.clone()));
         let frontend = Frontend::new(
             Backend::new(fake.clone()),
+            None,
             None,
             None,
             dynamic,

@@ -251,6 +251,15 @@ pub(crate) fn describe(error: &anyhow::Error) -> String {
     })
 }
 
+/// Reads a file that a user has written. Editors on Windows begin it with a byte order mark.
+pub(crate) fn read_text(path: impl AsRef<std::path::Path>) -> std::io::Result<String> {
+    let mut text = std::fs::read_to_string(path)?;
+    if text.starts_with('\u{feff}') {
+        text.remove(0);
+    }
+    Ok(text)
+}
+
 pub(crate) fn print_error(what: &str) {
     progress::print_above(format_args!("everlog: {what}"));
 }

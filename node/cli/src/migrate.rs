@@ -1,11 +1,12 @@
 //! `everlog import` and `everlog export`.
 //!
-//! A whole namespace is copied into a [`standby`] one, and moved by the [`cutover`]. Selected runs
-//! and files are added to an active namespace one by one, which this module does.
+//! A whole namespace is copied into a [`standby`] one, and moved by the [`cutover`], which then looks
+//! for [`late_writes`]. Selected runs and files are added to an active namespace one by one, which this module does.
 
 mod cutover;
 mod destination;
 mod dry_run;
+mod late_writes;
 mod settings;
 mod source;
 mod standby;
@@ -156,9 +157,11 @@ async fn add_runs(source: &Source, destination: &Destination, output: Output) ->
             ));
             counts.add("failed");
         }
-        for (identity, queue) in
-            queues.into_inner().recent_workers(client).await.unwrap_or_default()
-        {
+        let workers = queues.into_inner().recent_workers(client).await.unwrap_or_else(|error| {
+            print_error(&format!("it is unknown whether workers still poll the source: {error:#}"));
+            BTreeMap::new()
+        });
+        for (identity, queue) in workers {
             print_error(&format!(
                 "the worker {identity:?} has recently polled {queue:?} at the source, and must not run any more"
             ));

@@ -114,7 +114,7 @@ async fn check_all(
 }
 
 fn read(file: &Path) -> anyhow::Result<History> {
-    message_of_json(&fs::read_to_string(file)?).map_err(|why| anyhow!("not a history: {why}"))
+    message_of_json(&crate::read_text(file)?).map_err(|why| anyhow!("not a history: {why}"))
 }
 
 /// Runs the worker. Returns an error when it exits.

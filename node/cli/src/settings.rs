@@ -139,7 +139,7 @@ pub(super) fn run(command: Command) -> Result<()> {
 
 /// Converts a YAML file to a JSON object.
 fn read_yaml(path: &Path) -> Result<String> {
-    let mut yaml: yaml_serde::Value = yaml_serde::from_str(&std::fs::read_to_string(path)?)?;
+    let mut yaml: yaml_serde::Value = yaml_serde::from_str(&crate::read_text(path)?)?;
     if yaml.is_null() {
         return Ok("{}".to_owned());
     }

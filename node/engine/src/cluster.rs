@@ -52,8 +52,8 @@ pub use self::{
     endpoints::{ENDPOINTS_MAX, Endpoint, EndpointSpec, EndpointTarget},
     members::{Member, MemberState, NodeInfo, force_new_cluster},
     namespace::{
-        BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute,
-        archival_warning, standby_warning,
+        BadBinary, Dataset, Datasets, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID,
+        SearchAttribute, archival_warning, standby_warning,
     },
     objects::{ObjectName, objects},
     placement::{REPLICAS_DEFAULT, ShardPlacement},

@@ -17,6 +17,7 @@ pub mod rebuild;
 pub(crate) mod scenarios;
 pub mod size;
 mod source;
+pub mod unarchived;
 #[cfg(any(test, feature = "testing"))]
 mod verify;
 mod version;

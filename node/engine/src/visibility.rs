@@ -15,6 +15,7 @@
 //!
 //! [query language]: https://docs.temporal.io/list-filter
 
+mod archived;
 mod attributes;
 mod candidates;
 mod condition;
@@ -49,6 +50,7 @@ mod property;
 mod scenarios;
 
 pub use self::{
+    archived::ArchiveQuery,
     attributes::{
         PROBLEM, QUEUED_TASK, REPORTED_PROBLEMS, ValueType, is_read_only, predefined_attributes,
         system_attributes,

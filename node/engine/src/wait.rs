@@ -5,6 +5,7 @@
 //! be in another shard, so the caller completes such a wait through its [`Lookup`]. [`rejections`]
 //! adds the calls that never reached the run, and [`sentence`] puts it all into words.
 
+pub mod history;
 pub mod problems;
 pub mod queued;
 pub mod rejections;
@@ -19,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_proto::{
     api::{
+        common::v1::{Payload, Payloads},
         enums::v1::{TimeoutType, WorkflowExecutionStatus},
         history::v1::{HistoryEvent, history_event::Attributes},
     },
@@ -31,7 +33,10 @@ use everlog_state::{
     task::Offer,
     workflow::execution::{Activity, Child, Execution, Pause},
 };
-use everlog_types::{key::WorkflowKey, time::Time};
+use everlog_types::{
+    key::{RunKey, WorkflowKey},
+    time::Time,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -73,6 +78,18 @@ pub enum Lookup {
     Child(WorkflowKey),
     /// The worker in [`Wait::worker`].
     Worker,
+    /// The events after the scheduling of a Nexus operation, for [`history::add_handler`].
+    Handler(Events),
+    /// The run's last events, for [`history::add_caught_failure`].
+    LastActivity(Events),
+}
+
+/// The events `from..=to` of a run.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Events {
+    pub run: RunKey,
+    pub from: i64,
+    pub to: i64,
 }
 
 /// All that a run waits for, in [`order`]. Empty if it is closed.
@@ -91,8 +108,8 @@ pub fn of_run(state: &StateReply) -> Vec<RunWait> {
     for child in run.children.values() {
         waits.of_child(child);
     }
-    for operation in run.nexus.operations.values() {
-        waits.of_operation(operation);
+    for (id, operation) in &run.nexus.operations {
+        waits.of_operation(*id, operation);
     }
     waits.of_messages();
     waits.of_timers();
@@ -106,7 +123,7 @@ pub fn of_run(state: &StateReply) -> Vec<RunWait> {
             Cause::Signal,
             run.latest,
             Wait { signals: waits.last_signals(), ..Wait::default() },
-            None,
+            Some(Lookup::LastActivity(waits.events_from(1))),
         );
     }
     waits.all.sort_by_key(|it| order(&it.wait));
@@ -208,7 +225,7 @@ fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
     let mut waits = Waits { run, all: Vec::new() };
     match (run.activities.get(&event_id), run.nexus.operations.get(&event_id)) {
         (Some(activity), _) => waits.of_activity(event_id, activity),
-        (_, Some(operation)) => waits.of_operation(operation),
+        (_, Some(operation)) => waits.of_operation(event_id, operation),
         _ => waits.of_workflow(),
     }
 
@@ -216,6 +233,21 @@ fn of_problem(run: &Execution, cause: i32, event_id: i64) -> Option<Wait> {
     let is_wanted =
         |wait: &Wait| wait.cause == cause && update.is_none_or(|(id, _)| wait.id == *id);
     waits.all.into_iter().map(|it| it.wait.0).find(is_wanted)
+}
+
+/// The beginning of the payloads that are JSON, and the size of the others.
+fn payloads_text(payloads: &Payloads) -> String {
+    const TEXT_BYTES_MAX: usize = 200;
+
+    let text = |payload: &Payload| {
+        let is_json = payload.metadata.get("encoding").is_some_and(|it| it.starts_with(b"json/"));
+        match str::from_utf8(&payload.data) {
+            Ok(json) if is_json => truncated(json, TEXT_BYTES_MAX),
+            _ => format!("({} bytes)", payload.data.len()),
+        }
+    };
+    let texts: Vec<_> = payloads.payloads.iter().take(TEXT_BYTES_MAX).map(text).collect();
+    truncated(&texts.join(", "), TEXT_BYTES_MAX)
 }
 
 struct Waits<'a> {
@@ -234,6 +266,10 @@ impl Waits<'_> {
             wait: Proto(Wait { cause: cause.into(), since: self.time(since), ..wait }),
             lookup,
         });
+    }
+
+    fn events_from(&self, from: i64) -> Events {
+        Events { run: self.run.key().clone(), from, to: self.run.history_length() }
     }
 
     fn add_pause(&mut self, cause: Cause, pause: &Pause, wait: Wait) {
@@ -257,6 +293,11 @@ impl Waits<'_> {
 
     fn of_workflow(&mut self) {
         let run = self.run;
+        if let Some((closed, failure)) = run.close_time.zip(run.recent_failure.as_ref()) {
+            let wait = Wait { error: failure.error.clone(), ..Wait::default() };
+            return self.add(Cause::WorkflowFailed, closed, wait, None);
+        }
+
         if let Some(pause) = &run.pauses.workflow {
             let name = if run.is_paused_at_limit() { HISTORY_LIMIT } else { "" };
             self.add_pause(Cause::Paused, pause, Wait { name: name.to_owned(), ..Wait::default() });
@@ -363,13 +404,13 @@ impl Waits<'_> {
         }
 
         if let Some(start) = &activity.started {
+            let heartbeat_time =
+                activity.heartbeat_time.filter(|at| *at >= start.time).and_then(|at| self.time(at));
+            let details = heartbeat_time.and(activity.heartbeat_details.as_ref());
             let worker = WorkerState {
                 identity: start.identity.clone(),
                 task_queue: activity.queue().to_owned(),
-                last_seen_time: activity
-                    .heartbeat_time
-                    .filter(|at| *at >= start.time)
-                    .and_then(|at| self.time(at)),
+                last_seen_time: heartbeat_time,
                 ..WorkerState::default()
             };
             // Each heartbeat moves its own deadline.
@@ -381,6 +422,8 @@ impl Waits<'_> {
                 until: deadline.and_then(|it| self.time(it)),
                 worker: Some(worker),
                 is_cancel_requested: activity.cancel_requested(),
+                heartbeat_time,
+                heartbeat_details: details.map(|it| payloads_text(it)).unwrap_or_default(),
                 ..wait
             };
             self.add(Cause::ActivityRunning, start.time, wait, Some(Lookup::Worker));
@@ -417,7 +460,7 @@ impl Waits<'_> {
         );
     }
 
-    fn of_operation(&mut self, operation: &NexusOperation) {
+    fn of_operation(&mut self, event_id: i64, operation: &NexusOperation) {
         let (cause, until) = match operation.start_failure() {
             Some(_) => (Cause::NexusOperationFailing, Some(operation.start.next_time)),
             None => (Cause::NexusOperation, operation.deadline().map(|(time, _)| time)),
@@ -429,7 +472,8 @@ impl Waits<'_> {
             until: until.and_then(|it| self.time(it)),
             ..Wait::default()
         };
-        self.add(cause, operation.scheduled_time, wait, None);
+        let lookup = operation.started_time.map(|_| Lookup::Handler(self.events_from(event_id)));
+        self.add(cause, operation.scheduled_time, wait, lookup);
     }
 
     fn of_timers(&mut self) {
@@ -439,7 +483,8 @@ impl Waits<'_> {
             let until = self.time(timer.fire_at);
             let wait =
                 Wait { id: id.clone(), until, signals: self.last_signals(), ..Wait::default() };
-            self.add(Cause::Timer, timer.started_time, wait, None);
+            let lookup = Lookup::LastActivity(self.events_from(1));
+            self.add(Cause::Timer, timer.started_time, wait, Some(lookup));
         }
     }
 

@@ -74,7 +74,7 @@ const IDENTITY: &str = "12345@worker";
 fn an_activity_step_on_the_leader() {
     let cost = Cost::of(|leader| count(|| leader.step()));
     // This includes the three costs that the next test explains.
-    cost.assert_within(Cost { allocations: 250, bytes: 69_600, payload_copies: 6 });
+    cost.assert_within(Cost { allocations: 250, bytes: 70_000, payload_copies: 6 });
 }
 
 #[test]

@@ -7,6 +7,7 @@ use axum::Router;
 use everlog_api::{
     Frontend,
     auth::Authenticator,
+    backend::Archive,
     checks::{addresses::UrlChecker, dynamic_config::DynamicConfig},
 };
 use everlog_common::config::Config;
@@ -37,6 +38,7 @@ use crate::{
         operator::Operator,
         quarantine,
     },
+    archive::{self, Archives},
     jwt, listener,
     outbound::External,
     tls, ui,
@@ -94,7 +96,14 @@ impl Extension for Server {
         console::register(handlers, node, context, &backups);
         import::register(handlers, context);
         quarantine::register(handlers, context);
-        Box::new(ServerOperations { node: node.clone(), context: context.clone(), backups })
+        archive::register(handlers, context);
+        let archives = Arc::new(Archives::new(context.clone()));
+        Box::new(ServerOperations {
+            node: node.clone(),
+            context: context.clone(),
+            backups,
+            archives,
+        })
     }
 }
 
@@ -102,11 +111,16 @@ struct ServerOperations {
     node: Node,
     context: NodeContext,
     backups: Arc<Backups>,
+    archives: Arc<Archives>,
 }
 
 impl Operations for ServerOperations {
+    fn archive(&self) -> Arc<dyn Archive> {
+        self.archives.clone()
+    }
+
     fn routes(&self, frontend: &Frontend, eraser: Eraser) -> Result<PortRoutes> {
-        let ServerOperations { node, context, backups } = self;
+        let ServerOperations { node, context, backups, .. } = self;
         let console = Console {
             context: context.clone(),
             admin: node.admin.clone(),
@@ -142,6 +156,7 @@ impl Operations for ServerOperations {
 
     fn spawn_tasks(&self, tasks: &mut Supervisor<'static>) -> Result<()> {
         let Node { config, metrics, .. } = &self.node;
+        tasks.spawn("archival", archive::supervise(self.archives.clone(), metrics.clone()));
         if !config.backup.target.is_empty() {
             let target = Target::new(&config.backup.target, &config.encryption)?;
             tasks.spawn("backup", schedule::run(self.backups.clone(), target, metrics.clone()));

@@ -13,9 +13,9 @@ from .case import SCRIPTS, Case
 # The directories of the lines that an aborted transcript names.
 SOURCES = (*scripts.__path__, *matrix.__path__)
 SETTINGS = {
-    "usual": servers.SWITCHED_ON,
-    "default": {},
-    "lowered": servers.SWITCHED_ON | lowered.SETTINGS,
+    "usual": servers.OLDER_DEFAULTS | servers.SWITCHED_ON,
+    "default": servers.OLDER_DEFAULTS,
+    "lowered": servers.OLDER_DEFAULTS | servers.SWITCHED_ON | lowered.SETTINGS,
     "opted in": servers.SWITCHED_ON | opted_in.SETTINGS,
 }
 

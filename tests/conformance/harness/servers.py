@@ -28,6 +28,8 @@ TEMPORAL_SETTINGS = {
     "history.transferProcessorEnsureCloseBeforeDelete": "false",
     "history.visibilityProcessorEnsureCloseBeforeDelete": "false",
 }
+# The defaults of the pinned Temporal, where Everlog has those of 1.33.
+OLDER_DEFAULTS = {"nexusoperation.enableStandalone": "false", "frontend.enableCancelWorkerPollsOnShutdown": "false"}
 # Off by default, and enabled by the same key on both servers. Scripts with `by_default=True` test them disabled.
 SWITCHED_ON = {
     "nexusoperation.enableStandalone": "true",

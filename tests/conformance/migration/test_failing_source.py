@@ -51,6 +51,11 @@ def test_a_dry_run_fails_unless_the_feature_is_absent(cluster, temporal):
         assert ("injected" in output) == (code == 1)
 
 
+def test_a_dry_run_says_what_it_may_not_check(cluster, temporal):
+    with failing(temporal, "CountActivityExecutions", grpc.StatusCode.PERMISSION_DENIED) as source:
+        assert "not checked" in cluster.everlog("import", "--address", source, "--dry-run")
+
+
 def test_a_denied_list_is_reported_once(cluster, temporal):
     with failing(temporal, "TemporalNamespaceDivision IS", grpc.StatusCode.PERMISSION_DENIED) as source:
         output = cluster.everlog("import", "--address", source, "--cutover")

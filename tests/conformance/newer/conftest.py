@@ -8,8 +8,8 @@ from harness.servers import STABLE_LEADERS
 
 ENABLED = (
     "history.enableWorkflowTaskCompletionPagination",
-    "nexusoperation.enableStandalone",
     "system.enableCancelActivityWorkerCommand",
+    "system.workflowTimeSkippingEnabled",
 )
 TRANSCRIPT_LINES_SHOWN = 30
 

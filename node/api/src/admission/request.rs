@@ -3,7 +3,8 @@
 use everlog_engine::{cluster::batches, wait::rejections::Subject};
 use everlog_proto::{
     api::{
-        enums::v1::{CommandType, NamespaceState},
+        enums::v1::{CommandType, NamespaceState, TaskQueueType},
+        taskqueue::v1::TaskQueue,
         workflowservice::v1::*,
     },
     events::v1::{ReadEventsRequest, UpdateEventLogRequest},
@@ -28,6 +29,11 @@ pub(crate) trait ApiRequest: Send + Sync + 'static {
 
     /// The workflow to which the request is a message: a signal or an update.
     fn addressee(&self) -> Option<(&str, Subject)> {
+        None
+    }
+
+    /// The task queue that the request polls.
+    fn polled_queue(&self) -> Option<(TaskQueueType, &TaskQueue)> {
         None
     }
 
@@ -132,9 +138,15 @@ requests! {
     }
     GetWorkflowExecutionHistoryReverseRequest {}
     PollWorkflowTaskQueueRequest {
+        fn polled_queue(&self) -> Option<(TaskQueueType, &TaskQueue)> {
+            Some((TaskQueueType::Workflow, self.task_queue.as_ref()?))
+        }
         fn waits(&self) -> bool { true }
     }
     PollActivityTaskQueueRequest {
+        fn polled_queue(&self) -> Option<(TaskQueueType, &TaskQueue)> {
+            Some((TaskQueueType::Activity, self.task_queue.as_ref()?))
+        }
         fn waits(&self) -> bool { true }
     }
     PollNexusTaskQueueRequest {

@@ -148,7 +148,7 @@ impl DynamicConfig {
         self.suggested_events.send_replace(events);
     }
 
-    /// Returns the engine's limits for a namespace, including its retention.
+    /// Returns the engine's limits for a namespace, including its retention and archival.
     pub fn limits(&self, namespace: &Namespace) -> Arc<Limits> {
         let mut limits = self.configured_limits(namespace);
         if let Some(events) = *self.suggested_events.borrow()
@@ -162,14 +162,16 @@ impl DynamicConfig {
     fn configured_limits(&self, namespace: &Namespace) -> Arc<Limits> {
         let current = self.current.borrow();
         let mut cached = current.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let retention = namespace.retention;
+        let archived_datasets = namespace.archived_datasets();
         if let Some(limits) = cached.get(&namespace.name)
-            && limits.retention == namespace.retention
+            && (limits.retention, limits.archived_datasets) == (retention, archived_datasets)
         {
             return limits.clone();
         }
 
-        let retention = namespace.retention;
-        let limits = Arc::new(Limits { retention, ..current.of(&namespace.name).limits.clone() });
+        let configured = current.of(&namespace.name).limits.clone();
+        let limits = Arc::new(Limits { retention, archived_datasets, ..configured });
         cached.insert(namespace.name.clone(), limits.clone());
         limits
     }

@@ -7,7 +7,11 @@
 
 use std::time::Duration;
 
-use everlog_engine::{base::limits::Limits, schedule::cron, workflow::decide::retry};
+use everlog_engine::{
+    base::limits::Limits,
+    schedule::cron,
+    workflow::decide::{activity::NO_SESSIONS, retry},
+};
 use everlog_proto::{
     api::{
         common::v1::{Link, Memo, Priority, RetryPolicy, WorkflowExecution, WorkflowType, link},
@@ -16,6 +20,7 @@ use everlog_proto::{
             WorkflowIdReusePolicy as Reuse,
         },
         nexus::v1::PropagatedSerializationContext,
+        session::v1::WorkerSessionOptions,
         taskqueue::v1::TaskQueue,
         workflow::v1::NewWorkflowExecutionInfo,
     },
@@ -95,6 +100,10 @@ pub(crate) fn identity(identity: &str, limits: &Limits) -> Check {
         return invalid("Identity length exceeds limit.");
     }
     Ok(())
+}
+
+pub(crate) fn no_sessions(options: Option<&WorkerSessionOptions>) -> Check {
+    if options.is_some() { invalid(NO_SESSIONS) } else { Ok(()) }
 }
 
 pub(crate) fn request_id(id: &str, limits: &Limits) -> Check {

@@ -24,6 +24,17 @@ const SUPPORTED: [(&str, u64); 8] = [
     ("temporal-ui", 3),
 ];
 
+/// The first releases in which a worker announces its shutdown before it waits for its polls
+/// ([sdk-rust#1255]). Some earlier ones would wait for the polls to time out, which takes a minute.
+///
+/// [sdk-rust#1255]: https://github.com/temporalio/sdk-rust/pull/1255
+const ANNOUNCES_SHUTDOWN_FIRST: [(&str, &str); 4] = [
+    ("temporal-dotnet", ">=1.14.0"),
+    ("temporal-python", ">=1.27.0"),
+    ("temporal-ruby", ">=1.4.0"),
+    ("temporal-typescript", ">=1.17.0"),
+];
+
 /// The name that Everlog's Rust crate sends.
 pub(crate) const OWN_SDK: &str = "everlog-rust";
 
@@ -85,10 +96,13 @@ impl Client {
         !READERS.contains(&self.name.as_str())
     }
 
-    /// Returns whether the shutdown of this client's worker completes its polls. The official SDKs
-    /// need the setting, because some of their releases take a minute to stop with it.
+    /// Returns whether the shutdown of this client's worker completes its polls. Otherwise the
+    /// worker cancels them itself.
     pub fn has_polls_completed_on_shutdown(&self, api: &ApiLimits) -> bool {
-        api.cancel_polls_on_shutdown || self.name == OWN_SDK
+        let would_hang = ANNOUNCES_SHUTDOWN_FIRST.iter().any(|(name, releases)| {
+            *name == self.name && includes(releases, &self.version) == Ok(false)
+        });
+        (api.cancel_polls_on_shutdown && !would_hang) || self.name == OWN_SDK
     }
 }
 
@@ -204,6 +218,18 @@ mod tests {
         assert_eq!(check("temporal-ui", "2.9.1+build"), Ok(()));
         assert!(check("temporal-ui", "3.0.0").is_err());
         assert!(check("temporal-ui", "4.0.0-rc1").is_err());
+    }
+
+    #[test]
+    fn a_worker_that_would_wait_for_its_polls_cancels_them_itself() {
+        let has_polls_completed = |name: &str, version: &str| {
+            let client = Client { name: name.into(), version: version.into(), ..Client::default() };
+            client.has_polls_completed_on_shutdown(&ApiLimits::default())
+        };
+        assert!(!has_polls_completed("temporal-python", "1.26.0"));
+        assert!(has_polls_completed("temporal-python", "1.27.0"));
+        assert!(has_polls_completed("temporal-go", "1.26.0"));
+        assert!(has_polls_completed("", ""));
     }
 
     #[test]

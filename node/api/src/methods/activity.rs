@@ -227,6 +227,7 @@ pub(crate) async fn failed_by_id(
         failure: request.failure,
         identity: request.identity,
         last_heartbeat_details: request.last_heartbeat_details,
+        cause: request.cause,
         ..Default::default()
     };
     let failures = oversize(&request, &scope.limits);

@@ -5,8 +5,8 @@ use everlog_proto::api::{
     operatorservice::v1::{AddOrUpdateRemoteClusterRequest, RemoveRemoteClusterRequest},
     workflowservice::v1::{
         CreateWorkflowRuleRequest, DeleteWorkflowRuleRequest, DescribeWorkflowRuleRequest,
-        FetchWorkerConfigRequest, ListArchivedWorkflowExecutionsRequest, ListWorkflowRulesRequest,
-        TriggerWorkflowRuleRequest, UpdateWorkerConfigRequest,
+        FetchWorkerConfigRequest, ListWorkflowRulesRequest, TriggerWorkflowRuleRequest,
+        UpdateWorkerConfigRequest,
     },
 };
 use everlog_state::base::reject::Reject;
@@ -84,13 +84,6 @@ pub(crate) async fn update_worker_config(_: Scope, _: UpdateWorkerConfigRequest)
         "UpdateWorkerConfig command is not enabled.",
         "configure the worker in its own code",
     ))
-}
-
-pub(crate) async fn list_archived(
-    _: Scope,
-    _: ListArchivedWorkflowExecutionsRequest,
-) -> CallResult {
-    Err(Status::invalid_argument("Cluster is not configured for visibility archival."))
 }
 
 pub(crate) async fn add_remote_cluster(

@@ -4,6 +4,8 @@
 //! Concatenated rows are therefore one longer `History`. So pages are sliced and joined without
 //! decoding events; only each event's offset and id are read.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use everlog_engine::workflow::reply::WorkflowTaskReply;
 use everlog_proto::api::history::v1::HistoryEvent;
@@ -88,17 +90,26 @@ pub(crate) async fn read_page(
 ) -> Result<Page, RouteError> {
     let HistoryRead { from, to, order, .. } = read;
     let rows = shared.backend.shards.history(run, read).await?;
+    Ok(page_of(run, &rows, from..=to, order)?)
+}
 
+/// The events of some history rows that are in a range.
+pub(crate) fn page_of(
+    run: &RunKey,
+    rows: &[Bytes],
+    ids: RangeInclusive<i64>,
+    order: Order,
+) -> Result<Page, Status> {
     let mut page =
         Page { history: Vec::with_capacity(rows.iter().map(Bytes::len).sum()), span: None };
-    for row in &rows {
+    for row in rows {
         let mut events = RawEvent::all(row).map_err(|error| corrupt(run, &error))?;
         if matches!(order, Order::Backward) {
             events.reverse();
         }
 
         // The first and the last row may reach beyond the range.
-        for event in events.iter().filter(|event| (from..=to).contains(&event.id)) {
+        for event in events.iter().filter(|event| ids.contains(&event.id)) {
             page.push_raw(event);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A page token is bound to the run of the first page, so a reader gets a single history even if
 //! the workflow continues in a new run. Apart from the run it holds only event ids and the
-//! direction, so it survives a change of leader.
+//! direction, so it survives a change of leader, and the run's move to the archive.
 //!
 //! The Started event of a running workflow task is stored only when the task completes. Readers get
 //! it synthesized, because in Temporal it is already in the history. The Scheduled and Started
@@ -10,8 +10,10 @@
 //! them, and a replay without them would end too early.
 
 use bytes::Bytes;
+use everlog_admission::give_up_seats;
 use everlog_common::time_skipping::Wait;
 use everlog_engine::{
+    cluster::Dataset,
     typed,
     workflow::{
         decide::{retry::run_timeout_failure, workflow_task::unwritten_events},
@@ -34,19 +36,21 @@ use everlog_proto::api::{
 use everlog_state::workflow::execution::Execution;
 use everlog_types::{id::ShardId, key::WorkflowKey};
 use prost::Message;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
-    backend::{HistoryRead, Order},
+    backend::{ArchivedPage, HistoryRead, Order},
     call::{CallResult, LONG_POLL_MARGIN, Scope},
     checks::validate,
     methods::{
-        events::{Page, first_page, read_page, with_message},
+        archival,
+        events::{Page, first_page, page_of, read_page, with_message},
         history_token::{BACKWARD, FORWARD, Token},
         workflow::{call_local, call_local_within},
     },
     replay::Technique,
     route::{Retry, RouteError, to_leader},
+    status,
 };
 
 /// The field number of `history` in both responses.
@@ -76,7 +80,7 @@ pub(crate) async fn forward(
     let _awaited = awaits_result.then(|| scope.call.shared.await_result(wait));
 
     let is_raw = scope.call.shared.api(&scope.namespace.name).raw_histories;
-    to_leader(
+    let stored = to_leader(
         &scope.call,
         scope.namespace_id(),
         &execution.workflow_id,
@@ -87,7 +91,17 @@ pub(crate) async fn forward(
             Ok(if is_raw { with_raw_history(page)? } else { page })
         },
     )
-    .await
+    .await;
+
+    // As in Temporal, only a run that is named by its id is looked for in the archive.
+    let may_be_archived =
+        !request.skip_archival && !read.run_id.is_empty() && !scope.call.forwarded;
+    match stored {
+        Err(status) if status.code() == Code::NotFound && may_be_archived => {
+            Box::pin(read.archived(close_only)).await?.ok_or(status)
+        }
+        stored => stored,
+    }
 }
 
 /// Moves the events of a response to its `raw_history`.
@@ -174,12 +188,8 @@ impl Read<'_> {
 
         let last = execution.history_length();
         let mut page = self.page(&state, last, last, Order::Forward).await?;
-        if !execution.new_run_id.is_empty() && !self.scope.call.client.follows_next_run_id {
-            let events = History::decode(page.history.as_slice()).unwrap_or_default().events;
-            if let Some(event) = events.into_iter().next().and_then(as_continued) {
-                page = Page::default();
-                page.push(&event);
-            }
+        if !execution.new_run_id.is_empty() {
+            page = self.for_client(page);
         }
         Ok(self.response(execution, None, page))
     }
@@ -188,7 +198,7 @@ impl Read<'_> {
     /// waits for new events.
     async fn events(&self, shard: ShardId) -> Result<Bytes, RouteError> {
         let from = self.token.as_ref().map_or(1, |token| token.next);
-        let mut state = self.state(shard).await?;
+        let mut state = self.state_for_page(shard, from).await?;
         if let Some(end) = self.token.as_ref().and_then(|token| token.replay_end) {
             return self.replayed_events(&state, from, end).await;
         }
@@ -243,6 +253,50 @@ impl Read<'_> {
             Some(Token::forward(execution.run_id(), next).of_replay(Some(end)))
         };
         Ok(self.response(execution, token, page))
+    }
+
+    /// Returns a page or the close event from the archive. `None` if the run is not there.
+    async fn archived(&self, close_only: bool) -> Result<Option<Bytes>, Status> {
+        let Scope { call, namespace, .. } = self.scope;
+        let archive = archival::archive_of(&call.shared, &namespace.name);
+        let Some(archive) = archive.filter(|_| namespace.archival_uri(Dataset::History).is_some())
+        else {
+            return Ok(None);
+        };
+
+        give_up_seats();
+        let run = self.key.run(&self.run_id);
+        let from = if close_only { i64::MAX } else { self.token.as_ref().map_or(1, |it| it.next) };
+        let found = archive.history(namespace, &run, from).await.map_err(status::of_reject)?;
+        let Some(ArchivedPage { events, history_length }) = found else { return Ok(None) };
+
+        let from = if close_only { history_length } else { from };
+        let mut page = page_of(&run, &[events.into()], from..=history_length, Order::Forward)?;
+        if close_only {
+            page = self.for_client(page);
+        }
+
+        let next = page.span.map(|(_, last)| last + 1).filter(|next| *next <= history_length);
+        let next_page_token = next.map(|next| Token::forward(&self.run_id, next).encode());
+        let response = GetWorkflowExecutionHistoryResponse {
+            next_page_token: next_page_token.unwrap_or_default(),
+            archived: true,
+            ..Default::default()
+        };
+        Ok(Some(with_message(&response, HISTORY, Some(&page.history))))
+    }
+
+    /// Adapts a page with only the close event to the client. See [`as_continued`].
+    fn for_client(&self, close: Page) -> Page {
+        if self.scope.call.client.follows_next_run_id {
+            return close;
+        }
+
+        let events = History::decode(close.history.as_slice()).unwrap_or_default().events;
+        let Some(event) = events.into_iter().next().and_then(as_continued) else { return close };
+        let mut page = Page::default();
+        page.push(&event);
+        page
     }
 
     async fn events_reversed(&self, shard: ShardId) -> Result<Bytes, RouteError> {
@@ -332,6 +386,18 @@ impl Read<'_> {
         call_local(self.scope, shard, self.key, read).await
     }
 
+    /// Like [`Self::state`]. If a worker fetches the page for its task, that does not time out
+    /// meanwhile.
+    async fn state_for_page(&self, shard: ShardId, from: i64) -> Result<StateReply, RouteError> {
+        let continues = self.token.as_ref().is_some_and(|token| token.replay_end.is_none());
+        if !continues || self.waits || !self.scope.call.client.replays() {
+            return self.state(shard).await;
+        }
+
+        let read = typed::workflow::read_for_replay(self.run_id.clone(), from, self.is_of_task());
+        call_local(self.scope, shard, self.key, read).await
+    }
+
     /// Waits until `until` holds or the long poll times out, and returns the run's state.
     async fn watch(&self, shard: ShardId, until: Until) -> Result<StateReply, RouteError> {
         let timeout_max =
@@ -370,6 +436,9 @@ fn as_continued(event: HistoryEvent) -> Option<HistoryEvent> {
         }
         _ => return None,
     };
+    if new_execution_run_id.is_empty() {
+        return None;
+    }
 
     let attributes = WorkflowExecutionContinuedAsNewEventAttributes {
         new_execution_run_id,

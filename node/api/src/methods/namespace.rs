@@ -32,6 +32,7 @@ use tonic::Status;
 use crate::{
     backend::{CallError, DEFAULT_NAMESPACE, namespace_state},
     call::{Call, CallResult, encode},
+    methods::archival,
     shared::Shared,
     status,
 };
@@ -48,7 +49,7 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
     let retention = retention(shared, request.workflow_execution_retention_period.as_ref())?;
 
     let name = request.namespace;
-    let supported = RegisterNamespaceRequest {
+    let mut supported = RegisterNamespaceRequest {
         namespace: name.clone(),
         description: request.description,
         owner_email: request.owner_email,
@@ -56,7 +57,9 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
         active_cluster_name: request.active_cluster_name,
         clusters: request.clusters,
         history_archival_state: request.history_archival_state,
+        history_archival_uri: request.history_archival_uri,
         visibility_archival_state: request.visibility_archival_state,
+        visibility_archival_uri: request.visibility_archival_uri,
         workflow_execution_retention_period: Some(proto_duration(retention)),
         ..Default::default()
     };
@@ -67,6 +70,10 @@ pub(crate) async fn register(call: Call, request: RegisterNamespaceRequest) -> C
     }
     // A role in the namespace is not enough: its holder could undo a deletion.
     call.caller.check(&shared.backend, call.requirement, None)?;
+
+    let states = [supported.history_archival_state(), supported.visibility_archival_state()];
+    let uris = [&mut supported.history_archival_uri, &mut supported.visibility_archival_uri];
+    archival::prepare(shared, &name, None, states, uris).await?;
 
     match shared
         .backend
@@ -164,6 +171,12 @@ pub(crate) async fn update(call: Call, mut request: UpdateNamespaceRequest) -> C
         request.config.as_ref().and_then(|config| config.workflow_execution_retention_ttl)
     {
         retention(shared, Some(&ttl))?;
+    }
+
+    if let Some(config) = &mut request.config {
+        let states = [config.history_archival_state(), config.visibility_archival_state()];
+        let uris = [&mut config.history_archival_uri, &mut config.visibility_archival_uri];
+        archival::prepare(shared, &namespace.name, Some(&namespace), states, uris).await?;
     }
 
     let updated = change_namespace(shared, &namespace, request).await?;

@@ -38,8 +38,9 @@ use uuid::Uuid;
 use crate::{
     backend::ListKind,
     call::{CallResult, Scope, encode},
+    checks::validate,
     methods::{
-        search_attributes,
+        callbacks, search_attributes,
         standalone::{
             SeenToken, call_leader, check_bytes, check_metadata, check_size, ensure_request_id,
             submit, timeout_ms,
@@ -160,6 +161,10 @@ fn prepare_start(
         .into_iter()
         .map(|(name, value)| (name.to_lowercase(), value))
         .collect();
+
+    // Temporal has no kind of callback enabled for them either, by default.
+    callbacks::prepare(scope, &mut request.completion_callbacks, false)?;
+    validate::links(&request.links, &scope.call.shared.api(&scope.namespace.name))?;
 
     // Not annotated with types, because descriptions return them exactly as given.
     search_attributes::validate(scope, request.search_attributes.as_ref())

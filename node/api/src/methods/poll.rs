@@ -44,6 +44,7 @@ pub(crate) async fn workflow_task(
     }
 
     validate::identity(&request.identity, &scope.limits)?;
+    validate::no_sessions(request.session_options.as_ref())?;
     #[allow(deprecated)]
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
     worker_version(
@@ -108,6 +109,7 @@ pub(crate) async fn activity_task(
 
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?.clone();
     validate::identity(&request.identity, &scope.limits)?;
+    validate::no_sessions(request.session_options.as_ref())?;
     #[allow(deprecated)]
     let stamp = request.worker_version_capabilities.as_ref().map(version_stamp);
     worker_version(&scope, stamp.as_ref(), request.deployment_options.as_ref(), Some(&queue))?;

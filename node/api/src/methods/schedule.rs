@@ -18,7 +18,7 @@ use everlog_engine::{
 };
 use everlog_proto::{
     api::{
-        schedule::v1::{Schedule, schedule_action::Action},
+        schedule::v1::{Schedule, SchedulePatch, schedule_action::Action},
         workflowservice::v1::{
             CountSchedulesRequest, CountSchedulesResponse, CreateScheduleRequest,
             CreateScheduleResponse, DeleteScheduleRequest, DeleteScheduleResponse,
@@ -58,6 +58,7 @@ pub(crate) async fn create(mut scope: Scope, mut request: CreateScheduleRequest)
     }
     validate::request_id(&request.request_id, &scope.limits)?;
     check_id(&request.schedule_id)?;
+    request.initial_patch.iter().try_for_each(check_no_time_skipping)?;
 
     let mut schedule = request.schedule.take().unwrap_or_default();
     check_action(&scope, &mut schedule)?;
@@ -118,6 +119,7 @@ pub(crate) async fn patch(mut scope: Scope, mut request: PatchScheduleRequest) -
     let Some(patch) = &mut request.patch else {
         return Err(Status::invalid_argument("Patch is not set on request."));
     };
+    check_no_time_skipping(patch)?;
     if patch.pause.len() > NOTES_BYTES_MAX || patch.unpause.len() > NOTES_BYTES_MAX {
         return Err(Status::invalid_argument("Schedule notes exceeds limit."));
     }
@@ -137,6 +139,16 @@ pub(crate) async fn patch(mut scope: Scope, mut request: PatchScheduleRequest) -
     let entity_request = ScheduleRequest::Patch(Box::new(request));
     call_leader(&scope, &id, Retry::Safe, Typed::without_data(entity_request), &|()| done.clone())
         .await
+}
+
+fn check_no_time_skipping(patch: &SchedulePatch) -> Result<(), Status> {
+    if patch.time_skipping_config.as_ref().is_some_and(|config| config.enabled) {
+        return Err(crate::status::unimplemented(
+            "schedule time skipping is not enabled for the namespace",
+            "schedules skip time only with the whole server: use `everlog dev --time-skipping`",
+        ));
+    }
+    Ok(())
 }
 
 pub(crate) async fn delete(scope: Scope, request: DeleteScheduleRequest) -> CallResult {

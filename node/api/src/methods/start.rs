@@ -164,6 +164,11 @@ pub(crate) fn prepare_start(
 
     validate::blob(request.input.as_ref(), limits)?;
     validate::memo(&mut request.memo, limits)?;
+    if request.time_skipping_state_propagation.is_some() {
+        return Err(crate::status::permission_denied(
+            "Time skipping state propagation is reserved for internal Temporal services.",
+        ));
+    }
     time_skipping::check(scope, &mut request.time_skipping_config)
 }
 

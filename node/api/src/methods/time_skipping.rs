@@ -1,4 +1,4 @@
-//! Time skipping for individual workflows, enabled by `frontend.WorkflowTimeSkippingEnabled` as in
+//! Time skipping for individual workflows, enabled by `system.workflowTimeSkippingEnabled` as in
 //! Temporal.
 
 use everlog_engine::{
@@ -22,9 +22,6 @@ use crate::{
     route::{Retry, RouteError, to_leader},
 };
 
-/// The default limit on skips, so that a workflow that keeps failing stops skipping eventually.
-const SKIPS_MAX: i32 = 200;
-
 /// Validates a time-skipping configuration and fills in defaults.
 pub(crate) fn check(scope: &Scope, config: &mut Option<TimeSkippingConfig>) -> Result<(), Status> {
     let Some(config) = config else { return Ok(()) };
@@ -42,7 +39,8 @@ pub(crate) fn check(scope: &Scope, config: &mut Option<TimeSkippingConfig>) -> R
     }
 
     if config.max_session_skip_count <= 0 {
-        config.max_session_skip_count = SKIPS_MAX;
+        let max = scope.call.shared.api(&scope.namespace.name).skips_max;
+        config.max_session_skip_count = i32::try_from(max).unwrap_or(i32::MAX);
     }
     Ok(())
 }
@@ -51,7 +49,7 @@ fn check_is_on(scope: &Scope) -> Result<(), Status> {
     if !scope.call.shared.api(&scope.namespace.name).time_skipping {
         return Err(crate::status::disabled(
             "The Time-Skipping feature is not enabled for namespace.",
-            "frontend.WorkflowTimeSkippingEnabled",
+            "system.workflowTimeSkippingEnabled",
         ));
     }
     Ok(())

@@ -134,8 +134,13 @@ pub(crate) async fn count_rows(
         .response())
 }
 
-/// Returns one page of matching rows. A page size that is not positive, or too large, selects the
-/// limit.
+/// The number of rows of a page. A size that is not positive, or too large, selects the limit.
+pub(super) fn page_rows(scope: &Scope, page_size: i32) -> usize {
+    let max = scope.call.shared.api(&scope.namespace.name).visibility_page_rows_max.max(1);
+    usize::try_from(page_size).ok().filter(|rows| *rows > 0).map_or(max, |rows| rows.min(max))
+}
+
+/// Returns one page of matching rows.
 pub(crate) async fn list_rows(
     scope: &Scope,
     kind: ListKind,
@@ -143,9 +148,7 @@ pub(crate) async fn list_rows(
     page_size: i32,
     token: &[u8],
 ) -> Result<ListPage, Status> {
-    let max = scope.call.shared.api(&scope.namespace.name).visibility_page_rows_max.max(1);
-    let rows =
-        usize::try_from(page_size).ok().filter(|rows| *rows > 0).map_or(max, |rows| rows.min(max));
+    let rows = page_rows(scope, page_size);
     Ok(scope
         .call
         .shared
@@ -162,12 +165,16 @@ async fn workflows(
     token: &[u8],
 ) -> Result<(Vec<WorkflowExecutionInfo>, Vec<u8>), Status> {
     let page = list_rows(scope, ListKind::Workflows, query, page_size, token).await?;
-    let mut infos: Vec<WorkflowExecutionInfo> = page.rows.iter().map(Row::info).collect();
+    Ok((infos(scope, &page.rows), page.next_page_token))
+}
+
+pub(super) fn infos(scope: &Scope, rows: &[Row]) -> Vec<WorkflowExecutionInfo> {
+    let mut infos: Vec<_> = rows.iter().map(Row::info).collect();
     set_registered_types(
         scope,
         infos.iter_mut().filter_map(|info| info.search_attributes.as_mut()),
     );
-    Ok((infos, page.next_page_token))
+    infos
 }
 
 pub(crate) fn check_filter_allowed(scope: &Scope) -> Result<(), Status> {

@@ -91,7 +91,7 @@ async fn a_token_is_bound_to_its_run() {
     request.execution.as_mut().unwrap().run_id = RUN_ID.into();
     assert_eq!(read(&server, &request).await.0, [3]);
     let requests = server.fake.requests.lock().unwrap().last().unwrap().clone();
-    assert!(matches!(requests, Request::Read { run_id } if run_id == RUN_ID));
+    assert!(matches!(requests, Request::ReadForReplay { run_id, .. } if run_id == RUN_ID));
     let rejection = async |run_id: &str, next_page_token: Vec<u8>| {
         let execution = Some(WorkflowExecution { workflow_id: "w".into(), run_id: run_id.into() });
         let request =

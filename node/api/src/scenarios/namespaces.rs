@@ -52,14 +52,14 @@ async fn a_namespace_is_registered_once() {
     // Implemented features are advertised.
     let capabilities = info.capabilities.unwrap();
     assert!(capabilities.eager_workflow_start && capabilities.worker_heartbeats);
-    assert!(capabilities.poller_autoscaling && !capabilities.worker_poll_complete_on_shutdown);
+    assert!(capabilities.poller_autoscaling && capabilities.worker_poll_complete_on_shutdown);
     assert!(info.supports_schedules);
     let by_id = DescribeNamespaceRequest { id: info.id, ..Default::default() };
-    let server = server.with("client-name", "everlog-rust");
+    let server = server.with("client-name", "temporal-python").with("client-version", "1.26.0");
     let described: DescribeNamespaceResponse =
         server.call("DescribeNamespace", &by_id).await.unwrap();
     assert!(
-        described.namespace_info.unwrap().capabilities.unwrap().worker_poll_complete_on_shutdown
+        !described.namespace_info.unwrap().capabilities.unwrap().worker_poll_complete_on_shutdown
     );
 }
 

@@ -4,12 +4,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
+use everlog_proto::cluster::PrepareImportRequest;
 use serde_json::json;
 use tokio::time::sleep;
 
 use super::{
-    destination::{Destination, Outcome},
-    settings, source,
+    destination::Destination,
+    late_writes::{self, Check},
+    settings,
     standby::{Pass, Standby},
     workers::Queues,
 };
@@ -29,6 +31,9 @@ pub(super) struct Cutover {
     /// workers first.
     #[arg(long = "cutover", id = "cutover", conflicts_with_all = ["files", "query", "workflow_id", "dry_run", "discard"])]
     is_wanted: bool,
+    /// After the cutover, check again that nothing was written at the source since it was copied.
+    #[arg(long, conflicts_with_all = ["files", "query", "workflow_id", "dry_run", "discard", "cutover"])]
+    verify: bool,
     /// How long the cutover waits for the source to become quiet.
     #[arg(long, requires = "cutover", default_value = "30s", value_parser = duration, value_name = "DURATION")]
     wait: Duration,
@@ -39,6 +44,10 @@ pub(super) struct Cutover {
     /// Do not look for workers at the source, because you know that they have stopped.
     #[arg(long, requires = "cutover")]
     ignore_pollers: bool,
+    /// Do not wait for activities that have started at the source. Complete each by its id, or it
+    /// runs again after its timeout.
+    #[arg(long, conflicts_with_all = ["files", "query", "workflow_id", "dry_run", "discard"])]
+    accept_started_activities: bool,
 }
 
 pub(super) async fn run(
@@ -48,14 +57,21 @@ pub(super) async fn run(
     output: Output,
 ) -> Result<()> {
     let namespace = &destination.namespace;
-    if !destination.prepare(&settings::preparation(source, namespace).await?).await? {
+    let check = Check { accepts_activities: options.accept_started_activities, ..Check::default() };
+    let preparation = settings::preparation(source, namespace).await?;
+    let preparation = PrepareImportRequest { dry_run: options.verify, ..preparation };
+    if !destination.prepare(&preparation).await? {
         let text = format!(
             "namespace {namespace} is active: it has already been cut over from this source"
         );
-        ensure!(options.is_wanted, "{text}");
-        output.result(json!({ "state": "active" }), text);
+        ensure!(options.is_wanted || options.verify, "{text}");
+
+        // An earlier command may have been killed before its own check.
+        late_writes::check(source, destination, check).await?;
+        output.result(json!({ "state": "active" }), format!("{text}, which has no later write"));
         return Ok(());
     }
+    ensure!(!options.verify, "namespace {namespace} has not been cut over from this source");
 
     let began = Instant::now();
     let standby = Standby::open(source, destination).await?;
@@ -82,7 +98,15 @@ pub(super) async fn run(
     );
     if is_active {
         output.note(fencing_advice(&source.namespace));
-        import_late_runs(&standby, &pass, source, destination).await?;
+        for activity in &pass.started_activities {
+            print_error(&format!(
+                "{activity}; complete it by its id, or it runs again after its timeout"
+            ));
+        }
+
+        sleep(LIST_DELAY).await;
+        let check = Check { imports_new: true, skipped: pass.missing, ..check };
+        late_writes::check(source, destination, check).await?;
     }
     Ok(())
 }
@@ -110,13 +134,19 @@ async fn until_quiet(standby: &Standby<'_>, source: &Client, options: &Cutover) 
         let mut reasons =
             if probed.covers(&pass.queues) { workers? } else { live_workers(&pass.queues).await? };
 
+        // Its worker no longer polls, but may be shutting down gracefully.
+        let started = pass.started_activities.iter().filter(|_| !options.accept_started_activities);
+        let started: Vec<String> = started.cloned().collect();
+
         let copied = last.copied + pass.copied;
         let discarded = last.discarded + pass.discarded;
         last = standby.confirm(&pass).await?;
         last.copied += copied;
         last.discarded += discarded;
+        last.started_activities.extend(pass.started_activities);
         rounds += 1;
 
+        reasons.splice(..0, started.iter().cloned());
         reasons.append(&mut last.changes);
         if reasons.is_empty() {
             return Ok(last);
@@ -126,8 +156,16 @@ async fn until_quiet(standby: &Standby<'_>, source: &Client, options: &Cutover) 
         reasons.extend((more > 0).then(|| format!("and {more} more")));
         let why = format!("the source is not quiet: {}", reasons.join("; "));
         if rounds >= ROUNDS_MIN && began.elapsed() >= options.wait {
+            for activity in started.iter().skip(REASONS_SHOWN_MAX) {
+                print_error(activity);
+            }
+            let accept = if started.is_empty() {
+                ""
+            } else {
+                ". Let its activities finish, or add --accept-started-activities"
+            };
             bail!(
-                "{why}. Stop its clients and workers, and repeat the command; the copy is still in standby"
+                "{why}{accept}. Stop its clients and workers, and repeat the command; the copy is still in standby"
             );
         }
         print_error(&format!("{why}; trying again"));
@@ -195,49 +233,8 @@ fn report(
 fn fencing_advice(namespace: &str) -> String {
     format!(
         "The source is unchanged, so a forgotten worker would run the same workflows there. Revoke the credentials of \
-         {namespace:?} at the source, or block it in the dynamic configuration:\n  \
+         its workers and clients, and run --verify. Or run --verify, and then block {namespace:?} in the source's \
+         dynamic configuration:\n  \
          frontend.namespaceRPS: [{{value: 0, constraints: {{namespace: {namespace:?}}}}}]"
     )
-}
-
-/// Imports the workflows that a client started before the cutover, but that the source has listed
-/// only after it.
-async fn import_late_runs(
-    standby: &Standby<'_>,
-    pass: &Pass,
-    source: &Client,
-    destination: &Destination,
-) -> Result<()> {
-    sleep(LIST_DELAY).await;
-    let listed = match source::list_all(source, &standby.recent_runs().unwrap_or_default()).await {
-        Ok(listed) => listed,
-        Err(error) => {
-            print_error(&format!(
-                "the cutover is complete, but the source was not listed once more: {error:#}"
-            ));
-            return Ok(());
-        }
-    };
-
-    for run in listed {
-        let id = &run.execution.workflow_id;
-        // This cluster starts the others itself.
-        if run.is_scheduled
-            || run.parent.is_some()
-            || standby.has_workflow(id)
-            || pass.missing.contains_key(id)
-        {
-            continue;
-        }
-
-        print_error(&format!(
-            "{run} has appeared at the source since the last pass; check that all clients have stopped"
-        ));
-        if let Outcome::Rejected(why) =
-            destination.import_run(&source::read(source, &run.execution).await?, None).await?
-        {
-            bail!("the namespace is active, but lacks {run}: {why}");
-        }
-    }
-    Ok(())
 }

@@ -1,9 +1,11 @@
 //! The findings of a dry run, besides the runs that would be rejected.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use everlog_proto::{
     api::{
-        enums::v1::{ArchivalState, PendingActivityState, TaskQueueType},
+        enums::v1::{ArchivalState, TaskQueueType},
         workflowservice::v1::*,
     },
     cluster::import_request::Change,
@@ -12,23 +14,18 @@ use everlog_proto::{
 use super::{
     destination::{Destination, Outcome},
     settings,
-    source::{Run, call_optional},
+    source::{Run, call_optional, is_started},
     workers::{Queues, describe_queue},
 };
 use crate::{client::Client, output::Output};
 
 /// The differences in the behaviour of a run that moves.
 pub(super) fn of_run(run: &Run) -> Vec<String> {
-    use PendingActivityState::{Paused, Scheduled};
-    let started = run
-        .description
-        .pending_activities
-        .iter()
-        .filter(|it| !matches!(it.state(), Scheduled | Paused));
+    let started = run.description.pending_activities.iter().filter(|it| is_started(it));
     let differences = started.map(|activity| {
         format!(
-            "{:?}, activity {:?}: its task token, which {:?} has taken, is not valid here. Complete it at the source or \
-             by its id, or it is retried after its timeout",
+            "{:?}, activity {:?}: it has started, which holds up the cutover. Its task token, which {:?} has \
+             taken, is not valid here",
             run.execution.workflow_id, activity.activity_id, activity.last_worker_identity
         )
     });
@@ -73,21 +70,22 @@ pub(super) async fn rejections(
 pub(super) async fn of_namespace(source: &Client, queues: &Queues) -> Result<Vec<String>> {
     let namespace = || source.namespace.clone();
     let mut differences = Vec::new();
+    let mut unchecked = BTreeSet::new();
 
     let config = settings::describe_namespace(source).await?.config.unwrap_or_default();
     if [config.history_archival_state(), config.visibility_archival_state()]
         .contains(&ArchivalState::Enabled)
     {
-        differences.push("archival: Everlog has none, and archived workflows are not copied; use a longer retention period".into());
+        differences.push("archival: archived workflows and the URIs are not copied; enable it here after the cutover".into());
     }
 
     let query = "ExecutionStatus = 'Running'".to_owned();
     let request = CountActivityExecutionsRequest { namespace: namespace(), query: query.clone() };
     let activities: CountActivityExecutionsResponse =
-        call_optional(source, "CountActivityExecutions", &request).await?;
+        call_optional(source, "CountActivityExecutions", &request, &mut unchecked).await?;
     let request = CountNexusOperationExecutionsRequest { namespace: namespace(), query };
     let operations: CountNexusOperationExecutionsResponse =
-        call_optional(source, "CountNexusOperationExecutions", &request).await?;
+        call_optional(source, "CountNexusOperationExecutions", &request, &mut unchecked).await?;
     for (count, what) in [
         (activities.count, "standalone activities"),
         (operations.count, "standalone Nexus operations"),
@@ -107,14 +105,21 @@ pub(super) async fn of_namespace(source: &Client, queues: &Queues) -> Result<Vec
                 "task queue {name:?}: its limits and weights are not copied; set them after the cutover"
             ));
         }
-        if kind == TaskQueueType::Workflow && has_build_id_rules(source, name).await? {
+        if kind == TaskQueueType::Workflow
+            && has_build_id_rules(source, name, &mut unchecked).await?
+        {
             differences.push(format!("task queue {name:?}: it is versioned by build id, which Everlog rejects; use worker deployments"));
         }
     }
+    differences.extend(unchecked);
     Ok(differences)
 }
 
-async fn has_build_id_rules(source: &Client, queue: &str) -> Result<bool> {
+async fn has_build_id_rules(
+    source: &Client,
+    queue: &str,
+    unchecked: &mut BTreeSet<String>,
+) -> Result<bool> {
     let namespace = source.namespace.clone();
     let task_queue = queue.to_owned();
 
@@ -123,10 +128,10 @@ async fn has_build_id_rules(source: &Client, queue: &str) -> Result<bool> {
         task_queue: task_queue.clone(),
     };
     let rules: GetWorkerVersioningRulesResponse =
-        call_optional(source, "GetWorkerVersioningRules", &request).await?;
+        call_optional(source, "GetWorkerVersioningRules", &request, unchecked).await?;
     let request = GetWorkerBuildIdCompatibilityRequest { namespace, task_queue, max_sets: 1 };
     let sets: GetWorkerBuildIdCompatibilityResponse =
-        call_optional(source, "GetWorkerBuildIdCompatibility", &request).await?;
+        call_optional(source, "GetWorkerBuildIdCompatibility", &request, unchecked).await?;
 
     let has_rules =
         !rules.assignment_rules.is_empty() || !rules.compatible_redirect_rules.is_empty();

@@ -17,7 +17,7 @@ use everlog_proto::{
 use prost::Message as _;
 use tonic::Code;
 
-use super::source::{call, describe, find, successor, try_call, unreadable};
+use super::source::{call, describe, find, history_page, successor, try_call, unreadable};
 use crate::{
     client::{Client, TIMEOUT},
     print_error,
@@ -158,9 +158,7 @@ async fn event(
         skip_archival: true,
         ..Default::default()
     };
-    let page: Option<GetWorkflowExecutionHistoryResponse> =
-        find(client, "GetWorkflowExecutionHistory", &request).await?;
-    Ok(page.and_then(|page| page.history?.events.into_iter().next()))
+    Ok(history_page(client, &request).await?.and_then(|(events, _)| events.into_iter().next()))
 }
 
 /// Empty if the source has no worker deployments as a feature.

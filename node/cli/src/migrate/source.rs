@@ -1,8 +1,8 @@
 //! The source of an import or export: a Temporal-compatible server, or files.
 
 use std::{
-    collections::BTreeMap,
-    fmt, fs,
+    collections::{BTreeMap, BTreeSet},
+    fmt,
     path::{Path, PathBuf},
     sync::Once,
     time::{Duration, Instant},
@@ -13,9 +13,9 @@ use clap::Args;
 use everlog_api::proto::{WORKFLOW_SERVICE, message_of_json};
 use everlog_proto::api::{
     common::v1::WorkflowExecution,
-    enums::v1::{PendingWorkflowTaskState, WorkflowExecutionStatus},
+    enums::v1::{PendingActivityState, PendingWorkflowTaskState, WorkflowExecutionStatus},
     history::v1::{History, HistoryEvent, history_event::Attributes},
-    workflow::v1::WorkflowExecutionInfo,
+    workflow::v1::{PendingActivityInfo, WorkflowExecutionInfo},
     workflowservice::v1::{
         DescribeWorkflowExecutionRequest, DescribeWorkflowExecutionResponse,
         GetWorkflowExecutionHistoryRequest, GetWorkflowExecutionHistoryResponse,
@@ -26,11 +26,12 @@ use everlog_proto::cluster::SourceRevision;
 use everlog_server::admin::import::{EVENTS_MAX, SCHEDULED_BY};
 use everlog_state::base::event::{event_type, is_close};
 use everlog_types::time::Time;
+use prost::Message as _;
 use tonic::{Code, Status};
 
 use crate::{
     client::{Client, TIMEOUT},
-    print_error,
+    print_error, read_text,
     replay::files_in,
 };
 
@@ -77,6 +78,8 @@ pub(super) struct Listed {
     /// The close time, which orders the runs of a workflow id. Start times do not, since a reset
     /// copies them.
     pub end: Time,
+    /// Set once it has closed.
+    pub history_length: i64,
     /// Whether a schedule has started it.
     pub is_scheduled: bool,
     file: PathBuf,
@@ -170,6 +173,7 @@ fn listed(infos: Vec<WorkflowExecutionInfo>) -> Vec<Listed> {
         let listed = Listed {
             execution: execution.clone(),
             end: close_time(&info),
+            history_length: info.history_length,
             is_scheduled: is_scheduled(&info),
             parent: info.parent_execution.map(|parent| parent.workflow_id),
             file: PathBuf::new(),
@@ -233,9 +237,11 @@ impl Described {
 
     pub(super) fn revision(&self) -> SourceRevision {
         let info = self.info();
+        let attempts = self.response.pending_activities.iter().map(|it| i64::from(it.attempt));
         SourceRevision {
             history_length: info.history_length,
             state_transitions: info.state_transition_count,
+            failed_attempts: attempts.map(|attempt| attempt.max(1) - 1).sum(),
         }
     }
 
@@ -252,6 +258,19 @@ impl Described {
         Ok(length)
     }
 
+    /// The activities that a worker has taken, and has not completed.
+    pub(super) fn started_activities(&self) -> impl Iterator<Item = String> {
+        let id = &self.execution.workflow_id;
+        let pending = self.response.pending_activities.iter();
+        pending.filter(|activity| self.is_open() && is_started(activity)).map(move |activity| {
+            let kind = activity.activity_type.as_ref().map_or("", |kind| &kind.name);
+            format!(
+                "{id:?} has the started activity {:?} ({kind}) on the worker {:?}",
+                activity.activity_id, activity.last_worker_identity
+            )
+        })
+    }
+
     /// Reads the history up to the length that the description reports. `None` if the run has been
     /// deleted since.
     pub(super) async fn read(self, client: &Client) -> Result<Option<Run>> {
@@ -265,11 +284,11 @@ impl Described {
 
         let mut events = Vec::new();
         while events.len() < length {
-            let page: Option<GetWorkflowExecutionHistoryResponse> =
-                find(client, "GetWorkflowExecutionHistory", &request).await?;
-            let Some(page) = page else { return Ok(None) };
-            events.extend(page.history.unwrap_or_default().events);
-            request.next_page_token = page.next_page_token;
+            let Some((page, token)) = history_page(client, &request).await? else {
+                return Ok(None);
+            };
+            events.extend(page);
+            request.next_page_token = token;
             ensure!(
                 events.len() >= length || !request.next_page_token.is_empty(),
                 "the source returned an incomplete history"
@@ -283,6 +302,30 @@ impl Described {
             description: self.response,
         }))
     }
+}
+
+pub(super) fn is_started(activity: &PendingActivityInfo) -> bool {
+    use PendingActivityState::{Paused, Scheduled};
+    !matches!(activity.state(), Scheduled | Paused)
+}
+
+/// The events of a page, and the token of the next one. `None` if the run does not exist.
+pub(super) async fn history_page(
+    client: &Client,
+    request: &GetWorkflowExecutionHistoryRequest,
+) -> Result<Option<(Vec<HistoryEvent>, Vec<u8>)>> {
+    let page: Option<GetWorkflowExecutionHistoryResponse> =
+        find(client, "GetWorkflowExecutionHistory", request).await?;
+    let Some(page) = page else { return Ok(None) };
+
+    // With `frontend.sendRawWorkflowHistory`, the events are in blobs instead.
+    let mut events = page.history.unwrap_or_default().events;
+    for blob in page.raw_history {
+        let history =
+            History::decode(&blob.data[..]).context("the source returned an invalid history")?;
+        events.extend(history.events);
+    }
+    Ok(Some((events, page.next_page_token)))
 }
 
 /// Describes a run, or with an empty `run_id` the latest one. `None` if there is none.
@@ -373,16 +416,26 @@ pub(super) async fn find<R: Response>(
     }
 }
 
-/// Like [`call`], with an empty response if the source does not have the feature.
+/// Like [`call`], with an empty response if the source does not have the feature. If it rejects the
+/// call for another reason, that is added to `unchecked`.
 pub(super) async fn call_optional<R: Response>(
     client: &Client,
     method: &str,
     request: &impl Request,
+    unchecked: &mut BTreeSet<String>,
 ) -> Result<R> {
-    match try_call(client, method, request).await {
-        Err(status) if is_unsupported(&status) => Ok(R::default()),
-        answer => answer.map_err(unreadable),
+    let status = match try_call(client, method, request).await {
+        Err(status) if is_unsupported(&status) => status,
+        answer => return answer.map_err(unreadable),
+    };
+
+    if status.code() != Code::Unimplemented && !status.message().contains("disabled") {
+        unchecked.insert(format!(
+            "not checked, since the source rejects {method}: {}",
+            status.message()
+        ));
     }
+    Ok(R::default())
 }
 
 /// Whether the source rejects a kind of call, instead of having failed this one. Temporal denies
@@ -418,18 +471,17 @@ fn list_file(file: PathBuf, workflow_id: Option<&str>) -> Listed {
         execution,
         parent: parent.map(|parent| parent.workflow_id),
         end,
-        is_scheduled: false,
         file,
+        ..Listed::default()
     }
 }
 
 fn read_file(file: &Path, workflow_id: Option<&str>) -> Result<Run> {
-    let history: History = message_of_json(&fs::read_to_string(file)?)
-        .map_err(|why| anyhow!("not a history: {why}"))?;
+    let history: History =
+        message_of_json(&read_text(file)?).map_err(|why| anyhow!("not a history: {why}"))?;
     let beside = file.with_extension(DESCRIPTION_EXTENSION);
     let description: DescribeWorkflowExecutionResponse = if beside.try_exists()? {
-        message_of_json(&fs::read_to_string(beside)?)
-            .map_err(|why| anyhow!("not a description: {why}"))?
+        message_of_json(&read_text(beside)?).map_err(|why| anyhow!("not a description: {why}"))?
     } else {
         Default::default()
     };
@@ -483,7 +535,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("order-7.json");
         let event = r#"{"eventType": "WorkflowExecutionStarted", "workflowExecutionStartedEventAttributes": {}}"#;
-        fs::write(&file, format!(r#"{{"events": [{event}]}}"#)).unwrap();
+        std::fs::write(&file, format!(r#"{{"events": [{event}]}}"#)).unwrap();
         let [by_file, by_flag] =
             [None, Some("given")].map(|id| read_file(&file, id).unwrap().execution);
         assert_eq!([&by_file.workflow_id, &by_flag.workflow_id], ["order-7", "given"]);

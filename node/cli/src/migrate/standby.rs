@@ -41,12 +41,8 @@ const GENERATIONS_MAX: usize = 8;
 /// A later list repeats the runs that closed this long before the last one that was listed.
 const LIST_OVERLAP: Duration = Duration::from_secs(60);
 
-/// The number of unchanged workflows that a confirmation looks at, in case a client is still
-/// writing.
-const SAMPLE_WORKFLOWS: usize = 256;
-
 /// Run ids by workflow id.
-type RunIds = BTreeMap<String, BTreeSet<String>>;
+pub(super) type RunIds = BTreeMap<String, BTreeSet<String>>;
 
 pub(super) struct Standby<'a> {
     source: &'a Client,
@@ -79,6 +75,8 @@ pub(super) struct Pass {
     /// Evidence that clients or workers use the source, so that the copy may be of no single
     /// moment.
     pub changes: Vec<String>,
+    /// A sentence for each activity that a worker may still complete at the source.
+    pub started_activities: BTreeSet<String>,
     pub queues: Queues,
     /// The runs that exist at the source, but were not copied.
     pub missing: RunIds,
@@ -124,7 +122,7 @@ impl<'a> Standby<'a> {
 
     /// Updates every workflow. `missing` is that of the previous pass.
     pub(super) async fn pass(&self, missing: RunIds) -> Result<Pass> {
-        self.update(missing, usize::MAX).await
+        self.update(missing, true).await
     }
 
     /// A pass that finds whatever the `previous` one has missed, provided that clients and workers
@@ -134,7 +132,7 @@ impl<'a> Standby<'a> {
         for id in &previous.changed {
             runs.entry(id.clone()).or_default();
         }
-        self.update(runs, if previous.may_be_torn { usize::MAX } else { SAMPLE_WORKFLOWS }).await
+        self.update(runs, previous.may_be_torn).await
     }
 
     /// The queues that the current pass has seen so far.
@@ -142,17 +140,13 @@ impl<'a> Standby<'a> {
         self.pass.borrow().queues.clone()
     }
 
-    /// Updates these workflows and up to `others` open ones, and adds all that is new.
-    async fn update(&self, mut runs: RunIds, others: usize) -> Result<Pass> {
+    /// Updates these workflows or all open ones, and adds all that is new.
+    async fn update(&self, mut runs: RunIds, with_all_open: bool) -> Result<Pass> {
         self.pass.borrow_mut().began = Some(SystemTime::now());
-        for (id, _) in self
-            .workflows
-            .borrow()
-            .iter()
-            .filter(|(_, workflow)| workflow.open.is_some())
-            .take(others)
-        {
-            runs.entry(id.clone()).or_default();
+        for (id, workflow) in self.workflows.borrow().iter() {
+            if with_all_open && workflow.open.is_some() {
+                runs.entry(id.clone()).or_default();
+            }
         }
         self.copy_workflows(runs).await?;
 
@@ -183,10 +177,6 @@ impl<'a> Standby<'a> {
         self.progress.replace(Progress::new("", 0)).bytes
     }
 
-    pub(super) fn has_workflow(&self, id: &str) -> bool {
-        self.workflows.borrow().contains_key(id)
-    }
-
     fn has_run(&self, id: &str, run_id: &str) -> bool {
         let has = |it: &Workflow| {
             it.closed.contains(run_id) || it.open.as_ref().is_some_and(|(open, _)| open == run_id)
@@ -195,7 +185,7 @@ impl<'a> Standby<'a> {
     }
 
     /// The query for the open runs, and for those that have closed since the last list.
-    pub(super) fn recent_runs(&self) -> Option<String> {
+    fn recent_runs(&self) -> Option<String> {
         let since = (self.listed_until.get()? - LIST_OVERLAP).max(Time(0)).proto();
         // Older servers do not know the status `Paused`.
         let closed =
@@ -344,6 +334,7 @@ impl<'a> Standby<'a> {
         let is_open = described.is_open();
         let is_scheduled = described.is_scheduled();
         self.pass.borrow_mut().queues.add(&described.response);
+        self.pass.borrow_mut().started_activities.extend(described.started_activities());
 
         if described.has_started_task() {
             self.postpone(id, run_id);
@@ -577,7 +568,7 @@ pub(super) async fn discard(destination: &Destination) -> Result<[usize; 3]> {
     Ok(counts)
 }
 
-async fn for_each<T>(
+pub(super) async fn for_each<T>(
     items: impl IntoIterator<Item = T>,
     work: impl AsyncFn(T) -> Result<()>,
 ) -> Result<()> {

@@ -24,9 +24,7 @@ const WORKER: &str = "stops";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: run by `cargo x cluster`"]
 async fn completes_polls_on_all_queues_and_nodes_including_late_ones() -> Result<()> {
-    let cluster =
-        Cluster::start_with(&["dynamic.\"frontend.enableCancelWorkerPollsOnShutdown\"=true"])
-            .await?;
+    let cluster = Cluster::start_with(&[]).await?;
     let api = cluster.api()?;
     let shutdown = async {
         tokio::time::sleep(Duration::from_millis(300)).await;

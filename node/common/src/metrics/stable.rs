@@ -6,6 +6,8 @@
 /// is never promised by accident. Add a metric before an alert or a guide relies on it.
 pub(super) const STABLE: &[&str] = &[
     "everlog_admission_waiting",
+    "everlog_archival_delay_seconds",
+    "everlog_archived_runs",
     "everlog_backlog_without_workers",
     "everlog_backup_interval_seconds",
     "everlog_backup_last_success_timestamp_seconds",

@@ -7,6 +7,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
+use everlog_state::cluster::namespace::Datasets;
 use everlog_types::time::Time;
 
 /// The limits of each schedule.
@@ -71,8 +73,8 @@ pub struct Limits {
     pub pending_cancels_max: usize,
     /// Whether commands may target another namespace than that of their workflow.
     pub cross_namespace_commands: bool,
-    /// `history.maximumSignalsPerExecution`
-    pub signals_max: i64,
+    /// `history.maximumSignalsPerExecution`. Zero is no limit.
+    pub signals_max: usize,
     /// `history.maximumBufferedEventsBatch`
     pub buffered_events_max: usize,
     /// `history.maximumBufferedEventsSizeInBytes`
@@ -103,10 +105,11 @@ pub struct Limits {
     pub details_bytes_max: usize,
     /// `limit.mutableStateSize.error`
     pub state_bytes_max: usize,
-    /// `history.continueAsNewMinInterval`
+    /// `history.continueAsNewMinInterval`; used while the next one is not set.
     pub continue_as_new_interval_min: Duration,
-    /// `history.workflowIdReuseMinimalInterval`; disabled, as in Temporal's development server.
-    pub workflow_id_reuse_interval_min: Duration,
+    /// `history.workflowIdReuseMinimalInterval`, which also paces continue-as-new. Unless it is
+    /// set, starts are not paced, as in Temporal's development server.
+    pub workflow_id_reuse_interval_min: Option<Duration>,
     /// `frontend.searchAttributesNumberOfKeysLimit`
     pub search_attribute_keys_max: usize,
     /// `frontend.searchAttributesSizeOfValueLimit`
@@ -115,6 +118,11 @@ pub struct Limits {
     pub search_attributes_bytes_max: usize,
     /// How long a closed run is kept; the namespace's own setting.
     pub retention: Duration,
+    /// `retention.failedWorkflows`: how long a run that has failed or timed out is kept, if that is
+    /// longer.
+    pub failed_retention: Duration,
+    /// The datasets in which closed runs are archived; the namespace's own setting.
+    pub archived_datasets: Datasets,
     /// A time that has certainly passed, while the clock may be ahead. See [`Limits::may_expire`].
     pub certain_time: Option<Time>,
     /// Whether the namespace has reached the hard limit of `quota.storedBytes`.
@@ -138,8 +146,9 @@ pub struct Limits {
     /// `history.maxInFlightUpdatePayloads`: total size of the requests of in-flight updates. Zero
     /// is no limit.
     pub updates_in_flight_bytes_max: usize,
-    /// `history.maxTotalUpdates`: updates over the lifetime of a run. Zero is no limit.
-    pub updates_total_max: usize,
+    /// `history.maxTotalUpdates`: updates over the lifetime of a run. Zero is no limit. `None` is
+    /// no limit either, but continue-as-new is suggested as it is with Temporal's default.
+    pub updates_total_max: Option<usize>,
     /// `history.maxTotalUpdates.suggestContinueAsNewThreshold`: the fraction of `updates_total_max`
     /// at which continue-as-new is suggested.
     pub suggest_continue_as_new_updates_part: f64,
@@ -187,9 +196,20 @@ impl Default for RetryDefaults {
 pub const EXPIRY_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 impl Limits {
-    /// Whether a run whose retention has ended by the clock would be expired even if that is wrong.
-    pub fn may_expire(&self, close_time: Option<Time>) -> bool {
-        self.certain_time.is_none_or(|now| close_time.is_some_and(|at| at + self.retention <= now))
+    /// The retention period of a workflow run that has closed with this status.
+    pub fn retention_of(&self, status: WorkflowExecutionStatus) -> Duration {
+        match status {
+            WorkflowExecutionStatus::Failed | WorkflowExecutionStatus::TimedOut => {
+                self.retention.max(self.failed_retention)
+            }
+            _ => self.retention,
+        }
+    }
+
+    /// Whether a run whose `retention` has ended by the clock would be expired even if that is
+    /// wrong.
+    pub fn may_expire(&self, close_time: Option<Time>, retention: Duration) -> bool {
+        self.certain_time.is_none_or(|now| close_time.is_some_and(|at| at + retention <= now))
     }
 }
 
@@ -213,7 +233,7 @@ impl Default for Limits {
             pending_signals_max: 2000,
             pending_cancels_max: 2000,
             cross_namespace_commands: false,
-            signals_max: 10_000,
+            signals_max: 0,
             buffered_events_max: 100,
             buffered_bytes_max: 2 * MIB,
             buffered_queries_max: 1,
@@ -229,11 +249,13 @@ impl Default for Limits {
             details_bytes_max: 20_000,
             state_bytes_max: 8 * MIB,
             continue_as_new_interval_min: Duration::from_secs(1),
-            workflow_id_reuse_interval_min: Duration::ZERO,
+            workflow_id_reuse_interval_min: None,
             search_attribute_keys_max: 100,
             search_attribute_value_bytes_max: 2 * KIB,
             search_attributes_bytes_max: 40 * KIB,
             retention: Duration::from_secs(24 * 60 * 60),
+            failed_retention: Duration::ZERO,
+            archived_datasets: Datasets::NONE,
             certain_time: None,
             is_storage_full: false,
             is_low_on_disk: false,
@@ -244,7 +266,7 @@ impl Default for Limits {
             eager_activities: true,
             updates_in_flight_max: 10,
             updates_in_flight_bytes_max: 20 * MIB,
-            updates_total_max: 2000,
+            updates_total_max: None,
             suggest_continue_as_new_updates_part: 0.9,
             pending_nexus_operations_max: 30,
             nexus_header_bytes_max: 8 * KIB,

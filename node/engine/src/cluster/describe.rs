@@ -10,6 +10,7 @@ use everlog_proto::api::{
     replication::v1::{ClusterReplicationConfig, NamespaceReplicationConfig},
     workflowservice::v1::{DescribeNamespaceResponse, UpdateNamespaceResponse},
 };
+use everlog_state::cluster::namespace::Dataset;
 use everlog_types::time::proto_duration;
 
 use super::{Namespace, namespace::CLUSTER_NAME};
@@ -104,14 +105,19 @@ pub fn namespace_config(namespace: &Namespace) -> NamespaceConfig {
         .search_attributes
         .iter()
         .map(|(alias, attribute)| (attribute.field.clone(), alias.clone()));
+    let archival_uri = |dataset| namespace.archival_uri(dataset).unwrap_or_default().to_owned();
+    let archival_state = |dataset| {
+        if namespace.archives(dataset) { ArchivalState::Enabled } else { ArchivalState::Disabled }
+    };
 
     NamespaceConfig {
         workflow_execution_retention_ttl: Some(proto_duration(namespace.retention)),
         bad_binaries: Some(BadBinaries { binaries: binaries.collect() }),
-        history_archival_state: ArchivalState::Disabled as i32,
-        visibility_archival_state: ArchivalState::Disabled as i32,
+        history_archival_state: archival_state(Dataset::History).into(),
+        history_archival_uri: archival_uri(Dataset::History),
+        visibility_archival_state: archival_state(Dataset::Visibility).into(),
+        visibility_archival_uri: archival_uri(Dataset::Visibility),
         custom_search_attribute_aliases: aliases.collect(),
-        ..NamespaceConfig::default()
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use everlog_proto::api::{
-    enums::v1::NamespaceState,
+    enums::v1::{ArchivalState, NamespaceState},
     namespace::v1::{NamespaceConfig, UpdateNamespaceInfo},
     workflowservice::v1::{
         DescribeNamespaceResponse, RegisterNamespaceRequest, UpdateNamespaceRequest,
@@ -59,12 +59,19 @@ pub(super) fn prepare(
         data: info.data,
         ..Default::default()
     };
+    // The source's wish for archival leads to a warning, but it never disables the archival here.
+    let wish =
+        |state: ArchivalState| if state == ArchivalState::Enabled { state as i32 } else { 0 };
     let request = UpdateNamespaceRequest {
         namespace: name.to_owned(),
         update_info: Some(update_info),
-        // The fields behind the attributes are this cluster's own choice.
+        // The fields behind the attributes and the URIs are this cluster's own choice.
         config: Some(NamespaceConfig {
             custom_search_attribute_aliases: Default::default(),
+            history_archival_state: wish(config.history_archival_state()),
+            history_archival_uri: String::new(),
+            visibility_archival_state: wish(config.visibility_archival_state()),
+            visibility_archival_uri: String::new(),
             ..config
         }),
         ..Default::default()

@@ -21,7 +21,8 @@ use super::{
 use crate::base::context::DecisionContext;
 
 pub use everlog_state::cluster::namespace::{
-    BadBinary, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID, SearchAttribute,
+    BadBinary, Dataset, Datasets, Namespace, Restore, SYSTEM_NAMESPACE, SYSTEM_NAMESPACE_ID,
+    SearchAttribute,
 };
 
 /// The name of this cluster, and the only one that a replication config may use.
@@ -55,7 +56,7 @@ pub(super) fn register(
         )));
     }
 
-    let namespace = Namespace {
+    let mut namespace = Namespace {
         id: ctx.uuid().into(),
         name: name.clone(),
         state: NamespaceState::Registered as i32,
@@ -68,9 +69,14 @@ pub(super) fn register(
         created: ctx.now,
         restore: None,
         import: None,
-        wants_archival: [request.history_archival_state(), request.visibility_archival_state()]
-            .map(|state| state == ArchivalState::Enabled),
+        wants_archival: [false; 2],
+        archival_uris: Default::default(),
     };
+    set_archival(
+        &mut namespace,
+        [request.history_archival_state(), request.visibility_archival_state()],
+        [&request.history_archival_uri, &request.visibility_archival_uri],
+    )?;
     check_size(&namespace)?;
     Ok(put_namespace(namespace))
 }
@@ -104,12 +110,11 @@ pub(super) fn update(
             namespace.retention = retention(config.workflow_execution_retention_ttl.as_ref())?;
         }
 
-        let archival = [config.history_archival_state(), config.visibility_archival_state()];
-        for (is_wanted, state) in namespace.wants_archival.iter_mut().zip(archival) {
-            if state != ArchivalState::Unspecified {
-                *is_wanted = state == ArchivalState::Enabled;
-            }
-        }
+        set_archival(
+            &mut namespace,
+            [config.history_archival_state(), config.visibility_archival_state()],
+            [&config.history_archival_uri, &config.visibility_archival_uri],
+        )?;
 
         let added =
             config.bad_binaries.iter().flat_map(|bad| &bad.binaries).map(|(checksum, bad)| {
@@ -158,12 +163,38 @@ pub(super) fn update(
     Ok(put_namespace(namespace))
 }
 
-/// The warning for a namespace that has asked for archival.
+/// Applies the states and URIs that are set, by [`Dataset`]. The API has checked that the URIs are
+/// allowed.
+fn set_archival(
+    namespace: &mut Namespace,
+    states: [ArchivalState; 2],
+    uris: [&str; 2],
+) -> Result<(), Reject> {
+    for (is_wanted, state) in namespace.wants_archival.iter_mut().zip(states) {
+        if state != ArchivalState::Unspecified {
+            *is_wanted = state == ArchivalState::Enabled;
+        }
+    }
+
+    for (own, uri) in namespace.archival_uris.iter_mut().zip(uris) {
+        if own.is_empty() {
+            uri.clone_into(own);
+        } else if !uri.is_empty() && own != uri {
+            return Err(invalid("Cannot update existing archival URI"));
+        }
+    }
+    Ok(())
+}
+
+/// The warning for a namespace that has asked for archival, and has no URI for it.
 pub fn archival_warning(namespace: &Namespace) -> Option<String> {
-    (namespace.wants_archival.contains(&true) && !namespace.is_deleted()).then(|| {
+    let lacks_uri = |dataset: Dataset| {
+        namespace.wants_archival[dataset as usize] && !namespace.archives(dataset)
+    };
+    (Dataset::ALL.into_iter().any(lacks_uri) && !namespace.is_deleted()).then(|| {
         format!(
-            "namespace {} asks for archival, which Everlog does not have: its workflows are gone after the retention \
-             period. Raise that, or run `everlog export`; then set both archival states to `disabled`",
+            "namespace {} asks for archival, but has no URI for it: its workflows are gone after the retention \
+             period. Set `archival.allowedPrefixes` and enable archival again, or set its states to `disabled`",
             namespace.name
         )
     })

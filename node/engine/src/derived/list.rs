@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use everlog_proto::api::common::v1::{Payload, WorkflowExecution};
 use everlog_state::{
     base::{codec::Proto, field::overflows, payload},
-    workflow::execution::Execution,
+    workflow::execution::{Archival, Execution},
 };
 
 use super::version::Version;
@@ -44,7 +44,7 @@ impl Row {
             closed: execution.close_time.map(|_| Closed {
                 history_length: execution.history_length(),
                 history_size_bytes: execution.history_bytes,
-                state_transition_count: execution.state_transitions,
+                state_transition_count: listed_transitions(execution),
             }),
             memo: if has_large_memo {
                 BTreeMap::new()
@@ -65,6 +65,16 @@ impl Row {
         .with_priority(start.priority.as_ref())
     }
 
+    /// The row of a closed run for the archive, which has the whole memo.
+    pub fn for_archive(execution: &Execution) -> Row {
+        let mut row = Row::of(execution, Version::LATEST);
+        row.search_attributes.remove(PROBLEM);
+        if std::mem::take(&mut row.has_large_memo) {
+            row.memo = encode_payloads(&execution.visible.memo);
+        }
+        row
+    }
+
     /// Whether two states of a run with the same problems have the same visibility row. Most
     /// changes do not affect it, and of the fields from the first event only the priority changes.
     pub fn is_same(before: &Execution, after: &Execution) -> bool {
@@ -73,7 +83,7 @@ impl Row {
             && before.start_time == after.start_time
             && before.execution_time == after.execution_time
             // Only the row of a closed run has the history length and size.
-            && (after.close_time.is_none() || before.version == after.version)
+            && (after.close_time.is_none() || listed_transitions(before) == listed_transitions(after))
             && before.visible == after.visible
             && before.start.priority == after.start.priority
             && before.builds == after.builds
@@ -81,6 +91,11 @@ impl Row {
             && before.pauses == after.pauses
             && before.tasks.problems.reported() == after.tasks.problems.reported()
     }
+}
+
+/// The changes of a run. Its archival is not counted, so that it rewrites no derived row.
+fn listed_transitions(execution: &Execution) -> i64 {
+    execution.state_transitions - i64::from(matches!(execution.archival, Archival::Done(_)))
 }
 
 /// The search attributes in lists. Like its history size, the external payloads of a run are listed

@@ -1,4 +1,5 @@
-//! The problems of a run or a schedule: the waits in its own state that someone may have to act on.
+//! The problems of a run or a schedule: the waits and failures in its own state that someone may
+//! have to act on.
 //!
 //! They are derived from the state, and indexed with it ([`rows`]), so they add nothing to the log.
 //! Their rows change when a problem begins or ends, and not with each retry. A change of the
@@ -8,7 +9,10 @@ pub mod rows;
 
 use std::collections::BTreeMap;
 
-use everlog_proto::{api::common::v1::Payload, inspect::v1::Cause};
+use everlog_proto::{
+    api::{common::v1::Payload, enums::v1::WorkflowExecutionStatus},
+    inspect::v1::Cause,
+};
 use everlog_state::{
     base::{
         codec::{self, Proto},
@@ -102,7 +106,7 @@ impl Group {
 /// The problems of a run. Allocates nothing if it has none.
 pub fn of(run: &Execution, version: Version) -> Problems {
     let mut problems = Problems::new();
-    if !run.is_running() || run.deleted {
+    if run.deleted {
         return problems;
     }
 
@@ -115,6 +119,16 @@ pub fn of(run: &Execution, version: Version) -> Problems {
         let oldest = problems.entry(group).or_insert(new);
         *oldest = new.min(*oldest);
     };
+
+    if let Some(closed) = run.close_time {
+        if let Some(failure) = run.recent_failure.as_ref().filter(|_| run.reset_run_id().is_empty())
+        {
+            let error =
+                if failure.error_type.is_empty() { &failure.error } else { &failure.error_type };
+            add(Cause::WorkflowFailed, "", template(error, version), closed, 0);
+        }
+        return problems;
+    }
 
     if let Some(pause) = &run.pauses.workflow {
         // Nothing else is attempted meanwhile.
@@ -209,12 +223,29 @@ pub fn keeps_failing(run: &Execution) -> bool {
         && is_persistent(run.start.continued_failure.as_ref(), run.start.attempt, backoff)
 }
 
+/// Whether the last workflows of an active schedule have all failed or timed out.
+pub fn is_failing(schedule: &ScheduleState) -> bool {
+    use WorkflowExecutionStatus::{Failed, Running, TimedOut};
+    let statuses = schedule.recent.iter().rev().map(|action| action.status);
+    let failures = statuses
+        .filter(|status| *status != Running as i32)
+        .take_while(|status| [Failed as i32, TimedOut as i32].contains(status));
+
+    failures.count() >= FAILURES_BEFORE_REPORT as usize
+        && schedule.is_open()
+        && !schedule.flags.paused
+        && !schedule.is_blocked()
+}
+
 /// The problem of a schedule, and its start.
 pub fn of_schedule(schedule: &ScheduleState) -> Option<(Group, Time)> {
     let (cause, detail) = if schedule.is_blocked() {
         (Cause::ScheduleBlocked, "")
     } else if schedule.is_open() && is_paused_by_failure(&schedule.flags) {
         (Cause::Paused, PAUSED_SCHEDULE)
+    } else if is_failing(schedule) {
+        // The errors of schedules are rarely the same, and an operator needs to see each of them.
+        (Cause::ScheduleFailing, schedule.key.schedule_id())
     } else {
         return None;
     };

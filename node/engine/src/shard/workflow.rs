@@ -339,7 +339,7 @@ impl Actor for Workflow {
 
     fn accepts(request: &Request) -> Accepted {
         match request.inner() {
-            Request::Read { .. } => Accepted::Always,
+            Request::Read { .. } | Request::ReadForReplay { .. } => Accepted::Always,
             Request::Import(import) if import.revision.is_some() => Accepted::WhileSuspended,
             Request::Discard { .. } => Accepted::WhileSuspended,
             _ => Accepted::WhileActive,

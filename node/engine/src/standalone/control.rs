@@ -94,7 +94,7 @@ pub fn wake(tx: &mut Transaction<'_>) {
         if tx.state.retain_until.is_some_and(|until| until <= now)
             && pending_callbacks(&tx.state).next().is_none()
         {
-            if tx.ctx.limits.may_expire(tx.state.close_time) {
+            if tx.ctx.limits.may_expire(tx.state.close_time, tx.ctx.limits.retention) {
                 tx.record(StandaloneRecord::Deleted);
             } else {
                 tx.record(StandaloneRecord::RetainUntil(now + EXPIRY_RETRY_DELAY));

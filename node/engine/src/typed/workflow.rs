@@ -90,6 +90,14 @@ pub fn read(run_id: String) -> Typed<Request, StateReply> {
     typed!(Request::Read { run_id }, Reply::State(state) => state)
 }
 
+pub fn read_for_replay(
+    run_id: String,
+    event_id: i64,
+    is_of_task: bool,
+) -> Typed<Request, StateReply> {
+    typed!(Request::ReadForReplay { run_id, event_id, is_of_task }, Reply::State(state) => state)
+}
+
 pub fn watch(run_id: String, until: Until, timeout_ms: u64) -> Typed<Request, StateReply> {
     typed!(Request::Watch { run_id, until, timeout_ms }, Reply::State(state) => state)
 }

@@ -18,7 +18,7 @@ use super::{
     plan,
     row::Row,
     sort_key::SortKeys,
-    syntax::{self, Expr},
+    syntax::{self, Expr, Statement},
     value::Value,
 };
 use crate::{base::go_duration, visibility::ValueType};
@@ -87,7 +87,16 @@ impl Filter {
         custom: &BTreeMap<String, ValueType>,
         now: Option<Time>,
     ) -> Result<Filter, FilterError> {
-        let statement = syntax::parse(query)?;
+        Filter::of_statement(purpose, kind, &syntax::parse(query)?, custom, now)
+    }
+
+    pub(super) fn of_statement(
+        purpose: Purpose,
+        kind: ExecutionKind,
+        statement: &Statement,
+        custom: &BTreeMap<String, ValueType>,
+        now: Option<Time>,
+    ) -> Result<Filter, FilterError> {
         let limit = statement.limit.as_deref().map(|limit| limit_of(limit, purpose)).transpose()?;
 
         let all_divisions = matches!(kind, ExecutionKind::Activities | ExecutionKind::Operations);

@@ -3,6 +3,8 @@
 //! A plan has no statistics, and does not choose among its lookups. An `AND` intersects all of
 //! them, and [reading](super::candidates) costs about what the most selective one does.
 
+use std::ops::RangeInclusive;
+
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 use everlog_types::id::NamespaceId;
 
@@ -308,6 +310,19 @@ fn allowed_statuses(conjuncts: &[&Condition]) -> Vec<i32> {
     all_statuses().filter(is_allowed).collect()
 }
 
+/// The close times that a closed match can have, in nanoseconds.
+pub(super) fn close_times(conjuncts: &[&Condition]) -> RangeInclusive<i64> {
+    let mut start = Period::ALWAYS;
+    let mut close = Period::ALWAYS;
+    for conjunct in conjuncts {
+        start.narrow(conjunct, "StartTime");
+        close.narrow(conjunct, "CloseTime");
+    }
+
+    // A run closes after it starts, up to clock skew.
+    close.from.max(start.from.saturating_sub(CLOCK_SKEW_MAX_NANOS))..=close.to
+}
+
 /// An inclusive range of times.
 #[derive(Clone, Copy, Debug)]
 struct Period {
@@ -385,11 +400,10 @@ pub(super) fn within(conjuncts: &[&Condition]) -> Vec<SortKeys> {
         });
     }
     if closed {
-        // A run closes after it starts, up to clock skew.
-        let from = close.from.max(start.from.saturating_sub(CLOCK_SKEW_MAX_NANOS));
+        let times = close_times(conjuncts);
         within.push(SortKeys {
-            from: after_close(close.to),
-            to: after_close(from.saturating_sub(1)),
+            from: after_close(*times.end()),
+            to: after_close(times.start().saturating_sub(1)),
         });
     }
     within.retain(|keys| keys.from < keys.to);

@@ -294,7 +294,9 @@ impl Found {
             if let Some(worker) = &wait.worker {
                 problem.activity = String::new();
                 problem.detail = format!("{} on activity:{}", worker.identity, worker.task_queue);
-            } else if (Cause::CallRejected..=Cause::WorkflowFailing).contains(&wait.cause()) {
+            } else if (Cause::CallRejected..=Cause::WorkflowFailing).contains(&wait.cause())
+                || wait.cause() == Cause::WorkflowFailed
+            {
                 problem.detail =
                     truncated(wait.error.trim().lines().next().unwrap_or_default(), TEXT_BYTES_MAX);
             }

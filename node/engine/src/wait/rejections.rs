@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use everlog_proto::inspect::v1::{Cause, ReceivedSignal, Wait};
+use everlog_proto::{
+    api::enums::v1::TaskQueueType,
+    inspect::v1::{Cause, ReceivedSignal, Wait},
+};
 use everlog_state::{
     base::token::{TaskToken, TokenTask},
     workflow::execution::Execution,
@@ -32,10 +35,50 @@ const KEPT: Duration = Duration::from_secs(60 * 60);
 /// The task or the message that a call was meant for.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Subject {
-    WorkflowTask { run_id: String, started_event_id: i64 },
-    Activity { run_id: String, scheduled_event_id: i64 },
-    Signal { name: String },
+    WorkflowTask {
+        run_id: String,
+        started_event_id: i64,
+    },
+    Activity {
+        run_id: String,
+        scheduled_event_id: i64,
+    },
+    Signal {
+        name: String,
+    },
     Update,
+    /// Any task of a queue. See [`poll_key`].
+    Poll,
+}
+
+/// The key under which the rejected polls of a task queue are kept, in place of a workflow's.
+pub fn poll_key(namespace_id: &NamespaceId, kind: TaskQueueType, queue: &str) -> WorkflowKey {
+    WorkflowKey::new(namespace_id, &format!("/_sys/polls/{}/{queue}", kind as i32))
+}
+
+/// Names the cause if a task lacks a worker only because the polls of its queue are rejected.
+pub fn explain_queue(
+    wait: &mut Wait,
+    namespace_id: &NamespaceId,
+    rejections: &BTreeMap<WorkflowKey, Rejection>,
+    now: Time,
+) {
+    /// A worker whose polls are rejected repeats them within this time.
+    const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+    let lacks_worker =
+        matches!(wait.cause(), Cause::NoPollers | Cause::VersionWithoutWorkers | Cause::Backlog);
+    let Some(queue) = wait.queue.as_ref().filter(|_| lacks_worker) else { return };
+    let Some(rejection) = rejections.get(&poll_key(namespace_id, queue.r#type(), &queue.name))
+    else {
+        return;
+    };
+
+    let is_polled = queue.last_poll_time.is_some_and(|at| Time::from_proto(&at) > rejection.last);
+    if !is_polled && now.since(rejection.last) <= BACKOFF_MAX {
+        wait.set_cause(Cause::CallRejected);
+        wait.error.clone_from(&rejection.reason);
+    }
 }
 
 impl Subject {
@@ -104,6 +147,7 @@ impl Rejection {
                     && !run.requests.may_have_signal_after(name, run.run_time(self.last))
             }
             Subject::Update => is_before(run.latest),
+            Subject::Poll => false,
         };
         (is_missing && run.is_running()).then_some(wait)
     }
@@ -121,7 +165,7 @@ impl Rejection {
                 cause == Cause::ActivityFailing
                     && activity.is_some_and(|it| error_type(it.last_failure.as_deref()) == TIMEOUT)
             }
-            Subject::Signal { .. } | Subject::Update => false,
+            Subject::Signal { .. } | Subject::Update | Subject::Poll => false,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use everlog_proto::{
-    api::failure::v1::Failure,
+    api::{enums::v1::WorkflowExecutionStatus as Status, failure::v1::Failure},
     inspect::v1::{Cause, Wait},
 };
 use everlog_state::{
@@ -20,9 +20,14 @@ use everlog_types::{key::WorkflowKey, time::Time};
 use prost::Message;
 
 use super::{Lookup, REASON_BYTES_MAX, RunWait};
-use crate::{base::text::truncated, visibility::Stored, workflow::failures::error_text};
+use crate::{
+    base::text::truncated,
+    derived::problem,
+    visibility::Stored,
+    workflow::failures::{TIMEOUT, error_text},
+};
 
-/// The `name` of the pause of a schedule.
+/// The `name` of the pause or the failures of a schedule.
 pub(super) const SCHEDULE: &str = "schedule";
 
 pub fn read(stored: &dyn Stored, schedule: &ScheduleKey) -> Option<Arc<ScheduleState>> {
@@ -56,6 +61,17 @@ pub fn wait(schedule: &ScheduleState) -> RunWait {
         wait.name = SCHEDULE.to_owned();
         wait.id = schedule.key.schedule_id().to_owned();
         wait.error = truncated(&schedule.flags.notes, REASON_BYTES_MAX);
+    } else if problem::is_failing(schedule) {
+        let last = schedule.recent.iter().rfind(|it| it.status != Status::Running as i32);
+        let last = last.expect("a failing schedule has a closed workflow");
+        wait.set_cause(Cause::ScheduleFailing);
+        wait.name = SCHEDULE.to_owned();
+        wait.id = last.workflow_id.clone();
+        wait.error = if last.status == Status::TimedOut as i32 {
+            TIMEOUT.into()
+        } else {
+            last_error(schedule)
+        };
     } else if let Some(launch) = schedule.launching.first() {
         wait.set_cause(Cause::ScheduleStarting);
         wait.id = launch.workflow_id.clone();

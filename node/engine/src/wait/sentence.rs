@@ -168,6 +168,11 @@ impl Narrator<'_> {
             Cause::ActivityPaused => {
                 format!("Activity {name:?} was paused {age} ago{by}.{}", error("Reason"))
             }
+            Cause::CallRejected if wait.queue.is_some() => format!(
+                "A task has waited {age} in task queue {:?}, because the server rejects its workers' polls.{}",
+                wait.queue.as_ref().map_or("", |queue| &queue.name),
+                error("Reason")
+            ),
             Cause::CallRejected => {
                 let of = match wait.signals.first() {
                     Some(signal) => format!(" for signal {:?}", signal.name),
@@ -187,6 +192,11 @@ impl Narrator<'_> {
                     until(", which starts")
                 )
             }
+            Cause::WorkflowFailed => format!("The workflow failed {age} ago.{}", error("Error")),
+            Cause::ScheduleFailing => format!(
+                "The schedule's last workflows have all failed; the latest is {id:?}.{}",
+                error("Error")
+            ),
             Cause::CancellationPending => {
                 format!(
                     "Cancellation was requested {age} ago{by}, and the workflow is still open.{}",
@@ -275,8 +285,9 @@ impl Narrator<'_> {
                     if wait.is_cancel_requested { " Its cancellation was requested." } else { "" };
                 let unknown = error("Whether the worker is alive is unknown");
                 format!(
-                    "{} has been running on worker {identity:?} for {age}{timeout}.{cancel}{unknown}",
-                    task(wait)
+                    "{} has been running on worker {identity:?} for {age}{timeout}.{cancel}{}{unknown}",
+                    task(wait),
+                    self.last_heartbeat(wait)
                 )
             }
             Cause::ActivityDelayed if wait.until.is_some() => {
@@ -297,7 +308,16 @@ impl Narrator<'_> {
                 )
             }
             Cause::NexusOperation => {
-                format!("Nexus operation {name:?} has been running for {age}{timeout}.")
+                let handler = match &wait.handler_namespace {
+                    _ if id.is_empty() => String::new(),
+                    namespace => {
+                        format!(" Its handler is the workflow {id:?} in namespace {namespace:?}.")
+                    }
+                };
+                format!(
+                    "Nexus operation {name:?} has been running for {age}{timeout}.{handler}{}",
+                    error("Its handler could not be read")
+                )
             }
             Cause::Message => {
                 format!("A message to the workflow {id:?} has been in flight for {age}.")
@@ -317,18 +337,45 @@ impl Narrator<'_> {
             }
             Cause::Timer => {
                 format!(
-                    "The workflow has waited {age} for timer {id:?}, which {}.{}",
+                    "The workflow has waited {age} for timer {id:?}, which {}.{}{}",
                     until("fires"),
+                    self.caught_failure(wait),
                     self.last_signals(wait)
                 )
             }
             Cause::Signal => {
                 format!(
-                    "The workflow has waited {age} for a signal or an update; nothing else is pending.{}",
+                    "The workflow has waited {age} for a signal or an update; nothing else is pending.{}{}",
+                    self.caught_failure(wait),
                     self.last_signals(wait)
                 )
             }
         }
+    }
+
+    fn last_heartbeat(&self, wait: &Wait) -> String {
+        if wait.heartbeat_time.is_none() {
+            return String::new();
+        }
+        let age = self.age(wait.heartbeat_time);
+        format!(" Its last heartbeat was {age} ago.{}", labeled("Details", &wait.heartbeat_details))
+    }
+
+    fn caught_failure(&self, wait: &Wait) -> String {
+        let Some(failure) = &wait.caught_failure else { return String::new() };
+        let activity = match failure.activity_type.as_str() {
+            "" => "Its last activity".to_owned(),
+            name => format!("Its last activity, {name:?},"),
+        };
+        let earlier = match failure.count {
+            ..=1 => String::new(),
+            all => format!(", as did at least {} before it", all - 1),
+        };
+        format!(
+            " {activity} failed {} ago{earlier}.{}",
+            self.age(failure.time),
+            labeled("Error", &failure.error)
+        )
     }
 
     fn last_signals(&self, wait: &Wait) -> String {
@@ -403,6 +450,7 @@ impl Narrator<'_> {
             Cause::Paused if wait.name == SCHEDULE => format!(
                 "Once the reason is resolved, run `temporal schedule toggle -n {namespace} --schedule-id {id} --unpause`."
             ),
+            Cause::CallRejected if wait.queue.is_some() => "Remove the cause of the rejection. The workers keep polling.".into(),
             Cause::CallRejected if wait.name.starts_with("Respond") || !wait.id.is_empty() => {
                 "Remove the cause of the rejection. The task is retried if it times out.".into()
             }
@@ -421,6 +469,27 @@ impl Narrator<'_> {
             Cause::ActivityFailing if wait.until.is_none() => "Fix the cause of the error.".into(),
             Cause::ActivityRunning if wait.is_cancel_requested => {
                 "An activity learns of its cancellation through its heartbeats. Check that it sends them.".into()
+            }
+            Cause::ActivityRunning if wait.heartbeat_time.is_some() => format!(
+                "None is needed while its details change. If they do not, it makes no progress: \
+                 `temporal activity reset {workflow} --activity-id {id}` starts it again."
+            ),
+            Cause::ActivityRunning => format!(
+                "None is needed while its code runs. If it has returned, and its asynchronous completion does not come, \
+                 run `temporal activity complete {workflow} --activity-id {id} --result JSON` \
+                 or `temporal activity fail`."
+            ),
+            Cause::NexusOperation if !wait.id.is_empty() => {
+                format!("If this lasts, run `everlog why -n {} {id}`.", shell_word(&wait.handler_namespace))
+            }
+            Cause::WorkflowFailed => format!(
+                "Fix the cause of the error. Unless a workflow has run again since, \
+                 `temporal workflow reset -n {namespace} -w ID --type FirstWorkflowTask --reason retry` \
+                 repeats it, with all its activities."
+            ),
+            Cause::ScheduleFailing => format!("Fix the cause of the error. `everlog why -n {namespace} {id}` shows the run."),
+            Cause::Timer | Cause::Signal if wait.caught_failure.is_some() => {
+                "The code has caught the error, and may be retrying the activity. If so, fix the cause of the error.".into()
             }
             Cause::CancellationPending => format!(
                 "The code decides when the workflow closes. `temporal workflow stack {workflow}` may show where it waits."

@@ -25,6 +25,7 @@ pub mod options;
 pub mod pause;
 pub mod query;
 pub mod reset;
+pub mod retention;
 pub mod retry;
 pub mod signal;
 pub mod start;
@@ -129,6 +130,8 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         Request::Cancel(request) => cancel::request_cancel(tx, request),
         Request::Terminate(request) => terminate::terminate(tx, request),
         Request::Delete { .. } => delete::delete(tx),
+        Request::Expire { .. } => retention::expire(tx),
+        Request::EndArchival { datasets, .. } => retention::end_archival(tx, *datasets),
         Request::ResetSticky { .. } => workflow_task::reset_sticky(tx),
 
         Request::StartWorkflowTask(request) => workflow_task::start_task(tx, request),
@@ -206,6 +209,7 @@ pub fn decide(tx: &mut Transaction<'_>, call: u64, request: &Request) -> Decided
         | Request::Prefetched { .. }
         | Request::Batched { .. }
         | Request::Read { .. }
+        | Request::ReadForReplay { .. }
         | Request::Watch { .. } => {
             Err(Reject::Internal(format!("{} is not decided by a run", request.kind())))
         }

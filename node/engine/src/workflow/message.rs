@@ -412,6 +412,7 @@ fn start_child(execution: &Execution, id: i64, child: &Child) -> StartChild {
         user_metadata: child.user_metadata.as_ref().map(|metadata| metadata.0.clone()),
         priority: fairness::inherit(execution.start.priority.as_ref(), a.priority.as_ref()),
         time_skipping_config: a.time_skipping_config.clone(),
+        time_skipping_state_propagation: a.time_skipping_state_propagation,
         versioning_override: a.versioning_override.clone(),
         ..Default::default()
     };

@@ -88,6 +88,13 @@ pub enum Request {
     Read {
         run_id: String,
     },
+    /// Like `Read`, for a worker that fetches the page of the history that begins at this event.
+    /// `is_of_task` is set if the first page came with a workflow task.
+    ReadForReplay {
+        run_id: String,
+        event_id: i64,
+        is_of_task: bool,
+    },
     /// Long poll: like `Read`, but answered when `until` holds, the run closes, or `timeout_ms` has
     /// passed.
     Watch {
@@ -204,6 +211,15 @@ pub enum Request {
         namespace: String,
     },
 
+    /// The retention period has been shortened, and has ended for this run.
+    Expire {
+        run_id: String,
+    },
+    /// The run is durable in these datasets. There are none if archival has been disabled.
+    EndArchival {
+        run_id: String,
+        datasets: everlog_state::cluster::namespace::Datasets,
+    },
     /// A deadline of this workflow is due: a timer, timeout, retry or retention.
     Wake,
 
@@ -434,6 +450,8 @@ impl Request {
             Request::ReturnTask(_)
                 | Request::Message(_)
                 | Request::Delivered { .. }
+                | Request::Expire { .. }
+                | Request::EndArchival { .. }
                 | Request::Wake
         )
     }
@@ -450,7 +468,7 @@ impl Request {
             Request::Delete { .. } => "delete",
             Request::Query { .. } => "query",
             Request::Replay { .. } => "replay",
-            Request::Read { .. } => "read",
+            Request::Read { .. } | Request::ReadForReplay { .. } => "read",
             Request::Watch { .. } => "watch",
             Request::ResetSticky { .. } => "reset_sticky",
             Request::PauseActivity(_) => "pause_activity",
@@ -482,6 +500,8 @@ impl Request {
             Request::HeartbeatActivity { .. } => "heartbeat",
             Request::Message(_) => "message",
             Request::Delivered { .. } => "delivered",
+            Request::Expire { .. } => "expire",
+            Request::EndArchival { .. } => "end_archival",
             Request::Wake => "wake",
             Request::Once { .. } | Request::Prefetched { .. } | Request::Batched { .. } => {
                 self.inner().kind()

@@ -1,6 +1,8 @@
 //! The started workflow task of a run, which is part of the leader's state and of the replies to
 //! reads.
 
+use std::time::Duration;
+
 use everlog_state::base::token::{TaskToken, TokenTask};
 use everlog_types::{
     mutant::{self, Mutant},
@@ -8,6 +10,10 @@ use everlog_types::{
 };
 
 use crate::deployment::{WorkerVersion, directory::Target};
+
+/// Well below the events and the bytes of a page that a worker fetches.
+const PAGE_EVENTS: i64 = 100;
+const PAGE_BYTES: i64 = 256 << 10;
 
 /// A started workflow task. Its Started event is written together with the event that ends the
 /// task.
@@ -37,8 +43,11 @@ pub struct StartedTask {
     /// It was sent with the replies to several attempts of an eager start. That one of them is lost
     /// does not show that no worker has it.
     pub is_sent_again: bool,
-    /// The start-to-close deadline.
+    /// The start-to-close timeout, and its deadline, which moves while the worker fetches history.
+    pub timeout: Duration,
     pub deadline: Time,
+    /// The first event of the last page that the worker has fetched.
+    pub fetched_event_id: i64,
     /// The task came through the sticky queue, so the worker was sent only the newer events.
     pub sticky: bool,
     /// The ids of the attached queries.
@@ -48,6 +57,25 @@ pub struct StartedTask {
 }
 
 impl StartedTask {
+    /// Restarts the timeout because a page of the history is fetched. Each page does so only once.
+    ///
+    /// A worker that gets a sticky task for a run that it has evicted reads like any client. So that
+    /// no reader of tiny pages keeps the task of a dead worker alive, such reads add at most one
+    /// timeout for each page of a normal size.
+    pub fn note_fetch(&mut self, event_id: i64, is_of_task: bool, now: Time) {
+        let is_next_page = (self.fetched_event_id + 1..=self.started_event_id).contains(&event_id);
+        if !is_next_page || !(is_of_task || self.sticky) {
+            return;
+        }
+
+        let pages = self.started_event_id / PAGE_EVENTS + self.history_bytes / PAGE_BYTES;
+        let timeouts = u32::try_from(pages + 1).unwrap_or(u32::MAX);
+        let latest = self.time + self.timeout.saturating_mul(timeouts);
+        let restarted = if is_of_task { now } else { now.min(latest) };
+        self.fetched_event_id = event_id;
+        self.deadline = self.deadline.max(restarted + self.timeout);
+    }
+
     /// Whether the token was issued for this start of the task.
     pub fn has_token(&self, token: &TaskToken) -> bool {
         let TokenTask::Workflow { scheduled_event_id, started_event_id, attempt, nonce } =

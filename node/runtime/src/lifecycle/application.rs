@@ -328,6 +328,7 @@ impl Application for Everlog {
             membership::register,
             messenger::register,
             replicas::register,
+            retention::register,
             schedule_calls::register,
             settings::register,
         ] {
@@ -416,6 +417,7 @@ impl Application for Everlog {
             Backend::new(backend),
             authenticator,
             extension.map(Extension::url_checker),
+            operations.as_ref().map(|operations| operations.archive()),
             dynamic,
             context.quotas.clone(),
             context.metrics.api.clone(),

@@ -7,6 +7,7 @@ use anyhow::Result;
 use everlog_api::{
     Frontend,
     auth::Authenticator,
+    backend::Archive,
     checks::{addresses::UrlChecker, dynamic_config::DynamicConfig},
 };
 use everlog_common::config::{Config, Mode};
@@ -33,8 +34,7 @@ pub trait Extension: Protocols {
 
     fn outbound_http(&self, dynamic: Arc<DynamicConfig>) -> Arc<dyn OutboundHttp>;
 
-    /// Registers RPC handlers, before the shards start. The result is used once the public API
-    /// exists.
+    /// Registers RPC handlers, before the shards start.
     fn register(
         &self,
         handlers: &mut Handlers,
@@ -45,6 +45,8 @@ pub trait Extension: Protocols {
 
 /// The services of an [`Extension`] on one node.
 pub trait Operations {
+    fn archive(&self) -> Arc<dyn Archive>;
+
     /// Returns all routes except the gRPC services of `frontend`.
     fn routes(&self, frontend: &Frontend, eraser: Eraser) -> Result<PortRoutes>;
 

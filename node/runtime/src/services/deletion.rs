@@ -1,4 +1,4 @@
-//! Bulk deletion: of listed workflows, and of the contents of deleted namespaces.
+//! Bulk deletion of the contents of deleted namespaces.
 //!
 //! The leader of shard 0 lists what a deleted namespace still contains and deletes it, page by
 //! page. Once all lists are empty it purges the namespace. No progress is stored, because deleted
@@ -19,7 +19,7 @@ use everlog_engine::{
 use everlog_state::base::reject::Reject;
 use everlog_types::{
     id::{NamespaceId, ShardId},
-    key::WorkflowKey,
+    key::{RunKey, WorkflowKey},
 };
 use futures::{StreamExt as _, stream};
 use prometheus_client::metrics::gauge::Gauge;
@@ -254,23 +254,25 @@ impl Purge {
     }
 }
 
-/// Deletes the workflow runs of a page.
-pub async fn delete_runs(
+/// The workflow runs of a page.
+pub(super) fn runs(namespace_id: &NamespaceId, page: &Part) -> impl Iterator<Item = RunKey> {
+    let key = |row: Row| WorkflowKey::new(namespace_id, &row.workflow_id).run(&row.run_id);
+    rows(page).into_iter().map(key)
+}
+
+async fn delete_runs(
     context: &NodeContext,
     namespace_id: &NamespaceId,
     page: &Part,
 ) -> Result<(), Reject> {
-    let executions = rows(page).into_iter().filter_map(|row| row.info().execution);
-    let deletions: Vec<Work> = executions
-        .map(|it| Work::deletion(WorkflowKey::new(namespace_id, &it.workflow_id).run(&it.run_id)))
-        .collect();
+    let deletions = runs(namespace_id, page).map(Work::deletion);
     let delete = |work| async move { batches::operate(context, &work).await };
-    attempt_all(deletions.into_iter().map(delete).collect()).await
+    attempt_all(deletions.map(delete).collect()).await
 }
 
 /// Runs all deletions, even if one fails, as that of a quarantined entity does. Returns the first
 /// error.
-async fn attempt_all(
+pub(super) async fn attempt_all(
     deletions: Vec<impl Future<Output = Result<(), Reject>>>,
 ) -> Result<(), Reject> {
     stream::iter(deletions)

@@ -3,15 +3,40 @@
 
 mod sweeper;
 
-use everlog_types::id::ShardId;
-use tokio::time::{Instant, sleep};
+use everlog_admission::Priority;
+use everlog_engine::workflow::request::Request;
+use everlog_state::base::reject::Reject;
+use everlog_types::{id::ShardId, key::RunKey};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::sweeper::{Action, Input, Observed, Sweeper};
-use super::{deletion, visibility};
+use super::{
+    batches::{self, OPERATION_TIMEOUT},
+    deletion, visibility,
+};
 use crate::drivers::{
     cluster::{self},
     context::NodeContext,
+    retry::Retry,
+    rpc::{Handlers, rpcs},
 };
+
+/// Ends the retention period of a run. Succeeds if the run does not exist.
+#[derive(Debug, Serialize, Deserialize)]
+struct ExpireRun(RunKey);
+
+rpcs! { ExpireRun => (); }
+
+pub fn register(handlers: &mut Handlers, context: &NodeContext) {
+    handlers.add(context, async |context, ExpireRun(run)| {
+        let request = Request::Expire { run_id: run.run_id.to_string() };
+        match context.call((run.workflow, request)).await {
+            Ok(_) | Err(Reject::NotFound(_)) => Ok(()),
+            Err(reject) => Err(reject),
+        }
+    });
+}
 
 /// Runs forever, on every node.
 pub async fn enforce(context: NodeContext) {
@@ -37,10 +62,21 @@ pub async fn enforce(context: NodeContext) {
             Action::List { query, after, limit } => {
                 visibility::list(&context, &query, after, limit).await.map(Input::Listed)
             }
-            Action::Delete { namespace_id, page } => {
-                deletion::delete_runs(&context, &namespace_id, &page).await.map(|()| Input::Done)
+            Action::Expire { namespace_id, page } => {
+                let expire = |run| expire(&context, run);
+                let runs = deletion::runs(&namespace_id, &page);
+                deletion::attempt_all(runs.map(expire).collect()).await.map(|()| Input::Done)
             }
         };
         input = result.unwrap_or_else(Input::Failed);
     }
+}
+
+async fn expire(context: &NodeContext, run: RunKey) -> Result<(), Reject> {
+    let shard = context.router.shard_of_slot(run.workflow.slot());
+    let call = Retry::LEADER_CHANGE.run(|| context.rpc.call_leader(shard, ExpireRun(run.clone())));
+    let expired = async { timeout(OPERATION_TIMEOUT, call).await };
+
+    let expired = context.admission.run(&run.workflow.namespace_id, Priority::Background, expired);
+    expired.await.unwrap_or_else(|_| Err(batches::timed_out()))
 }

@@ -4,8 +4,6 @@
 //! into a [`mod@file`]. A full backup contains all rows; an incremental one contains those that
 //! were written since an earlier backup.
 
-#[cfg(feature = "object-store")]
-mod bucket;
 mod cut;
 pub mod file;
 pub mod restore;

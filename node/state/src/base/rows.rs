@@ -38,6 +38,8 @@ pub enum Kind {
     EventLogBody = b'e',
     /// The [marks](super::backup_mark) of a shard's latest backups.
     BackupMark = b'b',
+    /// Closed runs that are waiting to be archived, by close time.
+    Unarchived = b'a',
     /// The state of a run that a reset is still creating.
     Draft = b'd',
     /// The derived rows that each state has written.

@@ -30,11 +30,47 @@ pub struct Namespace {
     pub created: Time,
     /// The most recent restore after a soft deletion.
     pub restore: Option<Restore>,
-    /// Whether archival was asked for, of histories and of visibility records. There is none, so
-    /// operators are warned.
+    /// Whether archival was asked for, by [`Dataset`]. It also needs a URI.
     pub wants_archival: [bool; 2],
     /// Set if the namespace is a copy of one on another server.
     pub import: Option<NamespaceImport>,
+    /// By [`Dataset`]. A URI is empty until it is set, and then never changes.
+    #[serde(rename = "+archival_uris", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub archival_uris: [String; 2],
+}
+
+/// One of the two parts of a namespace's archive. Each has its own state and URI.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dataset {
+    History,
+    Visibility,
+}
+
+impl Dataset {
+    pub const ALL: [Dataset; 2] = [Dataset::History, Dataset::Visibility];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Dataset::History => "history",
+            Dataset::Visibility => "visibility",
+        }
+    }
+}
+
+/// A set of [`Dataset`]s.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Datasets {
+    pub history: bool,
+    pub visibility: bool,
+}
+
+impl Datasets {
+    pub const NONE: Datasets = Datasets { history: false, visibility: false };
+
+    pub fn includes(self, other: Datasets) -> bool {
+        (self.history || !other.history) && (self.visibility || !other.visibility)
+    }
 }
 
 /// The migration of a namespace from another server.
@@ -85,6 +121,24 @@ impl Namespace {
             restore: None,
             wants_archival: [false; 2],
             import: None,
+            archival_uris: Default::default(),
+        }
+    }
+
+    /// The location of a dataset, even if nothing is added to it any more.
+    pub fn archival_uri(&self, dataset: Dataset) -> Option<&str> {
+        Some(self.archival_uris[dataset as usize].as_str()).filter(|uri| !uri.is_empty())
+    }
+
+    /// Whether closed runs are added to a dataset.
+    pub fn archives(&self, dataset: Dataset) -> bool {
+        self.wants_archival[dataset as usize] && self.archival_uri(dataset).is_some()
+    }
+
+    pub fn archived_datasets(&self) -> Datasets {
+        Datasets {
+            history: self.archives(Dataset::History),
+            visibility: self.archives(Dataset::Visibility),
         }
     }
 

@@ -233,6 +233,8 @@ fn apply_internal(execution: &mut Execution, record: &InternalRecord) {
         R::Superseded => {}
         R::Deleted => execution.deleted = true,
         R::DeletionRequested => execution.is_deletion_requested = true,
+        R::Archival(archival) => execution.archival = *archival,
+        R::RecentFailure(failure) => execution.recent_failure = failure.clone(),
         R::TargetNotified(target) => {
             let versioning = &mut *execution.versioning;
             versioning.notified = target.clone();

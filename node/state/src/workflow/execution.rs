@@ -7,6 +7,7 @@
 mod attributes;
 mod build;
 mod child;
+mod close;
 mod external;
 mod external_payloads;
 mod invariants;
@@ -52,6 +53,7 @@ pub use self::{
     attributes::Visible,
     build::Builds,
     child::{Child, Parent},
+    close::{Archival, FAILURE_REPORTED_FOR, RecentFailure},
     external::{ExternalCancel, ExternalSignal, Externals},
     external_payloads::ExternalPayloads,
     nexus::Nexus,
@@ -154,6 +156,12 @@ pub struct Execution {
     #[serde(rename = "+is_deletion_requested", default)]
     #[serde(skip_serializing_if = "crate::base::codec::is_default")]
     pub is_deletion_requested: bool,
+    #[serde(rename = "+archival", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub archival: Archival,
+    #[serde(rename = "+recent_failure", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub recent_failure: Option<Box<RecentFailure>>,
 }
 
 impl Execution {

@@ -231,7 +231,9 @@ pub fn earliest(execution: &Execution, leader: Option<LeaderView>) -> Option<Tim
         callbacks::pending(execution).filter_map(|(_, it)| retry_time(&it.attempts, leader)).min();
     if !execution.is_running() {
         // Pending messages delay the deletion. They need no timer, unless they are backing off.
-        return if messages(execution).is_empty() { execution.retain_until } else { callbacks };
+        let expiry = execution.retain_until.filter(|_| !execution.awaits_archival());
+        let due = if messages(execution).is_empty() { expiry } else { callbacks };
+        return due.into_iter().chain(execution.failure_reported_until()).min();
     }
 
     let mut first = callbacks;

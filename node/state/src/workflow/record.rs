@@ -284,6 +284,9 @@ pub enum InternalRecord {
     Copied(crate::workflow::execution::SourceRevision),
     /// The run is deleted on request, now or when its shortened retention ends.
     DeletionRequested,
+    Archival(crate::workflow::execution::Archival),
+    /// The run has failed or timed out. `None` once that is no longer recent.
+    RecentFailure(Option<Box<crate::workflow::execution::RecentFailure>>),
 }
 
 /// The records of one run in one log entry.

@@ -54,6 +54,7 @@ pub fn apply(rows: &mut impl Rows, change: &Change) -> Result<Applied<Execution>
     };
 
     replace_tasks(rows, before.as_deref(), &after);
+    rows::replace(rows, before.as_deref().and_then(unarchived_row), unarchived_row(&after));
     if after.deleted {
         delete(rows, before.as_deref(), &after);
     } else {
@@ -70,6 +71,23 @@ fn replace_tasks(rows: &mut impl Rows, before: Option<&Execution>, after: &Execu
     pending::changed_activities(before, after, |id| {
         replace(&|run| pending::stored_activity_task(run, id))
     });
+}
+
+/// The row by which the archiver finds a run.
+///
+/// ```text
+/// a namespace, close time, workflow id, run id      empty
+/// ```
+fn unarchived_row(execution: &Execution) -> Option<rows::Row> {
+    let closed = execution.close_time.filter(|_| execution.awaits_archival())?;
+    let run = execution.key();
+    let block = run.workflow.slot().block();
+
+    let mut key = rows::namespace_start(block, Kind::Unarchived, &run.workflow.namespace_id);
+    key.extend(rows::time_bytes(closed));
+    rows::push_text(&mut key, &run.workflow.workflow_id);
+    rows::push_text(&mut key, &run.run_id);
+    (!execution.deleted).then_some((key, Vec::new()))
 }
 
 fn write(
@@ -178,6 +196,7 @@ impl EntityKey for WorkflowKey {
                 let _ = rows.attempt(|rows| {
                     catch_panic(|| {
                         delete(rows, Some(&run), &run);
+                        rows::replace(rows, unarchived_row(&run), None);
                         Ok::<_, CodecError>(())
                     })
                 });

@@ -34,6 +34,8 @@ pub(super) fn find(key: &str) -> Option<&'static Setting> {
 /// Other names of keys.
 pub(super) const ALIASES: &[(&str, &str)] = &[
     ("component.callbacks.allowedAddresses", "callback.allowedAddresses"),
+    ("frontend.WorkflowTimeSkippingEnabled", "system.workflowTimeSkippingEnabled"),
+    ("frontend.WorkflowTimeSkippingMaxSkipPerSession", "system.timeSkippingMaxSkipPerSession"),
     ("limit.historyMaxPageSize", "frontend.historyMaxPageSize"),
     (
         "nexusoperation.callback.endpoint.template",
@@ -51,6 +53,8 @@ pub(super) const ALWAYS_ON: &[&str] = &[
     "frontend.enableExecuteMultiOperation",
     "frontend.enableUpdateWorkflowExecutionAsyncAccepted",
     "history.enableRequestIdRefLinks",
+    "history.enableResetWorkflowRequestIdDeduplication",
+    "history.enableSignalWithStartRequestIdDeduplication",
     "history.enableStandaloneActivityOperatorCommands",
     "history.externalPayloadsEnabled",
     "matching.enableFairness",
@@ -62,14 +66,20 @@ pub(super) const ALWAYS_ON: &[&str] = &[
 /// Keys that test environments commonly set, and that have no effect in Everlog.
 pub(super) const IGNORED: &[&str] = &[
     // Internals of Temporal: its caches, databases, services and engines.
+    "activity.enableEagerStart",
+    "frontend.enableMatchingFanOutForPollCancellation",
     "frontend.enableServerVersionCheck",
     "frontend.persistenceMaxQPS",
+    "history.chasmSchedulerCreationRolloutPercent",
     "history.enableCHASMCallbacks",
+    "history.enableCHASMSchedulerCreation",
+    "history.enableCHASMSchedulerRouting",
     "history.enableChasm",
     "history.enableTransitionHistory",
     "history.hostLevelCacheMaxSize",
     "history.persistenceMaxQPS",
     "history.rps",
+    "limit.mutableStateActivityFailureTotalSize.error",
     "matching.historyMaxPageSize",
     "matching.numTaskqueueReadPartitions",
     "matching.numTaskqueueWritePartitions",
@@ -93,32 +103,53 @@ pub(super) const IGNORED: &[&str] = &[
 pub(super) const UNSUPPORTED: &[(&str, &str)] = &[
     ("frontend.workerVersioningDataAPIs", "worker deployments"),
     ("frontend.workerVersioningRuleAPIs", "worker deployments"),
+    ("system.chasmSchedulerTimeSkippingEnabled", "`everlog dev --time-skipping`"),
     ("system.enableDeployments", "worker deployments"),
-    ("system.enableReadFromHistoryArchival", "a longer retention period, or `everlog export`"),
-    ("system.enableReadFromVisibilityArchival", "a longer retention period, or `everlog export`"),
-    ("system.historyArchivalState", "a longer retention period, or `everlog export`"),
-    ("system.visibilityArchivalState", "a longer retention period, or `everlog export`"),
+    (
+        "system.enableReadFromHistoryArchival",
+        "`archival.allowedPrefixes`, and the settings of each namespace",
+    ),
+    (
+        "system.enableReadFromVisibilityArchival",
+        "`archival.allowedPrefixes`, and the settings of each namespace",
+    ),
+    (
+        "system.historyArchivalState",
+        "`archival.allowedPrefixes`, and the settings of each namespace",
+    ),
+    (
+        "system.visibilityArchivalState",
+        "`archival.allowedPrefixes`, and the settings of each namespace",
+    ),
 ];
 
 /// Prefixes of the keys that restrict what users may do. Those that are not in `SETTINGS` are
 /// errors.
 pub(super) const NOT_ENFORCED: &[&str] = &[
     "admin.matchingNamespace",
+    "callback.totalMaxSizePerExecution",
     "component.nexusoperations.disallowedHeaders",
     "component.nexusoperations.limit.",
     "frontend.MaxExecutionCountBatchOperationPerNamespace",
+    "frontend.blockOldVersioningPollers",
     "frontend.maxBadBinaries",
     "frontend.nexusRequestHeadersBlacklist",
     "limit.endpoint",
     "nexusoperation.disallowedHeaders",
     "nexusoperation.limit.",
+    "nexusoperation.rejectedHeaderPrefixes",
     "quota.",
     "system.disallowQuery",
     "system.maxCallbacksPerUpdateID",
+    "system.timeSkippingMaxAccumulatedDuration",
     "system.visibilityDisableOrderByClause",
 ];
 
 pub(super) fn is_unenforced_limit(key: &str) -> bool {
+    if IGNORED.iter().any(|ignored| ignored.eq_ignore_ascii_case(key)) {
+        return false;
+    }
+
     let key = key.to_ascii_lowercase();
     (key.starts_with("limit.") && key.ends_with(".error"))
         || NOT_ENFORCED.iter().any(|prefix| key.starts_with(&prefix.to_ascii_lowercase()))
@@ -160,7 +191,7 @@ settings! {
     "limit.userMetadataSummarySize" => limits.summary_bytes_max: count,
     "limit.userMetadataDetailsSize" => limits.details_bytes_max: count,
     "limit.mutableStateSize.error" => limits.state_bytes_max: fatal_limit,
-    "history.maximumSignalsPerExecution" => limits.signals_max: optional_limit,
+    "history.maximumSignalsPerExecution" => limits.signals_max: count,
     "system.numConsecutiveWorkflowTaskProblemsToTriggerSearchAttribute" => limits.task_problems_before_report: count,
     "history.maximumBufferedEventsBatch" => limits.buffered_events_max: count,
     "history.maximumBufferedEventsSizeInBytes" => limits.buffered_bytes_max: count,
@@ -172,13 +203,13 @@ settings! {
     "history.maxWorkflowTaskTimeout" => limits.workflow_task_timeout_max: timeout,
     "history.workflowTaskRetryMaxInterval" => limits.workflow_task_retry_interval_max: interval,
     "history.continueAsNewMinInterval" => limits.continue_as_new_interval_min: interval,
-    "history.workflowIdReuseMinimalInterval" => limits.workflow_id_reuse_interval_min: interval,
+    "history.workflowIdReuseMinimalInterval" => limits.workflow_id_reuse_interval_min: interval_or_null,
     "system.enableEagerWorkflowStart" => limits.eager_workflow_start: boolean,
     "system.enableCrossNamespaceCommands" => limits.cross_namespace_commands: boolean,
     "system.enableActivityEagerExecution" => limits.eager_activities: boolean,
     "history.maxInFlightUpdates" => limits.updates_in_flight_max: count,
     "history.maxInFlightUpdatePayloads" => limits.updates_in_flight_bytes_max: count,
-    "history.maxTotalUpdates" => limits.updates_total_max: count,
+    "history.maxTotalUpdates" => limits.updates_total_max: count_or_null,
     "history.maxTotalUpdates.suggestContinueAsNewThreshold" =>
         limits.suggest_continue_as_new_updates_part: number,
     "component.nexusoperations.limit.operation.concurrency" => limits.pending_nexus_operations_max: count,
@@ -247,6 +278,9 @@ settings! {
     "frontend.MaxConcurrentBatchOperationPerNamespace" => api.batches_max: count,
     "system.namespaceMinRetentionLocal" for Cluster => api.retention_min: interval,
     "retention.applyToClosedWorkflows" => api.retention_applies_to_closed: boolean,
+    "retention.failedWorkflows" => limits.failed_retention: interval,
+    "archival.allowedPrefixes" => api.archival_prefixes: archival_prefixes,
+    "history.archivalProcessorArchiveDelay" => api.archival_delay: interval,
     "worker.protectedNamespaces" => api.protected_namespaces: names,
     "matching.maxDeployments" => limits.deployments_max: count,
     "matching.maxVersionsInDeployment" => limits.versions_in_deployment_max: count,
@@ -255,5 +289,6 @@ settings! {
     "matching.wv.VersionDrainageStatusRefreshInterval" => api.drainage_refresh: interval,
     "nexusoperation.enableStandalone" => api.standalone_nexus_operations: boolean,
     "frontend.WorkflowPauseEnabled" => api.workflow_pause: boolean,
-    "frontend.WorkflowTimeSkippingEnabled" => api.time_skipping: boolean,
+    "system.workflowTimeSkippingEnabled" => api.time_skipping: boolean,
+    "system.timeSkippingMaxSkipPerSession" => api.skips_max: count,
 }

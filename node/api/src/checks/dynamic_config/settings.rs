@@ -127,6 +127,11 @@ pub struct ApiLimits {
     /// `retention.applyToClosedWorkflows`: a shorter retention period also applies to runs that
     /// have closed before.
     pub retention_applies_to_closed: bool,
+    /// `archival.allowedPrefixes`: the URIs below which a namespace may archive. The first is the
+    /// default.
+    pub archival_prefixes: Arc<[String]>,
+    /// `history.archivalProcessorArchiveDelay`: the pause between two rounds of archiving.
+    pub archival_delay: Duration,
     /// `worker.protectedNamespaces`: the names of the namespaces that cannot be deleted.
     pub protected_namespaces: Arc<[String]>,
     /// `matching.wv.VersionDrainageStatusVisibilityGracePeriod`: the delay before the first
@@ -138,8 +143,11 @@ pub struct ApiLimits {
     pub standalone_nexus_operations: bool,
     /// `frontend.WorkflowPauseEnabled`
     pub workflow_pause: bool,
-    /// `frontend.WorkflowTimeSkippingEnabled`
+    /// `system.workflowTimeSkippingEnabled`
     pub time_skipping: bool,
+    /// `system.timeSkippingMaxSkipPerSession`: the default limit on skips, so that a workflow that
+    /// keeps failing stops skipping eventually.
+    pub skips_max: usize,
     /// `history.enableUpdateCallbacks`. On by default, because Temporal's default accepts a
     /// callback and never calls it.
     pub update_callbacks: bool,
@@ -180,7 +188,7 @@ impl Default for ApiLimits {
             poll_timeout: Duration::from_secs(60),
             poller_listed: Duration::from_secs(5 * 60),
             fairness_weights_max: 1000,
-            cancel_polls_on_shutdown: false,
+            cancel_polls_on_shutdown: true,
             history_poll_timeout: Duration::from_secs(20),
             activity_poll_timeout: Duration::from_secs(20),
             operation_poll_timeout: Duration::from_secs(20),
@@ -204,12 +212,15 @@ impl Default for ApiLimits {
             batches_max: 1,
             retention_min: Duration::from_secs(60 * 60),
             retention_applies_to_closed: false,
+            archival_prefixes: Arc::default(),
+            archival_delay: Duration::from_secs(60),
             protected_namespaces: Arc::default(),
             drainage_grace: Duration::from_secs(3 * 60),
             drainage_refresh: Duration::from_secs(3 * 60),
-            standalone_nexus_operations: false,
+            standalone_nexus_operations: true,
             workflow_pause: false,
             time_skipping: false,
+            skips_max: 200,
             update_callbacks: true,
             activity_callbacks: false,
             signal_with_start_from_workflow: false,

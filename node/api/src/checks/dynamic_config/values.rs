@@ -7,7 +7,10 @@ use everlog_state::base::fairness::PRIORITY_MAX;
 use everlog_types::time::DURATION_MAX;
 use serde_json::{Value, json};
 
-use crate::checks::addresses::{AllowedAddress, allowed};
+use crate::checks::{
+    addresses::{AllowedAddress, allowed},
+    archival,
+};
 
 pub(super) fn number(value: &Value) -> Result<f64, &'static str> {
     let number = match value {
@@ -119,6 +122,21 @@ pub(super) fn names(value: &Value) -> Result<Arc<[String]>, &'static str> {
     serde_json::from_value::<Vec<String>>(value.clone())
         .map(Arc::from)
         .map_err(|_| r#"a list such as '["a", "b"]'"#)
+}
+
+pub(super) fn archival_prefixes(value: &Value) -> Result<Arc<[String]>, &'static str> {
+    names(value)
+        .ok()
+        .filter(|prefixes| prefixes.iter().all(|prefix| archival::is_prefix(prefix)))
+        .ok_or(r#"a list of URIs such as '["s3://bucket/archive", "file:///var/archive"]'"#)
+}
+
+pub(super) fn count_or_null(value: &Value) -> Result<Option<usize>, &'static str> {
+    if value.is_null() { Ok(None) } else { count(value).map(Some) }
+}
+
+pub(super) fn interval_or_null(value: &Value) -> Result<Option<Duration>, &'static str> {
+    if value.is_null() { Ok(None) } else { interval(value).map(Some) }
 }
 
 pub(super) fn boolean(value: &Value) -> Result<bool, &'static str> {
@@ -250,6 +268,8 @@ to_value! {
     i64: |it| json!(it),
     f64: |it| json!(it),
     Option<f64>: |it| json!(it),
+    Option<usize>: |it| json!(it),
+    Option<Duration>: |it| it.map_or(Value::Null, |duration| duration.to_value()),
     str: |it| json!(it),
     [String]: |it| json!(it),
     Duration: |it| json!(format!("{}s", it.as_secs_f64())),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use everlog_engine::{
     cluster::{Namespace, standby_warning},
-    wait::rejections::Subject,
+    wait::rejections::{Subject, poll_key},
 };
 use everlog_proto::{
     api::{operatorservice::v1 as operator, workflowservice::v1::*},
@@ -170,7 +170,9 @@ pub(super) async fn admit(
         call.client.check()?;
         ids::check(call.path, &call.message, limits.id_bytes_max)
     };
-    let permits = call.shared.admission.admit(&candidate, validate).await?;
+    let admitted = call.shared.admission.admit(&candidate, validate).await;
+    let permits =
+        admitted.inspect_err(|status| note_rejected_poll(call, namespace, request, status))?;
 
     if request.waits() && !call.forwarded {
         let api = call.shared.api(&namespace.name);
@@ -178,6 +180,26 @@ pub(super) async fn admit(
             api.poll_timeout.max(api.history_poll_timeout).max(api.activity_poll_timeout);
     }
     Ok(permits)
+}
+
+/// Remembers for `everlog why` that a queue lacks workers only because their polls exceed a limit.
+fn note_rejected_poll(
+    call: &Call,
+    namespace: &Namespace,
+    request: &dyn ApiRequest,
+    status: &Status,
+) {
+    const NAME_BYTES_MAX: usize = 1_000;
+
+    if let Some((kind, queue)) = request.polled_queue()
+        && status.code() == Code::ResourceExhausted
+        && queue.normal_name.is_empty()
+        && queue.name.len() <= NAME_BYTES_MAX
+    {
+        let key = poll_key(&namespace.id, kind, &queue.name);
+        let waits = &call.shared.backend.waits;
+        waits.record_rejection(key, Subject::Poll, call.operation, status.message());
+    }
 }
 
 /// A call that a workflow may be waiting for: a worker's response, a signal or an update.

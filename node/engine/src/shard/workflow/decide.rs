@@ -190,6 +190,15 @@ impl Batch<RunChanges> {
                 let run_id = find_run(workflow, run_id, reader)?;
                 Ok(workflow.state(&run_id).map(Reply::State))
             }
+            Request::ReadForReplay { run_id, event_id, is_of_task } => {
+                let run_id = find_run(workflow, run_id, reader)?;
+                if let Some(run) = workflow.runs.get_mut(&run_id)
+                    && let Some(task) = &mut run.leader_state.started
+                {
+                    task.note_fetch(*event_id, *is_of_task, run.execution.run_time(ctx.now));
+                }
+                Ok(workflow.state(&run_id).map(Reply::State))
+            }
             Request::Watch { run_id, until, timeout_ms } => {
                 let run_id = find_run(workflow, run_id, reader)?;
                 let deadline = ctx.now + std::time::Duration::from_millis(*timeout_ms);
@@ -684,6 +693,8 @@ fn named_run(request: &Request) -> &str {
             run_of(&request.workflow_execution)
         }
         Request::Delete { run_id }
+        | Request::Expire { run_id }
+        | Request::EndArchival { run_id, .. }
         | Request::Query { run_id, .. }
         | Request::Replay { run_id, .. }
         | Request::PollUpdate { run_id, .. }
@@ -716,6 +727,7 @@ fn named_run(request: &Request) -> &str {
         | Request::Start(..)
         | Request::SignalWithStart(..)
         | Request::Read { .. }
+        | Request::ReadForReplay { .. }
         | Request::Watch { .. }
         | Request::Import(..)
         | Request::Discard { .. }

@@ -20,8 +20,7 @@ use crate::{
     },
 };
 
-/// Starts an operation. The request must be validated and have its defaults filled in. As in
-/// Temporal, nothing is attached to an existing run.
+/// Starts an operation. The request must be validated and have its defaults filled in.
 pub fn start<'a>(
     ctx: &'a DecisionContext<'a>,
     key: &StandaloneKey,
@@ -29,10 +28,11 @@ pub fn start<'a>(
     request: &StartNexusOperationExecutionRequest,
     endpoint_id: &str,
 ) -> Result<Started<'a>, Reject> {
+    let attaches_links = request.on_conflict_options.is_some_and(|options| options.attach_links);
     let wanted = Start {
         request_id: &request.request_id,
         policies: Policies::of_operation(request.id_reuse_policy(), request.id_conflict_policy()),
-        attached_links: &[],
+        attached_links: if attaches_links { &request.links } else { &[] },
         callbacks: &[],
         attaches_callbacks: false,
     };
@@ -75,7 +75,7 @@ fn creation(
         at: ctx.now,
         request_id: request.request_id.clone(),
         args,
-        links: Vec::new(),
+        links: request.links.iter().cloned().map(Proto).collect(),
         spec: Spec::Operation { scheduled: Proto(scheduled), identity: request.identity.clone() },
     }
 }

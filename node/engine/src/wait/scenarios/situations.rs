@@ -212,7 +212,10 @@ fn an_activity_that_makes_progress_after_its_failures() {
     scenario.steps("wait 40s; heartbeat w a");
     expect![[r#"
         Activity "act" has been running on worker "worker" for 40s, and times out in 59m20s.
-        > 
+        Its last heartbeat was 0ms ago.
+        Details: (1 bytes)
+        > None is needed while its details change.
+        > If they do not, it makes no progress: `temporal activity reset -n n -w w --activity-id a` starts it again.
     "#]]
     .assert_eq(&answer(&mut scenario, &[]));
 }
@@ -222,10 +225,11 @@ fn a_cron_workflow_whose_last_run_failed() {
     check(
         "start w cron=@every_1h; wait 1h; take w; finish w fail=unconfigured",
         expect![[r#"
-        The workflow has waited 0ms for its start delay or cron schedule, and starts in 1h.
-        The previous run failed: Error: unconfigured
-        > 
-    "#]],
+            The workflow has waited 0ms for its start delay or cron schedule, and starts in 1h.
+            The previous run failed: Error: unconfigured
+            > 
+            - WorkflowFailed 1 "Error: unconfigured"
+        "#]],
     );
 }
 
@@ -248,9 +252,10 @@ fn a_run_that_timed_out() {
     check(
         "start w run-timeout=1m; wait 2m",
         expect![[r#"
-        It waits for nothing: it reached its run timeout or execution timeout 1m ago.
-        > 
-    "#]],
+            It waits for nothing: it reached its run timeout or execution timeout 1m ago.
+            > 
+            - WorkflowFailed 1 "workflow timeout"
+        "#]],
     );
 }
 
@@ -521,12 +526,103 @@ fn a_schedule_that_a_failure_has_paused() {
     expect![[r#"
         The schedule "job" is paused. Notes: paused due to workflow failure: job-2001-09-09T01:47:00Z: bad
         > Once the reason is resolved, run `temporal schedule toggle -n n --schedule-id job --unpause`.
-        [Paused]
+        [Paused, WorkflowFailed]
     "#]]
     .assert_eq(&schedule_answer(&scenario));
 
     scenario.step("unschedule job");
-    assert!(problems(&scenario, &[]).problems.is_empty());
+    let causes = Vec::from_iter(problems(&scenario, &[]).problems.iter().map(|it| it.cause()));
+    assert_eq!(causes, [Cause::WorkflowFailed]);
+}
+
+#[test]
+fn a_schedule_whose_workflows_all_fail() {
+    let mut scenario = after("schedule job every=60s");
+    let close = |scenario: &mut Scenario, minute, command| {
+        let run = format!("job-2001-09-09T01:{minute}:00Z");
+        scenario.steps(&format!("wait 30s; take {run}; finish {run} {command}; wait 30s"));
+    };
+    for minute in 47..50 {
+        close(&mut scenario, minute, "fail=bad");
+    }
+    expect![[r#"
+        The schedule's last workflows have all failed; the latest is "job-2001-09-09T01:49:00Z". Error: Error: bad
+        > Fix the cause of the error. `everlog why -n n job-2001-09-09T01:49:00Z` shows the run.
+        [WorkflowFailed, ScheduleFailing]
+    "#]].assert_eq(&schedule_answer(&scenario));
+
+    close(&mut scenario, 50, "complete");
+    assert!(!schedule_answer(&scenario).contains("ScheduleFailing"));
+}
+
+#[test]
+fn failed_workflows_are_listed_for_an_hour() {
+    let mut scenario = after("start done; take done; finish done complete");
+    for id in ["w", "x", "y"] {
+        scenario.steps(&format!("start {id}; take {id}; finish {id} fail=declined; wait 1m"));
+    }
+    scenario.steps("reset y 4; new-leader");
+    expect![[r#"
+        It waits for nothing: it failed 3m ago.
+        > 
+        - WorkflowFailed 2 "Error: declined"
+    "#]]
+    .assert_eq(&answer(&mut scenario, &[]));
+
+    let counts = |scenario: &Scenario| {
+        Vec::from_iter(problems(scenario, &[]).problems.iter().map(|it| it.count))
+    };
+    scenario.steps("wait 57m; wait 30s");
+    assert_eq!(counts(&scenario), [1]);
+    scenario.steps("wait 1m");
+    assert_eq!(counts(&scenario), [0; 0]);
+}
+
+#[test]
+fn a_loop_that_catches_a_failing_activity() {
+    let mut scenario = after("start w");
+    let mut attempt = |outcome: &str| {
+        scenario.steps("wait 1m; take w; finish w activity=a,max:1; take-activity w");
+        scenario.steps(&format!("{outcome}; take w; finish w timer=t,60s"));
+
+        let state = state(&mut scenario);
+        let mut wait = wait::of_run(&state).remove(0).wait.0;
+        let events = scenario.tables.history(state.execution.key());
+        wait::history::add_caught_failure(&mut wait, &events);
+        Narrator { namespace: "n", workflow_id: "w", ancestors: &[], now: scenario.now() }
+            .describe(&mut wait);
+        format!("{}\n> {}\n", wait.summary, wait.advice)
+    };
+
+    attempt("fail-activity w a expired");
+    expect![[r#"
+        The workflow has waited 0ms for timer "t", which fires in 1m. Its last activity, "act", failed 0ms ago, as did at least 1 before it. Error: Error: expired
+        > The code has caught the error, and may be retrying the activity. If so, fix the cause of the error.
+    "#]].assert_eq(&attempt("fail-activity w a expired"));
+    assert!(!attempt("complete-activity w a").contains("failed"));
+}
+
+#[test]
+fn an_activity_that_heartbeats_or_is_never_completed() {
+    let started = "start w; take w; finish w activity=a,stc:1h; take-activity w; wait 20s";
+    check(
+        started,
+        expect![[r#"
+        Activity "act" has been running on worker "worker" for 20s, and times out in 59m40s.
+        > None is needed while its code runs.
+        > If it has returned, and its asynchronous completion does not come, run `temporal activity complete -n n -w w --activity-id a --result JSON` or `temporal activity fail`.
+    "#]],
+    );
+    check(
+        &format!("{started}; heartbeat w a row-7; wait 5s"),
+        expect![[r#"
+        Activity "act" has been running on worker "worker" for 25s, and times out in 59m35s.
+        Its last heartbeat was 5s ago.
+        Details: (5 bytes)
+        > None is needed while its details change.
+        > If they do not, it makes no progress: `temporal activity reset -n n -w w --activity-id a` starts it again.
+    "#]],
+    );
 }
 
 #[test]

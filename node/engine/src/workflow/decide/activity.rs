@@ -28,7 +28,7 @@ mod timeout;
 #[cfg(test)]
 mod tests;
 
-pub use command::{check_options, normalise_start, request_cancel, schedule};
+pub use command::{NO_SESSIONS, check_options, normalise_start, request_cancel, schedule};
 pub use describe::pending_info;
 pub(super) use dispatch::eager_request_id;
 pub use dispatch::{

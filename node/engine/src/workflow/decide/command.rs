@@ -455,6 +455,7 @@ fn fail(
         new_execution_run_id: new_run_id,
     };
     close(tx, command, Attributes::WorkflowExecutionFailedEventAttributes(attributes));
+    terminate::report_failure(tx, failure, retry_state);
     Ok(())
 }
 

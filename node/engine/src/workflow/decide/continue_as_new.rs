@@ -282,7 +282,10 @@ fn begin(
 
     // Enforce a minimum interval between runs, so that a tight loop cannot flood the log.
     let lifetime = tx.now().since(tx.execution.execution_time);
-    let missing = tx.ctx.limits.continue_as_new_interval_min.saturating_sub(lifetime);
+    let limits = tx.ctx.limits;
+    let interval =
+        limits.workflow_id_reuse_interval_min.unwrap_or(limits.continue_as_new_interval_min);
+    let missing = interval.saturating_sub(lifetime);
     let backoff = backoff.max(missing);
 
     started.original_execution_run_id = new_run_id.clone();

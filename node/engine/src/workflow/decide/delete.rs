@@ -1,4 +1,4 @@
-//! Deletion of a run, by request or after its retention period.
+//! Deletion of a run.
 
 use std::time::Duration;
 

@@ -197,7 +197,11 @@ pub fn extend(
         // inherited are dropped once there are more than a run may receive, or else repeated resets
         // would accumulate them without a limit.
         let signal_ids = &base.execution.requests.signal_ids;
-        let keeps_inherited = signal_ids.len() <= tx.ctx.limits.signals_max as usize;
+        let signals_max = match tx.ctx.limits.signals_max {
+            0 => tx.ctx.limits.history_events_max as usize,
+            max => max,
+        };
+        let keeps_inherited = signal_ids.len() <= signals_max;
         for (id, signal) in
             signal_ids.iter().filter(|(_, it)| keeps_inherited || it.event_id.is_some())
         {

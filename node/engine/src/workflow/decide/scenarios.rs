@@ -5,6 +5,7 @@ use expect_test::expect;
 use crate::testing::{check, check_with};
 
 mod aged;
+mod archival;
 mod chains;
 mod child_chains;
 mod children;
@@ -14,6 +15,7 @@ mod core;
 mod history_limit;
 mod imports;
 mod last_task;
+mod long_runs;
 mod matrix;
 mod nexus;
 mod pauses;

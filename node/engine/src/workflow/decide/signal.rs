@@ -71,7 +71,8 @@ pub fn has_received(
 
 /// Checks that the run can accept another signal now.
 pub fn check_capacity(tx: &Transaction<'_>) -> Result<(), Reject> {
-    if tx.execution.requests.signal_count >= tx.ctx.limits.signals_max {
+    let max = tx.ctx.limits.signals_max;
+    if max > 0 && tx.execution.requests.signal_count as usize >= max {
         return Err(Reject::InvalidArgument(
             "exceeded workflow execution limit for signal events".into(),
         ));

@@ -218,6 +218,12 @@ pub fn start_child<'a>(
     };
     start.inherited.put(&mut attributes);
     attributes.time_skipping_state_propagation = time_skipping::clock_ahead_by(start.skipped);
+    if let Some(target) =
+        request.time_skipping_state_propagation.and_then(|it| it.fast_forward_target_time)
+    {
+        let state = attributes.time_skipping_state_propagation.get_or_insert_default();
+        state.fast_forward_target_time = Some(target);
+    }
 
     let metadata = request.user_metadata.clone();
     let mut tx = open(ctx, fresh, attributes, request.request_id.clone(), metadata, Vec::new());
@@ -337,7 +343,7 @@ fn check_reuse(execution: &Execution, reuse: Reuse) -> Result<(), Reject> {
 /// wasted work.
 fn check_interval(current: &Transaction<'_>) -> Result<(), Reject> {
     let age = current.now().since(current.execution.start_time);
-    if age < current.ctx.limits.workflow_id_reuse_interval_min {
+    if age < current.ctx.limits.workflow_id_reuse_interval_min.unwrap_or_default() {
         return Err(Reject::BusyWorkflow(format!(
             "Too many starts for workflow {}. Time since last start: {} ms",
             current.execution.workflow_id(),

@@ -3,16 +3,25 @@
 
 use everlog_proto::api::{
     common::v1::{Link, Payloads},
-    enums::v1::WorkflowTaskFailedCause,
+    enums::v1::{RetryState, WorkflowTaskFailedCause},
+    failure::v1::Failure,
     history::v1::{WorkflowExecutionTerminatedEventAttributes, history_event::Attributes},
     workflowservice::v1::TerminateWorkflowExecutionRequest,
 };
-use everlog_state::{base::reject::Reject, workflow::record::InternalRecord};
+use everlog_state::{
+    base::reject::Reject,
+    cluster::namespace::Datasets,
+    workflow::{
+        execution::{Archival, RecentFailure},
+        record::InternalRecord,
+    },
+};
 use everlog_types::mutant::{self, Mutant};
 
 use crate::workflow::{
     SERVER_IDENTITY,
     decide::{Decided, cancel::check_chain, workflow_task},
+    failures::{error_text, error_type, is_benign},
     reply::Reply,
     transaction::Transaction,
 };
@@ -55,6 +64,22 @@ pub fn end(
 
 /// Starts the retention period. Must be called after every close event.
 pub fn closed(tx: &mut Transaction<'_>) {
-    tx.record(InternalRecord::RetainUntil(tx.now() + tx.ctx.limits.retention));
+    let limits = tx.ctx.limits;
+    tx.record(InternalRecord::RetainUntil(tx.now() + limits.retention_of(tx.execution.status())));
+    if limits.archived_datasets != Datasets::NONE {
+        tx.record(InternalRecord::Archival(Archival::Pending));
+    }
     tx.leader_state.started = None;
+}
+
+/// Reports a run that has just closed with a failure as a problem. One that is retried is reported
+/// through its next attempts.
+pub fn report_failure(tx: &mut Transaction<'_>, failure: &Failure, retry_state: RetryState) {
+    if retry_state == RetryState::InProgress || is_benign(failure) {
+        return;
+    }
+
+    let error = error_text(Some(failure));
+    let error_type = error_type(Some(failure));
+    tx.record(InternalRecord::RecentFailure(Some(Box::new(RecentFailure { error, error_type }))));
 }

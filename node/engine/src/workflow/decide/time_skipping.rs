@@ -126,10 +126,20 @@ pub fn propagate(execution: &Execution, next: &mut WorkflowExecutionStartedEvent
 pub fn for_child(
     execution: &Execution,
 ) -> (Option<TimeSkippingConfig>, Option<TimeSkippingStatePropagation>) {
-    let config = execution.skipping.config.as_ref().filter(|c| c.enabled && !c.disable_propagation);
-    let config =
-        config.map(|config| TimeSkippingConfig { fast_forward_config: None, ..config.0.clone() });
-    (config, clock_ahead_by(execution.skipping.skipped))
+    let skipping = &execution.skipping;
+    let mut state = clock_ahead_by(skipping.skipped);
+    let inherited = skipping.config.as_ref().filter(|c| c.enabled && !c.disable_propagation);
+    let Some(inherited) = inherited else { return (None, state) };
+
+    let mut config = inherited.0.clone();
+    let target = skipping.pending_target();
+    config
+        .fast_forward_config
+        .take_if(|it| !it.enable_fast_forward_propagation || target.is_none());
+    if config.fast_forward_config.is_some() {
+        state.get_or_insert_default().fast_forward_target_time = target.map(Time::proto);
+    }
+    (Some(config), state)
 }
 
 /// The propagated state of a clock that is ahead by `skipped`, or `None` if that is zero.

@@ -168,7 +168,7 @@ fn abandoned(tx: &Transaction<'_>) -> usize {
 }
 
 fn check_total(tx: &Transaction<'_>) -> Result<(), Reject> {
-    let max = tx.ctx.limits.updates_total_max;
+    let max = tx.ctx.limits.updates_total_max.unwrap_or_default();
     if max > 0 && count(tx) >= max {
         return Err(Reject::FailedPrecondition(format!(
             "The limit on the total number of distinct updates in this workflow has been reached ({max}). \

@@ -71,7 +71,11 @@ pub(super) fn count(tx: &Transaction<'_>) -> usize {
 
 /// Whether the run has enough updates to suggest continue-as-new.
 pub(super) fn are_too_many(tx: &Transaction<'_>) -> bool {
+    /// Temporal's default of `history.maxTotalUpdates`.
+    const USUAL_MAX: usize = 2000;
+
     let limits = tx.ctx.limits;
-    let suggested = limits.updates_total_max as f64 * limits.suggest_continue_as_new_updates_part;
-    limits.updates_total_max > 0 && suggested > 0.0 && count(tx) as f64 >= suggested
+    let max = limits.updates_total_max.unwrap_or(USUAL_MAX);
+    let suggested = max as f64 * limits.suggest_continue_as_new_updates_part;
+    suggested > 0.0 && count(tx) as f64 >= suggested
 }

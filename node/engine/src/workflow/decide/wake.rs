@@ -7,15 +7,13 @@ use everlog_proto::api::{
 use everlog_state::workflow::record::InternalRecord;
 use everlog_types::time::Time;
 
-use crate::base::limits::EXPIRY_RETRY_DELAY;
 use crate::workflow::{
     SERVER_IDENTITY,
     decide::{
-        Decided, activity, continue_as_new, delete, nexus, pause, query,
+        Decided, activity, continue_as_new, nexus, pause, query, retention,
         retry::{self, Next},
         terminate, time_skipping, timer, update, workflow_task,
     },
-    pending,
     reply::Reply,
     transaction::Transaction,
 };
@@ -29,14 +27,10 @@ pub fn wake(tx: &mut Transaction<'_>) -> Decided {
     }
 
     if !tx.execution.is_running() {
-        let is_expired = tx.execution.retain_until.is_some_and(|until| until <= tx.now());
-        if is_expired && pending::messages(&tx.execution).is_empty() {
-            if tx.ctx.limits.may_expire(tx.execution.close_time) {
-                delete::erase(tx);
-            } else {
-                tx.record(InternalRecord::RetainUntil(tx.now() + EXPIRY_RETRY_DELAY));
-            }
+        if tx.execution.failure_reported_until().is_some_and(|until| until <= tx.now()) {
+            tx.record(InternalRecord::RecentFailure(None));
         }
+        retention::expire_if_due(tx);
         return Ok(Some(Reply::Done));
     }
 
@@ -91,12 +85,12 @@ fn time_out_run(tx: &mut Transaction<'_>) -> bool {
     tx.flush_buffer();
     let (retry_state, new_run_id) = match next {
         Next::Retry { after } => {
-            let run_id = continue_as_new::retry(tx, after, failure);
+            let run_id = continue_as_new::retry(tx, after, failure.clone());
             (RetryState::InProgress, run_id)
         }
         // After the execution timeout there is no further run.
         Next::Stop(state) if chain_ends => (state, String::new()),
-        Next::Stop(state) => (state, continue_as_new::cron(tx, None, Some(failure))),
+        Next::Stop(state) => (state, continue_as_new::cron(tx, None, Some(failure.clone()))),
     };
 
     tx.event(Attributes::WorkflowExecutionTimedOutEventAttributes(
@@ -106,5 +100,6 @@ fn time_out_run(tx: &mut Transaction<'_>) -> bool {
         },
     ));
     terminate::closed(tx);
+    terminate::report_failure(tx, &failure, retry_state);
     true
 }

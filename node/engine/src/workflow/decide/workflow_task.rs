@@ -156,8 +156,7 @@ pub(super) fn write_started(tx: &mut Transaction<'_>) -> Option<StartedTask> {
     debug_assert!(tx.execution.tasks.pending.is_some(), "a started task is pending");
     let &WorkflowTask { written, scheduled_time, .. } = tx.execution.tasks.pending.as_ref()?;
     if !written {
-        let timeout = started.deadline.since(started.time);
-        let attributes = transient_scheduled(&tx.execution, started.attempt, timeout);
+        let attributes = transient_scheduled(&tx.execution, started.attempt, started.timeout);
         tx.event_at(scheduled_time, attributes);
     }
     tx.event_at(started.time, started_attributes(&started));

@@ -69,7 +69,7 @@ pub(super) enum Action {
         after: Vec<u8>,
         limit: usize,
     },
-    Delete {
+    Expire {
         namespace_id: NamespaceId,
         page: Part,
     },
@@ -98,7 +98,7 @@ enum State {
         namespace_id: NamespaceId,
     },
     /// `next` is `None` on the last page.
-    Deleting {
+    Expiring {
         namespace_id: NamespaceId,
         next: Option<Vec<u8>>,
     },
@@ -120,19 +120,19 @@ impl Sweeper {
                     .last()
                     .map(|row| row.sort_key.clone())
                     .or_else(|| page.read_to.clone());
-                self.state = State::Deleting { namespace_id: namespace_id.clone(), next };
-                Action::Delete { namespace_id, page }
+                self.state = State::Expiring { namespace_id: namespace_id.clone(), next };
+                Action::Expire { namespace_id, page }
             }
-            (State::Deleting { namespace_id, next: Some(after) }, Input::Done) => {
+            (State::Expiring { namespace_id, next: Some(after) }, Input::Done) => {
                 self.begin(observed, Some(namespace_id), after)
             }
-            (State::Deleting { namespace_id, next: None }, Input::Done) => {
+            (State::Expiring { namespace_id, next: None }, Input::Done) => {
                 self.finish(observed, &namespace_id)
             }
             (
                 State::Refreshing { namespace_id, .. }
                 | State::Listing { namespace_id }
-                | State::Deleting { namespace_id, .. },
+                | State::Expiring { namespace_id, .. },
                 failure,
             ) => {
                 // A failed sweep is retried in every round, so only the periodic one warns.
@@ -197,13 +197,24 @@ impl Sweeper {
     ) -> Action {
         let namespace =
             observed.cluster.namespace_by_id(&namespace_id).ok().filter(|it| !it.is_suspended());
-        let Some(cutoff) =
-            namespace.and_then(|it| observed.now.since(Time(0)).checked_sub(observed.period(it)))
+        let cutoff = |period| {
+            let since_epoch = observed.now.since(Time(0)).checked_sub(period)?;
+            Some((Time(0) + since_epoch).proto())
+        };
+        let Some((namespace, usual)) =
+            namespace.and_then(|it| Some((it, cutoff(observed.period(it))?)))
         else {
             return self.finish(observed, &namespace_id);
         };
 
-        let text = format!("CloseTime < '{}' AND ({ALL_DIVISIONS})", (Time(0) + cutoff).proto());
+        let mut text = format!("CloseTime < '{usual}' AND ({ALL_DIVISIONS})");
+        let failed_retention = observed.dynamic.limits(namespace).failed_retention;
+        if failed_retention > namespace.retention {
+            let of_failed = cutoff(failed_retention).unwrap_or_default();
+            text += &format!(
+                " AND (ExecutionStatus NOT IN ('Failed', 'TimedOut') OR CloseTime < '{of_failed}')"
+            );
+        }
         let query = ListQuery::new(ListKind::Workflows, &namespace_id, &text);
         self.state = State::Listing { namespace_id };
         Action::List { query, after, limit: PAGE_RUNS }
@@ -297,7 +308,7 @@ mod tests {
                 Action::List { query, after, .. } => {
                     format!("list {} after {after:?}", &query.text()[13..23])
                 }
-                Action::Delete { .. } => "delete".into(),
+                Action::Expire { .. } => "delete".into(),
             }
         }
     }

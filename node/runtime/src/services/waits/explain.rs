@@ -5,20 +5,24 @@ use std::{
     time::Duration,
 };
 
+use everlog_api::backend::{HistoryRead, Order};
 use everlog_engine::{
     cluster::Namespace,
     entity::Entity,
     schedule::ScheduleKey,
     typed,
-    wait::{self, Lookup, RunWait, queued, rejections::Rejection, sentence::Narrator, worker},
+    wait::{
+        self, Events, Lookup, RunWait, queued, rejections::Rejection, sentence::Narrator, worker,
+    },
 };
 use everlog_proto::{
-    api::enums::v1::WorkflowExecutionStatus,
+    api::{enums::v1::WorkflowExecutionStatus, history::v1::HistoryEvent},
     inspect::v1::{Cause, Explanation, QueueState, SlotHolder, Wait},
 };
 use everlog_state::{
     base::{codec::Proto, reject::Reject},
     task::Offer,
+    workflow::history_rows,
 };
 use everlog_types::{
     id::ShardId,
@@ -47,6 +51,9 @@ const CHILDREN_MAX: usize = 256;
 const DEPTH_MAX: usize = 20;
 /// Maximum number of tasks whose position one call counts. Each count reads all shards.
 const POSITIONS_MAX: usize = 8;
+/// The part of a history that is read for one wait.
+const HISTORY_ROWS_MAX: usize = 64;
+const HISTORY_BYTES_MAX: usize = 256 << 10;
 /// No lookup begins after this time, so that unavailable shards do not use up the caller's
 /// deadline.
 const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -295,19 +302,55 @@ impl<'a> Walk<'a> {
                 Ok(())
             }
             Lookup::Semaphore(ticket) => concurrency::look_up(self.context, &ticket, wait).await,
-            Lookup::Child(_)
-                if self.children == CHILDREN_MAX || self.ancestors.len() > DEPTH_MAX =>
-            {
-                Ok(())
+            Lookup::Child(workflow) => self.follow(&workflow, wait).await,
+            Lookup::Handler(events) => {
+                let read = self.read_events(&events, Order::Forward).await?;
+                wait::history::add_handler(wait, events.from, &read);
+
+                // The caller may have no role in another namespace.
+                if wait.handler_namespace != self.namespace.name {
+                    return Ok(());
+                }
+                self.follow(&WorkflowKey::new(&self.namespace.id, &wait.id), wait).await
             }
-            Lookup::Child(workflow) => {
-                self.children += 1;
-                // The latest run, since the child may have continued as new, or been retried or
-                // reset.
-                wait.child = Some(self.explain(workflow.run("")).await?);
+            Lookup::LastActivity(events) => {
+                let read = self.read_events(&events, Order::Backward).await?;
+                wait::history::add_caught_failure(wait, &read);
                 Ok(())
             }
         }
+    }
+
+    async fn follow(&mut self, workflow: &WorkflowKey, wait: &mut Wait) -> Result<(), Reject> {
+        if self.children < CHILDREN_MAX && self.ancestors.len() <= DEPTH_MAX {
+            self.children += 1;
+            // The latest run, since the child may have continued as new, or been retried or reset.
+            wait.child = Some(self.explain(workflow.clone().run("")).await?);
+        }
+        Ok(())
+    }
+
+    /// The first or the last of some events, in ascending order.
+    async fn read_events(
+        &self,
+        Events { run, from, to }: &Events,
+        order: Order,
+    ) -> Result<Vec<HistoryEvent>, Reject> {
+        let read = HistoryRead {
+            from: *from,
+            to: *to,
+            order,
+            rows_max: HISTORY_ROWS_MAX,
+            bytes_max: HISTORY_BYTES_MAX,
+            is_urgent: false,
+        };
+        let mut rows = history::read(self.context, run, read).await?;
+        if order == Order::Backward {
+            rows.reverse();
+        }
+
+        let history = history_rows::decode_history(&rows.concat());
+        Ok(history.map_err(|error| Reject::Internal(error.to_string()))?.events)
     }
 
     async fn look_up_queue(&mut self, offer: &Offer, wait: &mut Wait) -> Result<(), Reject> {
@@ -335,6 +378,8 @@ impl<'a> Walk<'a> {
         }
         wait.queue = Some(queue);
 
+        let now = self.context.clock.time();
+        wait::rejections::explain_queue(wait, &self.namespace.id, &self.rejections, now);
         if worker::lacks_slot(wait) {
             worker::add_holders(wait, self.holders().await);
         }

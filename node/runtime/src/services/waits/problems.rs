@@ -128,13 +128,18 @@ async fn of_shards(
 ) -> ListProblemsResponse {
     let names = gather::names_by_id(namespaces);
     let namespace_ids: BTreeSet<_> = names.keys().cloned().collect();
-    let rejected: Vec<_> =
-        super::rejections::list(context, namespace_ids.clone()).await.into_values().collect();
-    let (found, unavailable_shards) =
+    let by_key = super::rejections::list(context, namespace_ids.clone()).await;
+    let rejected: Vec<_> = by_key.values().cloned().collect();
+    let (mut found, unavailable_shards) =
         gather_groups(context, shards, &namespace_ids, min_age, &rejected).await;
 
-    let mut found = found.conclude();
     let now = context.clock.time();
+    for Proto(problem) in &mut found.problems {
+        if let Some(wait) = &mut problem.wait {
+            rejections::explain_queue(wait, &problem.namespace.as_str().into(), &by_key, now);
+        }
+    }
+    let mut found = found.conclude();
     found.drop_recent(now, min_age);
 
     // The nodes remember only so many rejections.

@@ -21,7 +21,7 @@ use everlog_common::encryption::Encryption;
 use everlog_raft_store::{Inventory, Verifier};
 
 #[cfg(feature = "object-store")]
-use super::bucket::{Bucket, Upload};
+use crate::bucket::{Bucket, Upload};
 
 /// A chain ends once it is this many times larger than the stored data, unless it is small. That
 /// limits the time of a restore and the size of the target, and adds at most half to the bytes that
@@ -236,7 +236,8 @@ impl Target {
             }
             #[cfg(feature = "object-store")]
             Medium::Bucket(bucket) => {
-                let named = bucket.list()?.into_iter();
+                let named =
+                    bucket.list("")?.into_iter().filter_map(|(name, bytes)| Some((name, bytes?)));
                 named
                     .filter(|(name, _)| name.starts_with(PREFIX) && name.ends_with(suffix))
                     .collect()
@@ -393,7 +394,7 @@ impl Target {
         match &self.medium {
             Medium::Directory(dir) => Ok(fs::remove_file(dir.join(name))?),
             #[cfg(feature = "object-store")]
-            Medium::Bucket(bucket) => bucket.delete(name),
+            Medium::Bucket(bucket) => Ok(bucket.delete(name)?),
         }
     }
 }

@@ -56,7 +56,7 @@ export const timeline = (ns, id, run, text = name(id)) => html`<a href=${link("t
 
 export const webUiButton = (href, text) => session().hasWebUi && html`<a class="button" href=${href}>${text} ↗</a>`;
 
-const FAULTS = /QUARANTINED|REJECTED|FAILING|GONE|NO_POLLERS|WITHOUT_WORKERS/;
+const FAULTS = /QUARANTINED|REJECTED|FAILING|FAILED|GONE|NO_POLLERS|WITHOUT_WORKERS/;
 const DELAYS = /PAUSED|LIMIT|BACKLOG|SILENT|PENDING|UNFINISHED|BLOCKED/;
 export const causeTone = cause => (FAULTS.test(cause) ? "bad" : DELAYS.test(cause) ? "warn" : "quiet");
 export const causeBadge = cause => badge(causeTone(cause), label(String(cause), "CAUSE_"));

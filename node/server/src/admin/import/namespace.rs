@@ -178,13 +178,17 @@ pub async fn list(
     let page = visibility::page(context, query, PAGE_ENTITIES, &request.page_token).await?;
     let is_open = |row: &Row| kind == ListKind::Workflows && row.close_time.is_none();
     let key = |row: &Row| WorkflowKey::new(&namespace.id, &row.workflow_id).run(&row.run_id);
+    // After the cutover, a run that was copied while it was open may have closed.
+    let may_have_changed =
+        |row: &&Row| is_open(row) || kind == ListKind::Workflows && !reply.is_standby;
     let revisions =
-        revisions(context, page.rows.iter().filter(|row| is_open(row)).map(key).collect()).await?;
+        revisions(context, page.rows.iter().filter(may_have_changed).map(key).collect()).await?;
 
     for row in &page.rows {
         let revision = revisions.get(&key(row)).map(|it| proto::SourceRevision {
             history_length: it.history_length,
             state_transitions: it.state_transitions,
+            failed_attempts: it.failed_attempts,
         });
         let run_id = row.run_id.clone();
         reply.entities.push(ImportedEntity {

@@ -81,6 +81,7 @@ pub(super) fn decode(
     let revision = run.revision.as_ref().map(|it| SourceRevision {
         history_length: it.history_length,
         state_transitions: it.state_transitions,
+        failed_attempts: it.failed_attempts,
     });
     Ok(Import {
         run_id: run.run_id.clone(),

@@ -2,7 +2,7 @@
 
 use everlog_proto::api::enums::v1::WorkflowExecutionStatus;
 
-use super::Execution;
+use super::{Archival, Execution};
 use crate::base::event::{event_type, waits_for_task};
 
 impl Execution {
@@ -36,6 +36,8 @@ impl Execution {
                 "the status shows the pause"
             );
             assert!(self.retain_until.is_none(), "the retention period begins with the close");
+            assert_eq!(self.archival, Archival::NotRequired, "only a closed run is archived");
+            assert!(self.recent_failure.is_none(), "an open run has not failed");
             assert!(self.parent.report.is_none(), "an open run reports no close to its parent");
             assert!(self.nexus.end.is_none(), "an open run reports no close to its callbacks");
         } else {

@@ -41,6 +41,10 @@ pub struct SourceRevision {
     pub history_length: i64,
     /// Also counts the changes that add no event, such as heartbeats.
     pub state_transitions: i64,
+    /// The attempts of its pending activities that have failed or timed out.
+    #[serde(rename = "+failed_attempts", default)]
+    #[serde(skip_serializing_if = "crate::base::codec::is_default")]
+    pub failed_attempts: i64,
 }
 
 impl Execution {

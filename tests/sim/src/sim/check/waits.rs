@@ -47,7 +47,9 @@ fn fault(state: &StateReply) -> Option<&'static str> {
         Some("the run has pending work, but is said to need a signal")
     } else if !pending::stored_tasks(run).all(is_named) {
         Some("a queued task is not among the reasons")
-    } else if !problem::of(run, Version::FIRST).keys().all(|group| has(group.cause)) {
+    } else if run.is_running()
+        && !problem::of(run, Version::FIRST).keys().all(|group| has(group.cause))
+    {
         Some("a problem is not among the reasons")
     } else {
         None

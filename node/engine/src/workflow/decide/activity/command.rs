@@ -35,6 +35,10 @@ const FAIRNESS_KEY_BYTES_MAX: usize = 64;
 /// Maximum size of the unknown fields of a priority, which every activity and child inherits.
 const PRIORITY_UNKNOWN_BYTES_MAX: usize = 256;
 
+/// The error of a command or a poll with session options.
+pub const NO_SESSIONS: &str =
+    "Everlog does not support worker sessions; give each worker a task queue of its own";
+
 /// The details of an activity that is canceled before it starts.
 const NOT_STARTED_DETAILS: &[u8] = b"\"ACTIVITY_ID_NOT_STARTED\"";
 
@@ -54,6 +58,10 @@ pub fn schedule(
             Cause::BadScheduleActivityAttributes,
             "ScheduleActivityTaskCommandAttributes.Input exceeds size limit.",
         ));
+    }
+
+    if attributes.session_options.is_some_and(|options| options.placement.is_some()) {
+        return Err(BadCommand::new(Cause::BadScheduleActivityAttributes, NO_SESSIONS));
     }
 
     let pending = tx.execution.activities.len();

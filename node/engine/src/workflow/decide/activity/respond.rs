@@ -2,6 +2,7 @@
 
 use everlog_proto::api::{
     common::v1::Payloads,
+    enums::v1::ActivityTaskFailedCause as Cause,
     failure::v1::Failure,
     history::v1::{
         ActivityTaskCanceledEventAttributes, ActivityTaskCompletedEventAttributes,
@@ -40,7 +41,7 @@ pub fn complete(
     let found = find(tx, reference, &request.identity)?;
     if is_too_large(tx, request.result.as_ref()) {
         let failure = failure::server_failure(failure::RESULT_TOO_LARGE);
-        end_attempt(tx, &found.started()?, Some(failure), &request.identity);
+        end_attempt(tx, &found.started()?, Some(failure), Cause::Unspecified, &request.identity);
         return Ok(Some(Reply::Done));
     }
 
@@ -90,7 +91,7 @@ pub fn fail(
     }
 
     let failure = request.failure.as_ref().map(|failure| failure::reported(failure, tx.ctx.limits));
-    end_attempt(tx, &attempt, failure, &request.identity);
+    end_attempt(tx, &attempt, failure, request.cause(), &request.identity);
     Ok(Some(Reply::Done))
 }
 
@@ -102,7 +103,7 @@ pub fn cancel(
     let attempt = find(tx, reference, &request.identity)?.started()?;
     if is_too_large(tx, request.details.as_ref()) {
         let failure = failure::server_failure(failure::CANCEL_DETAILS_TOO_LARGE);
-        end_attempt(tx, &attempt, Some(failure), &request.identity);
+        end_attempt(tx, &attempt, Some(failure), Cause::Unspecified, &request.identity);
         return Ok(Some(Reply::Done));
     }
 
@@ -141,7 +142,7 @@ pub fn heartbeat(
     let attempt = find(tx, reference, identity)?.started()?;
     if is_too_large(tx, details.map(|details| &details.0)) {
         let failure = failure::server_failure(failure::HEARTBEAT_TOO_LARGE);
-        end_attempt(tx, &attempt, Some(failure), identity);
+        end_attempt(tx, &attempt, Some(failure), Cause::Unspecified, identity);
         // The attempt has failed, and a cancel request is the only way to stop the worker.
         let over = Reply::Heartbeat { cancel_requested: true, paused: false, reset: false };
         return Ok(Some(over));
@@ -240,6 +241,7 @@ fn end_attempt(
     tx: &mut Transaction<'_>,
     attempt: &Attempt,
     failure: Option<Failure>,
+    cause: Cause,
     identity: &str,
 ) {
     restore_start(tx, attempt);
@@ -253,6 +255,7 @@ fn end_attempt(
             started_event_id,
             identity: identity.to_owned(),
             retry_state: retry_state as i32,
+            cause: cause.into(),
             ..Default::default()
         })
     });

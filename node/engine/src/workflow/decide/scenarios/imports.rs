@@ -157,7 +157,11 @@ fn copy(source: &Scenario, standby: &mut Scenario) {
 }
 
 fn with_revision(run: Import) -> Import {
-    let revision = SourceRevision { history_length: run.events.len() as i64, state_transitions: 1 };
+    let revision = SourceRevision {
+        history_length: run.events.len() as i64,
+        state_transitions: 1,
+        failed_attempts: 0,
+    };
     Import { revision: Some(revision), ..run }
 }
 

@@ -563,7 +563,8 @@ fn an_update_starts_its_workflow() {
 
 #[test]
 fn number_of_updates_is_limited() {
-    let limits = Limits { updates_in_flight_max: 2, updates_total_max: 3, ..Limits::default() };
+    let limits =
+        Limits { updates_in_flight_max: 2, updates_total_max: Some(3), ..Limits::default() };
     check_with(
         "
         start  order

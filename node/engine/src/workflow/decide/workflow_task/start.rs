@@ -162,6 +162,7 @@ fn record_started(
         _ => None,
     };
 
+    let timeout = super::start_to_close_timeout(tx, attempt);
     tx.leader_state.started = Some(StartedTask {
         scheduled_event_id: if written { scheduled_event_id } else { tx.execution.next_event_id },
         started_event_id,
@@ -183,7 +184,9 @@ fn record_started(
         suggest_reasons: reasons,
         nonce: tx.ctx.rng(),
         is_sent_again: false,
-        deadline: tx.now() + super::start_to_close_timeout(tx, attempt),
+        timeout,
+        deadline: tx.now() + timeout,
+        fetched_event_id: 0,
         sticky,
         queries: query::attach(tx),
         updates: update_delivery::attach(tx, after_heartbeat),
@@ -259,8 +262,7 @@ pub fn unwritten_events(
 
     let scheduled_event_id =
         if task.written { task.scheduled_event_id } else { execution.next_event_id };
-    let timeout =
-        started.map_or(task.start_to_close_timeout, |started| started.deadline.since(started.time));
+    let timeout = started.map_or(task.start_to_close_timeout, |started| started.timeout);
 
     // An event takes two kilobytes, and a growing vector would begin with four.
     let mut events =

@@ -1,4 +1,4 @@
-// The work that is stuck, grouped by cause, as in `everlog problems`.
+// The work that is stuck or has recently failed, grouped by cause, as in `everlog problems`.
 
 import { sources } from "../api.js";
 import { count, label, plural, printable } from "../format.js";

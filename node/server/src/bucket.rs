@@ -3,7 +3,8 @@
 //! All methods block on the current Tokio runtime, so they must be called from a blocking thread.
 
 use std::{
-    io::{self, Read},
+    io::{self, Read, Write},
+    ops::Range,
     sync::Arc,
 };
 
@@ -21,14 +22,14 @@ const FIRST_PIECE_BYTES: u64 = 32 << 10;
 /// S3 allows 10,000 parts, so an object may be two and a half times as large as expected.
 const PARTS_EXPECTED: u64 = 4_000;
 
-pub(super) struct Bucket {
+pub(crate) struct Bucket {
     store: Arc<dyn ObjectStore>,
     dir: Key,
 }
 
 impl Bucket {
     /// `location` is a URL such as `s3://bucket/dir`. Credentials come from the environment.
-    pub(super) fn open(location: &str) -> Result<Self> {
+    pub(crate) fn open(location: &str) -> Result<Self> {
         crate::tls::prepare();
         let variables =
             std::env::vars().filter(|(name, _)| VARIABLES.iter().any(|it| name.starts_with(it)));
@@ -42,59 +43,75 @@ impl Bucket {
         Ok(Self { store: store.into(), dir })
     }
 
-    /// The name and the size in bytes of every object.
-    pub(super) fn list(&self) -> Result<Vec<(String, u64)>> {
-        let objects =
-            Handle::current().block_on(self.store.list_with_delimiter(Some(&self.dir)))?.objects;
-        Ok(objects
-            .iter()
-            .filter_map(|it| Some((it.location.filename()?.to_owned(), it.size)))
-            .collect())
+    /// The name and the size in bytes of every object and directory in a directory, which is empty
+    /// for the bucket's own. A directory has no size.
+    pub(crate) fn list(&self, dir: &str) -> io::Result<Vec<(String, Option<u64>)>> {
+        let listed =
+            Handle::current().block_on(self.store.list_with_delimiter(Some(&self.key(dir))))?;
+        let objects = listed.objects.iter().map(|it| (&it.location, Some(it.size)));
+        let all = objects.chain(listed.common_prefixes.iter().map(|key| (key, None)));
+        Ok(all.filter_map(|(key, bytes)| Some((key.filename()?.to_owned(), bytes))).collect())
+    }
+
+    pub(crate) fn read(&self, name: &str, range: Range<u64>) -> io::Result<Bytes> {
+        Ok(Handle::current().block_on(self.store.get_range(&self.key(name), range))?)
     }
 
     /// Begins to write an object of roughly this size. It holds three parts in memory.
-    pub(super) fn upload(&self, name: &str, expected_bytes: u64) -> Upload {
+    pub(crate) fn upload(&self, name: &str, expected_bytes: u64) -> Upload {
         let part_bytes = PIECE_BYTES.max(expected_bytes / PARTS_EXPECTED) as usize;
         let object = BufWriter::with_capacity(self.store.clone(), self.key(name), part_bytes);
         Upload { object: Some(object.with_max_concurrency(2)), error: None }
     }
 
-    pub(super) fn get(&self, name: &str) -> Result<(Box<dyn Read>, u64)> {
+    pub(crate) fn get(&self, name: &str) -> Result<(Box<dyn Read>, u64)> {
         let store = self.store.clone();
         let key = self.key(name);
         let size = Handle::current().block_on(store.head(&key))?.size;
         Ok((Box::new(Download { store, key, size, at: 0, piece: Bytes::new() }), size))
     }
 
-    pub(super) fn delete(&self, name: &str) -> Result<()> {
+    pub(crate) fn delete(&self, name: &str) -> io::Result<()> {
         Ok(Handle::current().block_on(self.store.delete(&self.key(name)))?)
     }
 
     fn key(&self, name: &str) -> Key {
-        self.dir.clone().join(name)
+        let parts = name.split('/').filter(|part| !part.is_empty());
+        parts.fold(self.dir.clone(), Key::join)
     }
 }
 
 /// An object that is being written. It is discarded unless it is [finished](Self::finish).
-pub(super) struct Upload {
+pub(crate) struct Upload {
     object: Option<BufWriter>,
     error: Option<io::Error>,
 }
 
 impl Upload {
     /// Returns a reader that appends all that it reads to the object.
-    pub(super) fn tee(&mut self, from: impl Read) -> impl Read {
+    pub(crate) fn tee(&mut self, from: impl Read) -> impl Read {
         Tee { from, upload: self }
     }
 
     /// Returns the error of the object store that has ended a [`tee`](Self::tee).
-    pub(super) fn check(&mut self) -> io::Result<()> {
+    pub(crate) fn check(&mut self) -> io::Result<()> {
         self.error.take().map_or(Ok(()), Err)
     }
 
-    pub(super) fn finish(mut self) -> io::Result<()> {
+    pub(crate) fn finish(mut self) -> io::Result<()> {
         let mut object = self.object.take().expect("only this and the drop take the object");
         Handle::current().block_on(object.shutdown())
+    }
+}
+
+impl Write for Upload {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let object = self.object.as_mut().expect("the upload is not finished");
+        Handle::current().block_on(object.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -115,8 +132,7 @@ struct Tee<'a, R> {
 impl<R: Read> Read for Tee<'_, R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let bytes = self.from.read(into)?;
-        let object = self.upload.object.as_mut().expect("the upload is not finished");
-        if let Err(error) = Handle::current().block_on(object.write_all(&into[..bytes])) {
+        if let Err(error) = self.upload.write_all(&into[..bytes]) {
             self.upload.error = Some(error);
             return Err(io::ErrorKind::BrokenPipe.into());
         }

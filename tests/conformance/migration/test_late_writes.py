@@ -1,0 +1,116 @@
+"""The cutover takes no silence for proof: it waits for started activities, and names the writes that follow it."""
+
+import contextlib
+import copy
+
+import pytest
+from harness import servers, wire
+from harness.cluster import until
+
+QUEUE = {"task_queue": {"name": "orders"}}
+PAYMENT = {
+    "command_type": "COMMAND_TYPE_SCHEDULE_ACTIVITY_TASK",
+    "schedule_activity_task_command_attributes": {
+        "activity_id": "pay",
+        "activity_type": {"name": "Charge"},
+        "start_to_close_timeout": {"seconds": 3_600},
+        **QUEUE,
+    },
+}
+
+
+class Source:
+    def __init__(self, cluster, connection):
+        self.cluster, self.connection = cluster, connection
+
+    def call(self, method, **fields):
+        request = wire.METHODS.request(method, {"namespace": "default", **fields})
+        return wire.finish(self.connection.start(method, request, timeout=60, metadata=wire.SDK_METADATA))
+
+    def start(self, name, **fields):
+        before = self.call("CountWorkflowExecutions").count
+        self.call("StartWorkflowExecution", workflow_id=name, workflow_type={"name": "Order"}, **QUEUE, **fields)
+        until(lambda: self.call("CountWorkflowExecutions").count, before + 1, "the source's list")
+
+    def move(self, *flags, code=0):
+        return self.cluster.everlog("import", "--address", self.connection.addresses[0], *flags, code=code)
+
+
+@pytest.fixture
+def source(cluster):
+    with servers.temporal("temporal", {"frontend.sendRawWorkflowHistory": "true"}) as temporal:
+        with contextlib.closing(temporal.connect()) as connection:
+            yield Source(cluster, connection)
+
+
+def test_a_started_activity_holds_up_the_cutover(source):
+    source.start("order")
+    task = source.call("PollWorkflowTaskQueue", **QUEUE)
+    source.call("RespondWorkflowTaskCompleted", task_token=task.task_token, commands=[PAYMENT])
+    payment = source.call("PollActivityTaskQueue", identity="stopping", **QUEUE)
+
+    cutover = ("--cutover", "--ignore-pollers", "--wait=0s")
+    named = '"order" has the started activity "pay" (Charge) on the worker "stopping"'
+    output = source.move(*cutover, code=1)
+    assert named in output and "still in standby" in output
+    assert "has not been cut over" in source.move("--verify", code=1)
+    assert named in source.move(*cutover, "--accept-started-activities")
+
+    source.call("RespondActivityTaskCompleted", task_token=payment.task_token)
+    assert "ActivityTaskCompleted" in source.move("--verify", "--accept-started-activities", code=1)
+
+
+def test_writes_after_the_cutover_are_named(source, cluster):
+    for name in "quiet", "signalled", "closed-here", "reused":
+        source.start(name)
+    source.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": "reused"})
+    source.start("retried", workflow_run_timeout={"seconds": 6}, retry_policy={"maximum_attempts": 2})
+    source.move("--cutover")
+
+    # Timeouts and retries happen on both sides.
+    until(lambda: source.call("CountWorkflowExecutions").count, 6, "the retry")
+    cluster.nodes[0].call("TerminateWorkflowExecution", workflow_execution={"workflow_id": "closed-here"})
+    assert "no later write" in source.move("--verify")
+
+    for name in "signalled", "closed-here":
+        source.call("SignalWorkflowExecution", workflow_execution={"workflow_id": name}, signal_name="approve")
+    source.start("reused")
+    for flag in "--verify", "--cutover":
+        output = source.move(flag, code=1)
+        assert [line.split('"')[1] for line in output.splitlines() if ", run " in line] == [
+            "closed-here",
+            "reused",
+            "signalled",
+        ]
+        assert output.count('the signal "approve"') == 2
+
+
+@pytest.mark.parametrize(("attempts", "named"), [(2, "attempts of its activities"), (1, "ActivityTaskStarted")])
+def test_an_attempt_that_times_out_is_named(source, attempts, named):
+    source.start("order")
+    task = source.call("PollWorkflowTaskQueue", **QUEUE)
+    payment = copy.deepcopy(PAYMENT)
+    payment["schedule_activity_task_command_attributes"] |= {
+        "start_to_close_timeout": {"seconds": 1},
+        "retry_policy": {"maximum_attempts": attempts, "initial_interval": {"seconds": 600}},
+    }
+    source.call("RespondWorkflowTaskCompleted", task_token=task.task_token, commands=[payment])
+    source.move("--cutover", "--ignore-pollers")
+
+    def has_started():
+        pending = source.call("DescribeWorkflowExecution", execution={"workflow_id": "order"}).pending_activities
+        return any(it.attempt == 1 for it in pending)
+
+    source.call("PollActivityTaskQueue", **QUEUE)
+    until(has_started, False, "the attempt to time out")
+    assert named in source.move("--verify", code=1)
+
+
+def test_a_run_that_was_imported_late_is_named(source, cluster):
+    source.move("--cutover")
+    source.start("late")
+    until(lambda: source.call("CountWorkflowExecutions").count, 1, "the list")
+    assert "only at the source" in source.move("--verify", code=1)
+
+    source.move("--workflow-id", "late")
+    assert "imported after the cutover" in source.move("--verify", code=1)
