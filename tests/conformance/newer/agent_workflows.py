@@ -24,9 +24,11 @@ class Conversation:
     def __init__(self):
         self.messages, self.has_ended = 0, False
 
-    @workflow.signal
-    def message(self, _text: bytes):
+    @workflow.update
+    def message(self, _text: bytes, events: int):
         self.messages += 1
+        for event in range(events):
+            workflow.upsert_memo({"event": event})
 
     @workflow.signal
     def end(self):

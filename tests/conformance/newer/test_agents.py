@@ -67,25 +67,23 @@ def test_viewers_of_a_long_stream(nodes):
     show(f"{updates} updates in {len(history.events)} events")
 
 
-@pytest.mark.parametrize(("messages", "size"), [(200_000, 10), (200, 1 << 20)], ids=["events", "bytes"])
-def test_a_long_history_survives_a_restart_of_its_worker(nodes, messages, size):
+@pytest.mark.parametrize(
+    ("messages", "events", "size"), [(200, 0, 1 << 20), (2_000, 100, 10)], ids=["bytes", "events"]
+)
+def test_a_long_history_survives_a_restart_of_its_worker(nodes, messages, events, size):
     nodes[0].cluster.everlog("config", "set", "limit.historyCount.error", "1000000")
     nodes[0].cluster.everlog("config", "set", "limit.historySize.error", str(1 << 30))
 
     async def run():
         client = await Client.connect(nodes[0].api)
-        timeout = datetime.timedelta(seconds=3)
-        handle = await client.start_workflow(Conversation.run, id="talk", task_queue="talks", task_timeout=timeout)
+        handle = await client.start_workflow(Conversation.run, id="talk", task_queue="talks")
 
-        async def send(count):
-            for _ in range(count):
-                await handle.signal(Conversation.message, os.urandom(size))
-
-        senders = 50 if size < 1_000 else 1
         async with Worker(client, task_queue="talks", workflows=[Conversation]):
-            await asyncio.gather(*(send(messages // senders) for _ in range(senders)))
+            for _ in range(messages):
+                await handle.execute_update(Conversation.message, args=[os.urandom(size), events])
         await handle.signal(Conversation.end)
         length = (await handle.describe()).history_length
+        assert length > messages * events
 
         began = time.monotonic()
         async with Worker(client, task_queue="talks", workflows=[Conversation]):
