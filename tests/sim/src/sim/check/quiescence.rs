@@ -1,5 +1,5 @@
 //! Invariant (I23): nothing leaks at quiescence. No task is queued, no call is pending, and no
-//! shard has a wake-up before the retention of its closed runs expires.
+//! shard has a wake-up before a closed run expires, or its failure is no longer reported.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
     for node in &sim.nodes {
         for (shard, driver) in node.drivers.iter().enumerate() {
             let wake = driver.shard.wake_at().unwrap_or(Time::NEVER);
-            if wake < sim.now + QUIET {
+            if wake < quiet_until(evidence, shard) {
                 return wrong(format!(
                     "shard {shard} on node {} wants to wake in {:?}",
                     node.id,
@@ -51,6 +51,12 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Checked {
         }
     }
     Ok(())
+}
+
+fn quiet_until(evidence: &Evidence<'_>, shard: usize) -> Time {
+    let runs = evidence.runs.iter().filter(|run| run.shard == shard);
+    let report_ends = runs.filter_map(|run| run.execution.failure_reported_until());
+    report_ends.fold(evidence.sim.now + QUIET, Time::min)
 }
 
 fn wrong(text: String) -> Checked {
