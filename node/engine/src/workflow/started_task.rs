@@ -14,6 +14,9 @@ use crate::deployment::{WorkerVersion, directory::Target};
 /// Well below the events and the bytes of a page that a worker fetches.
 const PAGE_EVENTS: i64 = 100;
 const PAGE_BYTES: i64 = 256 << 10;
+/// Well below the events and the bytes that a worker replays within the default task timeout.
+const REPLAY_EVENTS: i64 = 5_000;
+const REPLAY_BYTES: i64 = 32 << 20;
 
 /// A started workflow task. Its Started event is written together with the event that ends the
 /// task.
@@ -59,6 +62,9 @@ pub struct StartedTask {
 impl StartedTask {
     /// Restarts the timeout because a page of the history is fetched. Each page does so only once.
     ///
+    /// The SDKs that are built on Temporal's Core fetch all pages before they replay the first, so
+    /// the restarted timeout also allows for the replay of the whole history.
+    ///
     /// A worker that gets a sticky task for a run that it has evicted reads like any client. So that
     /// no reader of tiny pages keeps the task of a dead worker alive, such reads add at most one
     /// timeout for each page of a normal size.
@@ -68,12 +74,17 @@ impl StartedTask {
             return;
         }
 
-        let pages = self.started_event_id / PAGE_EVENTS + self.history_bytes / PAGE_BYTES;
-        let timeouts = u32::try_from(pages + 1).unwrap_or(u32::MAX);
-        let latest = self.time + self.timeout.saturating_mul(timeouts);
+        let latest = self.time + self.timeout_for_each(PAGE_EVENTS, PAGE_BYTES);
         let restarted = if is_of_task { now } else { now.min(latest) };
+        let replayed = restarted + self.timeout_for_each(REPLAY_EVENTS, REPLAY_BYTES);
         self.fetched_event_id = event_id;
-        self.deadline = self.deadline.max(restarted + self.timeout);
+        self.deadline = self.deadline.max(replayed);
+    }
+
+    /// The timeout, and one more for each so many events and so many bytes of the history.
+    fn timeout_for_each(&self, events: i64, bytes: i64) -> Duration {
+        let timeouts = 1 + self.started_event_id / events + self.history_bytes / bytes;
+        self.timeout.saturating_mul(u32::try_from(timeouts).unwrap_or(u32::MAX))
     }
 
     /// Whether the token was issued for this start of the task.

@@ -1,9 +1,11 @@
 //! Runs whose history takes a worker long to fetch.
 
+use std::time::Duration;
+
 use crate::{
     base::limits::Limits,
     testing::Scenario,
-    workflow::{reply::Reply, request::Request},
+    workflow::{reply::Reply, request::Request, started_task::StartedTask},
 };
 
 /// A run whose second workflow task has just started, with a timeout of ten seconds.
@@ -28,6 +30,21 @@ fn a_task_does_not_time_out_while_its_worker_fetches_pages() {
 
     scenario.steps("wait 9s; finish w complete");
     assert!(!scenario.end().contains("TimedOut"));
+}
+
+#[test]
+fn a_worker_has_time_to_replay_a_long_history_after_its_last_page() {
+    let allowed_seconds = |started_event_id, history_bytes| {
+        let timeout = Duration::from_secs(10);
+        let mut task =
+            StartedTask { started_event_id, history_bytes, timeout, ..StartedTask::default() };
+        task.note_fetch(started_event_id, true, task.time);
+        task.deadline.since(task.time).as_secs()
+    };
+
+    assert_eq!(allowed_seconds(4_999, 1 << 20), 10);
+    assert_eq!(allowed_seconds(200_000, 24 << 20), 410);
+    assert_eq!(allowed_seconds(1_000, 200 << 20), 70);
 }
 
 #[test]
