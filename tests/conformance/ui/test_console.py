@@ -85,6 +85,12 @@ def test_console_why(t):
     group.get_by_role("link", name="List in Web UI").click()
     t.page.get_by_role("link", name=t.id[-6:]).first.wait_for()
     assert not t.page.get_by_role("link", name=healthy).count(), "the Web UI ignores the filter"
+
+    t.open("/everlog#/workflows")
+    rows = t.page.locator("tr")
+    rows.filter(has_text=stuck).get_by_role("link", name="Activity failing").wait_for()
+    assert not rows.filter(has_text=healthy).get_by_text("Activity failing").count()
+
     t.open("/everlog#/problems")
     group.locator(".oldest a").click()
     card(t, "Workflow").get_by_text("stubborn").first.wait_for()

@@ -1,6 +1,10 @@
 """The pages and actions of the Web UI."""
 
+import json
+
+import pytest
 from differential.commands import payload, payloads
+from harness import servers
 
 
 def test_lists_with_filters(t):
@@ -170,6 +174,28 @@ def test_workers(t):
     t.see("@")
     t.open("workers")
     t.see("@")
+
+
+@pytest.mark.usefixtures("everlog")
+def test_an_archived_run(t, options, tmp_path):
+    """The list of the archive leads to the history of a run that has expired."""
+    settings = {
+        "archival.allowedPrefixes": json.dumps([f"file://{tmp_path}"]),
+        "system.namespaceMinRetentionLocal": '"1s"',
+        "history.archivalProcessorArchiveDelay": '"1s"',
+    }
+    server = t.stack.enter_context(servers.under_test(options, settings, with_ui=True))
+    t.base, t.connection = f"http://{server.ui}", server.connect()
+    states = {f"{it}_archival_state": "ARCHIVAL_STATE_ENABLED" for it in ("history", "visibility")}
+    t.call("UpdateNamespace", config={"workflow_execution_retention_ttl": {"seconds": 1}, **states})
+
+    t.start()
+    t.call("TerminateWorkflowExecution", workflow_execution={"workflow_id": t.id}, reason="out of pears")
+    t.until(lambda: not t.call("CountWorkflowExecutions").count, "the run to expire")
+
+    t.open("archival")
+    t.page.get_by_role("link", name=t.id).first.click()
+    t.see("Workflow Execution Terminated")
 
 
 def test_pages_of_unserved_features(t):

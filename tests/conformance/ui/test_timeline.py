@@ -56,7 +56,7 @@ def test_workflows_are_listed_and_filtered(t):
     t.open("/everlog#/workflows")
     fill("Id begins with", quoted)
     t.until(lambda: rows.count() == 1, "the workflow with a hostile id")
-    rows.get_by_role("link").click()
+    rows.get_by_role("link", name=quoted).click()
 
     # The attempts of a running activity are not in the history yet.
     step(t, "stubborn").get_by_text("attempt").click()
