@@ -43,6 +43,8 @@ const OPERATOR_TIMEOUTS: Timeouts =
 /// HTTP/2 keepalive: the interval of pings on an idle connection, and their timeout.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longer, so that a backup of an hour does not fail because the node stalls for a few seconds.
+const OPERATOR_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The HTTP/2 flow-control window of a stream. It allows the default rate of a snapshot, 100 MiB/s,
 /// up to a round trip of 160 ms.
 pub const STREAM_WINDOW_BYTES: u32 = 16 << 20;
@@ -128,7 +130,8 @@ impl Dialer {
     async fn connect(&self, address: &str) -> Result<Channel, Status> {
         let dialer = self.clone();
         let connector = service_fn(move |uri| dialer.clone().dial_within(uri, OPERATOR_TIMEOUTS));
-        endpoint(address)?.connect_with_connector(connector).await.map_err(|error| {
+        let endpoint = endpoint(address)?.keep_alive_timeout(OPERATOR_KEEP_ALIVE_TIMEOUT);
+        endpoint.connect_with_connector(connector).await.map_err(|error| {
             Status::unavailable(format!("cannot reach {address}: {}", root_cause(&error)))
         })
     }
