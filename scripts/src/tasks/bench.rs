@@ -45,6 +45,7 @@ use report::Page;
 use scenario::Scenario;
 use subject::Subject;
 
+const LOG_LINES_SHOWN: usize = 40;
 const MEGABYTE: f64 = 1e6;
 const GIGABYTE: f64 = 1e9;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -142,6 +143,12 @@ impl Bench {
         subject::start_everlog(self.server()?, 1, &self.options.settings, &self.data)
     }
 
+    fn end_of_log(&self) -> String {
+        let log = fs::read_to_string(self.data.join("log")).unwrap_or_default();
+        let lines = Vec::from_iter(log.lines());
+        lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
+    }
+
     fn server(&self) -> Result<&Path> {
         self.server.as_deref().context("--servers has no Everlog")
     }
@@ -183,7 +190,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
         Some(Campaign::Client) => client::run(workspace, &bench, &mut page),
     };
     page.save()?;
-    outcome?;
+    // The log is deleted with the data.
+    outcome.with_context(|| format!("the server's log ends with:\n{}", bench.end_of_log()))?;
     ensure!(page.errors == 0, "{} calls failed", page.errors);
     Ok(Tally { passed: 1, ..Tally::default() })
 }

@@ -97,7 +97,7 @@ enum Scenario {
     Offer,
     /// A worker for those, which also runs activities that heartbeat.
     Heartbeat,
-    /// Starts of workflows with eight search attributes, which time out without a worker.
+    /// Starts of workflows with eight search attributes, most of which are then terminated.
     Orders,
     /// The first results of a `query`.
     List,

@@ -2,10 +2,13 @@
 
 use everlog_client::{
     api::{
-        common::v1::SearchAttributes,
+        common::v1::{SearchAttributes, WorkflowExecution},
         enums::v1::IndexedValueType,
         operatorservice::v1::AddSearchAttributesRequest,
-        workflowservice::v1::{ListWorkflowExecutionsRequest, StartWorkflowExecutionRequest},
+        workflowservice::v1::{
+            ListWorkflowExecutionsRequest, StartWorkflowExecutionRequest,
+            TerminateWorkflowExecutionRequest,
+        },
     },
     prelude::*,
 };
@@ -19,10 +22,11 @@ use crate::{
 /// The first orders have values that no other has, so a search for those finds as many at any size.
 const RARE_ORDERS: u64 = 20;
 const PAGE_WORKFLOWS: i32 = 100;
-/// An order times out after this long, so that closing it needs no worker.
-const LIFETIME: Duration = Duration::from_secs(1);
 
 /// Starts the orders from the number `first` on. One in `open_every` stays open.
+///
+/// The others are terminated, which needs no worker. A timeout would be a failure, and the node would
+/// write each run again when it stops reporting that, an hour later.
 pub(crate) async fn start(
     client: &Client,
     plan: Plan,
@@ -39,7 +43,6 @@ pub(crate) async fn start(
     }
 
     let client = client.clone();
-    let lifetime = LIFETIME.try_into()?;
     repeat(plan, move |number| {
         let number = first + number;
         let fields = attributes(number).map(|(name, _, value)| (name.to_owned(), json(value)));
@@ -47,11 +50,28 @@ pub(crate) async fn start(
         let request = StartWorkflowExecutionRequest {
             workflow_id: format!("order-{number}"),
             search_attributes: Some(SearchAttributes { indexed_fields: fields.into() }),
-            workflow_run_timeout: (!stays_open).then_some(lifetime),
             ..bulk::start_request(&client, payload_bytes)
         };
         let mut service = client.service();
-        async move { Ok(service.start_workflow_execution(request).await.map(drop)?) }
+        async move {
+            let namespace = request.namespace.clone();
+            let workflow_id = request.workflow_id.clone();
+            let run_id = service.start_workflow_execution(request).await?.into_inner().run_id;
+            if stays_open {
+                return Ok(());
+            }
+
+            let terminate = TerminateWorkflowExecutionRequest {
+                namespace,
+                workflow_execution: Some(WorkflowExecution { workflow_id, run_id }),
+                ..Default::default()
+            };
+            match service.terminate_workflow_execution(terminate).await {
+                // An earlier attempt of the call has closed the run.
+                Err(status) if status.code() != tonic::Code::NotFound => Err(status.into()),
+                _ => Ok(()),
+            }
+        }
     })
     .await
 }

@@ -146,6 +146,11 @@ impl Node<'_> {
         page.check("peak memory, MB", peak, Target::AtMost(MEMORY_LIMIT_BYTES as f64 / MEGABYTE));
         page.line("");
         costs.push(self.restart()?);
+
+        // A failure of a later step should not lose these.
+        for Cost { name, milliseconds, read_bytes, .. } in &costs {
+            println!("    {name}: {milliseconds:.1} ms, {read_bytes} bytes read");
+        }
         costs.extend(self.back_up(workflows / 100)?);
         Ok(costs)
     }
