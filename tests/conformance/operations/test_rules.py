@@ -125,6 +125,9 @@ def rule_test(alert, fault):
 def test_each_alert_fires_alone(t):
     untried = set(re.findall(r"alert: Everlog(\w+)", ALERTS.read_text())) - {alert for alert, _ in FAULTS}
     assert not untried, f"there is no case for {untried}"
-    tests = {"rule_files": [str(ALERTS)], "tests": [rule_test(*it) for it in FAULTS]}
-    (t.directory / "tests.yml").write_text(json.dumps(tests))
-    t.run("promtool", "test", "rules", "tests.yml")
+
+    # A case takes seconds, and all of them take longer than a command may.
+    for fault in FAULTS:
+        tests = {"rule_files": [str(ALERTS)], "tests": [rule_test(*fault)]}
+        (t.directory / "tests.yml").write_text(json.dumps(tests))
+        t.run("promtool", "test", "rules", "tests.yml")
