@@ -18,7 +18,8 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use everlog_launcher::log_tail;
 
 use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 
@@ -45,7 +46,6 @@ use report::Page;
 use scenario::Scenario;
 use subject::Subject;
 
-const LOG_LINES_SHOWN: usize = 40;
 const MEGABYTE: f64 = 1e6;
 const GIGABYTE: f64 = 1e9;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -143,12 +143,6 @@ impl Bench {
         subject::start_everlog(self.server()?, 1, &self.options.settings, &self.data)
     }
 
-    fn end_of_log(&self) -> String {
-        let log = fs::read_to_string(self.data.join("log")).unwrap_or_default();
-        let lines = Vec::from_iter(log.lines());
-        lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
-    }
-
     fn server(&self) -> Result<&Path> {
         self.server.as_deref().context("--servers has no Everlog")
     }
@@ -191,7 +185,9 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     };
     page.save()?;
     // The log is deleted with the data.
-    outcome.with_context(|| format!("the server's log ends with:\n{}", bench.end_of_log()))?;
+    let log = bench.data.join("log");
+    outcome
+        .map_err(|error| anyhow!("{error:#}\nthe server's log ends with:\n{}", log_tail(&log)))?;
     ensure!(page.errors == 0, "{} calls failed", page.errors);
     Ok(Tally { passed: 1, ..Tally::default() })
 }
