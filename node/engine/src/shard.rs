@@ -69,6 +69,9 @@ pub use self::{
     },
 };
 
+/// The number of slots with wake-up rows that a new leader scans in one tick.
+const TAKEOVER_PAGE_SLOTS: usize = 4;
+
 /// The id of a call, assigned by the driver.
 pub type Call = u64;
 
@@ -206,8 +209,9 @@ macro_rules! kinds {
                 [$(self.$actors.wake_at()),*].into_iter().flatten().min()
             }
 
-            fn become_leader(&mut self, slots: &[SlotId], reader: &dyn StateReader) {
-                $(self.$actors.become_leader(slots, reader);)*
+            /// Returns whether the slot has a wake-up row of any kind.
+            fn find_first_wakes(&mut self, slot: SlotId, reader: &dyn StateReader) -> bool {
+                [$(self.$actors.find_first_wake(slot, reader)),*].contains(&true)
             }
 
             /// Returns whether a namespace has resumed.
@@ -272,6 +276,8 @@ pub struct Shard {
     backlogs: Backlogs,
     /// A new leader's scan for the runs that it must load.
     takeover: PendingScan,
+    /// Slots whose first wake-up rows a new leader has yet to find, the next one last.
+    unscanned: Vec<SlotId>,
     /// Slots that a new leader has yet to check for a backward clock jump, each with the wake-up
     /// time to resume from.
     unseen: BTreeMap<SlotId, Time>,
@@ -298,6 +304,7 @@ impl Shard {
             kinds,
             proposer: Proposer::default(),
             takeover: PendingScan::default(),
+            unscanned: Vec::new(),
             unseen: BTreeMap::new(),
         }
     }
@@ -346,19 +353,19 @@ impl Shard {
 
     /// Whether any work is in flight that the tables do not show.
     pub fn is_busy(&self) -> bool {
-        !self.takeover.is_done() || self.kinds.is_busy()
+        !self.takeover.is_done() || !self.unscanned.is_empty() || self.kinds.is_busy()
     }
 
     /// Whether this new leader is still scanning its slots for pending work.
     pub fn is_taking_over(&self) -> bool {
-        !self.takeover.is_done() || !self.unseen.is_empty()
+        !self.takeover.is_done() || !self.unscanned.is_empty() || !self.unseen.is_empty()
     }
 
     /// Handles one input.
     pub fn handle(&mut self, now: Time, input: Input, reader: &dyn StateReader) {
         let proposer = &mut self.proposer;
         match input {
-            Input::BecomeLeader { term, seed } => self.become_leader(now, term, seed, reader),
+            Input::BecomeLeader { term, seed } => self.become_leader(term, seed),
             Input::StepDown => self.step_down(),
             Input::Request { call, request } => {
                 self.kinds.request(now, call, request, reader, proposer)
@@ -421,6 +428,7 @@ impl Shard {
             return;
         }
 
+        self.find_timers(now, reader);
         let proposer = &mut self.proposer;
         for run in self.takeover.next_page(TAKEOVER_PAGE_RUNS, reader) {
             self.kinds.workflows.take_over(now, &run.workflow, &run.run_id, reader, proposer);
@@ -471,24 +479,41 @@ impl Shard {
         assert!(self.is_leader() || !self.is_busy(), "a follower has no work");
     }
 
-    fn become_leader(&mut self, now: Time, term: u64, seed: u64, reader: &dyn StateReader) {
+    fn become_leader(&mut self, term: u64, seed: u64) {
         self.step_down();
         self.proposer.become_leader(term, seed);
-        self.find_pending_work(now, reader);
+        self.find_pending_work();
     }
 
     /// Finds the work that was skipped while a namespace was suspended, and refills its queues,
     /// which were closed.
     fn resume(&mut self, now: Time, reader: &dyn StateReader) {
-        self.find_pending_work(now, reader);
+        self.find_pending_work();
         self.handle(now, Input::QueuesMoved { slots: Arc::new(SlotId::all().collect()) }, reader);
     }
 
     /// Starts the scans for timers and undelivered messages.
-    fn find_pending_work(&mut self, now: Time, reader: &dyn StateReader) {
-        self.kinds.become_leader(&self.slots, reader);
-        self.unseen = self.kinds.workflows.slots_ahead_of(now, reader);
+    fn find_pending_work(&mut self) {
+        self.unscanned = self.slots.iter().rev().copied().collect();
         self.takeover = PendingScan::of(&self.slots);
+    }
+
+    /// Finds the first timers of the next few slots. Each takes a read of every SSTable, and skips
+    /// the tombstones of fired timers, so requests must not wait for all of them.
+    fn find_timers(&mut self, now: Time, reader: &dyn StateReader) {
+        let mut budget = TAKEOVER_PAGE_SLOTS;
+        while budget > 0
+            && let Some(slot) = self.unscanned.pop()
+        {
+            if !self.kinds.find_first_wakes(slot, reader) {
+                continue;
+            }
+
+            budget -= 1;
+            if workflow::has_wakes_ahead_of(now, slot, reader) {
+                self.unseen.insert(slot, now);
+            }
+        }
     }
 
     /// Drops all leader-only state. Waiting callers get a retryable error.
@@ -496,6 +521,7 @@ impl Shard {
         self.proposer.step_down(self.kinds.step_down());
         self.backlogs.clear();
         self.takeover = Default::default();
+        self.unscanned.clear();
         self.unseen.clear();
     }
 }

@@ -320,16 +320,20 @@ impl<A: Actor> Actors<A> {
         self.active.get(key).map(|active| &active.actor)
     }
 
-    pub(super) fn become_leader(&mut self, slots: &[SlotId], reader: &dyn StateReader) {
-        for slot in slots {
-            let Some(at) = first_wake::<A>(*slot, Time(i64::MIN), reader) else { continue };
-            self.sleep(*slot, at);
+    /// Notes when the first wake-up row of a slot is due. Returns whether there is one.
+    pub(super) fn find_first_wake(&mut self, slot: SlotId, reader: &dyn StateReader) -> bool {
+        let Some(kind) = A::WAKE_ROWS else { return false };
+        let found = reader.first_rows(rows::kind_start(slot, kind), rows::kind_end(slot, kind), 1);
+        let Some((at, _)) = found.first().and_then(|(row, _)| rows::split_time(row)) else {
+            return false;
+        };
+        self.sleep(slot, at);
 
-            // The next read need not skip the tombstones before that row again.
-            if let Some(kind) = A::WAKE_ROWS.filter(|_| A::SWEEP_PAUSE.is_none()) {
-                self.sleeping.entry(*slot).or_default().read = rows::time_key(*slot, kind, at);
-            }
+        // The next read need not skip the tombstones before that row again.
+        if A::SWEEP_PAUSE.is_none() {
+            self.sleeping.entry(slot).or_default().read = rows::time_key(slot, kind, at);
         }
+        true
     }
 
     /// Replaces the suspended namespaces. Returns whether any has resumed; its rows must then be
@@ -491,11 +495,6 @@ impl<A: Actor> Actors<A> {
 
         self.activate(key, reader).actor.load_run(run_id, reader);
         self.touch(now, key, proposer);
-    }
-
-    /// The slots that have wake-up rows.
-    pub(super) fn sleeping_slots(&self) -> impl Iterator<Item = SlotId> {
-        self.sleeping.keys().copied()
     }
 
     /// Decides the waiting requests and due timers.
@@ -841,11 +840,4 @@ impl<A: Actor> Active<A> {
         }
         batch.steps
     }
-}
-
-/// The time of the first wake-up row in a slot at or after `from`.
-fn first_wake<A: Actor>(slot: SlotId, from: Time, reader: &dyn StateReader) -> Option<Time> {
-    let kind = A::WAKE_ROWS?;
-    let rows = reader.first_rows(rows::time_key(slot, kind, from), rows::kind_end(slot, kind), 1);
-    rows.first().and_then(|(row, _)| rows::split_time(row)).map(|(at, _)| at)
 }

@@ -463,6 +463,40 @@ fn a_new_leader_serves_calls_before_it_has_offered_all_tasks() {
 }
 
 #[test]
+fn a_new_leader_serves_calls_before_it_has_found_all_timers() {
+    const WORKFLOWS: usize = 40;
+    let mut scenario = Scenario::new(Limits::default());
+    run_each(&mut scenario, WORKFLOWS, &["start ID", "take ID", "finish ID timer=nap,1h"]);
+    scenario.step("start order");
+    let now = scenario.waits_since("order").expect("a task") + Duration::from_hours(2);
+    let namespace_id = scenario.tables.executions()[0].key().workflow.namespace_id.clone();
+    let request = (WorkflowKey::new(&namespace_id, "order"), signal(1));
+
+    let mut shard = Shard::new(SlotId::all().collect());
+    shard.handle(now, Input::BecomeLeader { term: 2, seed: 7 }, &scenario.tables);
+    shard.handle(now, Input::request(0, request), &scenario.tables);
+    let mut changed = 0;
+    let mut changed_before_reply = None;
+    while shard.is_busy() {
+        shard.end_tick(now, &scenario.tables);
+        while let Some(output) = shard.poll() {
+            match output {
+                Output::Propose { proposal, entry, .. } => {
+                    changed += entry.parts.len();
+                    scenario.tables.apply(&entry).expect("a committed entry applies");
+                    shard.handle(now, Input::Committed { proposal }, &scenario.tables);
+                }
+                Output::Reply { reply: Ok(_), .. } => changed_before_reply = Some(changed),
+                _ => {}
+            }
+        }
+    }
+
+    assert!(changed_before_reply.expect("the signal succeeds") < WORKFLOWS / 4);
+    assert_eq!(changed, WORKFLOWS + 1, "the shard is busy until every timer has fired");
+}
+
+#[test]
 fn a_new_leader_scans_the_timers_only_if_some_were_written_in_the_future() {
     let mut scenario = Scenario::new(Limits::default());
     run_each(&mut scenario, 20, &["start ID", "take ID", "finish ID timer=nap,1h"]);
@@ -472,6 +506,7 @@ fn a_new_leader_scans_the_timers_only_if_some_were_written_in_the_future() {
     let scans = |now| {
         let mut shard = Shard::new(SlotId::all().collect());
         shard.handle(now, Input::BecomeLeader { term: 2, seed: 7 }, &scenario.tables);
+        shard.find_timers(now, &scenario.tables);
         !shard.unseen.is_empty()
     };
     assert!(!scans(now));

@@ -513,20 +513,13 @@ impl Actor for Workflow {
     }
 }
 
-impl Actors<Workflow> {
-    /// The slots that may have a wake-up row which was written after `now`, each with that time.
-    pub(super) fn slots_ahead_of(
-        &self,
-        now: Time,
-        reader: &dyn StateReader,
-    ) -> BTreeMap<SlotId, Time> {
-        let is_ahead = |slot: &SlotId| {
-            let watermark = reader.row(&rows::kind_start(slot.block(), Kind::WakeWatermark));
-            watermark.is_some_and(|it| clock_rollback::is_ahead(rows::wake_written(&it), now))
-        };
-        self.sleeping_slots().filter(is_ahead).map(|slot| (slot, now)).collect()
-    }
+/// Whether a slot may have a wake-up row that was written after `now`.
+pub(super) fn has_wakes_ahead_of(now: Time, slot: SlotId, reader: &dyn StateReader) -> bool {
+    let watermark = reader.row(&rows::kind_start(slot.block(), Kind::WakeWatermark));
+    watermark.is_some_and(|it| clock_rollback::is_ahead(rows::wake_written(&it), now))
+}
 
+impl Actors<Workflow> {
     /// Wakes runs whose wake-up row was written at a time that is still in the future. The clock
     /// has jumped backward, and they would otherwise sleep for the length of the jump. A new leader
     /// scans one page per tick. `unseen` holds the remaining slots, each with the time to resume

@@ -358,7 +358,7 @@ impl Driver {
     }
 
     fn input(&mut self, input: Input) {
-        let is_scan = matches!(input, Input::BecomeLeader { .. } | Input::QueuesMoved { .. });
+        let is_scan = matches!(input, Input::QueuesMoved { .. });
         self.scanning_if(is_scan, |shard, now, world| shard.handle(now, input, world));
     }
 
