@@ -161,7 +161,12 @@ impl KeyRange {
 #[derive(Clone, Debug)]
 pub(crate) enum Stored {
     Inline(Value),
-    Separated(Pointer),
+    Separated {
+        pointer: Pointer,
+        /// The address that the value had before it was [gathered](builder). Its bytes may still be
+        /// there, and an [erasure](erased) has to find them.
+        origin: Option<u64>,
+    },
     /// A separated value, with a copy that serves reads until its piece is [gathered](builder).
     Copied(Pointer, Bytes),
 }
@@ -170,7 +175,7 @@ impl Stored {
     fn pointer(&self) -> Option<Pointer> {
         match self {
             Stored::Inline(_) => None,
-            Stored::Separated(pointer) | Stored::Copied(pointer, _) => Some(*pointer),
+            Stored::Separated { pointer, .. } | Stored::Copied(pointer, _) => Some(*pointer),
         }
     }
 }
@@ -352,6 +357,8 @@ pub(crate) struct Layers {
     watermarks: Watermarks,
     /// The ranges that were [erased](Batch::erase) since the last flush, oldest first.
     erased: Vec<KeyRange>,
+    /// The number of ranges that were erased, and of installed snapshots, since the store opened.
+    marks: u64,
     /// One for each [isolated](Tables::isolated) reader, by its id.
     undo_logs: BTreeMap<u64, UndoLog>,
     rows_written: u64,
@@ -524,7 +531,7 @@ impl Tables {
             None => None,
             Some(Stored::Inline(value)) => Some(value),
             Some(Stored::Copied(_, value)) => Some(Value::Bytes(value)),
-            Some(Stored::Separated(pointer)) => {
+            Some(Stored::Separated { pointer, .. }) => {
                 Some(Value::Bytes(Reader::new(self.value_log().clone(), version).cached(pointer)?))
             }
         })
@@ -603,6 +610,11 @@ impl Tables {
         None
     }
 
+    /// A counter that grows whenever data is [marked](Scope::Marked) for erasure.
+    pub(crate) fn marks(&self) -> u64 {
+        self.layers().marks
+    }
+
     /// The last applied index of every group.
     pub(crate) fn all_applied(&self) -> BTreeMap<u64, u64> {
         indexes(&self.layers().watermarks)
@@ -675,6 +687,7 @@ impl Tables {
     ) {
         let mut layers = self.layers_mut();
         layers.push(table, generations);
+        layers.marks += 1;
         layers.watermarks.insert(group, watermark.clone());
         if let Some(hidden) = Arc::make_mut(&mut layers.version).suspended.get_mut(&group) {
             hidden.clear();
@@ -755,6 +768,7 @@ impl Tables {
                 }
             }
 
+            layers.marks += erased.len() as u64;
             layers.erased.extend(erased);
             layers.watermarks.insert(group, watermark.clone());
             // Must happen under the lock: a stale size from before a freeze would stall all writers

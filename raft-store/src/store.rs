@@ -163,6 +163,9 @@ struct Inner {
     erasures: Arc<Erasures>,
     /// For each group, the last entry that an erasure needs to be purged.
     erased_entries: Mutex<BTreeMap<u64, u64>>,
+    /// The [`Tables::marks`] whose data has left the log. `None` until the first erasure, since the
+    /// log may have marked data from before the store opened.
+    erased_marks: Mutex<Option<u64>>,
     /// Set by an erasure, and cleared when the checkpointer has retired the log's segments.
     should_retire_log: AtomicBool,
     allow_tail_loss: bool,
@@ -300,6 +303,7 @@ impl Store {
             purged: Arc::default(),
             erasures: Arc::default(),
             erased_entries: Mutex::default(),
+            erased_marks: Mutex::default(),
             should_retire_log: AtomicBool::new(false),
             allow_tail_loss: options.allow_tail_loss,
             separated_rows: options.separated_rows,

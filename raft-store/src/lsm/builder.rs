@@ -11,7 +11,7 @@
 //!    which reads use.
 //! 3. Compaction brings those copies together. Once they reach [`PIECE_BYTES_MIN`], or lie between
 //!    two pieces without copies, it appends them to the value log as one piece, and keeps only the
-//!    pointers.
+//!    pointers, and the addresses from which the values came.
 //!
 //! Gathering reads no generation and looks nothing up. A series that spans at most two checkpoints
 //! is never copied.
@@ -53,6 +53,8 @@ struct PendingRow {
     value: Bytes,
     /// `None` if the value is not yet in the value log.
     pointer: Option<Pointer>,
+    /// The earlier address of a value that is appended again.
+    origin: Option<u64>,
     sequence: u64,
     is_new: bool,
 }
@@ -90,13 +92,14 @@ impl TableBuilder {
             _ => (Bytes::new(), None),
         };
         if value.is_empty() {
-            self.end_piece(matches!(write.value, Some(Stored::Separated(_))))?;
+            self.end_piece(matches!(write.value, Some(Stored::Separated { .. })))?;
             return self.table.put(key, &write);
         }
 
         let Write { sequence, is_new, .. } = write;
         self.piece_bytes += value.len();
-        self.piece.push(PendingRow { key: key.to_vec(), value, pointer, sequence, is_new });
+        let key = key.to_vec();
+        self.piece.push(PendingRow { key, value, pointer, origin: None, sequence, is_new });
         if self.piece_bytes >= PIECE_BYTES_MIN {
             self.forget_pointers();
             self.write_piece(false)?;
@@ -132,21 +135,22 @@ impl TableBuilder {
     /// Causes the pending rows to be appended again. Their old addresses become garbage.
     fn forget_pointers(&mut self) {
         for row in &mut self.piece {
-            row.pointer = None;
+            row.origin = row.pointer.take().map(|pointer| pointer.address);
         }
     }
 
     fn write_piece(&mut self, keeps_copies: bool) -> Result<(), Error> {
-        for PendingRow { key, value, pointer, sequence, is_new } in self.piece.drain(..) {
+        for PendingRow { key, value, pointer, origin, sequence, is_new } in self.piece.drain(..) {
             debug_assert!(!value.is_empty(), "an empty value stays in its SSTable");
             let pointer = match pointer {
                 Some(pointer) => pointer,
                 None => self.values.append_value(&value)?,
             };
             let stored = if keeps_copies {
+                assert!(origin.is_none(), "a value is gathered only once");
                 Stored::Copied(pointer, value)
             } else {
-                Stored::Separated(pointer)
+                Stored::Separated { pointer, origin }
             };
             self.table.put(&key, &Write { value: Some(stored), sequence, is_new })?;
         }

@@ -4,11 +4,11 @@
 //! SSTable. Before a merge can drop their rows, compaction *locates* them: it finds the oldest
 //! table that has one, and their addresses in the value log. The merged table inherits the result.
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use super::{
     KeyRange, Stored,
-    pointer::Addresses,
+    pointer::{Addresses, Pointer},
     sstable::{self, Erased, SsTable},
 };
 use crate::Error;
@@ -55,9 +55,8 @@ impl Erased {
             addresses.extend(erased.addresses.iter().map(|(start, end)| *start..*end));
             for (from, to) in &erased.keys {
                 let range = KeyRange { from: from.clone(), to: to.clone() };
-                let (oldest, span) = find(&tables[..=position], &range)?;
+                let oldest = find(&tables[..=position], &range, &mut addresses)?;
                 since = since.into_iter().chain(oldest).min();
-                addresses.extend(span);
             }
         }
 
@@ -70,23 +69,25 @@ impl Erased {
     }
 }
 
-/// The first checkpoint of the oldest table with a row in a range, and the addresses from the first
-/// to the last value of those rows. The pieces that were [gathered](super::builder) lie in between.
+/// Adds every address at which a value of a range was written. Returns the first checkpoint of the
+/// oldest table with a row in that range.
 fn find(
     tables: &[Arc<SsTable>],
     range: &KeyRange,
-) -> Result<(Option<u64>, Option<Range<u64>>), Error> {
+    addresses: &mut Addresses,
+) -> Result<Option<u64>, Error> {
     let mut oldest = None;
-    let mut span: Option<Range<u64>> = None;
     for table in tables {
         let mut rows = sstable::Rows::new(table.clone(), range.clone(), false);
         while let Some(row) = rows.next()? {
             oldest.get_or_insert(table.properties().first);
-            let Some(value) = row.value().and_then(Stored::pointer) else { continue };
-            let value = value.addresses();
-            let span = span.get_or_insert(value.clone());
-            *span = span.start.min(value.start)..span.end.max(value.end);
+            let Some(pointer) = row.value().and_then(Stored::pointer) else { continue };
+
+            addresses.insert(pointer.addresses());
+            if let Some(&Stored::Separated { origin: Some(address), .. }) = row.value() {
+                addresses.insert(Pointer { address, ..pointer }.addresses());
+            }
         }
     }
-    Ok((oldest, span))
+    Ok(oldest)
 }

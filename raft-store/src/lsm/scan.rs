@@ -108,7 +108,7 @@ impl Scan {
         let value = match stored {
             Stored::Inline(value) => value,
             Stored::Copied(_, copy) => Value::Bytes(copy),
-            Stored::Separated(pointer) => {
+            Stored::Separated { pointer, .. } => {
                 let (_, values) = self.disk.as_mut().expect("the pointer was read from an SSTable");
                 Value::Bytes(values.cached(pointer)?)
             }

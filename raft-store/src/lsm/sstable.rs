@@ -3,12 +3,12 @@
 //! A [checkpoint](super::checkpoint) writes one, [compaction](super::compaction) merges several,
 //! and a [snapshot](crate::snapshot) is received into one. Rows are stored in compressed
 //! [blocks](block). The meta block after them is kept in memory; it holds the table's properties,
-//! the block index, the [Bloom filters](filter), and the addresses of the value log that the table
-//! points to.
+//! the block index, the [Bloom filters](filter), the [prefixes] of its keys, and the addresses of
+//! the value log that the table points to.
 //!
 //! ```text
 //! block*       ( key bytes u32 | key | tag u32 | value | sequence number u64 )*
-//! meta block   see `MetaBlock`; then `Erased`, unless that is empty
+//! meta block   see `MetaBlock`; then `Erased` and `Prefixes`, which older tables lack
 //! gap, meta block
 //! footer       offset of the meta block u64 | its crc32c u32 | crc32c of the above u32 | magic u64
 //! gap, footer
@@ -20,10 +20,11 @@
 //!
 //! `tag` is 0 for a tombstone, which ends there. Otherwise it is `4 * (value bytes + 1)`, plus 1 if
 //! no older table has the key, plus 2 if the value is a [`Pointer`]. Any bytes after the pointer
-//! are a copy of what it points to.
+//! are a copy of what it points to, or its origin as a `u64` if the highest bit of the tag is set.
 
 mod filter;
 mod meta_block;
+mod prefixes;
 mod writer;
 
 use std::{
@@ -41,7 +42,8 @@ use serde::{Deserialize, Serialize};
 use filter::Filter;
 pub(crate) use filter::KeyHash;
 pub(crate) use meta_block::Erased;
-use meta_block::find_meta_block;
+use meta_block::verify_end;
+use prefixes::Prefixes;
 pub(crate) use writer::Writer;
 
 use super::{
@@ -54,6 +56,7 @@ use crate::{Corruption, DamagedFile, Error, damage::DamageRecord, disk::DiskFile
 const IS_NEW: usize = 1;
 const IS_POINTER: usize = 2;
 const FLAG_BITS: u32 = 2;
+const HAS_ORIGIN: usize = 1 << 31;
 /// A block ends with the row that crosses this size, unless [memory](crate::Options::meta_bytes_max)
 /// is short. Every point read decompresses a whole block.
 const BLOCK_BYTES: usize = 8 << 10;
@@ -86,7 +89,7 @@ impl Entry {
         match self.value() {
             Some(Stored::Inline(value)) => self.key.len() + value.heap_bytes(),
             Some(Stored::Copied(_, value)) => self.key.len() + value.len(),
-            Some(Stored::Separated(_)) | None => self.key.len(),
+            Some(Stored::Separated { .. }) | None => self.key.len(),
         }
     }
 }
@@ -198,6 +201,7 @@ pub(crate) struct SsTable {
     bytes: u64,
     index: Index,
     filters: Vec<(u32, Filter)>,
+    prefixes: Option<Prefixes>,
     references: Addresses,
     /// Where bad blocks are reported, once the table is part of a store.
     damage: Option<Arc<DamageRecord>>,
@@ -245,7 +249,8 @@ impl SsTable {
 
     /// The memory of the block index and the filters.
     pub(super) fn meta_bytes(&self) -> usize {
-        self.index.bytes() + self.filters.iter().map(|(_, filter)| filter.bytes()).sum::<usize>()
+        let filters: usize = self.filters.iter().map(|(_, filter)| filter.bytes()).sum();
+        self.index.bytes() + filters + self.prefixes.as_ref().map_or(0, Prefixes::bytes)
     }
 
     /// The number of rows, including tombstones.
@@ -285,6 +290,10 @@ impl SsTable {
 
     /// Whether the table may have any selected row, judging by the filters alone.
     pub(super) fn may_have_any(&self, selection: &Selection) -> bool {
+        if self.prefixes.as_ref().is_some_and(|it| !it.may_have_any(&selection.range)) {
+            return false;
+        }
+
         let KeyRange { from, to } = &selection.range;
         let (Some(hash), Some(first)) = (selection.prefix, self.filter_of(from)) else {
             return self.rows > 0;
@@ -387,10 +396,8 @@ impl SsTable {
         let begin = *self.index.offsets.get(from)?;
         if from == self.blocks() {
             self.file.evict(begin, self.bytes - begin);
-            match find_meta_block(&self.name, &*self.file, self.bytes) {
-                Ok((_, true)) => {}
-                Ok((_, false)) => self.report(&damaged(&self.name, Corruption::MetaBlockCopy)),
-                Err(error) => self.report(&error),
+            if let Err(error) = verify_end(&self.name, &*self.file, self.bytes) {
+                self.report(&error);
             }
             return Some((from + 1, self.bytes - begin));
         }
@@ -452,20 +459,15 @@ impl Block<'_> {
         let key = self.take(key_bytes)?;
         let tag = self.take_number()?;
         let is_new = tag & IS_NEW != 0;
-        let Some(value_bytes) = (tag >> FLAG_BITS).checked_sub(1) else {
+        let Some(value_bytes) = value_bytes(tag) else {
             return Some(Entry { key, write: Write { value: None, sequence: 0, is_new } });
         };
 
         let bytes = self.take(value_bytes)?;
         let value = if tag & IS_POINTER == 0 {
             Stored::Inline(Value::Bytes(bytes))
-        } else if value_bytes <= Pointer::BYTES {
-            Stored::Separated(Pointer::decode(&bytes)?)
         } else {
-            Stored::Copied(
-                Pointer::decode(&bytes[..Pointer::BYTES])?,
-                bytes.slice(Pointer::BYTES..),
-            )
+            decode_separated(tag, bytes)?
         };
         let sequence = self.rest.try_get_u64_le().ok()?;
         Some(Entry { key, write: Write { value: Some(value), sequence, is_new } })
@@ -485,8 +487,26 @@ fn split_row(mut rows: &[u8]) -> Option<(&[u8], &[u8])> {
     let key_bytes = rows.try_get_u32_le().ok()? as usize;
     let (key, mut rest) = rows.split_at_checked(key_bytes)?;
     let tag = rest.try_get_u32_le().ok()? as usize;
-    let value_bytes = (tag >> FLAG_BITS).checked_sub(1);
-    Some((key, rest.get(value_bytes.map_or(0, |bytes| bytes + size_of::<u64>())..)?))
+    Some((key, rest.get(value_bytes(tag).map_or(0, |bytes| bytes + size_of::<u64>())..)?))
+}
+
+/// The size of the value that follows a tag, or `None` for a tombstone.
+fn value_bytes(tag: usize) -> Option<usize> {
+    ((tag & !HAS_ORIGIN) >> FLAG_BITS).checked_sub(1)
+}
+
+/// Decodes a pointer, with the origin or the copy that follows it.
+fn decode_separated(tag: usize, mut bytes: Bytes) -> Option<Stored> {
+    let pointer = Pointer::decode(bytes.get(..Pointer::BYTES)?)?;
+    bytes.advance(Pointer::BYTES);
+
+    Some(if tag & HAS_ORIGIN != 0 {
+        Stored::Separated { pointer, origin: Some(bytes.try_get_u64_le().ok()?) }
+    } else if bytes.is_empty() {
+        Stored::Separated { pointer, origin: None }
+    } else {
+        Stored::Copied(pointer, bytes)
+    })
 }
 
 fn damaged(name: &str, what: Corruption) -> Error {
@@ -570,7 +590,7 @@ mod tests {
     use super::meta_block::{FOOTER_BYTES, GAP_BYTES, parse_footer};
     use super::*;
     use crate::disk::{Disk, sim::SimDisk};
-    use crate::{Key, disk::encrypted::EncryptedFile, lsm::Watermark};
+    use crate::{Key, disk::encrypted::EncryptedFile, lsm::Watermark, tests::golden};
 
     const NAME: &str = "table";
 
@@ -706,6 +726,22 @@ mod tests {
     }
 
     #[test]
+    fn a_scan_skips_a_table_without_its_prefix() {
+        let disk = SimDisk::new(1);
+        let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
+        writer.put(b"00B row", &write(Some(vec![1]), true)).expect("it writes");
+        writer.put(b"00D tombstone", &write(None, false)).expect("it writes");
+        writer.finish(properties()).expect("it is intact");
+
+        let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).unwrap();
+        let is_read = |kind: &u8| {
+            let range = KeyRange { from: vec![b'0', b'0', *kind], to: vec![b'0', b'0', kind + 1] };
+            table.may_have_any(&range.into())
+        };
+        assert_eq!(Vec::from_iter((b'A'..=b'E').filter(is_read)), b"BD");
+    }
+
+    #[test]
     fn keys_that_are_only_scanned_take_no_filter_and_are_still_found() {
         let disk = SimDisk::new(1);
         let mut writer = Writer::new(NAME.to_owned(), disk.open(NAME).expect("a file"));
@@ -832,13 +868,19 @@ mod tests {
     fn a_table_matches_the_golden_file() {
         let disk = SimDisk::new(1);
         drop(table(&disk, 7));
-        let golden = crate::tests::golden::check("sstable-5.bin", &disk.content(NAME));
-        disk.replace(NAME, Some(golden));
-        let table =
-            SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).expect("it opens");
-        let rows = table.block(0).expect("it reads").into_iter().map(plain);
-        assert!(rows.eq((0..7).map(|number| {
-            (key(2 * number), value(number), value(number).is_some() && number % 3 == 0)
-        })));
+        let written = disk.content(NAME);
+        let with_prefixes = golden::check("sstable-5-prefixes.bin", &written);
+
+        for content in [with_prefixes, golden::read("sstable-5.bin", &written)] {
+            disk.replace(NAME, Some(content));
+            let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).unwrap();
+            assert!(table.may_have_any(&KeyRange { from: key(2), to: key(3) }.into()));
+            assert_eq!(table.properties.erased == Erased::everything(), table.prefixes.is_none());
+
+            let rows = table.block(0).expect("it reads").into_iter().map(plain);
+            assert!(rows.eq((0..7).map(|number| {
+                (key(2 * number), value(number), value(number).is_some() && number % 3 == 0)
+            })));
+        }
     }
 }

@@ -116,7 +116,9 @@ impl View {
         let mut sum = 0_u128;
         while let Some(Row { key, value, sequence }) = rows.next()? {
             let digest = match value {
-                Stored::Separated(pointer) | Stored::Copied(pointer, _) => pointer.crc.into(),
+                Stored::Separated { pointer, .. } | Stored::Copied(pointer, _) => {
+                    pointer.crc.into()
+                }
                 Stored::Inline(value) if self.value_log().is_separated(&key) => {
                     crc32c(&value.to_bytes()).into()
                 }

@@ -5,7 +5,11 @@
 //! replaces all log segments with files that were never used. The background threads do the work;
 //! the functions here request it and wait.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{MutexGuard, PoisonError, atomic::Ordering},
+    time::Duration,
+};
 
 use super::Store;
 use crate::{Corruption, DamagedFile, disk::SSTABLE_DIR};
@@ -13,15 +17,21 @@ use crate::{Error, Scope};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The applied index of each group when an erasure began. The entries up to it may have erased
-/// payloads.
+/// The rest of an erasure whose tables are done. It is empty if the log has no data of its scope.
 #[must_use = "the log still has the payloads"]
-pub struct ErasedTables(BTreeMap<u64, u64>);
+pub struct ErasedTables(Option<LogErasure>);
+
+/// The state of the tables when an erasure began.
+struct LogErasure {
+    marks: u64,
+    /// The applied index of each group. The entries up to it may have erased payloads.
+    applied: BTreeMap<u64, u64>,
+}
 
 impl ErasedTables {
     /// The last entry of a group that the erasure will purge.
     pub fn applied(&self, group: u64) -> u64 {
-        self.0.get(&group).copied().unwrap_or(0)
+        self.0.as_ref().and_then(|log| log.applied.get(&group)).copied().unwrap_or(0)
     }
 }
 
@@ -35,7 +45,7 @@ impl Store {
     /// Fails if an SSTable has a bad block, or if the store has failed or is closing.
     pub async fn erase_tables(&self, scope: Scope) -> Result<ErasedTables, Error> {
         let tables = &self.inner.tables;
-        let applied = tables.all_applied();
+        let log = self.begin_log_erasure();
 
         let checkpoint = tables.request_checkpoint();
         self.wait_until(|| tables.has_checkpoint(checkpoint)).await?;
@@ -49,24 +59,28 @@ impl Store {
                 what: Corruption::Unmergeable,
             }));
         }
-        Ok(ErasedTables(applied))
+
+        let is_log_clean = scope == Scope::Marked && *self.erased_marks() == Some(log.marks);
+        Ok(ErasedTables((!is_log_clean).then_some(log)))
     }
 
     /// Repairs a [damaged log](Self::is_log_damaged) from memory and from the tables: takes a
     /// checkpoint, and replaces all segments, like [`erase_log`](Self::erase_log).
     pub async fn replace_log(&self) -> Result<(), Error> {
         let tables = &self.inner.tables;
-        let applied = tables.all_applied();
+        let log = self.begin_log_erasure();
 
         let checkpoint = tables.request_checkpoint();
         self.wait_until(|| tables.has_checkpoint(checkpoint)).await?;
-        self.erase_log(ErasedTables(applied)).await
+        self.erase_log(ErasedTables(Some(log))).await
     }
 
     /// Completes an erasure. Its entries become [excess](Self::log_excess), which the caller's Raft
     /// groups must purge. A member that lacks one of them then needs a snapshot. Fails if the store
     /// has failed or is closing.
-    pub async fn erase_log(&self, ErasedTables(applied): ErasedTables) -> Result<(), Error> {
+    pub async fn erase_log(&self, ErasedTables(log): ErasedTables) -> Result<(), Error> {
+        let Some(LogErasure { marks, applied }) = log else { return Ok(()) };
+
         let inner = &self.inner;
         for (group, index) in &applied {
             let mut erased = inner.erased_entries();
@@ -85,12 +99,26 @@ impl Store {
         self.wait_until(|| {
             !inner.should_retire_log.load(Ordering::Acquire) && !inner.wal.has_retired()
         })
-        .await
+        .await?;
+
+        *self.erased_marks() = Some(marks);
+        Ok(())
     }
 
     /// The last entry of a group that an erasure needs to be purged, or 0.
     pub fn erased_index(&self, group: u64) -> u64 {
         self.inner.erased_entries().get(&group).copied().unwrap_or(0)
+    }
+
+    fn begin_log_erasure(&self) -> LogErasure {
+        // In this order, so that the entry of every counted mark is among the applied ones.
+        let marks = self.inner.tables.marks();
+        let applied = self.inner.tables.all_applied();
+        LogErasure { marks, applied }
+    }
+
+    fn erased_marks(&self) -> MutexGuard<'_, Option<u64>> {
+        self.inner.erased_marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn wait_until(&self, is_done: impl Fn() -> bool) -> Result<(), Error> {

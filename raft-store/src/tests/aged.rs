@@ -105,6 +105,17 @@ impl Node {
         drop(self.store.erase_tables(Scope::All).await.expect("a major compaction"));
     }
 
+    /// Runs a whole erasure. Returns whether it has purged the log.
+    async fn erase(&mut self, scope: Scope) -> bool {
+        let erased = self.store.erase_tables(scope).await.expect("the tables are erased");
+        let last = erased.applied(GROUP);
+        if last > 0 {
+            self.group.log.purge(log_id(1, last)).await.expect("it is purged");
+        }
+        self.store.erase_log(erased).await.expect("the log is erased");
+        last > 0
+    }
+
     /// Lets ordinary compaction merge all tables.
     async fn merged(self) -> Node {
         self.store.tables().checkpoint().expect("a checkpoint");
@@ -167,7 +178,7 @@ impl Node {
         let mut stored = tables.pin().rows(Series.ranges(GROUP));
         let mut pieces = Addresses::new();
         while let Some(row) = stored.next().unwrap() {
-            if let Stored::Separated(pointer) = row.value {
+            if let Stored::Separated { pointer, .. } = row.value {
                 pieces.insert(pointer.addresses());
             }
         }
@@ -379,6 +390,33 @@ fn an_erasure_removes_deleted_values_from_every_file() {
     });
 }
 
+#[test]
+fn a_routine_erasure_keeps_a_log_without_marked_data() {
+    run(async {
+        let secret = noise(99, 16);
+        let mut node = Node::new();
+
+        // These rows never reach an SSTable, so no file has their mark.
+        for is_restarted in [false, false, true] {
+            node.write("erased", 0, &secret).await;
+            node.write("erased", ERASE, b"").await;
+            if is_restarted {
+                node.store.tables().checkpoint().unwrap();
+                node = Node::open(node.stop().cut(), lazy());
+            }
+            assert!(node.erase(Scope::Marked).await);
+            assert_eq!(node.dirs_with(&secret), [""; 0]);
+        }
+
+        node.write("expired", 0, &secret).await;
+        node.write("expired", 0, b"").await;
+        assert!(!node.erase(Scope::Marked).await);
+        assert_eq!(node.dirs_with(&secret), ["log"]);
+        assert!(node.erase(Scope::All).await);
+        assert_eq!(node.dirs_with(&secret), [""; 0]);
+    });
+}
+
 /// Each checkpoint has rows that expire. Only the fifth to ninth have a piece of the erased series.
 #[test]
 fn a_routine_erasure_rewrites_only_the_files_with_marked_data() {
@@ -434,22 +472,34 @@ fn a_routine_erasure_rewrites_only_the_files_with_marked_data() {
     });
 }
 
+/// The erased series has pieces before and after the expired row, and two of them are gathered.
 #[test]
 fn only_a_full_erasure_rewrites_a_generation_for_its_expired_data() {
+    /// Large enough that generations are not merged with each other.
+    const BYTES: usize = 4_300_000;
     run(async {
         let mut node = Node::new();
-        // Large enough not to be merged with each other.
-        node.write("expired", 0, b"expired").await;
-        node.age(0, &noise(0, 4_300_000)).await;
-        node.write("erased", 0, b"erased").await;
-        node.age(1, &noise(1, 4_300_000)).await;
+        let secret = noise(99, 16);
+        let rows = [
+            ("erased", 0, &secret[..]),
+            ("erased", 1, &secret),
+            ("expired", 0, b"expired"),
+            ("erased", 2, &secret),
+            ("erased", 3, END),
+        ];
+        for (day, (series, number, value)) in (0..).zip(rows) {
+            node.write(series, number, value).await;
+            node.age(day, &vec![1; BYTES]).await;
+        }
+        let mut node = node.merged().await;
         node.write("expired", 0, b"").await;
         node.write("erased", ERASE, b"").await;
         let node = node.merged().await;
 
-        for (scope, megabytes) in [(Scope::Marked, 4), (Scope::All, 8)] {
+        for (scope, generations) in [(Scope::Marked, 4), (Scope::All, 5)] {
             drop(node.store.erase_tables(scope).await.unwrap());
-            assert_eq!(node.store.metrics().history_copied_bytes / 1_000_000, megabytes);
+            assert_eq!(node.store.metrics().history_copied_bytes / BYTES as u64, generations);
+            assert!(!node.dirs_with(&secret).contains(&"history"));
         }
     });
 }
@@ -463,10 +513,14 @@ fn a_routine_erasure_removes_what_a_snapshot_has_replaced() {
             node.write("deleted", 0, &secret).await;
             node.age(0, &noise(0, 6_000)).await;
         }
+        leader.write("deleted", 1, &secret).await;
         leader.write("deleted", ERASE, b"").await;
+        follower.erase(Scope::Marked).await;
+        follower.write("deleted", 1, &secret).await;
         follower.install_from(&mut leader).await;
 
-        drop(follower.store.erase_tables(Scope::Marked).await.unwrap());
+        let erased = follower.store.erase_tables(Scope::Marked).await.unwrap();
+        assert_eq!(Some(erased.applied(GROUP)), leader.group.applied().await);
         assert_eq!(follower.dirs_with(&secret), ["log"]);
     });
 }

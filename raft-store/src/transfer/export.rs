@@ -97,7 +97,7 @@ pub(crate) fn export(
             if let Some(live) = &mut live {
                 live.insert(&row.key, row.sequence)?;
             }
-            if let Stored::Separated(pointer) = row.value
+            if let Stored::Separated { pointer, .. } = row.value
                 && row.sequence > *after
             {
                 addresses.insert(pointer.addresses());
@@ -198,7 +198,7 @@ fn send_rows(
                 // The receiver appends it to its own value log, next to the other copies of its
                 // series.
                 Stored::Copied(_, value) => put(false, &value)?,
-                Stored::Separated(mut pointer) => {
+                Stored::Separated { mut pointer, .. } => {
                     pointer.address = offsets.of(pointer.address);
                     put(true, &pointer.encode())?;
                 }

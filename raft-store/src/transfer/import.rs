@@ -140,7 +140,8 @@ impl Importer {
             if pointer.addresses().end > self.values.end {
                 return Err(damaged());
             }
-            self.own_copy(key, pointer)?.map_or(Stored::Separated(pointer), Stored::Inline)
+            let separated = Stored::Separated { pointer, origin: None };
+            self.own_copy(key, pointer)?.map_or(separated, Stored::Inline)
         } else {
             Stored::Inline(Value::Bytes(Bytes::copy_from_slice(value)))
         };

@@ -12,7 +12,7 @@ use bytes::Buf as _;
 use crc32c::{Crc32cReader, Crc32cWriter};
 use serde::{Deserialize, Serialize};
 
-use super::{Index, Properties, SsTable, damaged, filter::Filter};
+use super::{Index, Properties, SsTable, damaged, filter::Filter, prefixes::Prefixes};
 use crate::{
     CodecError, Corruption, Error,
     disk::DiskFile,
@@ -37,6 +37,11 @@ struct MetaBlock {
     /// The filter partitions, each with its first block.
     filters: Vec<(u32, Filter)>,
     references: Vec<(u64, u64)>,
+    // These fields were added later, so the encoding may end before either.
+    #[serde(skip)]
+    erased: Erased,
+    #[serde(skip)]
+    prefixes: Option<Prefixes>,
 }
 
 /// The [erased](crate::lsm::erased) data that a table knows of.
@@ -57,8 +62,8 @@ impl SsTable {
         let damaged = |what| damaged(&name, what);
 
         let bytes = file.bytes().map_err(failed)?;
-        let (copy, _) = find_meta_block(&name, &*file, bytes)?;
-        let (meta_block, erased) = copy.decode(&name)?;
+        let ([first, second], _) = find_copies(&name, &*file, bytes)?;
+        let meta_block = first.decode(&name).or_else(|_| second.decode(&name))?;
 
         let watermarks = meta_block
             .watermarks
@@ -71,7 +76,7 @@ impl SsTable {
             last: meta_block.last,
             cleared: cleared.collect(),
             watermarks: watermarks.map_err(|error| damaged(Corruption::Watermark(error)))?,
-            erased,
+            erased: meta_block.erased,
         };
 
         Ok(SsTable {
@@ -84,6 +89,7 @@ impl SsTable {
             bytes,
             index: meta_block.index,
             filters: meta_block.filters,
+            prefixes: meta_block.prefixes,
             references: meta_block.references.into_iter().map(|(start, end)| start..end).collect(),
             damage: None,
             is_damaged: AtomicBool::new(false),
@@ -119,11 +125,14 @@ impl SsTable {
             index: std::mem::take(&mut self.index),
             filters: std::mem::take(&mut self.filters),
             references: self.references.iter().map(|range| (range.start, range.end)).collect(),
+            erased: self.properties.erased.clone(),
+            prefixes: self.prefixes.take(),
         };
 
-        let written = write_end(&*self.file, &meta_block, &self.properties.erased);
+        let written = write_end(&*self.file, &meta_block);
         self.index = meta_block.index;
         self.filters = meta_block.filters;
+        self.prefixes = meta_block.prefixes;
         self.bytes = written.map_err(Error::io(self.name.clone()))?;
         Ok(())
     }
@@ -134,16 +143,16 @@ fn format() -> impl bincode::Options + Copy {
 }
 
 /// Writes all that follows the blocks, and returns the size of the file.
-fn write_end(file: &dyn DiskFile, meta_block: &MetaBlock, erased: &Erased) -> io::Result<u64> {
+fn write_end(file: &dyn DiskFile, meta_block: &MetaBlock) -> io::Result<u64> {
     let at = *meta_block.index.offsets.last().expect("a writer begins with the offset 0");
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, FileCursor { file, at });
     let gap = [0; GAP_BYTES];
 
     let mut first = Crc32cWriter::new(&mut out);
-    encode(meta_block, erased, &mut first)?;
+    encode(meta_block, &mut first)?;
     let crc = first.crc32c();
     out.write_all(&gap)?;
-    encode(meta_block, erased, &mut out)?;
+    encode(meta_block, &mut out)?;
 
     let fields = [&at.to_le_bytes()[..], &crc.to_le_bytes()].concat();
     let footer = [&fields[..], &crc32c::crc32c(&fields).to_le_bytes(), MAGIC].concat();
@@ -154,11 +163,12 @@ fn write_end(file: &dyn DiskFile, meta_block: &MetaBlock, erased: &Erased) -> io
     Ok(end)
 }
 
-fn encode(meta_block: &MetaBlock, erased: &Erased, out: &mut impl Write) -> io::Result<()> {
-    let mut encoded = format().serialize_into(&mut *out, meta_block);
-    if encoded.is_ok() && *erased != Erased::default() {
-        encoded = format().serialize_into(out, erased);
-    }
+fn encode(meta_block: &MetaBlock, out: &mut impl Write) -> io::Result<()> {
+    let fields = (meta_block, &meta_block.erased);
+    let encoded = match &meta_block.prefixes {
+        Some(prefixes) => format().serialize_into(out, &(fields, prefixes)),
+        None => format().serialize_into(out, &fields),
+    };
     encoded.map_err(|error| match *error {
         // The caller must recognize a full disk.
         bincode::ErrorKind::Io(error) => error,
@@ -191,7 +201,7 @@ impl Write for FileCursor<'_> {
 }
 
 /// One of the two copies of a meta block.
-pub(super) struct MetaBlockCopy<'a> {
+struct MetaBlockCopy<'a> {
     file: &'a dyn DiskFile,
     at: u64,
     bytes: u64,
@@ -217,7 +227,10 @@ impl MetaBlockCopy<'_> {
         Ok(())
     }
 
-    fn decode(&self, name: &str) -> Result<(MetaBlock, Erased), Error> {
+    fn decode(&self, name: &str) -> Result<MetaBlock, Error> {
+        // A corrupt length must not reach the decoder, which would allocate for it.
+        self.verify(name, self.reader())?;
+
         let failed = |error: bincode::Error| match *error {
             bincode::ErrorKind::Io(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 Error::io(name)(error)
@@ -227,24 +240,39 @@ impl MetaBlockCopy<'_> {
 
         let format = format().with_limit(self.bytes);
         let mut reader = self.reader();
-        let meta_block = format.deserialize_from(&mut reader).map_err(failed)?;
-        let mut erased = Erased::default();
+        let mut meta_block: MetaBlock = format.deserialize_from(&mut reader).map_err(failed)?;
         if !reader.fill_buf().map_err(Error::io(name))?.is_empty() {
-            erased = format.deserialize_from(&mut reader).map_err(failed)?;
+            meta_block.erased = format.deserialize_from(&mut reader).map_err(failed)?;
+        }
+        if reader.fill_buf().map_err(Error::io(name))?.is_empty() {
+            // Its gathered rows have no origins either, so any dead byte may be a copy of one.
+            meta_block.erased = Erased::everything();
+        } else {
+            meta_block.prefixes = Some(format.deserialize_from(&mut reader).map_err(failed)?);
         }
 
         self.verify(name, reader)?;
-        Ok((meta_block, erased))
+        Ok(meta_block)
     }
 }
 
-/// Finds an intact copy of the meta block of a file. Also returns whether both copies of it and of
-/// the footer are intact.
-pub(super) fn find_meta_block<'a>(
+/// Fails unless both copies of a file's meta block and of its footer are intact.
+pub(super) fn verify_end(name: &str, file: &dyn DiskFile, bytes: u64) -> Result<(), Error> {
+    let (copies, has_both_footers) = find_copies(name, file, bytes)?;
+    match copies.map(|copy| copy.verify(name, copy.reader())) {
+        [Ok(()), Ok(())] if has_both_footers => Ok(()),
+        [Err(_), Err(error)] => Err(error),
+        _ => Err(damaged(name, Corruption::MetaBlockCopy)),
+    }
+}
+
+/// Finds the copies of a file's meta block, without reading them. Also returns whether both footers
+/// are intact.
+fn find_copies<'a>(
     name: &str,
     file: &'a dyn DiskFile,
     bytes: u64,
-) -> Result<(MetaBlockCopy<'a>, bool), Error> {
+) -> Result<([MetaBlockCopy<'a>; 2], bool), Error> {
     let footers_at = bytes.checked_sub((2 * FOOTER_BYTES + GAP_BYTES) as u64);
     let footers_at = footers_at.ok_or_else(|| damaged(name, Corruption::Truncated))?;
     let footers = [footers_at, bytes - FOOTER_BYTES as u64].map(|at| {
@@ -259,14 +287,8 @@ pub(super) fn find_meta_block<'a>(
     let both_bytes =
         footers_at.checked_sub(at).and_then(|bytes| bytes.checked_sub(GAP_BYTES as u64));
     let copy_bytes = both_bytes.ok_or_else(|| damaged(name, Corruption::MetaBlockOffset))? / 2;
-    let [first, second] = [at, footers_at - copy_bytes].map(|at| {
-        let copy = MetaBlockCopy { file, at, bytes: copy_bytes, crc };
-        let verified = copy.verify(name, copy.reader());
-        verified.map(|()| copy)
-    });
-
-    let is_intact = has_both_footers && first.is_ok() && second.is_ok();
-    Ok((first.or(second)?, is_intact))
+    let copy = |at| MetaBlockCopy { file, at, bytes: copy_bytes, crc };
+    Ok(([copy(at), copy(footers_at - copy_bytes)], has_both_footers))
 }
 
 /// The offset and the checksum of the meta block, unless the footer is corrupt.

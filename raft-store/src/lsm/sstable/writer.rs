@@ -3,9 +3,10 @@
 use std::sync::{Arc, Mutex, atomic::AtomicBool};
 
 use super::{
-    BLOCK_BYTES, CHUNK_BYTES, FILTER_HASHES, FLAG_BITS, HUGE_ROW_BYTES, IS_NEW, IS_POINTER, Index,
-    Properties, SsTable, damaged,
+    BLOCK_BYTES, CHUNK_BYTES, FILTER_HASHES, FLAG_BITS, HAS_ORIGIN, HUGE_ROW_BYTES, IS_NEW,
+    IS_POINTER, Index, Properties, SsTable, damaged,
     filter::{Filter, Hashes},
+    prefixes::Prefixes,
 };
 use crate::{
     Corruption, Error,
@@ -47,6 +48,7 @@ pub(crate) struct Writer {
     tombstones: u64,
     index: Index,
     filters: Vec<(u32, Filter)>,
+    prefixes: Prefixes,
 }
 
 impl Writer {
@@ -73,6 +75,7 @@ impl Writer {
             tombstones: 0,
             index,
             filters: Vec::new(),
+            prefixes: Prefixes::default(),
         }
     }
 
@@ -87,22 +90,29 @@ impl Writer {
             return Err(damaged(&self.name, Corruption::RowOrder));
         }
 
-        let tag = |bytes: usize| (bytes + 1) << FLAG_BITS | if write.is_new { IS_NEW } else { 0 };
+        let tag = |bytes: usize| {
+            let size = (bytes + 1) << FLAG_BITS;
+            assert!(size < HAS_ORIGIN, "the size of a value fits into its tag");
+            size | if write.is_new { IS_NEW } else { 0 }
+        };
         let sequence = write.sequence.to_le_bytes();
-        let (pointer, copy) = match &write.value {
+        let (pointer, flag, rest) = match &write.value {
             None => return self.put_encoded(key, 0, &[]),
             Some(Stored::Inline(value)) => {
                 let value = value.to_bytes();
                 return self.put_encoded(key, tag(value.len()), &[&value, &sequence]);
             }
-            Some(Stored::Separated(pointer)) => (pointer, &[][..]),
-            Some(Stored::Copied(pointer, copy)) => (pointer, &copy[..]),
+            Some(Stored::Separated { pointer, origin: None }) => (pointer, 0, &[][..]),
+            Some(Stored::Separated { pointer, origin: Some(origin) }) => {
+                (pointer, HAS_ORIGIN, &origin.to_le_bytes()[..])
+            }
+            Some(Stored::Copied(pointer, copy)) => (pointer, 0, &copy[..]),
         };
         self.references.insert(pointer.addresses());
         self.put_encoded(
             key,
-            tag(Pointer::BYTES + copy.len()) | IS_POINTER,
-            &[&pointer.encode(), copy, &sequence],
+            tag(Pointer::BYTES + rest.len()) | IS_POINTER | flag,
+            &[&pointer.encode(), rest, &sequence],
         )
     }
 
@@ -146,6 +156,7 @@ impl Writer {
         if is_filtered {
             self.hashes.add(key);
         }
+        self.prefixes.add(key);
         self.rows += 1;
         self.tombstones += u64::from(tag == 0);
         key.clone_into(&mut self.last_key);
@@ -243,6 +254,7 @@ impl Writer {
             bytes: 0,
             index: self.index,
             filters: self.filters,
+            prefixes: Some(self.prefixes),
             references: self.references,
             damage: None,
             is_damaged: AtomicBool::new(false),
@@ -258,4 +270,23 @@ impl Writer {
 fn separator<'a>(last: &[u8], key: &'a [u8]) -> &'a [u8] {
     let common = last.iter().zip(key).take_while(|(last, key)| last == key).count();
     &key[..(common + 1).min(key.len())]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{Disk as _, sim::SimDisk};
+
+    #[test]
+    fn the_encoding_of_a_gathered_row_never_changes() {
+        let file = SimDisk::new(1).open("table").expect("a file");
+        let mut writer = Writer::new("table".to_owned(), file);
+        let pointer = Pointer { address: 1, bytes: 2, crc: 3 };
+        let value = Some(Stored::Separated { pointer, origin: Some(4) });
+        writer.put(b"k", &Write { value, sequence: 5, is_new: false }).expect("it writes");
+
+        let key_and_tag = &b"\x01\0\0\0k\x66\0\0\x80"[..];
+        let row = [key_and_tag, &pointer.encode(), &4_u64.to_le_bytes(), &5_u64.to_le_bytes()];
+        assert_eq!(writer.block, row.concat());
+    }
 }
