@@ -26,6 +26,7 @@ const PAYLOAD_BYTES: u64 = 128;
 const OPEN_EVERY: u64 = 20;
 /// A window must end before the node closes its connection, after five minutes.
 const WINDOW_WORKFLOWS: u64 = 100_000;
+const MEASURED_STARTS: u64 = 30_000;
 const SEARCH_REPEATS: u64 = 15;
 /// Longer than the period of checkpoints, and of most other jobs.
 const IDLE: Duration = Duration::from_secs(65);
@@ -69,6 +70,8 @@ struct Cost {
 
 pub fn run(bench: &Bench, page: &mut Page, workflows: u64) -> Result<()> {
     page.heading(&format!("Growth to {workflows} workflows"));
+    measure_starts(bench, page)?;
+
     let limit = format!("memory_limit={MEMORY_LIMIT_BYTES}");
     let subject = bench.start(Kind::Everlog { nodes: 1 }, std::slice::from_ref(&limit))?;
     let settings = [&[limit], &bench.options.settings[..]].concat();
@@ -103,6 +106,22 @@ pub fn run(bench: &Bench, page: &mut Page, workflows: u64) -> Result<()> {
     if let [.., full, increment] = &large[..] {
         let ratio = increment.read_bytes as f64 / full.read_bytes as f64;
         page.check("bytes that an increment reads, of a full backup's", ratio, Target::AtMost(0.1));
+    }
+    Ok(())
+}
+
+/// Reports the CPU time of a start on an empty node, which includes the upkeep of the index. Compare
+/// it with that of another `--server`.
+fn measure_starts(bench: &Bench, page: &mut Page) -> Result<()> {
+    let payload = format!("--payload={}", bench.options.payload.unwrap_or(PAYLOAD_BYTES));
+    for (scenario, attributes) in [("start", 0), ("orders", 8)] {
+        let subject = bench.start(Kind::Everlog { nodes: 1 }, &[])?;
+        let arguments = ["--scenario", scenario, "--open-every=1", "--concurrency=16", &payload];
+        let before = subject.sum(cpu_seconds)?;
+        bench.load.ours(&subject, MEASURED_STARTS, &arguments)?;
+
+        let milliseconds = (subject.sum(cpu_seconds)? - before) * 1e3 / MEASURED_STARTS as f64;
+        page.line(&format!("- a start with {attributes} attributes: {milliseconds:.3} ms of CPU"));
     }
     Ok(())
 }

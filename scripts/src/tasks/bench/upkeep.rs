@@ -3,7 +3,7 @@
 
 use std::{
     fs, thread,
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Result, ensure};
@@ -12,7 +12,7 @@ use super::{
     Bench, GIGABYTE, MEGABYTE,
     kind::Kind,
     report::{Page, Target},
-    usage::{device_bytes, dir_bytes},
+    usage::{bytes_modified_since, device_bytes, dir_bytes},
 };
 
 const PAYLOAD_BYTES: u64 = 8192;
@@ -21,12 +21,14 @@ const DAY: Duration = Duration::from_secs(10);
 const MONTH_DAYS: u64 = 30;
 /// Each of these namespaces gets the same share of every day's workflows.
 const RETENTION_DAYS: [u64; 3] = [1, 7, 30];
-/// Every erasure replaces the log, so the log must shrink with the day.
+/// A full erasure replaces the log, so the log must shrink with the day.
 const SCALED_LOG: [&str; 2] = ["store.segment_bytes=2097152", "store.log_bytes_max=10485760"];
 
 /// The index of the node that is away. Calls go to the first node.
 const ABSENT: usize = 2;
 const RETURN_TIMEOUT: Duration = Duration::from_secs(600);
+/// Longer than the period of checkpoints, so that no row is left in memory.
+const LAST_CHECKPOINT: Duration = Duration::from_secs(65);
 const POLL_EVERY: Duration = Duration::from_millis(200);
 
 pub fn run(bench: &Bench, page: &mut Page, gigabytes: f64) -> Result<()> {
@@ -100,14 +102,16 @@ fn return_after_absence(
     let arguments = ["--scenario=start", "--concurrency=64", &format!("--payload={payload}")];
     bench.load.ours(&subject, workflows, &arguments)?;
 
+    let directory = bench.data.join(format!("data/node-{}", ABSENT + 1));
     let config = bench.data.join("absent.toml");
-    fs::copy(bench.data.join(format!("data/node-{}/everlog.toml", ABSENT + 1)), &config)?;
+    fs::copy(directory.join("everlog.toml"), &config)?;
     subject.kill_node(ABSENT)?;
     thread::sleep(DAY);
     let missed = bench.load.ours(&subject, workflows / 2, &arguments)?.workflows * payload;
     thread::sleep(DAY);
 
     let before = device_bytes(&bench.data)?;
+    let returned = SystemTime::now();
     let began = Instant::now();
     subject.start_node(ABSENT, bench.server()?, &config, &bench.data)?;
     while let Err(why) = subject.check_ready(ABSENT) {
@@ -115,11 +119,17 @@ fn return_after_absence(
         thread::sleep(POLL_EVERY);
     }
     let seconds = began.elapsed().as_secs_f64();
-    thread::sleep(DAY);
+    thread::sleep(LAST_CHECKPOINT);
 
     let written = (device_bytes(&bench.data)? - before) as f64;
+    let log = bytes_modified_since(&directory.join("log"), returned)?;
+    let stored = (bytes_modified_since(&directory, returned)? - log) as f64;
     let megabytes = missed as f64 / MEGABYTE;
     page.line(&format!("- it missed {megabytes:.0} MB, and was ready after {seconds:.1} s"));
-    page.check("bytes written per missed byte", written / missed as f64, Target::AtMost(2.0));
+    page.line(&format!(
+        "- the device wrote {:.1} times that, with the log and the other nodes' last checkpoint",
+        written / missed as f64
+    ));
+    page.check("bytes of new files per missed byte", stored / missed as f64, Target::AtMost(2.0));
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::{
     io::{ErrorKind, Write},
     os::unix::fs::MetadataExt,
     path::Path,
-    time::Instant,
+    time::{Instant, SystemTime},
 };
 
 use anyhow::{Context, Result};
@@ -100,6 +100,11 @@ pub fn sequential_bytes_per_second(dir: &Path, bytes: f64) -> Result<f64> {
 
 /// The disk space of all files in a directory tree, except for the ballast of a node.
 pub fn dir_bytes(dir: &Path) -> Result<u64> {
+    bytes_modified_since(dir, SystemTime::UNIX_EPOCH)
+}
+
+/// Like [`dir_bytes`], for the files that were written since a time.
+pub fn bytes_modified_since(dir: &Path, since: SystemTime) -> Result<u64> {
     let mut bytes = 0;
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
@@ -113,11 +118,11 @@ pub fn dir_bytes(dir: &Path) -> Result<u64> {
             // The file was deleted meanwhile.
             continue;
         };
-        bytes += if metadata.is_dir() {
-            dir_bytes(&entry?.path())?
-        } else {
-            metadata.blocks() * SECTOR_BYTES
-        };
+        if metadata.is_dir() {
+            bytes += bytes_modified_since(&entry?.path(), since)?;
+        } else if metadata.modified()? >= since {
+            bytes += metadata.blocks() * SECTOR_BYTES;
+        }
     }
     Ok(bytes)
 }
