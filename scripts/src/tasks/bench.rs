@@ -51,7 +51,7 @@ const GIGABYTE: f64 = 1e9;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios a,b] [--seconds N]
-                [--warmup N] [--idle N] [--idle-peers N]
+                [--warmup N] [--runs N] [--idle N] [--idle-peers N]
                 [--size GB | --replace GB | --turnover MINUTES | --backlog N | --scale N | --due N | --client]
                 [--growth N | --upkeep GB | --overload | --aged [--workflows N]]
                 [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
@@ -62,6 +62,7 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
   --scenarios  by name, such as hello-c1 (default: all; `none` lists them)
   --seconds    measured time of a run (default 8)
   --warmup     seconds of load before the measurement (default 2)
+  --runs       runs of each scenario, with the servers in turn; the table has the medians (default 3)
   --idle       sleeping workflows for measuring Everlog's memory (default 100000; 0 skips it)
   --idle-peers the same for Temporal and Restate, which take longer to start them (default 2000)
   --size       only: store so many GB of payloads; then kill -9, back up and restore
@@ -90,6 +91,7 @@ struct Options {
     scenarios: Vec<&'static Scenario>,
     seconds: f64,
     warmup: f64,
+    runs: usize,
     idle: u64,
     idle_peers: u64,
     campaign: Option<Campaign>,
@@ -195,8 +197,9 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
 fn scenarios(bench: &Bench, page: &mut Page) -> Result<Tally> {
     let (Bench { options, load, .. }, mut tally) = (bench, Tally::default());
     let mut measured = Vec::new();
-    for kind in &options.subjects {
-        println!("=== {}", kind.name());
+    let turns = (1..=options.runs).flat_map(|run| options.subjects.iter().map(move |it| (run, it)));
+    for (run, kind) in turns {
+        println!("=== {}, run {run} of {}", kind.name(), options.runs);
         let subject = match bench.start(*kind, &[]) {
             Ok(subject) => subject,
             Err(error) => {
@@ -228,7 +231,7 @@ fn scenarios(bench: &Bench, page: &mut Page) -> Result<Tally> {
         }
         drop(subject);
         let asleep = if kind.is_ours() { options.idle } else { options.idle_peers };
-        if asleep > 0 {
+        if asleep > 0 && run == 1 {
             // On a fresh server, because caches filled by earlier load would hide their memory.
             match bench.start(*kind, &[]).and_then(|subject| load.idle(&subject, asleep)) {
                 Ok(measurement) => {
@@ -267,6 +270,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
         scenarios: scenario::ALL.iter().collect(),
         seconds: 8.0,
         warmup: 2.0,
+        runs: 3,
         idle: 100_000,
         idle_peers: 2_000,
         campaign: None,
@@ -285,6 +289,7 @@ fn options(workspace: &Workspace, arguments: &[String]) -> Result<Options> {
             "--markdown" => options.markdown = value()?.into(),
             "--seconds" => options.seconds = value()?.parse()?,
             "--warmup" => options.warmup = value()?.parse()?,
+            "--runs" => options.runs = value()?.parse::<NonZero<usize>>()?.get(),
             "--payload" => options.payload = Some(value()?.parse::<NonZero<u64>>()?.get()),
             "--set" => options.settings.push(value()?.clone()),
             "--generators" => options.generators = Some(value()?.into()),

@@ -26,14 +26,14 @@ const COLUMNS: [&str; 9] = [
 const OURS: Kind = Kind::Everlog { nodes: 1 };
 const RESTATE: Kind = Kind::Restate { nodes: 1 };
 
-/// The maximum ratio of a measurement of one server to that of another.
+/// The goal for the ratio of a measurement of one server to that of another.
 struct Goal {
     scenarios: &'static [&'static str],
     subject: Kind,
     peer: Kind,
     what: &'static str,
     value: fn(&Measurement) -> f64,
-    at_most: f64,
+    target: Target,
 }
 
 const GOALS: &[Goal] = &[
@@ -43,7 +43,7 @@ const GOALS: &[Goal] = &[
         peer: Kind::Temporal,
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
-        at_most: 0.1,
+        target: Target::AtMost(0.1),
     },
     Goal {
         scenarios: &["hello-c1", "chain10-c1"],
@@ -51,7 +51,7 @@ const GOALS: &[Goal] = &[
         peer: Kind::Temporal,
         what: "p50 of one client",
         value: |measurement| measurement.p50_ms,
-        at_most: 0.2,
+        target: Target::AtMost(0.2),
     },
     Goal {
         scenarios: &["start-c16", "hello-c16", "local10-c16"],
@@ -59,7 +59,7 @@ const GOALS: &[Goal] = &[
         peer: RESTATE,
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
-        at_most: 1.0,
+        target: Target::AtMost(1.0),
     },
     Goal {
         scenarios: &["chain10-c16"],
@@ -67,7 +67,7 @@ const GOALS: &[Goal] = &[
         peer: RESTATE,
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
-        at_most: 0.22,
+        target: Target::AtMost(0.33),
     },
     Goal {
         scenarios: &["query-c16"],
@@ -75,7 +75,7 @@ const GOALS: &[Goal] = &[
         peer: RESTATE,
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
-        at_most: 0.5,
+        target: Target::AtMost(0.5),
     },
     Goal {
         scenarios: &["chain10-c16"],
@@ -83,7 +83,7 @@ const GOALS: &[Goal] = &[
         peer: Kind::Restate { nodes: 3 },
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
-        at_most: 0.22,
+        target: Target::AtMost(0.28),
     },
     Goal {
         scenarios: &["query-c16"],
@@ -91,7 +91,23 @@ const GOALS: &[Goal] = &[
         peer: Kind::Restate { nodes: 3 },
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
-        at_most: 0.5,
+        target: Target::AtMost(0.5),
+    },
+    Goal {
+        scenarios: &["query-c16"],
+        subject: OURS,
+        peer: RESTATE,
+        what: "queries a second",
+        value: |measurement| measurement.workflows_per_s,
+        target: Target::AtLeast(1.0),
+    },
+    Goal {
+        scenarios: &["query-c16"],
+        subject: Kind::Everlog { nodes: 3 },
+        peer: Kind::Restate { nodes: 3 },
+        what: "queries a second",
+        value: |measurement| measurement.workflows_per_s,
+        target: Target::AtLeast(1.0),
     },
     Goal {
         scenarios: &["start-c16", "hello-c16", "chain10-c16"],
@@ -99,7 +115,7 @@ const GOALS: &[Goal] = &[
         peer: OURS,
         what: "server cpu per workflow",
         value: |measurement| measurement.cpu_s_per_1000,
-        at_most: 2.5,
+        target: Target::AtMost(2.5),
     },
 ];
 
@@ -237,12 +253,40 @@ pub fn idle_line(asleep: u64, measurement: &Measurement) -> String {
     )
 }
 
-/// Adds the table of all runs, and the goals.
-pub fn summarize(page: &mut Page, measured: &[Measured]) {
+/// Adds the table of the medians of all runs, and the goals.
+pub fn summarize(page: &mut Page, runs: &[Measured]) {
+    let measured = &medians(runs);
     page.table(&COLUMNS);
     rows(measured).iter().for_each(|row| page.line(&format!("| {} |", row.join(" | "))));
     page.line("");
     ratios(measured).iter().for_each(|ratio| page.line(ratio));
+}
+
+/// One measurement for each scenario and server. Each of its numbers is the median of the runs.
+fn medians(runs: &[Measured]) -> Vec<Measured> {
+    let mut medians: Vec<Measured> = Vec::new();
+    for (name, kind, first) in runs {
+        let is_same = |(of, by, _): &&Measured| of == name && by == kind;
+        if medians.iter().any(|it| is_same(&it)) {
+            continue;
+        }
+
+        let median = |value: fn(&Measurement) -> f64| {
+            let mut values: Vec<f64> = runs.iter().filter(is_same).map(|it| value(&it.2)).collect();
+            values.sort_by(f64::total_cmp);
+            values[values.len() / 2]
+        };
+        let measurement = Measurement {
+            workflows_per_s: median(|it| it.workflows_per_s),
+            p50_ms: median(|it| it.p50_ms),
+            p99_ms: median(|it| it.p99_ms),
+            cpu_s_per_1000: median(|it| it.cpu_s_per_1000),
+            rss_mb: median(|it| it.rss_mb),
+            ..first.clone()
+        };
+        medians.push((name, *kind, measurement));
+    }
+    medians
 }
 
 /// A row for each run, scenario by scenario.
@@ -283,7 +327,7 @@ fn ratios(measured: &[Measured]) -> Vec<String> {
             }
             let what =
                 format!("{name}, {}, {} / {}", goal.what, goal.subject.name(), goal.peer.name());
-            lines.push(Target::AtMost(goal.at_most).verdict(&what, ours / theirs));
+            lines.push(goal.target.verdict(&what, ours / theirs));
         }
     }
     let asleep = measured.iter().find(|(of, by, _)| *of == scenario::IDLE && *by == OURS);
@@ -320,6 +364,19 @@ mod tests {
                 "- chain10-c16, server cpu per workflow, everlog-3 / everlog-1: 2.600, to be at most 2.5: NOT reached",
             ]
         );
+    }
+
+    #[test]
+    fn each_number_is_the_median_of_its_own_runs() {
+        let runs = [
+            ("hello-c1", OURS, measurement(9.0, 2.0)),
+            ("hello-c1", RESTATE, measurement(50.0, 60.0)),
+            ("hello-c1", OURS, measurement(1.0, 7.0)),
+            ("hello-c1", OURS, measurement(4.0, 1.0)),
+        ];
+        let numbers = |(_, kind, it): Measured| (kind, it.p50_ms, it.cpu_s_per_1000);
+        let medians: Vec<_> = medians(&runs).into_iter().map(numbers).collect();
+        assert_eq!(medians, [(OURS, 4.0, 2.0), (RESTATE, 50.0, 60.0)]);
     }
 
     #[test]

@@ -128,7 +128,8 @@ pub fn start_dev_server(
         addresses: server.api_addresses(),
         nodes: server.nodes,
         pids: server.pids,
-        load_arguments: Vec::new(),
+        // One worker for each node.
+        load_arguments: vec![format!("--workers={nodes}")],
         processes: vec![server.process],
     })
 }
