@@ -14,7 +14,7 @@ pub struct RaftMessage {
     pub group: u64,
     #[prost(
         oneof = "raft_message::Body",
-        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16"
+        tags = "3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21"
     )]
     pub body: ::core::option::Option<raft_message::Body>,
 }
@@ -55,7 +55,59 @@ pub mod raft_message {
         PreVote(super::PreVote),
         #[prost(bool, tag = "16")]
         PreVoteGranted(bool),
+        /// An internal RPC request that gets no reply.
+        #[prost(bytes, tag = "17")]
+        OneWay(::prost::bytes::Bytes),
+        #[prost(message, tag = "18")]
+        Call(super::ForwardedCall),
+        #[prost(message, tag = "19")]
+        CallReply(super::ForwardedReply),
+        /// A piece of a large response. Its call's reply follows, with the last piece.
+        #[prost(bytes, tag = "20")]
+        ResponseChunk(::prost::bytes::Bytes),
+        /// Cancels the call with this `call_id`. It gets no reply.
+        #[prost(uint64, tag = "21")]
+        CancelCall(u64),
     }
+}
+/// A call of the public API, which the sender has authenticated and admitted.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardedCall {
+    /// Unique among the calls on a link.
+    #[prost(uint64, tag = "1")]
+    pub call_id: u64,
+    /// The full method name, with its leading slash.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub headers: ::prost::alloc::vec::Vec<Header>,
+    #[prost(uint64, tag = "4")]
+    pub timeout_micros: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub request: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardedReply {
+    /// Empty if the call has failed.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub response: ::prost::bytes::Bytes,
+    /// The gRPC status. Zero is success.
+    #[prost(int32, tag = "2")]
+    pub code: i32,
+    #[prost(string, tag = "3")]
+    pub message: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub details: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "5")]
+    pub headers: ::prost::alloc::vec::Vec<Header>,
+}
+/// A field of gRPC metadata, as HTTP/2 would carry it.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Header {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub name: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
 }
 /// Announces that the sender is the leader of some groups, and requests a confirmation of that.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1654,6 +1706,28 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("everlog.cluster.v1.Peer", "Internal"));
             self.inner.unary(req, path, codec).await
         }
+        /// One call of the public API that cannot travel on the link: it is large, or needs a relay.
+        pub async fn forward(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ForwardedCall>,
+        ) -> std::result::Result<tonic::Response<super::ForwardedReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/everlog.cluster.v1.Peer/Forward",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("everlog.cluster.v1.Peer", "Forward"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Hashes of the writes of each group's recent entries, for the consistency check between replicas.
         pub async fn span_hashes(
             &mut self,
@@ -1745,6 +1819,11 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::InternalMessage>,
         ) -> std::result::Result<tonic::Response<super::InternalMessage>, tonic::Status>;
+        /// One call of the public API that cannot travel on the link: it is large, or needs a relay.
+        async fn forward(
+            &self,
+            request: tonic::Request<super::ForwardedCall>,
+        ) -> std::result::Result<tonic::Response<super::ForwardedReply>, tonic::Status>;
         /// Hashes of the writes of each group's recent entries, for the consistency check between replicas.
         async fn span_hashes(
             &self,
@@ -1950,6 +2029,49 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InternalSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/everlog.cluster.v1.Peer/Forward" => {
+                    #[allow(non_camel_case_types)]
+                    struct ForwardSvc<T: Peer>(pub Arc<T>);
+                    impl<T: Peer> tonic::server::UnaryService<super::ForwardedCall>
+                    for ForwardSvc<T> {
+                        type Response = super::ForwardedReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ForwardedCall>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Peer>::forward(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ForwardSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -47,7 +47,7 @@ pub use self::{
     load::Load,
     matching::{Matching, NexusTaskOutcome, Poll},
     metadata::{ClusterInfo, DEFAULT_NAMESPACE, Metadata, namespace_state},
-    shards::{HistoryRead, Order, Place, Shards},
+    shards::{HistoryRead, Order, Place, PollAttempt, Shards},
     usage::Usage,
     visibility::{EventLog, ListKind, ListPage, Visibility},
     waits::Waits,

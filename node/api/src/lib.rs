@@ -87,25 +87,14 @@ impl Frontend {
     /// Adds the gRPC services of the public port to `routes`.
     pub fn add_services(&self, routes: Routes) -> Routes {
         routes
-            .add_service(WorkflowApi::public(self.shared.clone()))
-            .add_service(OperatorApi::public(self.shared.clone()))
-            .add_service(EventApi::public(self.shared.clone()))
-            .add_service(InspectApi::public(self.shared.clone()))
-            .add_service(TestApi::public(self.shared.clone()))
+            .add_service(WorkflowApi::new(self.shared.clone()))
+            .add_service(OperatorApi::new(self.shared.clone()))
+            .add_service(EventApi::new(self.shared.clone()))
+            .add_service(InspectApi::new(self.shared.clone()))
+            .add_service(TestApi::new(self.shared.clone()))
     }
 
     pub fn system_endpoint(&self) -> SystemEndpoint {
         SystemEndpoint(Arc::downgrade(&self.shared))
-    }
-
-    /// Returns the services for calls that peers forward. They skip authorization, so clients must
-    /// not reach them.
-    pub fn forwarded_routes(&self) -> Routes {
-        let mut routes = Routes::builder();
-        routes
-            .add_service(WorkflowApi::forwarded(self.shared.clone()))
-            .add_service(InspectApi::forwarded(self.shared.clone()))
-            .add_service(OperatorApi::forwarded(self.shared.clone()));
-        routes.routes()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Workflow ids and task queue names are routed the same way: the key hashes to a slot, a shard
 //! owns the slot, and the shard's leader serves the call. Reaching a peer over a broken link is the
-//! transport's concern.
+//! transport's concern. Only a sticky queue is elsewhere: on the node that its worker polls.
 //!
 //! - A call is forwarded at most once. A node that receives a forwarded call and is not the leader
 //!   rejects it, with a hint about the leader.
@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
-    backend::{CallError, Place},
+    backend::{CallError, Place, Poll, PollAttempt},
     call::Call,
     delivery::Delivery,
     status,
@@ -68,7 +68,7 @@ pub async fn to_leader<F: Future<Output = Result<Bytes, RouteError>> + Send>(
     retry: Retry,
     here: impl Fn(ShardId) -> F + Sync,
 ) -> Result<Bytes, Status> {
-    route(call, slot(namespace_id, key), retry, &|shard| Box::pin(here(shard))).await
+    to_slot_leader(call, slot(namespace_id, key), retry, here).await
 }
 
 /// Like [`to_leader`], for an entity whose slot is not derived from its name.
@@ -78,17 +78,44 @@ pub async fn to_slot_leader<F: Future<Output = Result<Bytes, RouteError>> + Send
     retry: Retry,
     here: impl Fn(ShardId) -> F + Sync,
 ) -> Result<Bytes, Status> {
-    route(call, slot, retry, &|shard| Box::pin(here(shard))).await
+    route(call, Target::Leader(slot), retry, &|shard| Box::pin(here(shard))).await
+}
+
+/// Like [`to_leader`], for a poll, which is served by the node that has its queue.
+pub async fn to_queue<F: Future<Output = Result<Bytes, RouteError>> + Send>(
+    call: &Call,
+    poll: &Poll,
+    here: impl Fn() -> F + Sync,
+) -> Result<Bytes, Status> {
+    let target = if poll.sticky {
+        Target::StickyQueue(&poll.namespace_id, &poll.queue)
+    } else {
+        Target::Leader(slot(&poll.namespace_id, &poll.queue))
+    };
+    route(call, target, Retry::Safe, &|_| Box::pin(here())).await
+}
+
+/// The node that must serve a call.
+#[derive(Clone, Copy)]
+enum Target<'a> {
+    Leader(SlotId),
+    /// The host of the sticky queue with this name.
+    StickyQueue(&'a NamespaceId, &'a str),
 }
 
 /// The leader's part of a call. Its type is erased so that the retry loop is compiled once, not
 /// once per handler.
 type Here<'a> = dyn Fn(ShardId) -> BoxFuture<'a, Result<Bytes, RouteError>> + Sync + 'a;
 
-async fn route(call: &Call, slot: SlotId, retry: Retry, here: &Here<'_>) -> Result<Bytes, Status> {
+async fn route(
+    call: &Call,
+    target: Target<'_>,
+    retry: Retry,
+    here: &Here<'_>,
+) -> Result<Bytes, Status> {
     tokio::select! {
         biased;
-        response = retry_loop(call, slot, retry, here) => response,
+        response = retry_loop(call, target, retry, here) => response,
         () = call.shared.backend.node.partitioned() => {
             Err(Status::unavailable("this node is partitioned from the cluster, try another one"))
         }
@@ -97,13 +124,14 @@ async fn route(call: &Call, slot: SlotId, retry: Retry, here: &Here<'_>) -> Resu
 
 async fn retry_loop(
     call: &Call,
-    slot: SlotId,
+    target: Target<'_>,
     retry: Retry,
     here: &Here<'_>,
 ) -> Result<Bytes, Status> {
     let backend = &call.shared.backend;
     let mut failing_since = Instant::now();
     let mut backoff = BACKOFF_MIN;
+    let mut attempt = if call.forwarded { PollAttempt::Forwarded } else { PollAttempt::First };
 
     loop {
         let tried = Instant::now();
@@ -112,14 +140,20 @@ async fn retry_loop(
             slot.set(Delivery::begin(backend.matching.clone(), forwarded));
         }
 
-        let failure = match backend.shards.locate(slot) {
+        let place = match target {
+            Target::Leader(slot) => backend.shards.locate(slot),
+            Target::StickyQueue(namespace_id, name) => {
+                backend.shards.locate_sticky_queue(namespace_id, name, attempt).await
+            }
+        };
+        let failure = match place {
             Place::Here(shard) => match here(shard).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             },
             Place::There(node) if call.forwarded => return Err(not_leader(Some(node))),
             Place::Unknown if call.forwarded => return Err(not_leader(None)),
-            Place::There(node) => match forward(call, slot, retry, node).await {
+            Place::There(node) => match forward(call, target, retry, node).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             },
@@ -151,6 +185,7 @@ async fn retry_loop(
 
         sleep(backoff).await;
         backoff = (backoff * 2).min(BACKOFF_MAX);
+        attempt = PollAttempt::Retry;
     }
 }
 
@@ -158,7 +193,7 @@ async fn retry_loop(
 /// soon as another node becomes the leader.
 async fn forward(
     call: &Call,
-    slot: SlotId,
+    target: Target<'_>,
     retry: Retry,
     node: NodeId,
 ) -> Result<Bytes, RouteError> {
@@ -174,9 +209,10 @@ async fn forward(
     let mut response =
         backend.shards.forward(node, call.path, call.message.clone(), metadata, timeout);
     let response = loop {
+        let (Target::Leader(slot), Retry::Safe) = (target, retry) else { break response.await };
         tokio::select! {
             response = &mut response => break response,
-            () = sleep(LEADER_CHECK_INTERVAL), if retry == Retry::Safe => {
+            () = sleep(LEADER_CHECK_INTERVAL) => {
                 match backend.shards.locate(slot) {
                     Place::There(leader) if leader == node => {}
                     Place::Unknown => {}

@@ -64,9 +64,11 @@ use crate::{
     Frontend,
     admission::quota::Quotas,
     auth::signature::Signer,
+    backend::PollAttempt,
     backend::*,
     checks::dynamic_config::DynamicConfig,
     grpc::service::WorkflowApi,
+    grpc::service::invoke_forwarded,
     proto::WORKFLOW_SERVICE,
     shared::{NoObserver, Shared},
 };
@@ -291,11 +293,17 @@ impl Server {
             .body(Body::new(Full::new(framed.freeze())))
             .expect("the request is well formed");
         let shared = self.shared.clone();
-        let mut service =
-            if self.node { WorkflowApi::forwarded(shared) } else { WorkflowApi::public(shared) };
-        let response = match service.call(request).await {
-            Ok(response) => response,
-            Err(never) => match never {},
+        let response = if self.node {
+            let (head, _) = request.into_parts();
+            let timeout = crate::call::timeout(&head.headers).expect("the timeout is well formed");
+            let path = head.uri.path();
+            match invoke_forwarded(shared, path, &head.headers, message, timeout).await {
+                Ok(response) => return Ok(response),
+                Err(status) => status.into_http(),
+            }
+        } else {
+            let Ok(response) = WorkflowApi::new(shared).call(request).await;
+            response
         };
         let headers = response.headers().clone();
         if let Some(status) = Status::from_header_map(&headers)
@@ -344,6 +352,10 @@ impl Shards for Fake {
     fn locate(&self, _slot: SlotId) -> Place {
         let mut places = self.places.lock().unwrap();
         if places.len() > 1 { places.pop_front().unwrap() } else { places[0] }
+    }
+
+    async fn locate_sticky_queue(&self, id: &NamespaceId, name: &str, _: PollAttempt) -> Place {
+        self.locate(everlog_types::key::slot(id, name))
     }
 
     async fn forward(

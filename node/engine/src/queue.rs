@@ -191,6 +191,8 @@ pub enum Rejection {
     NoPoller,
     /// A Nexus request reached its deadline without a poller.
     Expired,
+    /// A sticky queue has left this node. Its shard must offer the task again.
+    Moved,
 }
 
 /// One versioned queue. Invariant after every call: no task waits, no poll waits, or a rate limit
@@ -385,10 +387,14 @@ impl Queue {
         moved
     }
 
-    /// Returns all polls empty and drops all tasks.
+    /// Returns all polls empty and drops all tasks. Those of a sticky queue are rejected, because
+    /// their shards do not notice every move of such a queue.
     pub(crate) fn close(&mut self, out: &mut VecDeque<Output>) {
         while let Some((_, poller)) = self.waiting.pop() {
             out.push_back(Output::PollerTimedOut { queue: self.key.clone(), poller });
+        }
+        if self.key.kind == QueueKind::Sticky {
+            self.reject_all(Rejection::Moved, out);
         }
         self.backlog = Backlog::default();
     }

@@ -22,12 +22,11 @@ use bytes::Bytes;
 use everlog_common::{clock::Clock, metrics::Metrics, status::not_applied};
 use everlog_proto::cluster::{self as proto, raft_message::Body};
 use everlog_types::id::{NodeId, ShardId};
-use futures::future::BoxFuture;
 use tokio::{
     runtime::Handle,
     sync::{Notify, watch},
 };
-use tonic::{Code, Request, Response, Status, metadata::MetadataMap};
+use tonic::{Code, Request, Status};
 
 use crate::data_dir::DataDir;
 use connection::Connection;
@@ -35,6 +34,7 @@ use fencing::Fencing;
 
 mod connection;
 mod fencing;
+mod forward;
 mod latency;
 mod link;
 mod route;
@@ -44,6 +44,7 @@ pub use connection::{
     CONNECTION_WINDOW_BYTES, Dialer, HEADERS_BYTES_MAX, HEARTBEAT_PREFIX, STREAM_WINDOW_BYTES,
     endpoint, take_heartbeat_prefix,
 };
+pub use forward::ForwardHandler;
 pub(crate) use latency::BATCH_DELAY;
 pub use link::{Disconnect, Link, LinkError, Priority};
 pub use server::{Inbox, PeerService, routes};
@@ -51,17 +52,14 @@ pub use server::{Inbox, PeerService, routes};
 pub use everlog_common::message_sizes::PEER_MESSAGE_BYTES_MAX as MESSAGE_BYTES_MAX;
 
 /// The metadata key for the target's cluster id.
-pub const CLUSTER_ID: &str = "everlog-cluster-id";
+const CLUSTER_ID: &str = "everlog-cluster-id";
 /// The metadata key for the target's node id.
-pub const TARGET: &str = "everlog-target";
+const TARGET: &str = "everlog-target";
 /// The metadata key for the caller's node id.
-pub const FROM: &str = "everlog-from";
+const FROM: &str = "everlog-from";
 /// The metadata keys for the caller's release, and for the cluster's feature level.
 const VERSION: &str = "everlog-version";
 const LEVEL: &str = "everlog-feature-level";
-/// The metadata key that marks a forwarded public call, which is never forwarded again. The API
-/// port strips it, so a client cannot forge it.
-pub const FORWARDED: &str = "everlog-forwarded";
 
 /// The default timeout of an internal request.
 pub const INTERNAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -74,32 +72,6 @@ const TIME_TIMEOUT: Duration = Duration::from_millis(500);
 #[tonic::async_trait]
 pub trait InternalHandler: Send + Sync + 'static {
     async fn handle(&self, from: NodeId, request: Bytes) -> Result<Bytes, Status>;
-}
-
-/// The handler of public calls that other nodes forwarded. It receives the raw request, marked with
-/// [`FORWARDED`].
-pub trait ForwardHandler: Send + Sync + 'static {
-    fn handle(
-        &self,
-        request: http::Request<tonic::body::Body>,
-    ) -> BoxFuture<'static, http::Response<tonic::body::Body>>;
-}
-
-/// Dispatches to the services of the public API.
-impl ForwardHandler for tonic::service::Routes {
-    fn handle(
-        &self,
-        request: http::Request<tonic::body::Body>,
-    ) -> BoxFuture<'static, http::Response<tonic::body::Body>> {
-        use tower::Service as _;
-        let mut routes = self.clone();
-        Box::pin(async move {
-            match routes.call(request).await {
-                Ok(response) => response,
-                Err(never) => match never {},
-            }
-        })
-    }
 }
 
 /// The identity of this node and process. The cluster id is set once, at bootstrap at the latest.
@@ -466,6 +438,13 @@ impl Peers {
         }
     }
 
+    /// Sends an internal request that gets no reply, and is lost if the connection breaks. Returns
+    /// false, without sending it, if the link is down or congested.
+    pub fn internal_one_way(&self, node: NodeId, request: Bytes) -> bool {
+        self.peer(node)
+            .is_ok_and(|peer| peer.link.accepts_internal() && peer.link.send(Body::OneWay(request)))
+    }
+
     pub async fn internal_within(
         &self,
         node: NodeId,
@@ -530,43 +509,6 @@ impl Peers {
         connection::address(&mut request, &self.inner.identity, node)?;
         let answer = connection::within(INTERNAL_TIMEOUT, client.span_hashes(request)).await?;
         Ok(answer.into_inner())
-    }
-
-    /// Forwards a call of the public API to another node. `path` is the full method name with its
-    /// leading slash. Status details and metadata are returned unchanged.
-    pub async fn forward(
-        &self,
-        node: NodeId,
-        path: &str,
-        request: Bytes,
-        metadata: MetadataMap,
-        timeout: Duration,
-    ) -> Result<Response<Bytes>, Status> {
-        let path = http::uri::PathAndQuery::try_from(path)
-            .map_err(|_| Status::internal(format!("`{path}` is not a method")))?;
-        let mut addressed = Request::from_parts(metadata, http::Extensions::default(), ());
-        connection::address(&mut addressed, &self.inner.identity, node)?;
-        addressed
-            .metadata_mut()
-            .insert(FORWARDED, connection::number(self.inner.identity.node_id.get()));
-        addressed.set_timeout(timeout);
-
-        let answer = self.call_routed(node, addressed.metadata(), |channel, metadata| {
-            let request =
-                Request::from_parts(metadata, http::Extensions::default(), request.clone());
-            let path = path.clone();
-            async move {
-                let mut client = tonic::client::Grpc::new(channel)
-                    .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                    .max_encoding_message_size(MESSAGE_BYTES_MAX);
-                client
-                    .ready()
-                    .await
-                    .map_err(|error| not_applied(format!("node {node}: {error}")))?;
-                client.unary(request, path, everlog_proto::Raw).await
-            }
-        });
-        connection::within(timeout, answer).await
     }
 
     /// Requests a node's status. Fails if another node answers at its address.

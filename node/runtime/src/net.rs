@@ -2,6 +2,7 @@
 
 pub mod calls;
 pub mod connections;
+mod cork;
 pub(crate) mod grpc;
 pub(crate) mod guard;
 pub mod open_files;

@@ -8,7 +8,7 @@ use everlog_common::{clock::Clock, config::Config, metrics::Metrics};
 use everlog_raft::{
     data_dir::DataDir,
     groups::{self, Bootstrap, Groups},
-    transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Source},
+    transport::{self, Dialer, ForwardHandler, Handlers, Identity, InternalHandler, Peers, Source},
 };
 use everlog_raft_store::{Batch, KeyRange, Machine, Options, Payload, Store};
 use everlog_types::id::{NodeId, ShardId};
@@ -52,6 +52,19 @@ impl Machine for Idle {
 #[tonic::async_trait]
 impl InternalHandler for Idle {
     async fn handle(&self, _from: NodeId, request: Bytes) -> Result<Bytes, Status> {
+        Ok(request)
+    }
+}
+
+#[tonic::async_trait]
+impl ForwardHandler for Idle {
+    async fn handle(
+        &self,
+        _path: &str,
+        _headers: &tonic::codegen::http::HeaderMap,
+        request: Bytes,
+        _timeout: Duration,
+    ) -> Result<Bytes, Status> {
         Ok(request)
     }
 }
@@ -160,9 +173,8 @@ fn peer_request(bencher: Bencher) {
     let runtime = one_thread();
     let _context = runtime.enter();
     let [caller, callee] = [1, 2].map(|id| runtime.block_on(Node::start(id)));
-    let _installed = callee
-        .peers
-        .install(Handlers { internal: Arc::new(Idle), forward: Arc::new(Routes::default()) });
+    let _installed =
+        callee.peers.install(Handlers { internal: Arc::new(Idle), forward: Arc::new(Idle) });
     let addresses = [caller.listen(), callee.listen()];
     callee.peers.learn(NodeId::new(1), &addresses[0], Source::Configuration).expect("a peer");
     caller.peers.learn(NodeId::new(2), &addresses[1], Source::Configuration).expect("a peer");

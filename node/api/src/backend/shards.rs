@@ -11,7 +11,7 @@ use everlog_engine::{
     },
 };
 use everlog_types::{
-    id::{NodeId, ShardId, SlotId},
+    id::{NamespaceId, NodeId, ShardId, SlotId},
     key::RunKey,
 };
 use serde::{Deserialize, Serialize};
@@ -25,6 +25,15 @@ use super::CallError;
 pub trait Shards: Send + Sync {
     /// Returns the current leader of the shard that owns `slot`. Does not wait for an election.
     fn locate(&self, slot: SlotId) -> Place;
+
+    /// Returns the node that hosts a sticky queue, for a poll. That usually makes this node the
+    /// host.
+    async fn locate_sticky_queue(
+        &self,
+        namespace_id: &NamespaceId,
+        name: &str,
+        attempt: PollAttempt,
+    ) -> Place;
 
     /// Forwards an encoded API call to another node and returns the encoded response.
     ///
@@ -72,6 +81,17 @@ pub enum Place {
     There(NodeId),
     /// No leader is known.
     Unknown,
+}
+
+/// The way by which a poll has come to look for its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PollAttempt {
+    /// A worker has called this node.
+    First,
+    /// The same, and an earlier attempt has failed. The host may be dead, or about to stop.
+    Retry,
+    /// Another node takes this one for the queue's host.
+    Forwarded,
 }
 
 /// A range of history rows to read.

@@ -3,7 +3,7 @@
 //! It looks up the method, authenticates the caller, reads the message, runs admission and the
 //! handler, and writes the response. Malformed messages, unknown methods, expired deadlines and
 //! handler panics are all turned into a status here; none of them stops the node. The HTTP API and
-//! the system endpoint enter through `invoke`.
+//! the system endpoint enter through `invoke`, and forwarded calls through `invoke_forwarded`.
 
 mod foreign_token;
 mod methods;
@@ -20,10 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use everlog_common::{
-    message_sizes::{
-        LARGE_REQUEST_BYTES_MAX, OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX,
-        REQUEST_GROWTH_BYTES_MAX,
-    },
+    message_sizes::{OPEN_REQUEST_BYTES_MAX, REQUEST_BYTES_MAX},
     remote::Remote,
     tenant::{INCLUDED_BYTES, Tenant},
     traces,
@@ -82,17 +79,9 @@ impl Method {
     }
 }
 
-/// The sender of a call: a client, or a peer that forwards a client's call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Origin {
-    Client,
-    Node,
-}
-
 #[derive(Clone)]
 struct Api {
     shared: Arc<Shared>,
-    origin: Origin,
 }
 
 impl Api {
@@ -115,10 +104,8 @@ impl Api {
             return pages.map_or_else(|status| wire::rejection(&status), wire::stream);
         }
 
-        // Only the node that the client called records metrics.
-        let shared = self.shared.clone();
-        let observer = if self.origin == Origin::Client { &*shared.observer } else { &NoObserver };
-        let observed = Observed::new(observer, method);
+        let observer = self.shared.observer.clone();
+        let observed = Observed::new(&*observer, method);
         let mut response = match observe(&observed, self.run(&observed, request, encoding)).await {
             Ok(message) => wire::response(&message, encoding).await,
             Err(status) => return wire::rejection(&status),
@@ -165,24 +152,15 @@ impl Api {
         let deadline = timeout.map(|timeout| arrived + timeout);
 
         // Authenticate before reading the body. The namespace is not known yet.
-        let remote = match self.origin {
-            Origin::Client => Some(Remote::of(&head.extensions)),
-            Origin::Node => None,
-        };
-        let caller = match &remote {
-            Some(remote) => {
-                self.shared
-                    .authenticate(method.operation, method.requirement, &head.headers, remote)
-                    .await?
-            }
-            None => Caller::forwarded(&head.headers),
-        };
-        let tenant = self.shared.tenant(&caller, remote.as_ref(), "")?;
+        let remote = Remote::of(&head.extensions);
+        let caller =
+            self.shared.authenticate(method.operation, method.requirement, &head.headers, &remote);
+        let caller = caller.await?;
+        let tenant = self.shared.tenant(&caller, Some(&remote), "")?;
 
-        let bytes_max = match self.origin {
-            Origin::Client if tenant == Tenant::Unauthenticated => OPEN_REQUEST_BYTES_MAX,
-            Origin::Client => self.shared.dynamic.request_bytes_max(),
-            Origin::Node => LARGE_REQUEST_BYTES_MAX + REQUEST_GROWTH_BYTES_MAX,
+        let bytes_max = match tenant {
+            Tenant::Unauthenticated => OPEN_REQUEST_BYTES_MAX,
+            _ => self.shared.dynamic.request_bytes_max(),
         };
         let read_until = arrived
             + (timeout.unwrap_or(MESSAGE_WAIT_MAX) + LATE_MESSAGE_WAIT).min(MESSAGE_WAIT_MAX);
@@ -195,7 +173,7 @@ impl Api {
         }
 
         // It was read with the limit of the namespace that allows most.
-        if self.origin == Origin::Client && message.len() > REQUEST_BYTES_MAX {
+        if message.len() > REQUEST_BYTES_MAX {
             nesting::check(method.path, &message)?;
             let (namespace, _) = decoded_size::of_request(method.path, &message);
             wire::check_length(
@@ -206,7 +184,8 @@ impl Api {
 
         // From here on, the message is charged to its namespace.
         drop(permit);
-        dispatch(self.shared, observed, caller, &head.headers, message, deadline, remote).await
+        dispatch(self.shared, observed, caller, &head.headers, message, deadline, Some(remote))
+            .await
     }
 }
 
@@ -246,6 +225,30 @@ pub async fn invoke(
     let mut response = Response::new(observe(observed, call).await?);
     if let Some(delivery) = observed.delivery_slot.as_ref().and_then(DeliverySlot::get) {
         response.extensions_mut().insert(delivery);
+    }
+    Ok(response)
+}
+
+/// Invokes a method for the peer that a client has called. That node has authorized the call and
+/// records its metrics, so clients must not reach this.
+pub async fn invoke_forwarded(
+    shared: Arc<Shared>,
+    path: &str,
+    headers: &HeaderMap,
+    message: Bytes,
+    timeout: Option<Duration>,
+) -> CallResult {
+    let method = methods::find(path).ok_or_else(|| unknown_method(path))?;
+    let observed = &Observed::new(&NoObserver, method);
+    let caller = Caller::forwarded(headers);
+    let deadline = timeout.map(|timeout| Instant::now() + timeout);
+
+    let call = dispatch(shared, observed, caller, headers, message, deadline, None);
+    let response = observe(observed, call).await.map_err(|status| wire::fitted(&status))?;
+
+    // If the response is lost from here on, the peer abandons the delivery.
+    if let Some(delivery_slot) = &observed.delivery_slot {
+        delivery_slot.send();
     }
     Ok(response)
 }
@@ -416,14 +419,8 @@ macro_rules! named_service {
         pub struct $service(Api);
 
         impl $service {
-            /// Creates the service for clients.
-            pub fn public(shared: Arc<Shared>) -> $service {
-                $service(Api { shared, origin: Origin::Client })
-            }
-
-            /// Creates the service for calls that peers forward.
-            pub fn forwarded(shared: Arc<Shared>) -> $service {
-                $service(Api { shared, origin: Origin::Node })
+            pub fn new(shared: Arc<Shared>) -> $service {
+                $service(Api { shared })
             }
         }
 
@@ -469,7 +466,7 @@ mod tests {
             .header("content-type", "application/grpc")
             .header("grpc-timeout", "5m")
             .body(Body::new(axum::body::Body::from_stream(message)));
-        let api = Api { shared: Fake::default().serve().shared, origin: Origin::Client };
+        let api = Api { shared: Fake::default().serve().shared };
         let status = Status::from_header_map(api.serve(request.unwrap()).await.headers()).unwrap();
         assert_eq!((status.code(), began.elapsed()), (Code::DeadlineExceeded, delay));
     }

@@ -207,18 +207,26 @@ pub fn stream(messages: BoxStream<'static, Result<Bytes, Status>>) -> Response<B
 }
 
 /// Builds the response of a failed call.
+pub fn rejection(status: &Status) -> Response<Body> {
+    fitted(status).into_http()
+}
+
+/// Truncates the text and the details of an error, which are sent as headers, to what clients accept.
 ///
-/// The error's text and details are sent as headers, and are truncated to what clients accept.
 /// Oversized headers, which Temporal can send, would make the client lose this error and every
 /// other call on the connection.
-pub fn rejection(status: &Status) -> Response<Body> {
-    let mut response = status.clone().into_http();
+pub(super) fn fitted(status: &Status) -> Status {
+    let fits = |status: &Status| {
+        header_bytes(status.clone().into_http::<()>().headers()) <= HEADERS_BYTES_MAX
+    };
+
+    let mut fitted = status.clone();
     let mut kept = HEADERS_BYTES_MAX;
-    while header_bytes(response.headers()) > HEADERS_BYTES_MAX && kept > 0 {
+    while !fits(&fitted) && kept > 0 {
         kept /= 2;
-        response = status::shortened(status, kept, kept).into_http();
+        fitted = status::shortened(status, kept, kept);
     }
-    response
+    fitted
 }
 
 fn header_bytes(headers: &HeaderMap) -> usize {

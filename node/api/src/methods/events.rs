@@ -154,7 +154,11 @@ pub(crate) async fn workflow_task(
     let mut next = span.from;
     if span.from <= span.to {
         let read = HistoryRead { is_urgent: !is_replay, ..first_page(span.from, span.to) };
-        page = read_page(shared, &span.run, read).await?;
+        page = if span.rows.is_empty() {
+            read_page(shared, &span.run, read).await?
+        } else {
+            page_of(&span.run, &span.rows, span.from..=span.to, read.order)?
+        };
         let Some((_, last)) = page.span else {
             return Err(Status::data_loss("no events in workflow history").into());
         };

@@ -26,7 +26,7 @@ use crate::{
     call::{CallResult, LONG_POLL_MARGIN, Scope, encode},
     checks::validate,
     methods::events,
-    route::{Retry, RouteError, to_leader},
+    route::{RouteError, to_queue},
 };
 
 /// The minimum poll timeout. With a shorter one, the poll would return before a task could arrive.
@@ -79,7 +79,7 @@ pub(crate) async fn workflow_task(
 
     let scope = &scope;
     let poll = &poll;
-    to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
+    to_queue(&scope.call, poll, || async move {
         let task =
             scope.call.shared.backend.matching.poll_workflow_task(attempt(scope, poll)).await?;
         let Some(task) = task else {
@@ -132,7 +132,7 @@ pub(crate) async fn activity_task(
 
     let scope = &scope;
     let poll = &poll;
-    to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
+    to_queue(&scope.call, poll, || async move {
         let task =
             scope.call.shared.backend.matching.poll_activity_task(attempt(scope, poll)).await?;
         let Some(mut task) = task else {
@@ -201,7 +201,7 @@ pub(crate) async fn nexus_task(
 
     let scope = &scope;
     let poll = &poll;
-    to_leader(&scope.call, scope.namespace_id(), &poll.queue, Retry::Safe, |_| async move {
+    to_queue(&scope.call, poll, || async move {
         let task = scope.call.shared.backend.matching.poll_nexus_task(attempt(scope, poll)).await?;
         let Some(mut task) = task else {
             return Ok(encode(&PollNexusTaskQueueResponse::default()));
@@ -248,8 +248,8 @@ fn poll(
     identity: &str,
     worker_instance_key: &str,
 ) -> Poll {
-    let sticky = queue.kind == TaskQueueKind::Sticky as i32;
-    let normal_name = if sticky { &queue.normal_name } else { &queue.name };
+    let is_sticky = queue.kind == TaskQueueKind::Sticky as i32;
+    let normal_name = if is_sticky { &queue.normal_name } else { &queue.name };
     let api = scope.call.shared.dynamic.of_queue(&scope.namespace.name, normal_name, kind);
     let wait = if scope.call.forwarded { api.poll_timeout } else { shortened(api.poll_timeout) };
     let timeout_max = wait + LONG_POLL_MARGIN;
@@ -261,7 +261,7 @@ fn poll(
         namespace_id: scope.namespace.id.clone(),
         namespace: scope.namespace.name.clone(),
         queue: queue.name.clone(),
-        sticky,
+        sticky: is_sticky && kind == TaskQueueType::Workflow,
         normal_queue: queue.normal_name.clone(),
         identity: identity.to_owned(),
         worker_instance_key: worker_instance_key.to_owned(),

@@ -37,7 +37,13 @@ fn task(from: i64, to: i64) -> WorkflowTaskReply {
             task_token: b"token".to_vec(),
             ..Default::default()
         },
-        history: HistorySpan { run, from, to, suffix: vec![event(to + 1), event(to + 2)] },
+        history: HistorySpan {
+            run,
+            from,
+            to,
+            rows: Vec::new(),
+            suffix: vec![event(to + 1), event(to + 2)],
+        },
     }
 }
 

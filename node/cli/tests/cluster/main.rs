@@ -10,6 +10,7 @@ mod kill;
 mod next_release;
 mod rounds;
 mod rounds_of_updates;
+mod sticky;
 mod why;
 
 // These need an optimized server, so only `cargo x cluster` compiles them.

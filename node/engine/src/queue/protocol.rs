@@ -19,10 +19,10 @@ use crate::{
     },
 };
 
-impl Task {
-    /// Converts a shard's offer into a task and the key of its unversioned queue.
-    pub fn offered(shard: ShardId, offer: Offer) -> (QueueKey, Task) {
-        let kind = match &offer.task {
+impl QueueKind {
+    /// The kind of the queue that a task is offered to.
+    pub fn of(task: &OfferedTask) -> QueueKind {
+        match task {
             OfferedTask::Workflow { sticky: true, .. }
             | OfferedTask::Query { sticky: true, .. } => QueueKind::Sticky,
             OfferedTask::Workflow { .. } | OfferedTask::Query { .. } => QueueKind::Workflow,
@@ -30,8 +30,14 @@ impl Task {
                 QueueKind::Activity
             }
             OfferedTask::Nexus { .. } => QueueKind::Nexus,
-        };
+        }
+    }
+}
 
+impl Task {
+    /// Converts a shard's offer into a task and the key of its unversioned queue.
+    pub fn offered(shard: ShardId, offer: Offer) -> (QueueKey, Task) {
+        let kind = QueueKind::of(&offer.task);
         let key = QueueKey::unversioned(&offer.run.workflow.namespace_id, &offer.queue, kind);
         let task = Task {
             key: TaskKey { run: offer.run, task: offer.task },

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use everlog_proto::api::{
     activity::v1::ActivityOptions,
     enums::v1::{UpdateWorkflowExecutionLifecycleStage as Stage, WorkflowExecutionStatus},
@@ -137,6 +138,8 @@ pub struct HistorySpan {
     pub run: RunKey,
     pub from: i64,
     pub to: i64,
+    /// The rows with all the stored events, if they have been read already. Otherwise empty.
+    pub rows: Vec<Bytes>,
     pub suffix: Vec<HistoryEvent>,
 }
 

@@ -116,6 +116,11 @@ async fn answer(from: NodeId, group: &Group, body: Body) -> Result<Body, Rejecti
         | Body::TransferReply(_)
         | Body::Rejected(_)
         | Body::Internal(_)
+        | Body::OneWay(_)
+        | Body::Call(_)
+        | Body::CallReply(_)
+        | Body::ResponseChunk(_)
+        | Body::CancelCall(_)
         | Body::PreVoteGranted(_)
         | Body::HeartbeatReply(_)
         | Body::Probe(_) => Err(Rejection::NotARequest { from }),

@@ -2,7 +2,8 @@
 //!
 //! Entries have their own stream, so votes and their replies never queue behind large entries:
 //! HTTP/2 interleaves the streams of a connection. The third stream carries the short internal
-//! requests that every task needs, for which a gRPC call each would cost more than the work.
+//! requests that every task needs and the [forwarded calls](super::forward), for which a gRPC call
+//! each would cost more than the work.
 //!
 //! The fourth carries the heartbeats. It has a connection of its own, which both nodes serve on
 //! their heartbeat threads, so that it shares neither a buffer nor a thread with any payload.
@@ -18,12 +19,13 @@
 //! followers from electing a working one. The control stream detects this for the three streams of
 //! its connection.
 
-use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::{HashMap, hash_map::Entry};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use everlog_proto::cluster::{LinkFrame, NodeReport, RaftMessage, raft_message::Body};
+use everlog_proto::prost::Message as _;
 use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
 use prometheus_client::metrics::{counter::Counter, family::Family};
@@ -95,6 +97,7 @@ pub enum Disconnect {
     ClosedByPeer,
     #[error("the stream was closed")]
     Closed,
+    /// The only reason that leaves open whether the node has received a request.
     #[error("the connection was lost")]
     Lost,
     #[error("the node is not responding")]
@@ -128,6 +131,7 @@ pub struct Link {
     entries: StreamHandle,
     internal: StreamHandle,
     latency: Arc<Latency>,
+    next_call_id: Arc<AtomicU64>,
 }
 
 /// The measurements that the handles and the tasks of a link share.
@@ -174,7 +178,59 @@ impl LinkState {
 struct Outgoing {
     group: ShardId,
     body: Body,
+    /// `None` if the message gets no reply.
+    answer: Option<oneshot::Sender<Result<Body, LinkError>>>,
+}
+
+/// The requests of a session that have been sent, and not answered.
+#[derive(Default)]
+struct InFlight {
+    /// By message id.
+    requests: HashMap<u64, Unanswered>,
+    next_id: u64,
+    /// The number of requests that the last sweep has left.
+    swept_len: usize,
+}
+
+struct Unanswered {
     answer: oneshot::Sender<Result<Body, LinkError>>,
+    /// The chunks of a large response that have arrived.
+    chunks: Vec<u8>,
+}
+
+impl InFlight {
+    fn next_id(&mut self) -> u64 {
+        self.next_id += 1;
+        self.next_id - 1
+    }
+
+    fn insert(&mut self, id: u64, answer: oneshot::Sender<Result<Body, LinkError>>) {
+        // Long polls stay for a minute, so their number alone must not cause a sweep.
+        if self.requests.len() > SWEEP_ABOVE.max(2 * self.swept_len) {
+            self.requests.retain(|_, request| !request.answer.is_closed());
+            self.swept_len = self.requests.len();
+        }
+
+        let replaced = self.requests.insert(id, Unanswered { answer, chunks: Vec::new() });
+        debug_assert!(replaced.is_none(), "the ids of a session are unique");
+    }
+
+    /// Passes a reply to its caller, unless the request has been cancelled.
+    fn receive(&mut self, id: u64, mut body: Body) {
+        let Entry::Occupied(mut request) = self.requests.entry(id) else { return };
+        if let Body::ResponseChunk(chunk) = &body {
+            return request.get_mut().chunks.extend_from_slice(chunk);
+        }
+
+        let Unanswered { answer, mut chunks } = request.remove();
+        if let Body::CallReply(reply) = &mut body
+            && !chunks.is_empty()
+        {
+            chunks.extend_from_slice(&reply.response);
+            reply.response = chunks.into();
+        }
+        let _ = answer.send(Ok(body));
+    }
 }
 
 impl Link {
@@ -214,7 +270,7 @@ impl Link {
         let entries = stream(Priority::Entries, Some(&control));
         let internal = stream(Priority::Internal, Some(&control));
         let heartbeats = stream(Priority::Heartbeat, None);
-        Self { heartbeats, control, entries, internal, latency }
+        Self { heartbeats, control, entries, internal, latency, next_call_id: Arc::default() }
     }
 
     /// Returns the time to add to a timeout that was chosen for a local network. It grows with the
@@ -264,7 +320,7 @@ impl Link {
         let node = stream.node;
         let timeout = timeout + self.grace();
         let (answer, answered) = oneshot::channel();
-        let queued = stream.outgoing.try_send(Outgoing { group, body, answer });
+        let queued = stream.outgoing.try_send(Outgoing { group, body, answer: Some(answer) });
 
         async move {
             match queued {
@@ -282,6 +338,17 @@ impl Link {
                 Err(_) => Err(LinkError::Timeout { node, after: timeout }),
             }
         }
+    }
+
+    /// Queues a message that gets no reply, in order with the internal requests. Returns false if
+    /// the queue is full.
+    pub(super) fn send(&self, body: Body) -> bool {
+        let message = Outgoing { group: ShardId::new(0), body, answer: None };
+        self.internal.outgoing.try_send(message).is_ok()
+    }
+
+    pub(super) fn next_call_id(&self) -> u64 {
+        self.next_call_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Whether the task of a stream has exited. While a handle exists, only a panic causes that.
@@ -501,8 +568,7 @@ impl Task {
         frames: mpsc::Sender<LinkFrame>,
         mut answers: Streaming<LinkFrame>,
     ) -> End {
-        let mut waiting: HashMap<u64, oneshot::Sender<Result<Body, LinkError>>> = HashMap::new();
-        let mut next_id = 0_u64;
+        let mut in_flight = InFlight::default();
         // Reserve capacity for a frame before taking requests, so that replies are read meanwhile.
         // Otherwise two nodes that each wait for the other to read would deadlock.
         let mut reserved = None;
@@ -534,9 +600,8 @@ impl Task {
                             if let Some(elapsed) = stopwatch.stop(id) {
                                 self.samples().record(elapsed);
                             }
-                            // The request may have been cancelled.
-                            if let (Some(answer), Some(body)) = (waiting.remove(&id), body) {
-                                let _ = answer.send(Ok(body));
+                            if let Some(body) = body {
+                                in_flight.receive(id, body);
                             }
                         }
                     }
@@ -550,7 +615,7 @@ impl Task {
                 () = &mut batching, if is_batching => is_batching = false,
                 request = self.requests.recv(), if reserved.is_some() && !is_batching => {
                     let Some(first) = request else { return End::Unused };
-                    let frame = self.next_frame(first, &mut next_id, &mut waiting);
+                    let frame = self.next_frame(first, &mut in_flight);
                     let mut bodies = frame.messages.iter().filter_map(|message| message.body.as_ref());
                     if self.control.is_none() && bodies.any(needs_no_disk) {
                         silent_since.get_or_insert_with(Instant::now);
@@ -588,17 +653,12 @@ impl Task {
                     let may_probe = self.control.is_none() && silent_since.is_none();
                     if may_probe && last_received.elapsed() > PROBE_AFTER && let Some(reserved) = reserved.take() {
                         let body = Some(Body::Probe(NodeReport::default()));
-                        let probe = RaftMessage { id: next_id, group: 0, body };
-                        stopwatch.start(next_id);
-                        next_id += 1;
+                        let probe = RaftMessage { id: in_flight.next_id(), group: 0, body };
+                        stopwatch.start(probe.id);
                         reserved.send(LinkFrame { messages: vec![probe] });
                         silent_since = Some(Instant::now());
                     }
                 }
-            }
-
-            if waiting.len() > SWEEP_ABOVE {
-                waiting.retain(|_, answer| !answer.is_closed());
             }
         }
     }
@@ -616,23 +676,20 @@ impl Task {
     }
 
     /// Batches the queued requests into a frame.
-    fn next_frame(
-        &mut self,
-        first: Outgoing,
-        next_id: &mut u64,
-        waiting: &mut HashMap<u64, oneshot::Sender<Result<Body, LinkError>>>,
-    ) -> LinkFrame {
+    fn next_frame(&mut self, first: Outgoing, in_flight: &mut InFlight) -> LinkFrame {
         let mut messages = Vec::new();
         let mut bytes = 0;
         let mut next = Some(first);
         while let Some(Outgoing { group, body, answer }) = next.take() {
-            if !answer.is_closed() {
+            if !answer.as_ref().is_some_and(oneshot::Sender::is_closed) {
                 bytes += size(&body);
                 self.sent.get_or_create(&KindLabel { kind: kind(&body) }).inc();
-                let replaced = waiting.insert(*next_id, answer);
-                debug_assert!(replaced.is_none(), "the ids of a session are unique");
-                messages.push(RaftMessage { id: *next_id, group: group.group(), body: Some(body) });
-                *next_id += 1;
+
+                let id = in_flight.next_id();
+                if let Some(answer) = answer {
+                    in_flight.insert(id, answer);
+                }
+                messages.push(RaftMessage { id, group: group.group(), body: Some(body) });
             }
             if messages.len() < FRAME_MESSAGES_MAX && bytes < FRAME_BYTES_FULL {
                 next = self.requests.try_recv().ok();
@@ -706,7 +763,9 @@ async fn changed(control: &mut Option<watch::Receiver<LinkState>>) {
 }
 
 fn reject(request: Outgoing, node: NodeId, why: &Disconnect) {
-    let _ = request.answer.send(Err(LinkError::Down { node, why: why.clone() }));
+    if let Some(answer) = request.answer {
+        let _ = answer.send(Err(LinkError::Down { node, why: why.clone() }));
+    }
 }
 
 /// Returns the approximate size of a message in bytes: that of its payloads, since the rest is
@@ -715,7 +774,8 @@ pub(super) fn size(body: &Body) -> usize {
     use everlog_proto::cluster::entry::Payload;
     let append = match body {
         Body::Append(append) => append,
-        Body::Internal(bytes) => return bytes.len(),
+        Body::Internal(bytes) | Body::OneWay(bytes) => return bytes.len(),
+        Body::Call(call) => return call.encoded_len(),
         _ => return 0,
     };
     let payload_bytes = |payload: &Option<Payload>| match payload {
@@ -741,7 +801,12 @@ fn kind(body: &Body) -> &'static str {
         Body::Probe(_) => "probe",
         Body::Notice(_) => "notice",
         Body::Internal(_) => "internal",
+        Body::OneWay(_) => "one_way",
+        Body::Call(_) => "call",
+        Body::CancelCall(_) => "cancel_call",
         Body::AppendReply(_)
+        | Body::CallReply(_)
+        | Body::ResponseChunk(_)
         | Body::HeartbeatReply(_)
         | Body::VoteReply(_)
         | Body::PreVoteGranted(_)

@@ -1,7 +1,7 @@
 //! The services of the peer port: Raft traffic, internal requests, forwarded public calls, and
 //! administration.
 
-use std::{pin::Pin, sync::Arc};
+use std::{future::ready, pin::Pin, sync::Arc};
 
 use axum::{
     extract::{self, State},
@@ -24,8 +24,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming, metadata::MetadataMap, service::Routes};
 
 use super::{
-    CLUSTER_ID, FORWARDED, FROM, INTERNAL_TIMEOUT, Identity, LEVEL, MESSAGE_BYTES_MAX, Peers,
-    TARGET, VERSION, connection, link, route,
+    CLUSTER_ID, FROM, INTERNAL_TIMEOUT, Identity, LEVEL, MESSAGE_BYTES_MAX, Peers, TARGET, VERSION,
+    connection, forward::Calls, link, route,
 };
 
 /// Maximum number of requests in flight on one stream. Beyond it the stream is not read.
@@ -55,21 +55,18 @@ pub struct PeerService {
     inbox: Arc<dyn Inbox>,
 }
 
-/// Returns all services of the peer port, given the admin service. Any other method is a forwarded
-/// public call.
+/// Returns all services of the peer port, given the admin service.
 pub fn routes(peers: &Peers, inbox: Arc<dyn Inbox>, admin: Routes) -> Routes {
     let peer = proto::peer_server::PeerServer::new(PeerService { peers: peers.clone(), inbox })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let relaying = middleware::from_fn_with_state(peers.clone(), relay_if_addressed);
 
-    let peers = peers.clone();
-    let router = admin.add_service(peer).into_axum_router().fallback_service(tower::service_fn(
-        move |request: http::Request<axum::body::Body>| {
-            forwarded(peers.clone(), request.map(tonic::body::Body::new))
-                .map(Ok::<_, std::convert::Infallible>)
-        },
-    ));
+    let unknown = async || {
+        let why = "this port is for the other nodes; clients call `api.listen`";
+        misdirected(why.to_owned()).into_http::<axum::body::Body>()
+    };
+    let router = admin.add_service(peer).into_axum_router().fallback(unknown);
     Routes::from(router.layer(relaying))
 }
 
@@ -85,26 +82,6 @@ async fn relay_if_addressed(
     peers.relay(request.map(tonic::body::Body::new)).await.map(axum::body::Body::new)
 }
 
-/// Passes a forwarded public call to the installed handler.
-async fn forwarded(
-    peers: Peers,
-    request: http::Request<tonic::body::Body>,
-) -> http::Response<tonic::body::Body> {
-    let metadata = MetadataMap::from_headers(request.headers().clone());
-    if let Err(status) = check(&peers.inner.identity, &metadata) {
-        return status.into_http();
-    }
-    if metadata.get(FORWARDED).is_none() {
-        return Status::unimplemented("clients are served on another port; call `api.listen`")
-            .into_http();
-    }
-
-    match peers.handlers() {
-        Ok(handlers) => handlers.forward.handle(request).await,
-        Err(status) => status.into_http(),
-    }
-}
-
 /// Rejects a call for another cluster or node, or from a fenced incarnation. Returns the caller's
 /// node id.
 fn check(me: &Identity, metadata: &MetadataMap) -> Result<NodeId, Status> {
@@ -112,11 +89,6 @@ fn check(me: &Identity, metadata: &MetadataMap) -> Result<NodeId, Status> {
     let Some(cluster_id) = me.cluster_id() else {
         return Err(not_applied(format!("node {} does not belong to a cluster yet", me.node_id)));
     };
-    if text(CLUSTER_ID).is_empty() {
-        return Err(misdirected(
-            "this port is for the other nodes; clients call `api.listen`".to_owned(),
-        ));
-    }
     if text(CLUSTER_ID) != cluster_id {
         return Err(misdirected(format!(
             "node {} belongs to cluster {cluster_id}, and the call is meant for cluster {}",
@@ -204,6 +176,14 @@ impl proto::peer_server::Peer for PeerService {
         Ok(Response::new(proto::InternalMessage { payload }))
     }
 
+    async fn forward(
+        &self,
+        request: Request<proto::ForwardedCall>,
+    ) -> Result<Response<proto::ForwardedReply>, Status> {
+        check(&self.peers.inner.identity, request.metadata())?;
+        Ok(Response::new(self.peers.serve_forwarded(request.into_inner()).await))
+    }
+
     async fn span_hashes(
         &self,
         request: Request<proto::SpanHashesRequest>,
@@ -244,11 +224,11 @@ fn answer(
     peers: &Peers,
 ) -> BoxFuture<'static, Body> {
     match body {
-        Body::Probe(_) => std::future::ready(Body::Probe(*peers.inner.report.borrow())).boxed(),
+        Body::Probe(_) => ready(Body::Probe(*peers.inner.report.borrow())).boxed(),
         Body::Internal(request) => answer_internal(peers.clone(), from, request).boxed(),
         body => match ShardId::from_group(group) {
             Ok(shard) => inbox.handle(from, shard, body),
-            Err(error) => std::future::ready(Body::Rejected(error.to_string())).boxed(),
+            Err(error) => ready(Body::Rejected(error.to_string())).boxed(),
         },
     }
 }
@@ -262,16 +242,30 @@ async fn answer_link(
     peers: Peers,
 ) {
     let mut handling = FuturesUnordered::new();
+    let mut one_way = FuturesUnordered::new();
+    let mut calls = Calls::new(peers.clone(), answers.clone());
     loop {
         tokio::select! {
-            frame = requests.message(), if handling.len() < HANDLING_MAX => {
+            frame = requests.message(), if handling.len() + one_way.len() < HANDLING_MAX => {
                 let Ok(Some(frame)) = frame else { return };
                 for proto::RaftMessage { id, group, body } in frame.messages {
-                    let Some(body) = body else { continue };
-                    let answer = answer(from, group, body, &*inbox, &peers);
-                    handling.push(async move { proto::RaftMessage { id, group, body: Some(answer.await) } });
+                    match body {
+                        None => {}
+                        Some(Body::Call(call)) => calls.start(id, call),
+                        Some(Body::CancelCall(call_id)) => {
+                            handling.extend(calls.cancel(call_id).map(|it| ready(it).left_future()));
+                        }
+                        Some(Body::OneWay(request)) => {
+                            one_way.push(answer_internal(peers.clone(), from, request));
+                        }
+                        Some(body) => {
+                            let reply = move |body| proto::RaftMessage { id, group, body: Some(body) };
+                            handling.push(answer(from, group, body, &*inbox, &peers).map(reply).right_future());
+                        }
+                    }
                 }
             }
+            Some(_) = one_way.next(), if !one_way.is_empty() => {}
             Some(first) = handling.next(), if !handling.is_empty() => {
                 let mut bytes = first.body.as_ref().map_or(0, link::size);
                 let mut messages = vec![first];

@@ -15,7 +15,9 @@ use everlog_proto::cluster as proto;
 use everlog_raft::{
     data_dir::DataDir,
     groups::{self, Bootstrap, Groups, Recovery},
-    transport::{self, Dialer, Handlers, Identity, InternalHandler, Peers, Runtimes, Source},
+    transport::{
+        self, Dialer, ForwardHandler, Handlers, Identity, InternalHandler, Peers, Runtimes, Source,
+    },
 };
 use everlog_raft_store::{
     Options, Store,
@@ -29,7 +31,7 @@ use hyper_util::{
     service::TowerToHyperService,
 };
 use tokio::{sync::watch, task::JoinSet};
-use tonic::{Status, service::Routes};
+use tonic::{Code, Status, metadata::MetadataMap, service::Routes};
 
 use crate::time::Stores;
 
@@ -110,8 +112,10 @@ impl Node {
 
 /// Runs the background tasks. None of them returns on a healthy node.
 async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, metrics: Metrics) {
-    let forward = Arc::new(Routes::new(tonic_health::server::health_reporter().1));
-    let _installed = peers.install(Handlers { internal: Arc::new(Echo), forward });
+    let _installed = peers.install(Handlers {
+        internal: Arc::new(Echo::default()),
+        forward: Arc::new(Echo::default()),
+    });
     let me = config.node_id;
     let bootstrap = Bootstrap {
         me,
@@ -205,11 +209,41 @@ where
     axum::Router::new().route_service(&format!("/everlog.cluster.v1.Admin/{name}"), service)
 }
 
-struct Echo;
+#[derive(Default)]
+struct Echo {
+    /// Each call of `/Hang` holds a clone.
+    hanging: Arc<()>,
+}
 
 #[tonic::async_trait]
 impl InternalHandler for Echo {
     async fn handle(&self, _from: NodeId, request: Bytes) -> Result<Bytes, Status> {
         Ok(request)
+    }
+}
+
+#[tonic::async_trait]
+impl ForwardHandler for Echo {
+    async fn handle(
+        &self,
+        path: &str,
+        headers: &http::HeaderMap,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, Status> {
+        match path {
+            "/Echo" => Ok(request),
+            "/Repeat" => Ok(request.repeat(100_000).into()),
+            "/Hang" => {
+                let _hanging = self.hanging.clone();
+                std::future::pending().await
+            }
+            "/CountHanging" => Ok((Arc::strong_count(&self.hanging) - 1).to_string().into()),
+            _ => {
+                let text = format!("{path} within {timeout:?}");
+                let metadata = MetadataMap::from_headers(headers.clone());
+                Err(Status::with_details_and_metadata(Code::NotFound, text, request, metadata))
+            }
+        }
     }
 }

@@ -1,11 +1,13 @@
 //! Calls between nodes: addressing, forwarding and relaying.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use everlog_common::status::NOT_APPLIED;
-use everlog_proto::{cluster as proto, prost::Message as _};
+use everlog_common::{metrics::KindLabel, status::NOT_APPLIED};
+use everlog_proto::cluster as proto;
 use everlog_types::id::NodeId;
+use futures::future::{BoxFuture, Either, select};
 use tonic::{Code, Status, metadata::MetadataMap};
-use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use crate::harness::{Cluster, TIMEOUT};
 
@@ -47,27 +49,87 @@ fn calls_for_another_cluster_or_node_are_rejected() {
     assert_eq!(call(ours, "7").expect_err("another node").code(), Code::FailedPrecondition);
 }
 
+/// Forwards a call from node 1.
+fn forward(
+    cluster: &Cluster,
+    to: u64,
+    path: &'static str,
+    request: impl Into<Bytes>,
+) -> BoxFuture<'static, Result<Bytes, Status>> {
+    let peers = cluster.peers(1).clone();
+    let request = request.into();
+    let mut metadata = MetadataMap::new();
+    metadata.insert("client-name", "test".parse().expect("ASCII"));
+    Box::pin(async move { peers.forward(NodeId::new(to), path, request, &metadata, TIMEOUT).await })
+}
+
+/// Returns when all streams between the nodes are open.
+fn connected_cluster() -> Cluster {
+    let cluster = Cluster::start(3, |_| {});
+    cluster.run_for(Duration::from_secs(2));
+    cluster
+}
+
+fn calls_on_links(cluster: &Cluster) -> u64 {
+    cluster.node(1).metrics.raft.link_messages.get_or_create(&KindLabel { kind: "call" }).get()
+}
+
 #[test]
 fn public_calls_are_forwarded_unchanged() {
-    const CHECK: &str = "/grpc.health.v1.Health/Check";
-    let cluster = Cluster::start(3, |_| {});
-    let forward = |path: &str, service: &str| {
-        let request = HealthCheckRequest { service: service.to_owned() }.encode_to_vec();
-        cluster.run(cluster.peers(1).forward(
-            NodeId::new(2),
-            path,
-            request.into(),
-            MetadataMap::new(),
-            TIMEOUT,
-        ))
+    let cluster = connected_cluster();
+
+    // Only the small request travels on the link.
+    for request in [vec![7; 100], vec![8; 100_000]] {
+        let response = cluster.run(forward(&cluster, 2, "/Echo", request.clone()));
+        assert_eq!(response.expect("answered"), request);
+
+        let status = cluster.run(forward(&cluster, 2, "/Fail", request.clone())).unwrap_err();
+        assert_eq!(status.code(), Code::NotFound);
+        assert_eq!(status.message(), format!("/Fail within {TIMEOUT:?}"));
+        assert_eq!(status.details(), request);
+        assert_eq!(status.metadata().get("client-name").expect("a header"), "test");
+        assert_eq!(calls_on_links(&cluster), 2);
+    }
+}
+
+#[test]
+fn a_small_response_passes_a_large_one() {
+    const PATTERN: &str = "a pattern that no chunk is a multiple of, and that makes 10 MB of a \
+                           response when it is repeated.";
+    let cluster = connected_cluster();
+    let large = forward(&cluster, 2, "/Repeat", PATTERN);
+    let small = forward(&cluster, 2, "/Echo", "small");
+
+    let (small, large) = cluster.run(async {
+        match select(large, small).await {
+            Either::Left(_) => panic!("the small response has waited"),
+            Either::Right((small, large)) => (small, large.await),
+        }
+    });
+    assert_eq!(small.expect("answered"), "small");
+    assert!(large.expect("answered") == PATTERN.repeat(100_000));
+}
+
+#[test]
+fn a_forwarded_call_ends_with_its_caller() {
+    let mut cluster = connected_cluster();
+    let hanging =
+        |cluster: &Cluster| cluster.run(forward(cluster, 2, "/CountHanging", "")).unwrap();
+    let begin = |cluster: &Cluster| {
+        let mut call = forward(cluster, 2, "/Hang", "");
+        assert!(cluster.run(async { futures::poll!(&mut call) }).is_pending());
+        call
     };
-    let reply = forward(CHECK, "").expect("answered").into_inner();
-    assert_eq!(HealthCheckResponse::decode(reply).expect("a reply").status, 1);
-    assert_eq!(forward(CHECK, "unknown").expect_err("no such service").code(), Code::NotFound);
-    assert_eq!(
-        forward("/no.Such/Method", "").expect_err("no such method").code(),
-        Code::Unimplemented
-    );
+
+    let dropped = begin(&cluster);
+    let kept = begin(&cluster);
+    cluster.wait_until("both calls have arrived", || hanging(&cluster) == "2");
+    drop(dropped);
+    cluster.wait_until("one is cancelled", || hanging(&cluster) == "1");
+
+    cluster.kill(2);
+    let status = cluster.run(kept).expect_err("the node is dead");
+    assert!(status.code() == Code::Unavailable && !is_not_applied(&status), "{status}");
 }
 
 #[test]
@@ -97,6 +159,7 @@ fn a_third_node_relays_calls() {
     cluster.wait_until("node 2 relays the call", || {
         echo(&cluster, 3).is_ok_and(|reply| reply == "hello")
     });
+    assert_eq!(cluster.run(forward(&cluster, 3, "/Echo", "hello")).expect("relayed"), "hello");
 
     cluster.kill(2);
     cluster.wait_until("no relay is left", || {

@@ -192,7 +192,7 @@ fn is_contiguous(first_ids: &[i64], rows: &[Bytes], read: HistoryRead) -> bool {
 }
 
 /// Reads events that fit into one page, if they are all in the memtables. Never blocks.
-fn read_recent(tables: &Tables, run: &RunKey, read: HistoryRead) -> Option<Vec<Bytes>> {
+pub(super) fn read_recent(tables: &Tables, run: &RunKey, read: HistoryRead) -> Option<Vec<Bytes>> {
     let numbers = number(read.from)..number(read.to.saturating_add(1));
     let mut rows = tables.recent_numbered(&rows::history_start(run), numbers, read.rows_max)?;
     let fits = rows.len() == 1 || rows.iter().map(Bytes::len).sum::<usize>() <= read.bytes_max;

@@ -3,8 +3,8 @@
 //!
 //! The queues are hashed by name to [`PARTITIONS`] tasks, each of which owns a sans-IO [`Queues`].
 //! So all kinds and versions of a task queue are served by one task. A sticky queue has a name of
-//! its own, and may be in another partition, just as it may be on another node. Messages about a
-//! worker or the whole node go to all partitions.
+//! its own, and may be in another partition, just as it may be [on another node](sticky). Messages
+//! about a worker or the whole node go to all partitions.
 //!
 //! Shards offer their pending tasks to the queues, and workers' polls wait in them. A match is only
 //! a proposal: the worker receives the task after the task's shard has recorded it as started.
@@ -18,6 +18,7 @@ mod queue_rpc;
 mod shard_calls;
 mod shard_rpc;
 mod speculation;
+mod sticky;
 mod undelivered;
 
 use std::{
@@ -59,7 +60,7 @@ use tokio::{
     time::Instant,
 };
 
-use self::{driver::Driver, partitions::Partitions, queue_rpc::OfferTask};
+use self::{driver::Driver, partitions::Partitions, queue_rpc::OfferTask, sticky::Hosts};
 use super::{
     context::NodeContext,
     nexus::NexusDispatch,
@@ -163,6 +164,10 @@ enum Message {
     /// Leadership has changed: close the queues that this node no longer owns, and expect offers of
     /// tasks that have started.
     Moved,
+    /// Another node has become the host of a sticky queue.
+    Close {
+        key: QueueKey,
+    },
     Drain,
 }
 
@@ -173,6 +178,7 @@ pub struct Matching {
     /// By partition.
     inboxes: Arc<[Sender<Message>; PARTITIONS]>,
     partitions: Arc<Partitions>,
+    hosts: Hosts,
     next_poll: Arc<AtomicU64>,
     /// The time of the last leader change.
     moved_at: watch::Sender<Instant>,
@@ -190,11 +196,13 @@ fn partition_of(namespace_id: &NamespaceId, name: &str) -> usize {
 /// Spawns the drivers, and registers the RPCs between queues and shards.
 pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers) -> Matching {
     let partitions = Arc::new(Partitions::default());
+    let hosts = Hosts::new(context.clone());
     let inboxes = Arc::new(std::array::from_fn(|partition| {
         let (inbox, receiver) = shares::channel(MAILBOX_CAPACITY);
         let driver = Driver::new(
             partition,
             partitions.clone(),
+            hosts.clone(),
             memory.queue_bytes() / PARTITIONS,
             context.clone(),
             inbox.clone(),
@@ -209,6 +217,7 @@ pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers
         context,
         inboxes,
         partitions,
+        hosts,
         next_poll: Arc::default(),
         moved_at: watch::Sender::new(Instant::now()),
         remote_offers,
@@ -217,6 +226,7 @@ pub fn start(context: NodeContext, memory: MemoryBudget, handlers: &mut Handlers
 
     shard_rpc::register(handlers, &matching.context);
     queue_rpc::register(handlers, &matching);
+    sticky::register(handlers, &matching);
     undelivered::register(handlers, &matching.context);
     handlers.add(&matching, async |matching, dispatch| Ok(matching.dispatch_nexus(dispatch).await));
     matching
@@ -245,10 +255,30 @@ impl Matching {
         inbox.try_send(&namespace_id, message).is_ok()
     }
 
+    /// Like [`Self::try_offer`], for a node that has looked this one up as the owner.
+    async fn accept_offer(&self, offer: OfferTask) -> Result<(), Reject> {
+        // This node may have been the queue's host before it was restarted.
+        if let Some(key) = sticky::queue_of(&offer.offer)
+            && self.hosts.last_known(&key).is_none()
+        {
+            // Without a reply, the driver has the task offered again.
+            let _ = Box::pin(self.find_host(&key)).await;
+        }
+
+        let overloaded = || Reject::Overloaded("too many tasks wait for this node's queues".into());
+        if self.try_offer(offer) { Ok(()) } else { Err(overloaded()) }
+    }
+
     /// Sends a pending task of a local shard, or a notice about it, to the owner of its queue.
     pub fn offer(&self, shard: ShardId, offer: Offer, notice: Option<Notice>) {
-        let owning_shard =
-            self.context.router.shard_of(&offer.run.workflow.namespace_id, &offer.queue);
+        let context = &self.context;
+        let namespace_id = offer.run.workflow.namespace_id.clone();
+        let sticky_queue = sticky::queue_of(&offer);
+        let owner = match &sticky_queue {
+            Some(key) => self.hosts.recent(key),
+            None => context.router.leader(context.router.shard_of(&namespace_id, &offer.queue)),
+        };
+
         // The effect of a lost notice ends with a lease.
         let run = notice.is_none().then(|| offer.run.clone());
         let failed = move |context: &NodeContext| {
@@ -257,29 +287,38 @@ impl Matching {
             }
         };
 
-        let namespace_id = offer.run.workflow.namespace_id.clone();
         let offer = OfferTask { shard, offer, notice };
-        match self.context.rpc.leader(owning_shard) {
-            Ok(owner) if owner == self.context.me() => {
+        match (owner, &sticky_queue) {
+            (None, None) => return failed(context),
+            (Some(owner), _) if owner == context.me() => {
                 if !self.try_offer(offer) {
-                    failed(&self.context);
+                    failed(context);
                 }
+                return;
             }
-            Ok(owner)
-                if let Some(permit) =
-                    self.remote_offers.try_acquire(&Tenant::named(&namespace_id), 1) =>
-            {
-                let context = self.context.clone();
-                tokio::spawn(async move {
-                    let _permit = permit;
-                    // An overloaded owner gets the task again with the shard's periodic offer.
-                    if let Err(Reject::Unavailable(_)) = context.rpc.call(owner, offer).await {
-                        failed(&context);
-                    }
-                });
-            }
-            _ => failed(&self.context),
+            // Sticky tasks have no backlog that could flood the link, and are offered again soon.
+            (Some(host), Some(_)) if context.rpc.send_one_way(host, &offer) => return,
+            _ => {}
         }
+
+        let Some(permit) = self.remote_offers.try_acquire(&Tenant::named(&namespace_id), 1) else {
+            return failed(context);
+        };
+        let matching = self.clone();
+        tokio::spawn(async move {
+            let _permit = permit;
+            let sent = async {
+                let owner = match owner {
+                    Some(owner) => owner,
+                    None => matching.find_host(&sticky_queue.expect("checked above")).await?,
+                };
+                matching.context.rpc.call(owner, offer).await
+            };
+            // An overloaded owner gets the task again with the shard's periodic offer.
+            if let Err(Reject::Unavailable(_)) = sent.await {
+                failed(&matching.context);
+            }
+        });
     }
 
     /// Waits for a task. Dropping the future cancels the poll.
@@ -420,6 +459,7 @@ impl Matching {
 
     /// Completes all waiting polls with empty responses.
     pub async fn drain(&self) {
+        self.hosts.drain();
         self.broadcast(|| Message::Drain).await;
     }
 

@@ -2,7 +2,7 @@
 //! leader.
 //!
 //! Workflow ids and task queue names follow the same rule. The node that leads a task queue's shard
-//! is its *owner*.
+//! is its *owner*. Only a sticky queue follows its worker instead.
 
 use everlog_engine::queue::QueueKey;
 use everlog_raft::groups::Groups;

@@ -184,6 +184,12 @@ impl Client {
         self.send(node, request, Some(timeout)).await
     }
 
+    /// Sends a request to another node, which does not reply. Returns false if it was not sent.
+    /// Otherwise it arrives unless the connection breaks.
+    pub fn send_one_way<R: Rpc<Reply = ()>>(&self, node: NodeId, request: &R) -> bool {
+        self.peers.internal_one_way(node, encode_request(request))
+    }
+
     /// The leader of a shard, or the error for callers if none is known.
     pub fn leader(&self, shard: ShardId) -> Result<NodeId, Reject> {
         self.router.leader(shard).ok_or_else(|| Reject::Unavailable(NO_LEADER.into()))

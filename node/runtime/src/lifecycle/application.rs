@@ -10,10 +10,12 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use everlog_api::{
     Frontend,
     backend::Backend,
     checks::dynamic_config::{Document, DynamicConfig},
+    grpc::service::invoke_forwarded,
 };
 use everlog_common::{
     clock::Clock,
@@ -435,7 +437,7 @@ impl Application for Everlog {
             routes,
             handlers: transport::Handlers {
                 internal: handlers,
-                forward: Arc::new(frontend.forwarded_routes()),
+                forward: Arc::new(Forwarded(frontend)),
             },
             tasks,
             flush: Box::pin(audit::flush(context)),
@@ -444,6 +446,22 @@ impl Application for Everlog {
                 Box::pin(async move { matching.drain().await })
             }),
         })
+    }
+}
+
+/// Passes the calls that other nodes forward to the API.
+struct Forwarded(Frontend);
+
+#[tonic::async_trait]
+impl transport::ForwardHandler for Forwarded {
+    async fn handle(
+        &self,
+        path: &str,
+        headers: &http::HeaderMap,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, tonic::Status> {
+        invoke_forwarded(self.0.shared().clone(), path, headers, request, Some(timeout)).await
     }
 }
 

@@ -6,8 +6,9 @@ use bytes::Bytes;
 use everlog_admission::AdmissionQueue;
 use everlog_api::backend::{
     CallError, ClusterInfo, DiskLevel, EventLog, HistoryRead, ListKind, ListPage, Load, LocalNode,
-    Matching, Metadata, NexusTaskOutcome, Place, Poll, Shards, Usage, VersionedQueueStats,
-    Versioning, Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown, Workers,
+    Matching, Metadata, NexusTaskOutcome, Place, Poll, PollAttempt, Shards, Usage,
+    VersionedQueueStats, Versioning, Visibility, Waits, WorkerFilter, WorkerPage, WorkerShutdown,
+    Workers,
 };
 use everlog_common::time_skipping::TimeSkipping;
 use everlog_engine::{
@@ -215,6 +216,22 @@ impl Shards for NodeBackend {
         }
     }
 
+    async fn locate_sticky_queue(
+        &self,
+        namespace_id: &NamespaceId,
+        name: &str,
+        attempt: PollAttempt,
+    ) -> Place {
+        let key = queue_key(namespace_id, name, QueueKind::Sticky);
+        match self.queues.host_for_poll(&key, attempt).await {
+            Ok(host) if host == self.context.me() => {
+                Place::Here(self.context.router.shard_of(namespace_id, name))
+            }
+            Ok(host) => Place::There(host),
+            Err(_) => Place::Unknown,
+        }
+    }
+
     async fn forward(
         &self,
         node: NodeId,
@@ -223,8 +240,7 @@ impl Shards for NodeBackend {
         metadata: MetadataMap,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
-        let response = self.node.peers.forward(node, path, request, metadata, timeout).await?;
-        Ok(response.into_inner())
+        self.node.peers.forward(node, path, request, &metadata, timeout).await
     }
 
     async fn call(

@@ -48,6 +48,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+use super::cork;
 use super::guard::WatchPermits;
 use super::unauthenticated::{Metered, Unauthenticated, Usage};
 use everlog_common::metrics::Metrics;
@@ -424,18 +425,21 @@ where
             }
         };
 
-        let mut connection = pin!(http.serve_connection(TokioIo::new(socket), service_fn(handler)));
-        let result = tokio::select! {
-            result = connection.as_mut() => result,
-            () = should_close => {
-                drop(alive);
-                connection.as_mut().graceful_shutdown();
-                // A client that ignores the close must not keep its permit, or the roles of its
-                // certificate.
-                timeout(CLOSING_TIMEOUT, connection).await.unwrap_or(Ok(()))
+        let serve = |socket| async move {
+            let connection = http.serve_connection(TokioIo::new(socket), service_fn(handler));
+            let mut connection = pin!(connection);
+            tokio::select! {
+                result = connection.as_mut() => result,
+                () = should_close => {
+                    drop(alive);
+                    connection.as_mut().graceful_shutdown();
+                    // A client that ignores the close must not keep its permit, or the roles of its
+                    // certificate.
+                    timeout(CLOSING_TIMEOUT, connection).await.unwrap_or(Ok(()))
+                }
             }
         };
-        if let Err(error) = result {
+        if let Err(error) = cork::run(socket, serve).await {
             budget.log_protocol_error(from, error.as_ref());
         }
     }

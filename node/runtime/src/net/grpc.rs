@@ -1,8 +1,6 @@
 //! The gRPC servers of the API port and the peer port.
 
-use std::convert::Infallible;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::extract::{Request, State};
@@ -26,8 +24,7 @@ use everlog_common::{
     message_sizes::OPEN_REQUEST_BYTES_MAX, metrics::HealthChecks, remote::Remote, tenant::Tenant,
 };
 use everlog_raft::transport::{
-    CLUSTER_ID, CONNECTION_WINDOW_BYTES, FORWARDED, FROM, HEADERS_BYTES_MAX, Runtimes,
-    STREAM_WINDOW_BYTES, TARGET,
+    CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX, Runtimes, STREAM_WINDOW_BYTES,
 };
 
 /// The [gRPC health service] answers a check with the readiness of at most this long ago.
@@ -114,7 +111,7 @@ pub(crate) async fn serve(
 
     let reporting = tokio::spawn(readiness.report_periodically(stopping.clone()));
 
-    let service = StripPeerHeaders.layer(Guard::new(stopping).layer(routes.prepare()));
+    let service = Guard::new(stopping).layer(routes.prepare());
     let handler = move |request: http::Request<_>| {
         let mut service = service.clone();
         calls::serve(request.map(tonic::body::Body::new), unavailable, move |request| {
@@ -205,42 +202,6 @@ pub(crate) async fn serve_peers(
         routes.clone().call(request.map(tonic::body::Body::new))
     };
     connections.with_heartbeats(runtimes.heartbeat).serve(http, handler, full, stop).await;
-}
-
-/// Strips the headers that only nodes may set: a client call that is marked as forwarded would
-/// bypass routing.
-#[derive(Clone, Copy, Debug)]
-struct StripPeerHeaders;
-
-#[derive(Clone, Debug)]
-struct WithoutPeerHeaders<S>(S);
-
-impl<S> tower::Layer<S> for StripPeerHeaders {
-    type Service = WithoutPeerHeaders<S>;
-
-    fn layer(&self, inner: S) -> WithoutPeerHeaders<S> {
-        WithoutPeerHeaders(inner)
-    }
-}
-
-impl<S, B> tower::Service<http::Request<B>> for WithoutPeerHeaders<S>
-where
-    S: tower::Service<http::Request<B>, Error = Infallible>,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = S::Future;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(context)
-    }
-
-    fn call(&mut self, mut request: http::Request<B>) -> S::Future {
-        for name in [CLUSTER_ID, TARGET, FROM, FORWARDED] {
-            request.headers_mut().remove(name);
-        }
-        self.0.call(request)
-    }
 }
 
 #[cfg(test)]

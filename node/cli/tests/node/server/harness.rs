@@ -16,7 +16,7 @@ use bytes::Bytes;
 use everlog_common::config::{Config, Member};
 use everlog_raft::{
     groups::{Group, Leadership},
-    transport::{Handlers, InternalHandler},
+    transport::{ForwardHandler, Handlers, InternalHandler},
 };
 use everlog_raft_store::{
     Machine,
@@ -26,7 +26,7 @@ use everlog_runtime::lifecycle::{self, Application, Node, Services};
 use everlog_types::id::{NodeId, ShardId};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-use tonic::{Status, service::Routes};
+use tonic::Status;
 
 /// Turns a hang into a failure. No test should come near it.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
@@ -47,7 +47,7 @@ impl Application for Bare {
             routes: Default::default(),
             handlers: Handlers {
                 internal: Arc::new(Bare::default()),
-                forward: Arc::new(Routes::default()),
+                forward: Arc::new(Bare::default()),
             },
             drain: Box::new(|| Box::pin(async {})),
             flush: Box::pin(async {}),
@@ -59,6 +59,19 @@ impl Application for Bare {
 #[tonic::async_trait]
 impl InternalHandler for Bare {
     async fn handle(&self, _from: NodeId, request: Bytes) -> Result<Bytes, Status> {
+        Ok(request)
+    }
+}
+
+#[tonic::async_trait]
+impl ForwardHandler for Bare {
+    async fn handle(
+        &self,
+        _path: &str,
+        _headers: &tonic::codegen::http::HeaderMap,
+        request: Bytes,
+        _timeout: Duration,
+    ) -> Result<Bytes, Status> {
         Ok(request)
     }
 }

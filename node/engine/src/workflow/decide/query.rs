@@ -381,7 +381,7 @@ pub fn start_task(tx: &mut Transaction<'_>, request: &StartQueryTask) -> Decided
         ..Default::default()
     };
 
-    let history = HistorySpan { run: key, from: 1, to, suffix: Vec::new() };
+    let history = HistorySpan { run: key, from: 1, to, rows: Vec::new(), suffix: Vec::new() };
     Ok(Some(Reply::WorkflowTask(Box::new(WorkflowTaskReply { response, history }))))
 }
 

@@ -26,6 +26,7 @@ use super::{
     partition_of,
     partitions::Partitions,
     shard_calls::{StartError, report_rejected, request_offer, start_task},
+    sticky::Hosts,
 };
 use crate::drivers::{
     context::NodeContext,
@@ -41,6 +42,7 @@ const IDLE_WAKE: Duration = Duration::from_secs(60);
 pub(super) struct Driver {
     partition: usize,
     partitions: Arc<Partitions>,
+    hosts: Hosts,
     queues: Queues,
     polls: BTreeMap<PollId, oneshot::Sender<Polled>>,
     nexus: NexusRequests,
@@ -52,6 +54,7 @@ impl Driver {
     pub(super) fn new(
         partition: usize,
         partitions: Arc<Partitions>,
+        hosts: Hosts,
         queue_bytes: usize,
         context: NodeContext,
         mailbox: Sender<Message>,
@@ -59,6 +62,7 @@ impl Driver {
         Driver {
             partition,
             partitions,
+            hosts,
             queues: Queues::with_memory(queue_bytes),
             polls: BTreeMap::new(),
             nexus: NexusRequests::new(partition, PARTITIONS),
@@ -126,6 +130,9 @@ impl Driver {
     fn handle(&mut self, message: Message) {
         let now = self.context.clock.time();
         match message {
+            Message::Offer { key, task } if self.is_moving(now, &key) => {
+                self.reject(task, Rejection::Moved);
+            }
             Message::Offer { key, task } => match self.place(&key, &task) {
                 Some(version) => {
                     let key = QueueKey { version, ..key };
@@ -220,9 +227,11 @@ impl Driver {
             }
             Message::Moved => {
                 let context = self.context.clone();
-                self.close_where(|key| context.router.queue_owner(key) != Some(context.me()));
+                let hosts = self.hosts.clone();
+                self.close_where(|key| !is_owned(&context, &hosts, key));
                 self.queues.forget_matches();
             }
+            Message::Close { key } => self.close_where(|other| other.is_same_task_queue(&key)),
             Message::Drain => self.close_where(|_| true),
         }
     }
@@ -236,11 +245,23 @@ impl Driver {
     /// Enqueues a poll. If the queue has moved meanwhile, no task would ever arrive here, so the
     /// poll completes empty.
     fn poll(&mut self, now: Time, key: &QueueKey, poller: Poller) {
-        if self.context.router.queue_owner(key) == Some(self.context.me()) {
+        if is_owned(&self.context, &self.hosts, key) {
             self.queues.poll(now, key, poller);
         } else {
             self.respond(poller.id, Polled::Empty);
         }
+    }
+
+    /// Whether a sticky queue is on another node, is leaving this one, or has not yet got the poll
+    /// that claimed it. Its lack of pollers then says nothing about its worker.
+    fn is_moving(&self, now: Time, key: &QueueKey) -> bool {
+        if key.kind != QueueKind::Sticky {
+            return false;
+        }
+
+        let awaits_poll =
+            || self.hosts.is_new(key) && self.queues.describe_versions(now, key).is_empty();
+        !is_owned(&self.context, &self.hosts, key) || self.hosts.is_draining() || awaits_poll()
     }
 
     /// The worker version that a task is routed to. `None` if the task must leave its sticky queue.
@@ -347,6 +368,12 @@ impl Driver {
         let context = self.context.clone();
         tokio::spawn(async move { report_rejected(&context, &task.key, reason).await });
     }
+}
+
+/// Whether a queue belongs on this node.
+fn is_owned(context: &NodeContext, hosts: &Hosts, key: &QueueKey) -> bool {
+    let host = if key.kind == QueueKind::Sticky { hosts.last_known(key) } else { None };
+    host.or_else(|| context.router.queue_owner(key)) == Some(context.me())
 }
 
 /// The configuration of each task queue of a partition whose settings were added, changed or

@@ -142,7 +142,7 @@ impl NexusRequests {
     pub(super) fn reject(&mut self, id: u64, reason: Rejection) {
         let outcome = match reason {
             Rejection::Expired => NexusTaskOutcome::TimedOut,
-            Rejection::Full | Rejection::NoPoller => NexusTaskOutcome::Moved,
+            Rejection::Full | Rejection::NoPoller | Rejection::Moved => NexusTaskOutcome::Moved,
         };
         self.complete(id, outcome);
     }

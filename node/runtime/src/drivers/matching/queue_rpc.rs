@@ -1,10 +1,7 @@
 //! RPCs to the owner of a task queue.
 
 use everlog_engine::queue::{QueueKey, QueueKind};
-use everlog_state::{
-    base::reject::Reject,
-    task::{Notice, Offer},
-};
+use everlog_state::task::{Notice, Offer};
 use everlog_types::id::{NamespaceId, ShardId};
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +17,7 @@ pub struct QueueName {
 }
 
 /// Adds a pending task to its queue, or delivers a notice about it. Fails with
-/// [`Reject::Overloaded`] if the owner's mailbox is full.
+/// `Overloaded` if the owner's mailbox is full.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct OfferTask {
     pub shard: ShardId,
@@ -33,10 +30,7 @@ rpcs! {
 }
 
 pub(super) fn register(handlers: &mut Handlers, matching: &Matching) {
-    let overloaded = || Reject::Overloaded("too many tasks wait for this node's queues".into());
-    handlers.add(matching, move |matching, offer: OfferTask| {
-        std::future::ready(if matching.try_offer(offer) { Ok(()) } else { Err(overloaded()) })
-    });
+    handlers.add(matching, async |matching, offer| matching.accept_offer(offer).await);
 }
 
 impl QueueName {

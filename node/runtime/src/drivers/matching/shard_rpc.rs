@@ -1,5 +1,7 @@
 //! RPCs from the owner of a task queue to the leader of a task's shard.
 
+use bytes::Bytes;
+use everlog_api::backend::{HistoryRead, Order};
 use everlog_engine::{
     entity::EntityRequest,
     queue,
@@ -28,8 +30,13 @@ use super::{DispatchedTask, speculation::Speculation};
 use crate::drivers::{
     cluster,
     context::NodeContext,
+    history,
     rpc::{Handlers, rpcs},
 };
+
+/// Maximum size of the history that the reply to a start carries, in rows and in bytes.
+const CARRIED_ROWS_MAX: usize = 16;
+const CARRIED_BYTES_MAX: usize = 64 << 10;
 
 /// Starts a matched task for its poller. The reply is `None` if the task is no longer pending.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -42,13 +49,14 @@ pub(super) enum StartTask {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum StartedTask {
-    /// Carries the range of the history instead of its events: the poller's node may have a
-    /// replica.
+    /// Carries the range of the history, and its rows only if they are few and recent. The poller's
+    /// node may have a replica of the others.
     Workflow {
         response: Proto<PollWorkflowTaskQueueResponse>,
         run: RunKey,
         from: i64,
         to: i64,
+        rows: Vec<Bytes>,
         suffix: Vec<Proto<HistoryEvent>>,
     },
     /// With the id of the event from which a large input must be read.
@@ -126,16 +134,37 @@ async fn start_task(
 
     Ok(match reply {
         Reply::WorkflowTask(task) => {
-            let WorkflowTaskReply { response, history: HistorySpan { run, from, to, suffix } } =
-                *task;
+            let WorkflowTaskReply { response, history } = *task;
+            let rows = recent_rows(&context, &history);
+            let HistorySpan { run, from, to, suffix, .. } = history;
             let suffix = suffix.into_iter().map(Proto).collect();
-            Some(StartedTask::Workflow { response: Proto(response), run, from, to, suffix })
+            Some(StartedTask::Workflow { response: Proto(response), run, from, to, rows, suffix })
         }
         Reply::ActivityTask(task, input_event_id) => {
             Some(StartedTask::Activity(Proto(*task), input_event_id))
         }
         _ => None,
     })
+}
+
+/// The rows of a short history, if they are in memory. A follower applies an entry only when the
+/// next one arrives, so the poller's node would have to ask for them.
+fn recent_rows(context: &NodeContext, span: &HistorySpan) -> Vec<Bytes> {
+    if span.to < span.from {
+        return Vec::new();
+    }
+
+    let read = HistoryRead {
+        from: span.from,
+        to: span.to,
+        order: Order::Forward,
+        rows_max: CARRIED_ROWS_MAX,
+        bytes_max: CARRIED_BYTES_MAX,
+        is_urgent: true,
+    };
+    let rows = history::read_recent(&context.tables, &span.run, read);
+    // A read returns a single row whatever its size.
+    rows.filter(|rows| rows[0].len() <= CARRIED_BYTES_MAX).unwrap_or_default()
 }
 
 impl StartTask {
@@ -185,9 +214,9 @@ impl From<StartTask> for EntityRequest {
 impl From<StartedTask> for DispatchedTask {
     fn from(task: StartedTask) -> DispatchedTask {
         match task {
-            StartedTask::Workflow { response, run, from, to, suffix } => {
+            StartedTask::Workflow { response, run, from, to, rows, suffix } => {
                 let suffix = suffix.into_iter().map(|event| event.0).collect();
-                let history = HistorySpan { run, from, to, suffix };
+                let history = HistorySpan { run, from, to, rows, suffix };
                 DispatchedTask::Workflow(Box::new(WorkflowTaskReply {
                     response: response.0,
                     history,

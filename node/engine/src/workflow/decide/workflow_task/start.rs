@@ -234,8 +234,8 @@ pub fn started_reply(tx: &Transaction<'_>) -> Box<WorkflowTaskReply> {
         ..Default::default()
     };
 
-    let history =
-        HistorySpan { run: key, from, to: execution.history_length(), suffix: unwritten(tx) };
+    let to = execution.history_length();
+    let history = HistorySpan { run: key, from, to, rows: Vec::new(), suffix: unwritten(tx) };
     Box::new(WorkflowTaskReply { response, history })
 }
 
