@@ -183,6 +183,9 @@ pub struct NodeReport {
     /// Work has waited in its admission queue.
     #[prost(bool, tag = "8")]
     pub is_overloaded: bool,
+    /// Work has arrived for a namespace that had none waiting.
+    #[prost(bool, tag = "9")]
+    pub has_unqueued_namespace: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Vote {

@@ -20,6 +20,8 @@ const OBSERVATION_LIFETIME: Duration = Duration::from_secs(10);
 pub struct Conditions {
     /// More than one namespace is active.
     pub is_shared: bool,
+    /// Work has arrived for a namespace that had none waiting, so that one is not flooding the node.
+    pub has_unqueued_namespace: bool,
     /// Running workflows are held up: their tasks have waited long for a worker, or their calls for
     /// seats.
     pub has_backlog: bool,
@@ -32,6 +34,7 @@ impl Conditions {
     pub fn or(self, other: Conditions) -> Conditions {
         Conditions {
             is_shared: self.is_shared || other.is_shared,
+            has_unqueued_namespace: self.has_unqueued_namespace || other.has_unqueued_namespace,
             has_backlog: self.has_backlog || other.has_backlog,
             is_overloaded: self.is_overloaded || other.is_overloaded,
         }
@@ -43,6 +46,7 @@ impl Conditions {
 pub(crate) struct Monitor {
     latest_namespace: Option<(NamespaceId, Instant)>,
     shared_until: Instant,
+    unqueued_until: Instant,
     backlog_until: Instant,
     overloaded_until: Instant,
 }
@@ -52,6 +56,7 @@ impl Monitor {
         Monitor {
             latest_namespace: None,
             shared_until: now,
+            unqueued_until: now,
             backlog_until: now,
             overloaded_until: now,
         }
@@ -63,6 +68,10 @@ impl Monitor {
         {
             self.shared_until = at + OBSERVATION_LIFETIME;
         }
+    }
+
+    pub(crate) fn observe_unqueued_namespace(&mut self, now: Instant) {
+        self.unqueued_until = now + OBSERVATION_LIFETIME;
     }
 
     pub(crate) fn observe_backlog(&mut self, now: Instant) {
@@ -81,6 +90,7 @@ impl Monitor {
     pub(crate) fn conditions(&self, now: Instant) -> Conditions {
         Conditions {
             is_shared: now < self.shared_until,
+            has_unqueued_namespace: now < self.unqueued_until,
             has_backlog: now < self.backlog_until,
             is_overloaded: now < self.overloaded_until,
         }

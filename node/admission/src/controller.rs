@@ -5,7 +5,8 @@
 //! target is three idle commits plus a generous slack, which goes once the latency harms others:
 //!
 //! - The limit on all work loses nearly all of it while several namespaces are active.
-//! - The limit on new work loses it when an overload delays other namespaces or running workflows.
+//! - The limit on new work loses it when an overload delays running workflows, or a namespace
+//!   that has no part in it.
 
 use std::time::Duration;
 
@@ -191,7 +192,8 @@ impl Controller {
     }
 
     fn set_targets(&mut self, now: Instant) {
-        let Conditions { is_shared, has_backlog, is_overloaded } = self.conditions(now);
+        let Conditions { is_shared, has_unqueued_namespace, has_backlog, is_overloaded } =
+            self.conditions(now);
         if is_shared {
             self.all.target = self.base_target + SHARED_SLACK;
             self.all.seats_min = self.seats_min;
@@ -201,8 +203,10 @@ impl Controller {
             self.all.seats_min = self.seats_min.max(SEATS_DEFAULT);
         }
 
-        // Without an overload, a backlog only shows that workers are few.
-        let must_yield = is_overloaded && (is_shared || has_backlog);
+        // If all namespaces queue, none gains from a shorter latency. Without an overload, a
+        // backlog only shows that workers are few.
+        let has_bystander = is_shared && has_unqueued_namespace;
+        let must_yield = is_overloaded && (has_bystander || has_backlog);
         self.new.target =
             self.base_target + if must_yield { Duration::ZERO } else { NEW_WORK_SLACK };
     }

@@ -34,7 +34,7 @@ type Rank = (usize, u64);
 /// seat.
 pub(crate) struct Scheduler<W> {
     pub(crate) controller: Controller,
-    held: usize,
+    held: Held,
     /// The namespaces that hold seats or wait for them.
     namespaces: HashMap<NamespaceId, Namespace<W>>,
     /// The namespaces whose next waiter needs only a free seat.
@@ -42,9 +42,13 @@ pub(crate) struct Scheduler<W> {
     ranks_issued: u64,
 }
 
+/// The seats that are held, by priority.
+#[derive(Clone, Copy, Default)]
+struct Held([usize; Priority::ALL.len()]);
+
 struct Namespace<W> {
-    /// The seats and the waiters of each priority.
-    held: [usize; Priority::ALL.len()],
+    held: Held,
+    /// The waiters of each priority.
     queues: [Option<Box<Queue<W>>>; Priority::ALL.len()],
     /// Its key in `ready`.
     rank: Option<Rank>,
@@ -69,7 +73,7 @@ impl<W: Waiter> Scheduler<W> {
     pub(crate) fn new(threads: usize, now: Instant) -> Scheduler<W> {
         Scheduler {
             controller: Controller::new(threads, now),
-            held: 0,
+            held: Held::default(),
             namespaces: HashMap::new(),
             ready: BTreeMap::new(),
             ranks_issued: 0,
@@ -85,9 +89,12 @@ impl<W: Waiter> Scheduler<W> {
 
     /// Admits work that need not wait, and returns it with the seats that it has got.
     pub(crate) fn try_admit(&mut self, work: &Work, now: Instant) -> Option<Work> {
-        self.controller.observe_arrival(work, now);
         let idle = Namespace::default();
         let namespace = self.namespaces.get(&work.namespace_id).unwrap_or(&idle);
+        if namespace.waiting() == 0 {
+            self.controller.monitor.observe_unqueued_namespace(now);
+        }
+        self.controller.observe_arrival(work, now);
 
         let overtakes = namespace.queues[..=work.priority as usize].iter().any(Option::is_some);
         if overtakes || !namespace.is_within_limits(work.priority, self.held, &self.controller) {
@@ -127,8 +134,8 @@ impl<W: Waiter> Scheduler<W> {
     pub(crate) fn release(&mut self, work: &Work, latency: Option<Duration>, now: Instant) {
         let namespace =
             self.namespaces.get_mut(&work.namespace_id).expect("a holder of seats is known");
-        namespace.held[work.priority as usize] -= work.seats;
-        self.held -= work.seats;
+        namespace.held.remove(work);
+        self.held.remove(work);
 
         self.controller.observe_end(work, latency, now);
         self.update(&work.namespace_id);
@@ -159,25 +166,26 @@ impl<W: Waiter> Scheduler<W> {
     /// The rule is the same for both, or arrivals could keep the seats taken forever.
     fn has_seat_for(&self, namespace_id: &NamespaceId, arriving: usize) -> bool {
         let known = self.namespaces.get(namespace_id);
-        let held = known.map_or(0, Namespace::held);
+        let held = known.map_or(0, |namespace| namespace.held.all());
         let wanted = held + known.map_or(0, Namespace::waiting) + arriving;
 
         // A namespace below its fair share does not wait for the others to give up what they hold
         // beyond theirs.
         let limit = self.controller.all.seats();
         let share = limit / (self.namespaces.len() + usize::from(known.is_none()));
-        let is_light = (held == 0 || wanted <= LIGHT_SEATS) && self.held < limit + LIGHT_EXCESS_MAX;
-        self.held < limit || held < share || is_light
+        let taken = self.held.all();
+        let is_light = (held == 0 || wanted <= LIGHT_SEATS) && taken < limit + LIGHT_EXCESS_MAX;
+        taken < limit || held < share || is_light
     }
 
     fn grant(&mut self, mut work: Work) -> Work {
         work.seats = work.seats.clamp(1, self.controller.all.quarter());
         let namespace = self.namespaces.entry(work.namespace_id.clone()).or_default();
-        namespace.held[work.priority as usize] += work.seats;
-        self.held += work.seats;
+        namespace.held.add(&work);
+        self.held.add(&work);
 
-        self.controller.all.observe_held(self.held);
-        self.controller.new.observe_held(namespace.held_by_new_work());
+        self.controller.all.observe_held(self.held.all());
+        self.controller.new.observe_held(namespace.held.by_new_work());
         if namespace.rank.is_some() {
             self.update(&work.namespace_id);
         }
@@ -194,7 +202,7 @@ impl<W: Waiter> Scheduler<W> {
         let is_ready = waiting
             .any(|priority| namespace.is_within_limits(priority, self.held, &self.controller));
 
-        let held = namespace.held();
+        let held = namespace.held.all();
         if is_ready && namespace.rank.is_some_and(|(ranked, _)| ranked == held) {
             return;
         }
@@ -216,46 +224,71 @@ impl<W: Waiter> Scheduler<W> {
     }
 
     #[cfg(test)]
+    pub(crate) fn held(&self) -> usize {
+        self.held.all()
+    }
+
+    #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
-        self.held == 0 && self.namespaces.is_empty() && self.ready.is_empty()
+        self.held.all() == 0 && self.namespaces.is_empty() && self.ready.is_empty()
+    }
+}
+
+impl Held {
+    fn add(&mut self, work: &Work) {
+        self.0[work.priority as usize] += work.seats;
+    }
+
+    fn remove(&mut self, work: &Work) {
+        self.0[work.priority as usize] -= work.seats;
+    }
+
+    fn by(self, priority: Priority) -> usize {
+        self.0[priority as usize]
+    }
+
+    fn all(self) -> usize {
+        self.0.iter().sum()
+    }
+
+    /// The seats that count against the limit on new work.
+    fn by_new_work(self) -> usize {
+        self.by(Priority::New) + self.by(Priority::Background)
+    }
+
+    fn by_running_work(self) -> usize {
+        self.all() - self.by_new_work()
     }
 }
 
 impl<W> Default for Namespace<W> {
     fn default() -> Namespace<W> {
-        Namespace { held: [0; Priority::ALL.len()], queues: Default::default(), rank: None }
+        Namespace { held: Held::default(), queues: Default::default(), rank: None }
     }
 }
 
 impl<W: Waiter> Namespace<W> {
-    fn held(&self) -> usize {
-        self.held.iter().sum()
-    }
-
     fn waiting(&self) -> usize {
         self.queues.iter().flatten().map(|queue| queue.waiters.len()).sum()
-    }
-
-    fn held_by_new_work(&self) -> usize {
-        self.held[Priority::New as usize] + self.held[Priority::Background as usize]
     }
 
     /// Whether the seats that the namespace holds allow more work of a priority.
     fn is_within_limits(
         &self,
         priority: Priority,
-        held_by_all: usize,
+        held_by_all: Held,
         controller: &Controller,
     ) -> bool {
         // Slow background work must not keep new work waiting.
         let held = match priority {
             Priority::Heartbeat | Priority::Finish | Priority::Continue => 0,
-            Priority::New => self.held[priority as usize],
-            Priority::Background => self.held_by_new_work(),
+            Priority::New => self.held.by(priority),
+            Priority::Background => self.held.by_new_work(),
         };
-        // The limit also falls if the work of other namespaces causes the latency. That must not
-        // take this one's share.
-        let held_by_others = held_by_all - self.held();
+        // The limit also falls if the running work of other namespaces causes the latency. That
+        // must not take this one's share. Their new work does not count, or two backfills would
+        // lift each other above the limit.
+        let held_by_others = held_by_all.by_running_work() - self.held.by_running_work();
         if held >= controller.new.seats() && held > held_by_others {
             return false;
         }
@@ -263,13 +296,13 @@ impl<W: Waiter> Namespace<W> {
         // Background work may keep its seats for long, and other work would have to wait until it
         // ends.
         priority != Priority::Background
-            || !controller.all.is_nearly_reached(self.held[priority as usize])
+            || !controller.all.is_nearly_reached(self.held.by(priority))
     }
 
     /// Removes the waiter whose turn it is. Returns `None` if there is none, or if it has gone.
     fn pop(
         &mut self,
-        held_by_all: usize,
+        held_by_all: Held,
         controller: &Controller,
         now: Instant,
     ) -> Option<Queued<W>> {

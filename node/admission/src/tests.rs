@@ -104,6 +104,27 @@ async fn a_backfill_delays_another_namespace_in_proportion_on_a_fast_machine() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_backfills_yield_to_a_bystander_but_not_to_each_other() {
+    let cluster = Cluster::new();
+    cluster.queue.set_environment(Conditions::default(), MILLISECOND);
+    let backfills = ["one", "other"].map(|it| cluster.flood(it, Priority::New, 2_000));
+
+    // Neither had a queue at its first call, which counts for some seconds.
+    sleep(15 * SECOND).await;
+    let mut seats = 0;
+    for _ in 0..100 {
+        sleep(20 * MILLISECOND).await;
+        seats += cluster.queue.lock().held();
+    }
+    assert!(seats >= 100 * 6, "longer queues make larger commits: {seats}");
+
+    let latency = cluster.worst_latency("shop", Priority::New).await;
+    assert!(latency <= 5 * MILLISECOND, "{latency:?}");
+    let [one, other] = rates(backfills.each_ref()).await;
+    assert!(one.abs_diff(other) <= 20 && one + other >= 990, "{one} and {other}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_sudden_burst_does_not_take_the_seats_that_were_idle() {
     let cluster = Cluster::new();
     cluster.worst_latency("shop", Priority::New).await;

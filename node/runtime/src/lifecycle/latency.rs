@@ -229,7 +229,8 @@ fn publish(node: &Node, own: Latency, peers: &BTreeMap<NodeId, Peer>) {
     // A commit does not wait for a node that is unhealthy.
     let healthy = || peers.values().filter(|peer| peer.report.is_healthy);
     let farthest = healthy().map(|peer| peer.round_trips.percentile(KEPT_SAMPLES, 10)).max();
-    let Conditions { is_shared, has_backlog, is_overloaded } = node.admission.conditions();
+    let Conditions { is_shared, has_unqueued_namespace, has_backlog, is_overloaded } =
+        node.admission.conditions();
     let report = NodeReport {
         is_healthy: node.node_health.grade() == Grade::Healthy
             && node.groups.recovering().borrow().is_none(),
@@ -238,15 +239,17 @@ fn publish(node: &Node, own: Latency, peers: &BTreeMap<NodeId, Peer>) {
         network_micros: own.network.as_micros() as u64,
         round_trip_micros: farthest.unwrap_or_default().as_micros() as u64,
         is_shared,
+        has_unqueued_namespace,
         has_backlog,
         is_overloaded,
     };
     node.peers.set_report(report);
 
-    let conditions = |NodeReport { is_shared, has_backlog, is_overloaded, .. }| Conditions {
-        is_shared,
-        has_backlog,
-        is_overloaded,
+    let conditions = |report: NodeReport| Conditions {
+        is_shared: report.is_shared,
+        has_unqueued_namespace: report.has_unqueued_namespace,
+        has_backlog: report.has_backlog,
+        is_overloaded: report.is_overloaded,
     };
     let commit_micros =
         |report: NodeReport| report.disk_micros.saturating_add(report.round_trip_micros);

@@ -27,6 +27,7 @@ const TIMERS: u64 = 30_000;
 const PAYLOAD: &str = "--payload=1000";
 const QUEUE: &str = "--queue=orders";
 const OTHER_NAMESPACE: &str = "--namespace=bulk";
+const THIRD_NAMESPACE: &str = "--namespace=reports";
 
 /// Counters of the nodes.
 const COMPLETED: &str = "workflow_success";
@@ -135,12 +136,21 @@ fn neighbor(bench: &Bench, page: &mut Page, subject: &Subject) -> Result<()> {
         );
     };
 
-    let backfill =
-        ["--scenario=start", "--concurrency=2000", "--until-stdin-end", OTHER_NAMESPACE, PAYLOAD];
-    let backfill = bench.load.in_background(subject, &backfill)?;
+    let backfill = |namespace| {
+        let starts = ["--scenario=start", "--concurrency=2000", "--until-stdin-end"];
+        bench.load.in_background(subject, &[&starts[..], &[namespace, PAYLOAD]].concat())
+    };
+    let only = backfill(OTHER_NAMESPACE)?;
     let beside = during(probe(bench, subject)?, 2 * window)?;
-    page.measurement("a backfill with 2,000 starts in flight", &backfill.finish()?);
+    page.measurement("a backfill with 2,000 starts in flight", &only.finish()?);
     compare(page, "the backfill", beside);
+
+    let both = [backfill(OTHER_NAMESPACE)?, backfill(THIRD_NAMESPACE)?];
+    let beside = during(probe(bench, subject)?, 2 * window)?;
+    for backfill in both {
+        page.measurement("one of two such backfills", &backfill.finish()?);
+    }
+    compare(page, "two backfills", beside);
 
     bench.load.ours(
         subject,
