@@ -91,6 +91,29 @@ async fn a_sticky_queue_follows_its_worker() -> Result<()> {
     cluster.passed()
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn a_poll_outlasts_the_graceful_stop_of_its_host() -> Result<()> {
+    let (mut cluster, api, workers) = spread_cluster().await?;
+
+    // These polls are forwarded to the first node, whose claims are recent.
+    let calls = sent(&cluster, "call").await?;
+    let polls = workers.iter().map(|worker| worker.work(&api, 1, worker.sticky_queue()));
+    let stop_and_signal = async {
+        let deadline = Instant::now() + TIMEOUT;
+        while sent(&cluster, "call").await? < calls + WORKERS {
+            ensure!(Instant::now() < deadline, "the polls are not forwarded");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+
+        tokio::task::block_in_place(|| cluster.node(1).terminate(TIMEOUT))?;
+        wait_until_spread(&cluster, &[2, 3]).await?;
+        try_join_all(workers.iter().map(|worker| worker.signal(&api, 2))).await
+    };
+    tokio::try_join!(try_join_all(polls), stop_and_signal)?;
+    cluster.passed()
+}
+
 /// Three nodes with spread leaders, and workers that have polled the first.
 async fn spread_cluster() -> Result<(Cluster, Api, Vec<Worker>)> {
     let shards = format!("raft.shards={SHARDS}");
@@ -186,6 +209,11 @@ impl Worker {
 
     /// Signals the workflow, and completes the task that this causes.
     async fn step(&self, api: &Api, node: usize) -> Result<()> {
+        self.signal(api, node).await?;
+        self.work(api, node, self.sticky_queue()).await
+    }
+
+    async fn signal(&self, api: &Api, node: usize) -> Result<()> {
         let request = SignalWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
             workflow_execution: Some(execution(&self.name, "")),
@@ -193,7 +221,7 @@ impl Worker {
             ..Default::default()
         };
         api.node(node).signal_workflow_execution(with_deadline(request, TIMEOUT)).await?;
-        self.work(api, node, self.sticky_queue()).await
+        Ok(())
     }
 
     async fn work(&self, api: &Api, node: usize, queue: TaskQueue) -> Result<()> {

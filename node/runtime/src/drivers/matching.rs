@@ -23,6 +23,7 @@ mod undelivered;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    future::ready,
     sync::{
         Arc, Weak,
         atomic::{AtomicU64, Ordering},
@@ -51,7 +52,7 @@ use everlog_state::{
     task::{Notice, Offer},
 };
 use everlog_types::{
-    id::{NamespaceId, ShardId},
+    id::{NamespaceId, NodeId, ShardId},
     key::slot,
     time::Time,
 };
@@ -271,54 +272,63 @@ impl Matching {
 
     /// Sends a pending task of a local shard, or a notice about it, to the owner of its queue.
     pub fn offer(&self, shard: ShardId, offer: Offer, notice: Option<Notice>) {
-        let context = &self.context;
-        let namespace_id = offer.run.workflow.namespace_id.clone();
-        let sticky_queue = sticky::queue_of(&offer);
-        let owner = match &sticky_queue {
-            Some(key) => self.hosts.recent(key),
-            None => context.router.leader(context.router.shard_of(&namespace_id, &offer.queue)),
-        };
-
         // The effect of a lost notice ends with a lease.
         let run = notice.is_none().then(|| offer.run.clone());
-        let failed = move |context: &NodeContext| {
-            if let Some(run) = &run {
-                context.offer_again(run);
-            }
-        };
 
-        let offer = OfferTask { shard, offer, notice };
-        match (owner, &sticky_queue) {
-            (None, None) => return failed(context),
-            (Some(owner), _) if owner == context.me() => {
-                if !self.try_offer(offer) {
-                    failed(context);
-                }
-                return;
-            }
-            // Sticky tasks have no backlog that could flood the link, and are offered again soon.
-            (Some(host), Some(_)) if context.rpc.send_one_way(host, &offer) => return,
-            _ => {}
+        let is_sent = self.send_offer(OfferTask { shard, offer, notice });
+        if !is_sent && let Some(run) = run {
+            self.context.offer_again(&run);
         }
+    }
 
-        let Some(permit) = self.remote_offers.try_acquire(&Tenant::named(&namespace_id), 1) else {
-            return failed(context);
+    /// Returns false if the offer could not be sent.
+    fn send_offer(&self, offer: OfferTask) -> bool {
+        let router = &self.context.router;
+        let me = self.context.me();
+
+        let Some(sticky_queue) = sticky::queue_of(&offer.offer) else {
+            let shard = router.shard_of(&offer.offer.run.workflow.namespace_id, &offer.offer.queue);
+            return match router.leader(shard) {
+                None => false,
+                Some(owner) if owner == me => self.try_offer(offer),
+                Some(owner) => self.spawn_offer(offer, ready(Ok(owner))),
+            };
         };
-        let matching = self.clone();
+
+        match self.hosts.recent(&sticky_queue) {
+            Some(host) if host == me => self.try_offer(offer),
+            // Sticky tasks have no backlog that could flood the link, and are offered again soon.
+            Some(host) => {
+                self.context.rpc.send_one_way(host, &offer)
+                    || self.spawn_offer(offer, ready(Ok(host)))
+            }
+            None => {
+                let matching = self.clone();
+                self.spawn_offer(offer, async move { matching.find_host(&sticky_queue).await })
+            }
+        }
+    }
+
+    /// Sends an offer as a call with a reply. Returns false if too many of those are in flight.
+    fn spawn_offer(
+        &self,
+        offer: OfferTask,
+        owner: impl Future<Output = Result<NodeId, Reject>> + Send + 'static,
+    ) -> bool {
+        let tenant = Tenant::named(&offer.offer.run.workflow.namespace_id);
+        let Some(permit) = self.remote_offers.try_acquire(&tenant, 1) else { return false };
+
+        let context = self.context.clone();
+        let run = offer.notice.is_none().then(|| offer.offer.run.clone());
         tokio::spawn(async move {
             let _permit = permit;
-            let sent = async {
-                let owner = match owner {
-                    Some(owner) => owner,
-                    None => matching.find_host(&sticky_queue.expect("checked above")).await?,
-                };
-                matching.context.rpc.call(owner, offer).await
-            };
+            let sent = async { context.rpc.call(owner.await?, offer).await };
             // An overloaded owner gets the task again with the shard's periodic offer.
-            if let Err(Reject::Unavailable(_)) = sent.await {
-                failed(&matching.context);
+            if let (Err(Reject::Unavailable(_)), Some(run)) = (sent.await, run) {
+                context.offer_again(&run);
             }
         });
+        true
     }
 
     /// Waits for a task. Dropping the future cancels the poll.
