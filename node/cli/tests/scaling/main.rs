@@ -93,32 +93,57 @@ dimensions! {
 /// falls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_step_and_a_query_stay_within_their_allocations() {
-    const STEP: &str = "$take_sticky ; $complete_sticky $schedule_activity activity_id: $new task_queue { name: 'w' } } } ; \
-                        $take_activity ; RespondActivityTaskCompleted";
-    const QUERY: &str = "QueryWorkflow $execution query { query_type: 'q' } & $take_sticky ; \
-                         RespondQueryTaskCompleted completed_type: QUERY_RESULT_TYPE_ANSWERED";
     let _alone = ALONE.lock().await;
     let node = Node::start().await;
+    let [step, query] = allocations_of_a_step_and_a_query(&node).await;
+    node.stop().await;
+
+    assert!(step <= 880 && query <= 420, "{step} allocations for a step, and {query} for a query");
+}
+
+/// The longest way: one node leads the workflow's shard, another owns its queue, and the worker
+/// calls the third. The counts are those of all three.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn with_spread_leaders_a_step_and_a_query_stay_within_their_allocations() {
+    let _alone = ALONE.lock().await;
+    let nodes = Node::start_cluster(3).await;
+    let called = nodes.iter().find(|node| node.led_shards() == [1]).expect("a leader");
+    let [step, query] = allocations_of_a_step_and_a_query(called).await;
+    futures::future::join_all(nodes.into_iter().map(Node::stop)).await;
+
+    assert!(
+        step <= 1_800 && query <= 570,
+        "{step} allocations for a step, and {query} for a query"
+    );
+}
+
+/// The least of several rounds, because background work adds to them at random.
+async fn allocations_of_a_step_and_a_query(node: &Node) -> [u64; 2] {
+    const STEP: &str = "$take_sticky ; $complete_sticky $schedule_activity activity_id: $new $queue } } ; \
+                        PollActivityTaskQueue $queue ; RespondActivityTaskCompleted";
+    const QUERY: &str = "QueryWorkflow $execution query { query_type: 'q' } & $take_sticky ; \
+                         RespondQueryTaskCompleted completed_type: QUERY_RESULT_TYPE_ANSWERED";
     let least_allocations = async |calls| {
         let mut least = u64::MAX;
-        for _ in 0..2 * ROUNDS_MAX {
+        for _ in 0..8 * ROUNDS_MAX {
             least = least.min(node.run(calls).await[5]);
         }
         least
     };
 
-    node.run("StartWorkflowExecution workflow_id: $w workflow_type { name: 'W' } task_queue { name: 'w' }")
-        .await;
+    node.set("queue", format!("task_queue {{ name: {} }}", node.name_in_last_shard()));
+    node.run("StartWorkflowExecution workflow_id: $w workflow_type { name: 'W' } $queue").await;
     // A sticky queue gets tasks once it has been polled.
-    node.run("$take_sticky ; $complete_sticky & await quiet ; $take ; $complete_sticky ; $signal")
-        .await;
+    node.run(
+        "$take_sticky ; $complete_sticky & \
+         await quiet ; PollWorkflowTaskQueue $queue ; $complete_sticky ; $signal",
+    )
+    .await;
     node.run("$signal").await;
     let step = least_allocations(STEP).await;
-    node.run("$take_sticky ; $complete_sticky").await;
-    let query = least_allocations(QUERY).await;
-    node.stop().await;
 
-    assert!(step <= 880 && query <= 420, "{step} allocations for a step, and {query} for a query");
+    node.run("$take_sticky ; $complete_sticky").await;
+    [step, least_allocations(QUERY).await]
 }
 
 async fn check(dimension: &str, unit: Unit) {

@@ -1,4 +1,4 @@
-//! A node in this process, and a client that makes the calls of the script.
+//! Nodes in this process, each with a client that makes the calls of the script.
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,7 +10,9 @@ use std::{
 use bytes::Bytes;
 use everlog_cluster_tests::api::with_deadline;
 use everlog_common::config::Config;
+use everlog_launcher::{Addresses, peer_list};
 use everlog_proto::{PUBLIC_DESCRIPTORS, Raw};
+use everlog_raft::groups::Groups;
 use everlog_raft_store::{Tables, Traffic};
 use everlog_runtime::lifecycle;
 use everlog_types::{id::BlockId, key};
@@ -37,11 +39,6 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 const QUIET: Duration = Duration::from_millis(120);
 const IDLE_ALLOCATIONS_MAX: usize = 1_000;
 const CONFIG: &str = r#"
-    bootstrap_expect = 1
-    raft.shards = 1
-    api.listen = "127.0.0.1:0"
-    peer.listen = "127.0.0.1:0"
-    metrics.listen = "127.0.0.1:0"
     store.ballast_bytes = 0
     store.checkpoint_seconds = 3600
     [dynamic]
@@ -97,6 +94,7 @@ pub(crate) struct Node {
     api: Channel,
     peer: Channel,
     tables: Tables,
+    groups: Groups,
     methods: BTreeMap<String, MethodDescriptor>,
     variables: RefCell<BTreeMap<&'static str, String>>,
     /// The latest reply of each method.
@@ -110,11 +108,38 @@ pub(crate) struct Node {
 }
 
 impl Node {
+    /// Starts a single node with one shard.
     pub(crate) async fn start() -> Node {
+        Node::start_cluster(1).await.remove(0)
+    }
+
+    /// Starts a cluster, and waits until each node leads one shard.
+    pub(crate) async fn start_cluster(size: usize) -> Vec<Node> {
+        let members = Addresses::reserve(size).expect("free ports");
+        let peers = if size > 1 { peer_list(&members) } else { String::new() };
+        let starts = members.iter().zip(1..).map(|(Addresses { api, peer, metrics }, id)| {
+            Node::start_with(format!(
+                "node_id = {id}\nbootstrap_expect = {size}\nraft.shards = {size}\n\
+                 api.listen = '{api}'\npeer.listen = '{peer}'\nmetrics.listen = '{metrics}'\n\
+                 {CONFIG}{peers}"
+            ))
+        });
+        let nodes = futures::future::join_all(starts).await;
+
+        let spreading = async {
+            while nodes.iter().any(|node| node.led_shards().len() != 1) {
+                sleep(POLL_EVERY).await;
+            }
+        };
+        timeout(TIMEOUT, spreading).await.expect("the leaders spread");
+        nodes
+    }
+
+    async fn start_with(config: String) -> Node {
         let data = tempfile::tempdir().expect("a directory");
         let config = Config {
             data_dir: data.path().to_owned(),
-            ..toml::from_str(CONFIG).expect("a configuration")
+            ..toml::from_str(&config).expect("a configuration")
         };
         let ((stop, stopped), (listens, listening)) = (oneshot::channel(), oneshot::channel());
         let exit = tokio::spawn(lifecycle::run(
@@ -137,6 +162,7 @@ impl Node {
             api,
             peer,
             tables,
+            groups: running.groups.clone(),
             methods,
             variables,
             replies,
@@ -161,6 +187,22 @@ impl Node {
     pub(crate) async fn stop(self) {
         drop((self.api, self.peer, self.stop));
         self.exit.await.expect("no panic").expect("a clean exit");
+    }
+
+    /// The indexes of the shards that this node leads.
+    pub(crate) fn led_shards(&self) -> Vec<usize> {
+        let led = self.groups.iter().filter(|group| group.current_leadership().is_me);
+        led.map(|group| group.id().index()).collect()
+    }
+
+    /// A quoted name that hashes to the last shard. Workflow ids hash to the first.
+    pub(crate) fn name_in_last_shard(&self) -> String {
+        let is_in_last_block = |name: &String| {
+            let block = key::slot(&self.namespace_id.as_str().into(), name).block();
+            Some(block) == BlockId::all().last()
+        };
+        let name = (0..).map(|number| format!("name-{number}")).find(is_in_last_block);
+        format!("'{}'", name.expect("a name"))
     }
 
     pub(crate) fn set(&self, variable: &'static str, text: String) {
