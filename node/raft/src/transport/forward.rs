@@ -166,12 +166,15 @@ impl Calls {
     }
 
     /// Starts the call of the message `id`. The forwarding node has limited their number.
-    pub(super) fn start(&mut self, id: u64, call: ForwardedCall) {
+    pub(super) fn start(&mut self, id: u64, mut call: ForwardedCall) {
         while let Some(finished) = self.tasks.try_join_next() {
             if let Ok(call_id) = finished {
                 self.running.remove(&call_id);
             }
         }
+
+        // A slice would pin the stream's buffer, with other calls' payloads, while a poll waits.
+        call.request = Bytes::copy_from_slice(&call.request);
 
         let call_id = call.call_id;
         let peers = self.peers.clone();
@@ -248,7 +251,7 @@ fn decode_headers(headers: Vec<Header>) -> HeaderMap {
     let mut map = HeaderMap::new();
     for Header { name, value } in headers {
         if let Ok(name) = HeaderName::from_bytes(&name)
-            && let Ok(value) = HeaderValue::from_maybe_shared(value)
+            && let Ok(value) = HeaderValue::from_bytes(&value)
         {
             let _ = map.try_append(name, value);
         }

@@ -223,9 +223,8 @@ impl InFlight {
         }
 
         let Unanswered { answer, mut chunks } = request.remove();
-        if let Body::CallReply(reply) = &mut body
-            && !chunks.is_empty()
-        {
+        if let Body::CallReply(reply) = &mut body {
+            // Also without chunks: a slice would pin the stream's buffer until a slow client reads.
             chunks.extend_from_slice(&reply.response);
             reply.response = chunks.into();
         }

@@ -234,6 +234,7 @@ impl ForwardHandler for Echo {
         match path {
             "/Echo" => Ok(request),
             "/Repeat" => Ok(request.repeat(100_000).into()),
+            "/IsUnique" => Ok(request.is_unique().to_string().into()),
             "/Hang" => {
                 let _hanging = self.hanging.clone();
                 std::future::pending().await

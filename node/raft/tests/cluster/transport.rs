@@ -93,6 +93,17 @@ fn public_calls_are_forwarded_unchanged() {
 }
 
 #[test]
+fn a_call_shares_no_buffer_with_the_others_on_its_link() {
+    let cluster = connected_cluster();
+    let calls = (0..10).map(|_| forward(&cluster, 2, "/IsUnique", "small"));
+
+    for response in cluster.run(futures::future::try_join_all(calls)).expect("answered") {
+        assert_eq!(response, "true", "the request");
+        assert!(response.is_unique(), "the response");
+    }
+}
+
+#[test]
 fn a_small_response_passes_a_large_one() {
     const PATTERN: &str = "a pattern that no chunk is a multiple of, and that makes 10 MB of a \
                            response when it is repeated.";
