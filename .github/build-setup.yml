@@ -12,3 +12,10 @@
 # GCC's out-of-line atomics need glibc, so jemalloc's `configure` would find no atomics with musl.
 - name: Use inline atomics in C code for ARM64
   run: echo CFLAGS_aarch64_unknown_linux_musl=-mno-outline-atomics >> "$GITHUB_ENV"
+- name: Profile the server for the compiler
+  if: runner.os == 'Linux'
+  run: |
+    sudo apt-get update
+    sudo apt-get install --yes musl-tools
+    profile=$(scripts/packaging/build.py train)
+    echo "RUSTFLAGS=-Cprofile-use=$profile" >> "$GITHUB_ENV"

@@ -14,7 +14,7 @@ jobs:
     name: ${{ matrix.part }}
     runs-on: ubuntu-24.04
     # A part takes at most 30 minutes, after its builds.
-    timeout-minutes: 90
+    timeout-minutes: 180
     strategy:
       fail-fast: false
       matrix:

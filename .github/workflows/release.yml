@@ -139,6 +139,13 @@ jobs:
           echo "EVERLOG_WEB_UI=$bundle" >> "$GITHUB_ENV"
       - name: "Use inline atomics in C code for ARM64"
         run: "echo CFLAGS_aarch64_unknown_linux_musl=-mno-outline-atomics >> \"$GITHUB_ENV\""
+      - name: "Profile the server for the compiler"
+        if: "runner.os == 'Linux'"
+        run: |
+          sudo apt-get update
+          sudo apt-get install --yes musl-tools
+          profile=$(scripts/packaging/build.py train)
+          echo "RUSTFLAGS=-Cprofile-use=$profile" >> "$GITHUB_ENV"
       - name: Install dist
         run: ${{ matrix.install_dist.run }}
       # Get the dist-manifest

@@ -19,9 +19,6 @@ use crate::{
 /// Long enough for a clean build on a small machine.
 pub const BUILD_TIMEOUT: Duration = Duration::from_hours(1);
 
-/// The Cargo feature that enables everything optional in the server.
-pub const FULL: &str = "--features=everlog-cli/full";
-
 /// Selects all code. Every target then shares the features of its dependencies, so that each is
 /// built once.
 pub const ALL_CODE: [&str; 2] =
@@ -41,11 +38,6 @@ pub fn dev_binary(workspace: &Workspace, name: &str) -> Result<PathBuf> {
 /// Builds a binary of the workspace with the profile `ci`, and returns its path.
 pub fn ci_binary(workspace: &Workspace, name: &str) -> Result<PathBuf> {
     binary(workspace, name, &CI_BUILD)
-}
-
-/// Builds the server as it is packaged, and returns its path.
-pub fn packaged_server(workspace: &Workspace) -> Result<PathBuf> {
-    binary(workspace, "everlog", &["--profile=dist", "--package=everlog-cli", FULL])
 }
 
 /// Runs `cargo build --bin NAME` with further arguments, and returns the path of the binary.

@@ -21,7 +21,7 @@ use std::{
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use everlog_launcher::log_tail;
 
-use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
+use crate::{process::stream, tally::Tally, tasks::release, workspace::Workspace};
 
 mod aged;
 mod backlog;
@@ -56,7 +56,7 @@ const USAGE: &str = "cargo x bench [--server FILE] [--servers a,b] [--scenarios 
                 [--growth N | --upkeep GB | --overload | --aged [--workflows N]]
                 [--payload BYTES] [--set KEY=VALUE] [--generators DIRECTORY] [--markdown FILE]
 
-  --server     the Everlog binary to measure, such as an older one (default: build one)
+  --server     the Everlog binary to measure, such as an older one (default: build the packages)
   --servers    everlog-1, everlog-3, temporal, restate-1, restate-3 (default: all;
                with --size, everlog-1 and restate-1)
   --scenarios  by name, such as hello-c1 (default: all; `none` lists them)
@@ -166,7 +166,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let peers = peers::install(&options.subjects)?;
     let server =
         match options.server.is_none() && options.subjects.iter().any(|kind| kind.is_ours()) {
-            true => Some(tools::packaged_server(workspace)?),
+            true => Some(release::build_packages(workspace)?),
             false => options.server.clone(),
         };
     let mut page = Page::create(&options.markdown)?;

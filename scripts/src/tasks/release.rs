@@ -1,7 +1,10 @@
 //! `cargo x release`: builds the artifacts of a release for this machine, and tests them, the
 //! deployment files and the documents. It uploads nothing.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::{Result, ensure};
 
@@ -11,6 +14,9 @@ use crate::{
     tools::{self, BUILD_TIMEOUT},
     workspace::Workspace,
 };
+
+/// The packages take up to three builds of the server.
+const PACKAGES_TIMEOUT: Duration = BUILD_TIMEOUT.saturating_mul(3);
 
 /// `--short` runs only the tests that take seconds and need no packages. Other arguments are passed
 /// on to pytest.
@@ -48,7 +54,7 @@ fn pytest(workspace: &Workspace, server: &Path, arguments: &[String]) -> Result<
 pub fn build_packages(workspace: &Workspace) -> Result<PathBuf> {
     let status = stream(
         workspace.command("python3").arg("scripts/packaging/build.py"),
-        BUILD_TIMEOUT,
+        PACKAGES_TIMEOUT,
         |_| {},
     )?;
     ensure!(status.success(), "cannot build the packages");
