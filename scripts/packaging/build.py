@@ -78,7 +78,8 @@ def build_instrumented() -> Path:
     three are as in dist's build.
     """
     run("rustup", "target", "add", HOST)
-    selection = ["--profile=dist", "--package=everlog-cli", f"--features={','.join(DIST['features'])}", f"--target={HOST}"]
+    features = ",".join(DIST["features"])
+    selection = ["--profile=dist", "--package=everlog-cli", f"--features={features}", f"--target={HOST}"]
     build = ["cargo", "build", "--locked", "--message-format=json-render-diagnostics", *selection]
     messages = map(json.loads, run(*build, env=with_flag("-Cprofile-generate")).splitlines())
     [executable] = [message["executable"] for message in messages if message.get("executable")]

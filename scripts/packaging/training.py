@@ -73,7 +73,8 @@ class Claim:
         workflow.upsert_search_attributes([STAGE.value_set("assessed")])
 
         await workflow.wait_condition(lambda: self.is_approved, timeout=timedelta(days=30))
-        await asyncio.gather(*(workflow.execute_activity(assess, number + step, **options) for step in range(number % 4)))
+        checks = [workflow.execute_activity(assess, number + step, **options) for step in range(number % 4)]
+        await asyncio.gather(*checks)
         if number % 3 == 0:
             await workflow.execute_child_workflow(Payment.run, args=[number, 2])
         return len(self.reports)
