@@ -90,8 +90,9 @@ def train() -> Path:
     """Runs an instrumented server through `training.py`, and returns the merged profile."""
     server = build_instrumented()
     profile = WORK / "everlog.profdata"
+    training = HERE / "training.py"
     # A new profile would make Cargo rebuild every crate.
-    if profile.exists() and profile.stat().st_mtime > server.stat().st_mtime:
+    if profile.exists() and profile.stat().st_mtime > max(server.stat().st_mtime, training.stat().st_mtime):
         return profile
 
     run("rustup", "component", "add", "llvm-tools")
@@ -101,7 +102,7 @@ def train() -> Path:
         install("temporalio", environment)
         # With `%m`, all processes add their counts to one file.
         env = os.environ | {"LLVM_PROFILE_FILE": f"{counts}/%m.profraw"}
-        run(f"{environment}/bin/python", HERE / "training.py", server, env=env)
+        run(f"{environment}/bin/python", training, server, env=env)
         run(llvm_profdata, "merge", "--output", profile, counts)
     return profile
 

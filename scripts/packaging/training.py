@@ -25,6 +25,8 @@ CLAIMS = 600
 # Enough documents for several checkpoints and a compaction.
 DOCUMENTS = 4_000
 CONCURRENCY = 12
+# The work takes a minute or two. A workflow that hangs must fail the build.
+WORK_SECONDS_MAX = 1_200
 CUSTOMER = SearchAttributeKey.for_keyword("Customer")
 STAGE = SearchAttributeKey.for_keyword("Stage")
 TIMEOUT = timedelta(minutes=10)
@@ -171,7 +173,7 @@ def train(everlog: str, size: int):
     with tempfile.TemporaryDirectory() as scratch:
         data = Path(scratch, "data")
         with cluster(everlog, size, data) as nodes:
-            asyncio.run(work([node["api"] for node in nodes]))
+            asyncio.run(asyncio.wait_for(work([node["api"] for node in nodes]), WORK_SECONDS_MAX))
 
         # The recovery after a restart is also worth optimizing.
         with cluster(everlog, size, data) as nodes:
