@@ -7,7 +7,7 @@ UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}
 # The CLI's formats for timestamps and durations.
 TIMES = (
     re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)"),
-    re.compile(r"(a few|\d+|an?) (second|minute|hour|day)s? (ago|from now)|\bnow\b"),
+    re.compile(r"(a few|\d+|an?) (second|minute|hour|day|week|month|year)s? (ago|from now)|\bnow\b"),
     re.compile(r"\b\d+(\.\d+)?(µs|ms)\b|\b\d+\.\d+s\b"),
 )
 # The identity of the CLI contains the names of the user and the host.
