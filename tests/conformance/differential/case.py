@@ -24,8 +24,6 @@ AMPLE = 3
 LONG_TASK_TIMEOUT = {"seconds": 120}
 SETTLE_ROUNDS = 5
 SETTLE_ROUND_SECONDS = 0.1
-SHED = "the cluster is overloaded"
-SHED_REPEATS_MAX = 10
 STAGE = "UPDATE_WORKFLOW_EXECUTION_LIFECYCLE_STAGE_"
 
 SCRIPTS = []
@@ -39,7 +37,7 @@ class Script:
     seconds: float  # The approximate duration; used only to start slow scripts first.
     settings: str  # A key of `playback.SETTINGS`.
     heavy: bool  # Uses megabytes or thousands of items: it runs last, so that it does not stall other scripts.
-    tight: bool = False  # Must observe a backoff of one second: it runs first, while the server is nearly idle.
+    tight: bool = False  # Has a margin of only a second or two: it runs first, while the server is nearly idle.
 
 
 def script(function=None, *, seconds=1.0, by_default=False, lowered=False, opted_in=False, heavy=False, tight=False):
@@ -78,7 +76,7 @@ class Case:
     def background(self, method, /, *, timeout=CALL_SECONDS, metadata=None, **fields):
         """Begins a call that is recorded when it is joined."""
         request = self.request(method, fields)
-        pending = Pending(self, method, request, lambda: self.send(method, request, timeout, metadata))
+        pending = Pending(self, method, request, self.send(method, request, timeout, metadata))
         self.begun.append(pending)
         return pending
 
@@ -496,38 +494,22 @@ class Case:
 class Pending:
     """A call in flight."""
 
-    def __init__(self, case, method, request, send):
+    def __init__(self, case, method, request, future):
         self.case = case
         self.method = method
         self.request = request
-        self.send = send
-        self.future = send()
+        self.future = future
 
     def join(self):
         """Waits for the answer and records it."""
         try:
-            response = self.finish()
+            response = wire.finish(self.future)
         except wire.Failure as failure:
             self.case.record(self.method, self.case.renderer.failure(failure))
             return None
         self.case.remember(self.request, response)
         self.case.record(self.method, self.case.renderer.message(response) or ["ok"])
         return response
-
-    def finish(self):
-        """Repeats a call that an overloaded server has shed, as an SDK does.
-
-        A call with a short deadline may spend all of it in the admission queue, behind those of other scripts.
-        It has then had no effect, and its error tells of the machine's speed instead of the script's subject.
-        """
-        for _ in range(SHED_REPEATS_MAX):
-            try:
-                return wire.finish(self.future)
-            except wire.Failure as failure:
-                if not failure.message.startswith(SHED):
-                    raise
-            self.future = self.send()
-        return wire.finish(self.future)
 
     def cancel(self):
         self.future.cancel()

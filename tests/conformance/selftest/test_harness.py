@@ -174,9 +174,11 @@ def test_failed_or_missing_case_fails_its_test():
         results.check("missing")
 
 
-@pytest.mark.parametrize(("message", "calls"), [(case.SHED, 2), ("namespace rate limit exceeded", 1)])
-def test_only_a_shed_call_is_repeated(message, calls):
-    send = mock.Mock()
-    with mock.patch.object(wire, "finish", side_effect=[wire.Failure("ResourceExhausted", message, []), "response"]):
-        case.Pending(mock.MagicMock(), METHOD, None, send).join()
-    assert send.call_count == calls
+def test_an_overloaded_server_cannot_pass_for_a_healthy_one():
+    script = case.Case("differential/overloaded", mock.Mock(), "0", 1)
+    rejection = wire.Failure("ResourceExhausted", "the cluster is overloaded", [])
+    with mock.patch.object(wire, "finish", side_effect=rejection):
+        script.call("SignalWorkflowExecution")
+
+    assert script.connection.start.call_count == 1
+    assert "the cluster is overloaded" in script.lines[-1]

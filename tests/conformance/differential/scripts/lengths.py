@@ -78,7 +78,7 @@ def starts_with_signals(t):
     all_lengths(t, method, paths, lambda name: {**workflow(t, name), "signal_name": "go"})
 
 
-@script(seconds=3)
+@script(seconds=3, tight=True)
 def starts_with_updates(t):
     """Fields of update-with-start. No worker answers the update."""
 
@@ -111,7 +111,7 @@ def starts_with_updates(t):
     t.multi({"start_workflow": start}, {"update_workflow": update}, timeout=1).join()
 
 
-@script(seconds=5)
+@script(seconds=5, tight=True)
 def messages(t):
     """Fields of signals, cancel requests, queries and updates. No worker answers the last two."""
     t.start()

@@ -24,7 +24,7 @@ def waiting(t):
     return poll_nexus(t)
 
 
-@script(seconds=4)
+@script(seconds=4, tight=True)
 def polls(t):
     """A poll without a task returns an empty response before the caller's deadline."""
     poll_nexus(t, timeout=3)

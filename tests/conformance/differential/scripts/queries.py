@@ -324,7 +324,7 @@ def nobody_in_time(t):
     t.note("after half a minute", 25 < time.monotonic() - begun < 35)
 
 
-@script(seconds=32)
+@script(seconds=32, tight=True)
 def nobody_polls(t):
     """If no worker has polled for twenty seconds, a query is rejected a second before its time is up."""
     t.start()

@@ -137,7 +137,7 @@ def health(t):
             t.note(service.decode() or "all", error.code().name)
 
 
-@script(seconds=4)
+@script(seconds=4, tight=True)
 def deadlines(t):
     """Long polls need a deadline that leaves the server time to answer."""
     t.poll(timeout=1)

@@ -263,7 +263,7 @@ def polled_while_it_runs(t):
     waiting.join()
 
 
-@script(seconds=4)
+@script(seconds=4, tight=True)
 def polled_in_vain(t):
     """A long poll without an outcome returns an empty response before the caller's deadline."""
     start(t)
@@ -271,7 +271,7 @@ def polled_in_vain(t):
     outcome(t, timeout=1)
 
 
-@script(seconds=4)
+@script(seconds=4, tight=True)
 def described_when_something_changes(t):
     """Describe with a long-poll token waits for a state change."""
     first = start(t)

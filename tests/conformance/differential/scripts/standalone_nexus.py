@@ -93,7 +93,7 @@ def without_anything(t):
     describe(t)
 
 
-@script
+@script(tight=True)
 def started(t):
     """The handler starts it asynchronously; the operation keeps its token."""
     begin(t)
@@ -619,7 +619,7 @@ def runs_are_distinguished(t):
     describe(t, run_id=second)
 
 
-@script
+@script(tight=True)
 def waiting_for_changes(t):
     """Describe with a long-poll token waits for a state change."""
     run_id = begin(t).run_id

@@ -358,7 +358,7 @@ def too_large(t):
     update.join()
 
 
-@script
+@script(tight=True)
 def too_many_at_once(t):
     """At most ten updates may be in flight."""
     resting(t)
