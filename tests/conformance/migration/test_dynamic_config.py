@@ -21,7 +21,6 @@ LARGE = {"duration": '"1000h"', "fraction": "1", "levels": "5", "rows": "100000"
 UNUSABLE = ["no workflow starts"]
 # The keys whose zero differs on purpose.
 KNOWN = {
-    "frontend.namespaceRPS": "Temporal lets the first call pass",
     "frontend.namespaceRPS.visibility": "Temporal lets the first call pass",
     "frontend.historyMaxPageSize": "pages are shorter than a request asks for",
     "limit.historyMaxPageSize": "Temporal dispatches no workflow task",
@@ -115,5 +114,8 @@ def test_zero(everlog):
         found = dict(zip(KEYS, pool.map(at_zero, KEYS), strict=True))
 
     show(f"{len(found)} keys; zero is rejected for {[key for key, it in found.items() if it == REJECTED]}")
+
+    # Temporal lets one call pass, and its own workers race the workload for it.
+    assert found.pop("frontend.namespaceRPS")[-1:] in ([], [f"+ {UNUSABLE[0]}"])
     different = {key: it for key, it in found.items() if it and it != REJECTED}
     assert different.keys() == KNOWN.keys(), different
