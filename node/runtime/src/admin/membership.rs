@@ -145,12 +145,14 @@ pub async fn check_quorums(context: &NodeContext) -> Result<(), Reject> {
     view(context, &cluster).check_quorums(&live.nodes, "cannot change the membership")
 }
 
-/// The `/readyz` check that fails until this node is a voter in all of its shards.
+/// The `/readyz` check that fails until this node is in the member list, and is a voter in all of
+/// its shards.
 pub fn check_joined(view: &ClusterView, me: NodeId) -> Result<(), NotReady> {
-    let members = &view.borrow().members;
-    let has_joined =
-        members.is_empty() || members.get(&me).is_some_and(|me| me.state != MemberState::Learner);
-    if has_joined { Ok(()) } else { Err(NotReady::Joining) }
+    match view.borrow().members.get(&me).map(|me| me.state) {
+        None => Err(NotReady::NotAMember),
+        Some(MemberState::Learner) => Err(NotReady::Joining),
+        Some(_) => Ok(()),
+    }
 }
 
 fn check_address(node: &NodeInfo) -> Result<(), Reject> {
@@ -361,6 +363,8 @@ impl Reconciler {
     async fn reconfigure(&self) {
         let mut failures = 0;
         let mut pace = Pace::new(&self.context);
+        let metadata = self.context.group(ShardId::METADATA).expect("every node has shard 0");
+        let mut leadership = metadata.leadership();
         loop {
             let has_steps = !self.steps(&BTreeSet::new()).is_empty();
             let stepped = if has_steps { self.step_groups().await } else { Ok(()) };
@@ -378,7 +382,13 @@ impl Reconciler {
                     %error, "a membership change is stuck; see `everlog cluster status`"
                 );
             }
-            pace.wait().await;
+
+            // A new cluster is not ready until its first leader has created the list.
+            tokio::select! {
+                biased;
+                Ok(()) = leadership.changed() => {}
+                () = pace.wait() => {}
+            }
         }
     }
 
@@ -489,5 +499,17 @@ impl Reconciler {
         )
         .await?;
         cluster::decide_as_leader(&self.context, Request::Enroll { voters }).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Commands that name a node would fail, and the first list would replace their changes.
+    #[test]
+    fn a_node_is_not_ready_before_the_first_member_list() {
+        let (_sender, view) = watch::channel(Arc::default());
+        assert!(matches!(check_joined(&view, NodeId::new(1)), Err(NotReady::NotAMember)));
     }
 }
