@@ -58,8 +58,8 @@ pub struct Eraser {
     dir: Arc<DataDir>,
     /// The time at which the last complete erasure began, in seconds since the Unix epoch.
     erased: Gauge,
-    /// The data directory had no record of an erasure when the node started.
-    is_new: bool,
+    /// What `erased` shows for a new data directory, until a confirmed time can be recorded.
+    unconfirmed: Option<i64>,
 }
 
 impl Eraser {
@@ -68,20 +68,22 @@ impl Eraser {
         let erased =
             metrics.add("everlog_store_erased_timestamp_seconds", help, <Gauge>::default());
 
-        let recorded = dir.erased_seconds();
-        match &recorded {
+        let mut unconfirmed = None;
+        match dir.erased_seconds() {
             Ok(Some(seconds)) => {
-                erased.set(*seconds);
+                erased.set(seconds);
             }
-            Ok(None) => {}
+            Ok(None) => {
+                erased.set(*unconfirmed.insert(context.clock.time().proto().seconds));
+            }
             // The time stays at zero, so an erasure is due at once.
             Err(error) => tracing::warn!(%error, "cannot read the time of the last erasure"),
         }
-        Eraser { context, dir, erased, is_new: matches!(recorded, Ok(None)) }
+        Eraser { context, dir, erased, unconfirmed }
     }
 
     /// Erases data within `period` of its deletion. Runs forever.
-    pub async fn run(self, period: Duration) {
+    pub async fn run(mut self, period: Duration) {
         loop {
             self.context.clock.confirmed().await;
             let pause = self.erase_if_due(period).await.unwrap_or_else(|error| {
@@ -93,11 +95,12 @@ impl Eraser {
     }
 
     /// Returns the time until the next erasure may be due.
-    async fn erase_if_due(&self, period: Duration) -> Result<Duration, EraseError> {
+    async fn erase_if_due(&mut self, period: Duration) -> Result<Duration, EraseError> {
         let now = self.context.clock.time();
-        if self.is_new && self.erased.get() == 0 {
+        if self.unconfirmed == Some(self.erased.get()) {
             // A new data directory has nothing to erase.
             self.record(now).await?;
+            self.unconfirmed = None;
         }
 
         // If the clock was set back, the last erasure lies in the future.
