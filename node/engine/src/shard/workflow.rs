@@ -384,8 +384,11 @@ impl Actor for Workflow {
             .sum()
     }
 
-    /// Evicts earlier runs of the chain. Their wake-up rows reload them.
+    /// Evicts earlier runs of the chain. Their wake-up rows reload them. A deleted run is evicted
+    /// too, so that it can be imported again.
     fn trim(&mut self) -> Option<Time> {
+        self.current.take_if(|id| self.runs.get(id).is_some_and(|run| run.execution.deleted));
+
         let mut due = Vec::new();
         self.runs.retain(|id, run| {
             let keep = self.current.as_ref() == Some(id)

@@ -148,8 +148,6 @@ impl Batch<RunChanges> {
         tx.record(InternalRecord::DeletionRequested);
         tx.record(InternalRecord::Deleted);
         self.accept(workflow, tx, false);
-        // The commit then evicts the run, so that it can be imported again.
-        workflow.current.take_if(|current| **current == *run_id);
         Ok(Reply::Done)
     }
 }

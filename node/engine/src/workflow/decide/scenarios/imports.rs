@@ -223,6 +223,16 @@ fn only_a_copy_in_standby_is_discarded() {
 }
 
 #[test]
+fn a_deleted_run_can_be_imported_at_once() {
+    let mut here = scenario("start w");
+    let run = export(&here).remove(0);
+    run_lines(&mut here, "delete w");
+    assert!(here.tables.executions().is_empty());
+
+    assert_eq!(import(&mut here, run), Ok(true));
+}
+
+#[test]
 fn a_run_with_a_message_in_flight_is_not_copied() {
     let (id, run) = export(&scenario("start w; take w; drop-messages; finish w child=c")).remove(0);
     let imported = import(&mut scenario("soft-delete"), (id, with_revision(run)));
