@@ -58,7 +58,7 @@ pub struct Eraser {
     dir: Arc<DataDir>,
     /// The time at which the last complete erasure began, in seconds since the Unix epoch.
     erased: Gauge,
-    /// What `erased` shows for a new data directory, until a confirmed time can be recorded.
+    /// The initial value of `erased` in a new data directory, until a confirmed time is recorded.
     unconfirmed: Option<i64>,
 }
 
