@@ -237,9 +237,11 @@ fn growth(small: &Cost, large: &Cost) -> Option<String> {
     (!grown.is_empty()).then(|| grown.join(", "))
 }
 
-/// The names in those rows of the document's table that list a dimension.
+/// The names in those rows of the document's table of calls that list a dimension.
 fn declared_linear(dimension: &str) -> BTreeSet<&'static str> {
-    let rows = DOCUMENT.lines().filter(|line| line.starts_with("| `"));
+    let (_, table) = DOCUMENT.split_once("| calls | linear in |").expect("the table of calls");
+    let lines = table.lines().take_while(|line| !line.is_empty());
+    let rows = lines.filter(|line| line.starts_with("| `"));
     let cells = rows.map(|row| row.split('|').collect::<Vec<_>>());
     let matching = cells
         .filter(|cells| cells[2].contains(&format!(" {dimension}")) || cells[2].trim() == "all");
