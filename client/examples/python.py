@@ -1,6 +1,7 @@
 """The activities and the client of the workflow in `python.rs`, which runs this script."""
 
 import asyncio
+import os
 import sys
 import uuid
 
@@ -42,3 +43,7 @@ async def main():
 
 
 asyncio.run(main())
+
+# The SDK's threads can crash the interpreter while it finalizes.
+sys.stdout.flush()
+os._exit(0)

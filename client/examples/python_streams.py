@@ -1,6 +1,7 @@
 """The other half of `python_streams.rs`, which runs this script. It ends when its input is closed."""
 
 import asyncio
+import os
 import sys
 import uuid
 from dataclasses import dataclass
@@ -52,3 +53,6 @@ async def main():
 
 
 asyncio.run(main())
+
+# The SDK's threads can crash the interpreter while it finalizes.
+os._exit(0)
