@@ -458,7 +458,8 @@ def listed_by_change(t):
     listed("b", "a", "c")
 
 
-@script
+# A busy Temporal repeats the change of the current version, and then reports that version as the previous one.
+@script(tight=True)
 def listed(t):
     """Deployments in a list, newest first."""
     t.namespace = f"ns-{t.id}".replace("/", "-").replace("_", "-").replace(".", "-")
