@@ -160,6 +160,8 @@ impl Pair<'_> {
 
     /// Compares two failures by their values, or by their kinds if neither has a value. The kind of
     /// a value is the name of its type, which may change, as may any message.
+    ///
+    /// A kind may be added, like a field. Temporal's Rust SDK records none for a failed update.
     fn check_failures(
         &self,
         recorded: &Failure,
@@ -168,7 +170,8 @@ impl Pair<'_> {
     ) -> Result<(), Mismatch> {
         let [before, now] = [recorded, produced].map(details);
         let kinds = [recorded, produced].map(|failure| failure::remote(failure).kind);
-        if before.is_empty() && now.is_empty() && kinds[0] != kinds[1] && !meaning.may_change {
+        let has_other_kind = !kinds[0].is_empty() && kinds[0] != kinds[1];
+        if before.is_empty() && now.is_empty() && has_other_kind && !meaning.may_change {
             let kinds = kinds.map(|kind| format!("a failure of the kind {kind:?}"));
             return Err(self.mismatch(kinds, ANSWER_ADVICE));
         }

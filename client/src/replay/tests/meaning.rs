@@ -227,6 +227,21 @@ fn a_failure_may_change_its_message_but_not_its_kind() {
     assert!(sim.replay_with(objects).contains(r#"the kind "AlreadyPaid""#));
 }
 
+release!(declines_untyped(cx, ask: Updates<()>) ask.recv().await?.1.fail(&refusal("no", "")));
+
+#[test]
+fn a_failure_may_gain_a_kind_but_not_lose_it() {
+    let mut untyped = Sim::new(declines_untyped, ());
+    untyped.update("u", "ask", ());
+    untyped.task();
+    assert_eq!(untyped.replay_with(declines), "ok");
+
+    let mut typed = Sim::new(declines, ());
+    typed.update("u", "ask", ());
+    typed.task();
+    assert!(typed.replay_with(declines_untyped).contains(r#"the kind "Declined""#));
+}
+
 const HOUR: Duration = Duration::from_secs(3_600);
 
 release!(short_first(cx) let _ = join!(cx.sleep(HOUR), cx.sleep(2 * HOUR)));
