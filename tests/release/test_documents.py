@@ -35,7 +35,7 @@ def test_untested_block(block):
 def test_the_guides_quote_the_tests_of_the_kit():
     for document, example in (("docs/testing.md", "subscription"), ("docs/chaos.md", "payment")):
         with blocks_of(document, "test_the_guides_quote_the_tests_of_the_kit") as take:
-            assert take("env.") in (ROOT / f"node/testing/tests/scenarios/guide/{example}.rs").read_text()
+            assert take("env.") in (ROOT / f"node/testing/tests/examples/guide/{example}.rs").read_text()
 
 
 def test_the_site_has_every_page():

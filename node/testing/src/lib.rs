@@ -6,7 +6,7 @@
 //!
 //! An example:
 //!
-#![doc = concat!("```no_run\n", include_str!("../tests/scenarios/guide/subscription.rs"), "```")]
+#![doc = concat!("```no_run\n", include_str!("../tests/examples/guide/subscription.rs"), "```")]
 //!
 //! At its end, a test replays the history of every workflow up to each of its tasks. It fails if an
 //! input, a timer duration or a result differs, as those from the system clock, randomness or hash

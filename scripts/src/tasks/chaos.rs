@@ -20,6 +20,7 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
 /// The tests of the kit, each `chaos` test with the default number of seeds. `cargo test` runs
 /// fewer.
 pub fn kit(workspace: &Workspace, _: &[String]) -> Result<Tally> {
-    let mut test = workspace.cargo(["test", "--test=scenarios"]);
-    Tally::of("kit", test.args(CI_BUILD).env("EVERLOG_SEEDS", "100"))
+    let mut test = workspace.cargo(["test", "--test=scenarios", "--test=examples"]);
+    test.args(CI_BUILD).args(["--", "--include-ignored"]);
+    Tally::of("kit", test.env("EVERLOG_SEEDS", "100"))
 }

@@ -30,7 +30,7 @@ use crate::{
 
 mod restart;
 
-const KIT_TEST: &str = "node/testing/tests/scenarios/guide/subscription.rs";
+const KIT_TEST: &str = "node/testing/tests/examples/guide/subscription.rs";
 /// Every crate contains these files, and they are not empty.
 const DOCUMENTS: [&str; 3] = ["README.md", "LICENSE-APACHE", "LICENSE-MIT"];
 /// The most crates that a project with the test kit may compile, macros and build dependencies

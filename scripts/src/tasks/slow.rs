@@ -16,8 +16,9 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     ignored.args(["run", "--run-ignored=only", "--filterset", IGNORED]);
     let mut tally = Tally::of("slow", &mut ignored)?;
 
-    let mut costs = tools::nextest(workspace)?;
-    costs.args(["run", "--cargo-profile=ci", "--test=scaling", "--test=fuzz_seeds"]).args(ALL_CODE);
-    tally.add(Tally::of("slow", &mut costs)?);
+    let mut optional = tools::nextest(workspace)?;
+    optional.args(["run", "--cargo-profile=ci"]).args(ALL_CODE);
+    optional.args(["--test=scaling", "--test=fuzz_seeds", "--test=examples"]);
+    tally.add(Tally::of("slow", &mut optional)?);
     Ok(tally)
 }

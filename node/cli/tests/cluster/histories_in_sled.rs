@@ -46,6 +46,7 @@ async fn plain_sled_finds_the_events_on_every_member() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn with_encryption_sled_has_the_events_but_no_plaintext() -> Result<()> {
     let keys = tempfile::NamedTempFile::new()?;
     fs::write(keys.path(), format!("{}=\n", "A".repeat(43)))?;

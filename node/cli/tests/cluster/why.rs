@@ -34,6 +34,7 @@ const EXPECTED: [(&str, Cause, &str); 16] = [
 const DAY: &str = "86400s";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn why_names_the_cause_of_each_wait() -> Result<()> {
     // Only the owner of a queue knows its workers, so a busy machine must not cause an election.
     let [election_min, election_max] = STABLE_LEADERS;
@@ -83,6 +84,7 @@ async fn why_names_the_cause_of_each_wait() -> Result<()> {
 
 /// The causes that no run's own state shows.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
 async fn why_names_rejections_closes_schedules_and_an_outage() -> Result<()> {
     let [election_min, election_max] = STABLE_LEADERS;
     let mut cluster = Cluster::start_with(&["raft.shards=3", election_min, election_max]).await?;

@@ -181,6 +181,7 @@ fn search<'a>(filter: &'a Filter, blocks: &'a [BlockId]) -> Search<'a> {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_page_reads_few_rows_among_thousands() {
     check(
         3_000,

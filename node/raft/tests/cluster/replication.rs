@@ -54,6 +54,7 @@ fn proposals_keep_their_order() {
 
 /// The size limits of all layers agree: every entry that is accepted can be replicated.
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn the_largest_entry_is_replicated_and_a_larger_one_is_rejected() {
     let cluster = Cluster::start(3, |_| {});
     let (leader, term) = cluster.leader(1);

@@ -84,6 +84,7 @@ fn a_follower_catches_up_by_snapshot() {
 /// The absence takes more than the log's limit. Meanwhile the others erase the entries that the
 /// member has, and the leader changes.
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_returning_member_gets_the_log_if_that_is_smaller_than_a_snapshot() {
     const ENTRY_BYTES: usize = 256 << 10;
     let text: String = (0..ENTRY_BYTES).map(|_| char::from(random::seed() as u8 % 128)).collect();

@@ -123,12 +123,14 @@ fn a_charge_without_a_key_is_found_and_its_seed_repeats() {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_key_made_anew_in_each_attempt_is_found() {
     let report = report(&[], async |env| is_charged_once(env, Charging::WithKeyOfAttempt).await);
     assert_cause(&report, "`charge` runs twice");
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_retry_that_assumes_an_earlier_effect_is_found() {
     let report = report(&[], async |env| is_charged_once(env, Charging::OnlyInFirstAttempt).await);
     assert_cause(&report, "the worker dies before `charge` runs");
@@ -158,6 +160,7 @@ async fn invoice(cx: &Cx) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_charge_between_the_look_for_a_receipt_and_its_write_is_found() {
     let test = async |env: &Env| -> Result<()> {
         let bank = Bank::default();
@@ -207,6 +210,7 @@ async fn bills_the_quote(env: &Env, passes_price: bool) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_dependence_on_the_memory_of_the_worker_is_found() {
     assert_cause(&report(&[], async |env| bills_the_quote(env, false).await), "the worker dies");
 }
@@ -289,6 +293,7 @@ async fn every_item_counts(env: &Env, keeps_batch: bool) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_message_lost_at_continue_as_new_is_found() {
     // The suggestion races the next update, so on a busy machine the report may need a delay as
     // well.
@@ -348,6 +353,7 @@ async fn books_all_or_none(env: &Env, is_saga: bool) -> Result<()> {
 }
 
 #[test]
+#[ignore = "slow: run by `cargo x slow`"]
 fn a_missing_compensation_is_found_on_request() {
     let test = async |env: &Env| books_all_or_none(env, false).await;
     assert_cause(

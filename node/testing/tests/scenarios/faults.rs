@@ -9,7 +9,7 @@ use everlog_client::{ClientError, api::history::v1::history_event::Attributes, p
 use everlog_testing::{Env, days};
 use tokio::sync::{Notify, mpsc};
 
-use crate::workflows::mistake;
+use crate::mistake::mistake;
 
 #[derive(Clone, Default)]
 struct Effects(Arc<AtomicU32>);

@@ -6,7 +6,7 @@ use everlog_client::api::workflowservice::v1::{
 use everlog_client::prelude::*;
 use everlog_testing::{Env, hours};
 
-use crate::{resets::reset, workflows::mistake};
+use crate::{mistake::mistake, resets::reset};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 

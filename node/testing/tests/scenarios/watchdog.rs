@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use everlog_client::prelude::*;
 use everlog_testing::{Env, days, hours};
 
-use crate::workflows::mistake;
+use crate::mistake::mistake;
 
 #[activity(start_to_close = "1h")]
 async fn charge(cents: u64) -> Result<u64> {

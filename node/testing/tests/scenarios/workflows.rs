@@ -3,6 +3,8 @@
 use everlog_client::prelude::*;
 use everlog_testing::{Env, days, hours};
 
+use crate::mistake::mistake;
+
 const MONTH: Duration = days(30);
 
 #[activity(start_to_close = "5s")]
@@ -69,15 +71,6 @@ async fn parent(cx: &Cx, cents: u64) -> Result<u64> {
 async fn a_result_is_not_waited_for(env: &Env) {
     let year = env.start(parent, 7_u64).await.expect("it starts");
     assert_eq!(year.result().await.expect("a result"), 7);
-}
-
-/// Runs a test that must fail, and returns its panic message.
-pub(crate) fn mistake<T: everlog_testing::Outcome>(test: impl AsyncFnOnce(&Env) -> T) -> String {
-    let failed = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        everlog_testing::__private::test(1, test)
-    }));
-    let panic = failed.expect_err("the test finds the mistake");
-    panic.downcast_ref::<String>().cloned().unwrap_or_default()
 }
 
 /// The lint cannot see the hash set in this helper.

@@ -277,6 +277,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: run by `cargo x slow`"]
     fn a_failure_of_a_worker_is_nested_to_the_limit() {
         let (methods, mut rng, mut known) = (method::all().unwrap(), Rng::new(7), Known::default());
         let method =

@@ -1,6 +1,9 @@
 //! Random queries on changing runs: the index must find what a plain scan does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use everlog_proto::{
     api::enums::v1::WorkflowExecutionStatus::{Completed, Failed, Paused, Running},
@@ -20,7 +23,8 @@ use crate::{
     },
 };
 
-const SEEDS: u64 = 20;
+const SEEDS: Range<u64> = 0..2;
+const MORE_SEEDS: Range<u64> = SEEDS.end..20;
 const QUERIES: usize = 60;
 const RUNS: usize = 90;
 
@@ -279,9 +283,13 @@ impl<'a> World<'a> {
     }
 }
 
-fn for_each_query(purpose: Purpose, mut check: impl FnMut(&mut World<'_>, &Filter, &str)) {
+fn for_each_query(
+    seeds: Range<u64>,
+    purpose: Purpose,
+    mut check: impl FnMut(&mut World<'_>, &Filter, &str),
+) {
     let limits = Limits::default();
-    for seed in 0..SEEDS {
+    for seed in seeds {
         let mut world = World::new(Dice(DecisionContext::new(Time(0), seed, &limits)));
         for _ in 0..QUERIES {
             let (text, filter) = world.query(purpose);
@@ -297,20 +305,42 @@ fn run_ids<'a>(rows: impl IntoIterator<Item = &'a Row>) -> Vec<String> {
 
 #[test]
 fn the_pages_of_a_list_are_those_of_a_plain_scan() {
+    check_pages(SEEDS);
+}
+
+#[test]
+fn a_count_is_that_of_a_plain_scan() {
+    check_counts(SEEDS);
+}
+
+#[test]
+fn a_list_has_every_run_that_matches_throughout() {
+    check_pages_during_changes(SEEDS);
+}
+
+#[test]
+#[ignore = "slow: run by `cargo x slow`"]
+fn lists_and_counts_with_more_seeds() {
+    check_pages(MORE_SEEDS);
+    check_counts(MORE_SEEDS);
+    check_pages_during_changes(MORE_SEEDS);
+}
+
+fn check_pages(seeds: Range<u64>) {
+    let lists = seeds.clone().count() * QUERIES;
     let mut found = 0;
-    for_each_query(Purpose::List, |world, filter, case| match world.list(filter, |_| {}) {
+    for_each_query(seeds, Purpose::List, |world, filter, case| match world.list(filter, |_| {}) {
         Ok(listed) => {
             assert_eq!(run_ids(&listed), run_ids(world.matches(filter).values()), "{case}");
             found += usize::from(!listed.is_empty());
         }
         Err(error) => assert!(filter.order_by.len() > 1, "{case}: {error}"),
     });
-    assert!(found > SEEDS as usize * QUERIES / 2, "only {found} lists had a run");
+    assert!(found > lists / 2, "only {found} lists had a run");
 }
 
-#[test]
-fn a_count_is_that_of_a_plain_scan() {
-    for_each_query(Purpose::Count, |world, filter, case| {
+fn check_counts(seeds: Range<u64>) {
+    for_each_query(seeds, Purpose::Count, |world, filter, case| {
         let mut expected = Counts::default();
         world.runs.values().for_each(|row| expected.add(filter, row));
         assert_eq!(world.count(filter), expected, "{case}");
@@ -318,9 +348,8 @@ fn a_count_is_that_of_a_plain_scan() {
 }
 
 /// A run may close meanwhile, but the values that it is sorted by must stay.
-#[test]
-fn a_list_has_every_run_that_matches_throughout() {
-    for_each_query(Purpose::List, |world, filter, case| {
+fn check_pages_during_changes(seeds: Range<u64>) {
+    for_each_query(seeds, Purpose::List, |world, filter, case| {
         let ranked = |world: &World<'_>| -> BTreeSet<(String, Vec<Vec<u8>>)> {
             let rank = |row: &Row| filter.order_by.iter().map(|by| by.key(row)).collect();
             let matches = world.runs.values().filter(|row| filter.matches(row));

@@ -1,5 +1,5 @@
 //! A chaos test of the business result of each example. Those of the subscription are in
-//! [`crate::subscription`].
+//! `scenarios/subscription.rs`.
 #![allow(dead_code, reason = "the `main` of an example needs a server")]
 
 #[path = "../../../../client/examples/account.rs"]
@@ -45,6 +45,10 @@ mod service;
 #[path = "../../../../client/examples/versions.rs"]
 mod versions;
 
+mod guide;
+#[path = "../scenarios/mistake.rs"]
+mod mistake;
+
 use std::sync::{Arc, Mutex};
 
 use everlog_client::client::AttributeType;
@@ -53,7 +57,7 @@ use everlog_client::prelude::*;
 use everlog_testing::{Env, chaos, days, hours};
 
 use self::assistant::Output;
-use crate::workflows::mistake;
+use self::mistake::mistake;
 
 #[chaos(seeds = 2)]
 async fn account_keeps_every_deposit(env: &Env) -> Result<()> {

@@ -1,6 +1,6 @@
 //! The programs of the guide, `docs/rust.md`, as tests.
 //!
-//! They have few seeds, to keep `cargo test` short. `cargo x ci kit-seeds` runs a hundred.
+//! `cargo x slow` runs a few seeds of each, and `cargo x ci kit-seeds` a hundred.
 
 mod agent;
 mod approval;
