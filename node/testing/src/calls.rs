@@ -19,21 +19,34 @@ const PAUSES_MAX: usize = 8;
 /// Only catches an attempt that never reaches its worker.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The attempts of all activities, without those that a fault has discarded.
+/// The attempts of all activities.
 #[derive(Default)]
 pub(crate) struct Calls(Mutex<Record>);
 
 #[derive(Default)]
 struct Record {
-    /// The type and the input of each attempt, by its position in the order of starts.
-    inputs: BTreeMap<usize, (&'static str, Payloads)>,
+    /// Each attempt with its type and its input, by its position in the order of starts.
+    inputs: BTreeMap<usize, (AttemptId, &'static str, Payloads)>,
     positions: HashMap<AttemptId, usize>,
-    /// An attempt can be discarded before it starts.
-    discarded: HashSet<AttemptId>,
+    /// The attempts that a fault has taken from their workers, also before they started.
+    lost: HashSet<AttemptId>,
     slow: HashSet<AttemptId>,
     /// The await at which each attempt stops, and a sender that it drops there or at its end.
     stops: HashMap<AttemptId, (usize, oneshot::Sender<()>)>,
     stopped: Vec<oneshot::Receiver<()>>,
+}
+
+impl Record {
+    /// Whether a fault has made an attempt run again. Its loss does not tell: its completion may
+    /// have been on its way, and reach the server first.
+    fn is_replaced(&self, attempt: &AttemptId) -> bool {
+        let is_retry = |other: &AttemptId| {
+            other.run_id == attempt.run_id
+                && other.activity_id == attempt.activity_id
+                && other.attempt > attempt.attempt
+        };
+        self.lost.contains(attempt) && self.positions.keys().any(is_retry)
+    }
 }
 
 impl Calls {
@@ -42,21 +55,13 @@ impl Calls {
     pub(crate) fn add<A: Activity>(&self, acx: &Acx, input: &A::Input) {
         let Ok(input) = A::encode(input) else { return };
         let mut record = self.record();
-        if record.discarded.contains(&attempt_of(acx)) {
-            return;
-        }
-
         let next = record.positions.len();
         let position = *record.positions.entry(attempt_of(acx)).or_insert(next);
-        record.inputs.insert(position, (A::NAME, input));
+        record.inputs.insert(position, (attempt_of(acx), A::NAME, input));
     }
 
-    pub(crate) fn discard(&self, attempt: &AttemptId) {
-        let Record { inputs, positions, discarded, .. } = &mut *self.record();
-        discarded.insert(attempt.clone());
-        if let Some(position) = positions.get(attempt) {
-            inputs.remove(position);
-        }
+    pub(crate) fn lose(&self, attempt: &AttemptId) {
+        self.record().lost.insert(attempt.clone());
     }
 
     pub(crate) fn slow_down(&self, attempt: &AttemptId) {
@@ -105,12 +110,14 @@ impl Calls {
         attempt.await
     }
 
+    /// The inputs of an activity type, without those of the attempts that were replaced.
     pub(crate) fn inputs(&self, name: &str) -> Vec<Payloads> {
-        self.record()
+        let record = self.record();
+        record
             .inputs
             .values()
-            .filter(|(of, _)| *of == name)
-            .map(|(_, input)| input.clone())
+            .filter(|(attempt, of, _)| *of == name && !record.is_replaced(attempt))
+            .map(|(_, _, input)| input.clone())
             .collect()
     }
 

@@ -119,7 +119,7 @@ impl Target for Embedded {
             // No worker is busy with it, so the clock may skip to its timeout.
             self.time.mark_async_completion(&attempt.run_id, &attempt.activity_id, attempt.attempt);
         } else if let Some(workers) = self.workers() {
-            workers.calls.discard(attempt);
+            workers.calls.lose(attempt);
         }
     }
 

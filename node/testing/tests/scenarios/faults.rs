@@ -5,7 +5,15 @@ use std::sync::{
     atomic::{AtomicU32, Ordering},
 };
 
-use everlog_client::{ClientError, api::history::v1::history_event::Attributes, prelude::*};
+use everlog_client::{
+    ClientError,
+    api::{
+        common::v1::WorkflowExecution,
+        history::v1::history_event::Attributes,
+        workflowservice::v1::{PauseActivityRequest, pause_activity_request},
+    },
+    prelude::*,
+};
 use everlog_testing::{Env, days};
 use tokio::sync::{Notify, mpsc};
 
@@ -152,6 +160,32 @@ async fn an_activity_survives_its_node_but_not_its_worker(env: &Env) -> Result<(
         env.now().duration_since(began)? < everlog_testing::hours(1),
         "the timeout is not waited out"
     );
+    assert_eq!(env.calls(hang).len(), 1, "the second attempt replaces the first");
+    Ok(())
+}
+
+/// The pause stands for a race: the completion of an attempt can outlive its worker, and then no
+/// other attempt follows.
+#[everlog_testing::test]
+async fn a_lost_attempt_counts_until_another_replaces_it(env: &Env) -> Result<()> {
+    let started = Arc::new(Notify::new());
+    env.dep(started.clone());
+    env.activity(hang);
+    let handle = env.start(hangs, ()).await?;
+    started.notified().await;
+
+    let pause = PauseActivityRequest {
+        namespace: "default".into(),
+        execution: Some(WorkflowExecution {
+            workflow_id: handle.id().into(),
+            ..Default::default()
+        }),
+        activity: Some(pause_activity_request::Activity::Type("hang".into())),
+        ..Default::default()
+    };
+    env.client().service().pause_activity(pause).await?;
+    env.kill_worker().await;
+    assert_eq!(env.calls(hang).len(), 1);
     Ok(())
 }
 
