@@ -288,7 +288,10 @@ fn find(source: &str, keys: &Encryption) -> Result<(Target, String)> {
         let is_past = header.time <= Clock::default().time() + CLOCK_SKEW_MAX;
         ensure!(is_past, "{name} has a timestamp in the future; specify a backup file");
         let is_same = *cluster_id.get_or_insert(header.cluster_id.clone()) == header.cluster_id;
-        ensure!(is_same, "{source} has backups of several clusters; specify a backup file");
+        ensure!(
+            is_same,
+            "{source} has backups of several clusters; specify a file that `everlog backup list` shows"
+        );
         found.push((header.time, name));
     }
 

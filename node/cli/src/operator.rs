@@ -238,7 +238,9 @@ pub(super) async fn connect(
 pub(super) fn to_anyhow(status: tonic::Status) -> anyhow::Error {
     match explain(&status) {
         why if why.starts_with(&format!("cannot reach {DEFAULT_ADDRESS}:")) => {
-            anyhow::anyhow!("{why}; name the peer port of a node with --peer or EVERLOG_PEER")
+            anyhow::anyhow!(
+                "{why}; start a node, or name its peer port with --peer or EVERLOG_PEER"
+            )
         }
         why => anyhow::anyhow!("{why}"),
     }

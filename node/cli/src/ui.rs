@@ -37,7 +37,10 @@ pub(super) fn run(Command::Install { temporal, dir, output }: Command) -> Result
 
     output.result(
         serde_json::json!({ "path": path.to_string_lossy() }),
-        format!("the Web UI is installed as {}", path.display()),
+        format!(
+            "the Web UI is installed as {}; restart a running node to serve it",
+            path.display()
+        ),
     );
     Ok(())
 }

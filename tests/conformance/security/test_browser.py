@@ -103,6 +103,8 @@ def test_ui_files_are_pinned(site):
     impostor.write_text(IMPOSTOR)
     impostor.chmod(0o755)
     assert "not those of Web UI" in site.everlog(*install, impostor, code=1)
+    impostor.write_text("#!/bin/sh\necho the port is taken >&2\nexit 1\n")
+    assert "has exited: the port is taken" in site.everlog(*install, impostor, code=1)
     assert not (site.directory / "ui").exists()
 
     site.everlog(*install, temporal_cli())

@@ -7,13 +7,14 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
+    fs, io,
+    net::TcpListener,
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use reqwest::{Client, redirect::Policy};
 use tokio::process::Command;
 use url::Url;
@@ -58,10 +59,7 @@ async fn extract(cli: &Path) -> Result<Vec<u8>> {
         return bundle::verify(embedded).map(|()| embedded.to_vec());
     }
 
-    let free =
-        || std::net::TcpListener::bind("127.0.0.1:0")?.local_addr().map(|it| it.port().to_string());
-    let port = free()?;
-    let ui_port = free()?;
+    let [port, ui_port] = free_ports()?;
     let mut server = Command::new(cli)
         .args(["server", "start-dev", "--ip", "127.0.0.1", "--port", &port, "--ui-port", &ui_port])
         // The environment may hold secrets, and settings that change the files.
@@ -69,7 +67,7 @@ async fn extract(cli: &Path) -> Result<Vec<u8>> {
         .envs(std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "HOME"))
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(Stdio::null())
+        .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
 
@@ -78,13 +76,25 @@ async fn extract(cli: &Path) -> Result<Vec<u8>> {
         Client::builder().no_proxy().redirect(Policy::none()).tls_certs_only([]).build()?;
     let root: Url = format!("http://127.0.0.1:{ui_port}/").parse()?;
     while client.get(root.clone()).send().await.is_err() {
-        ensure!(server.try_wait()?.is_none(), "its development server has exited");
+        if server.try_wait()?.is_some() {
+            let output = server.wait_with_output().await?;
+            let errors = String::from_utf8_lossy(&output.stderr);
+            let why = errors.lines().last().map_or(output.status.to_string(), str::to_owned);
+            bail!("its development server has exited: {why}");
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 
     let bytes = bundle::encode(&crawl(&client, &root).await?);
     bundle::verify(&bytes)?;
     Ok(bytes)
+}
+
+/// Two ports that are free now. Both are bound at once, so that they differ.
+fn free_ports() -> io::Result<[String; 2]> {
+    let first = TcpListener::bind("127.0.0.1:0")?;
+    let second = TcpListener::bind("127.0.0.1:0")?;
+    Ok([first.local_addr()?, second.local_addr()?].map(|address| address.port().to_string()))
 }
 
 async fn crawl(client: &Client, root: &Url) -> Result<Files> {

@@ -207,7 +207,7 @@ impl Target {
     fn check_key(&self, stored: impl Read) -> Result<()> {
         ensure!(
             sealed::is_wrapped_by(stored, &self.encryption.keys()?)?,
-            "the node's master keys do not match those of --key-file or --key-command"
+            "the node's master keys do not match this command's; see --key-file and --key-command"
         );
         Ok(())
     }
