@@ -110,6 +110,8 @@ struct Connection {
 pub(crate) struct Plan {
     attempt: Option<Duration>,
     total: Total,
+    /// Whether the call is retried if the workflow's run is closing.
+    retries_closing: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -122,17 +124,27 @@ enum Total {
 impl Plan {
     /// An ordinary call, within the client's own deadline.
     pub(crate) fn quick() -> Self {
-        Self { attempt: None, total: Total::Deadline(Duration::ZERO) }
+        Self { attempt: None, total: Total::Deadline(Duration::ZERO), retries_closing: true }
     }
 
     /// A long poll for a result.
     pub(crate) fn long_poll() -> Self {
-        Self { attempt: Some(LONG_POLL_ATTEMPT), total: Total::Deadline(LONG_POLL_RETRY_MIN) }
+        Self {
+            attempt: Some(LONG_POLL_ATTEMPT),
+            total: Total::Deadline(LONG_POLL_RETRY_MIN),
+            retries_closing: true,
+        }
     }
 
     /// A long call, with a timeout per attempt, retried for up to `total`.
     pub(crate) fn slow(attempt: Duration, total: Duration) -> Self {
-        Self { attempt: Some(attempt), total: Total::Fixed(total) }
+        Self { attempt: Some(attempt), total: Total::Fixed(total), retries_closing: true }
+    }
+
+    /// For a call that names a run, and whose caller moves on once that run is closing. If a run
+    /// continues as new before it accepts an update, Temporal reports it as closing to every retry.
+    pub(crate) fn unless_closing(self) -> Self {
+        Self { retries_closing: false, ..self }
     }
 }
 
@@ -264,7 +276,7 @@ impl Pool {
             };
 
             let verdict = Verdict::of(&status);
-            if verdict == Verdict::Final {
+            if verdict == Verdict::Final || (!plan.retries_closing && is_closing(&status)) {
                 return Err(status.into());
             }
             if verdict == Verdict::Failover {
@@ -321,6 +333,11 @@ impl Verdict {
             _ => Verdict::Final,
         }
     }
+}
+
+/// The cause `BUSY_WORKFLOW` has other meanings too, so only the message tells.
+fn is_closing(status: &Status) -> bool {
+    status.code() == Code::ResourceExhausted && status.message().ends_with("workflow is closing")
 }
 
 /// The status message, followed by any causes that it does not already contain.
@@ -520,6 +537,25 @@ mod tests {
             rpc!(pool, Plan::long_poll(), get_system_info, request).unwrap_err();
             assert!(started.elapsed().as_secs().abs_diff(expected) <= 2, "{:?}", started.elapsed());
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_for_one_run_ends_when_that_run_is_closing() {
+        const CLOSING: &str = "workflow operation can not be applied because workflow is closing";
+        let pool = unreachable(Duration::from_secs(10));
+        let attempts = async |plan: Plan, message: &str| {
+            let count = AtomicUsize::new(0);
+            let reject = |_, _| {
+                count.fetch_add(1, Ordering::Relaxed);
+                std::future::ready(Err::<Response<()>, _>(Status::resource_exhausted(message)))
+            };
+            pool.call(plan, (), reject).await.unwrap_err();
+            count.into_inner()
+        };
+
+        assert_eq!(attempts(Plan::long_poll().unless_closing(), CLOSING).await, 1);
+        assert!(attempts(Plan::long_poll().unless_closing(), "overloaded").await > 1);
+        assert!(attempts(Plan::long_poll(), CLOSING).await > 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -149,7 +149,7 @@ impl Reader {
                     return Err(Status::failed_precondition(message).into());
                 }
             },
-            // The run has closed, or has reached a limit on its updates.
+            // The run is closing or closed, or has reached a limit on its updates.
             Err(UpdateError::Client(error)) => match error.code() {
                 Some(Code::NotFound | Code::FailedPrecondition | Code::ResourceExhausted) => {}
                 _ => return Err(error),

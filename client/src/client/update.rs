@@ -114,7 +114,8 @@ impl<T> Update<T> {
     )]
     pub async fn start(self) -> Result<UpdateHandle<T>, UpdateError> {
         let chain = self.chain.clone();
-        let (UpdateRef { workflow_execution, update_id }, mut outcome) = self.send().await?;
+        let (UpdateRef { workflow_execution, update_id }, mut outcome) =
+            self.send(Plan::long_poll()).await?;
         let run_id = workflow_execution.unwrap_or_default().run_id;
 
         // That failure is not final after a reset, which the handle follows.
@@ -138,7 +139,8 @@ impl<T> Update<T> {
             request.workflow_execution = Some(chain.execution(run_id));
         }
 
-        let (UpdateRef { update_id, .. }, outcome) = self.send().await?;
+        let plan = Plan::long_poll().unless_closing();
+        let (UpdateRef { update_id, .. }, outcome) = self.send(plan).await?;
         let accepted = UpdateHandle::<T>::new(chain, run_id.to_owned(), update_id, None);
         let outcome = match outcome {
             Some(outcome) => outcome,
@@ -148,7 +150,7 @@ impl<T> Update<T> {
     }
 
     /// Sends the update until it is accepted or rejected.
-    async fn send(self) -> Result<(UpdateRef, Option<Outcome>), ClientError> {
+    async fn send(self, plan: Plan) -> Result<(UpdateRef, Option<Outcome>), ClientError> {
         let mut request = self.request?;
         let mut start = self.start;
         let interceptors = &self.chain.client.pool.interceptors;
@@ -157,7 +159,6 @@ impl<T> Update<T> {
         }
         interceptors.request(interceptor::Request::Update(&mut request));
 
-        let plan = Plan::long_poll();
         let pool = &self.chain.client.pool;
         let mut chain = self.chain.clone();
         let mut lost_tasks = 0;
