@@ -294,6 +294,16 @@ def nexus_task(t):
     return operation(t) and poll(t, "Nexus")
 
 
+# These calls return before their result is stored.
+NEXUS_RESPONSES = ("RespondNexusTaskCompleted", "RespondNexusTaskFailed")
+OPERATION_SCHEDULED = 1
+
+
+def has_completed_attempt(t, operation_id):
+    info = t.call("DescribeNexusOperationExecution", operation_id=operation_id).info
+    return info.state != OPERATION_SCHEDULED or info.HasField("last_attempt_complete_time")
+
+
 case("StartNexusOperationExecution", lambda t: {"operation_id": t.id}, **OPERATION)
 case("DescribeNexusOperationExecution RequestCancelNexusOperationExecution", operation)
 case("TerminateNexusOperationExecution DeleteNexusOperationExecution", operation)

@@ -49,6 +49,8 @@ class Trial:
         except wire.Failure as failure:
             assert failure.code not in FAULTS, repr(failure)
             return failure
+        if queue and self.case.method in cases.NEXUS_RESPONSES:
+            eventually(lambda: cases.has_completed_attempt(caller, queue), "the response has no effect")
 
     def tenant(self, size):
         """A tenant whose quota has space for `size`. A node measures each new one, so tenants are used again."""
@@ -125,8 +127,10 @@ class Trial:
         node.is_used |= earlier > 2 * QUOTA_BYTES
         rejection = first()
         if not rejection:
-            # Meanwhile the node stores what follows a response, such as the result of a Nexus task.
+            # Meanwhile the node does the work that follows a response, such as that of a schedule.
             self.check_others()
+            # What it stores even later must not be attributed to the next call.
+            node.is_used |= size >= LARGE_BYTES
         if (stored := node.stored_bytes() - earlier) >= LARGE_BYTES:
             node.is_used = True
             assert size <= values.BLOB_BYTES or stored < size, f"a call above the hard limit stores {stored} bytes"
