@@ -43,7 +43,7 @@ const LOCK_FILE: &str = "node.lock";
 /// The format version of everything in the directory. Until the first tagged release, each new
 /// layout of an entry, row or file raises it. After that, a new layout gets a feature level
 /// instead; see `docs/internals/formats.md`.
-pub const FORMAT_VERSION: u32 = 20;
+pub const FORMAT_VERSION: u32 = 21;
 /// The subdirectories of the store, which are moved aside when it is damaged.
 const STORE_DIRS: [&str; 3] = ["log", "sstables", "history"];
 /// The directory of a damaged store while it is being moved aside.
@@ -817,7 +817,7 @@ mod tests {
     /// Every build of this format version reads this file, and rejects unknown fields in it.
     #[test]
     fn the_identity_file_matches_its_golden_file() {
-        const GOLDEN: &str = include_str!("../golden/identity-20.json");
+        const GOLDEN: &str = include_str!("../golden/identity-21.json");
         let incarnation = |number, token: &str, before: &str| Incarnation {
             number,
             token: token.to_owned(),

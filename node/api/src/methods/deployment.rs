@@ -2,7 +2,7 @@
 //!
 //! The order of the checks and their error texts are Temporal's.
 
-use std::{cmp::Reverse, collections::HashMap};
+use std::cmp::Reverse;
 
 use everlog_common::random;
 use everlog_engine::{
@@ -17,7 +17,6 @@ use everlog_engine::{
 };
 use everlog_proto::{
     api::{
-        common::v1::Payload,
         deployment::v1::{VersionMetadata, WorkerDeploymentVersion},
         enums::v1::RoutingConfigUpdateState,
         workflowservice::v1::{
@@ -34,7 +33,6 @@ use everlog_state::{
         state::{PolledQueue, Ramp},
     },
 };
-use serde_bytes::ByteBuf;
 use tonic::Status;
 
 use crate::{
@@ -366,22 +364,15 @@ pub(crate) async fn update_metadata(
     let version = named(request.deployment_version.as_ref(), &request.version, EMPTY_VERSION)?;
     validate::blob(Some(&request), &scope.limits)?;
 
-    let upsert = request.upsert_entries.iter();
     let entity_request = typed::deployment::update_metadata(
         version.build_id,
-        upsert
-            .map(|(key, payload)| (key.clone(), ByteBuf::from(payload.encode_to_vec())))
-            .collect(),
-        request.remove_entries.clone(),
-        request.identity.clone(),
+        VersionMetadata { entries: request.upsert_entries },
+        request.remove_entries,
+        request.identity,
     );
 
     call_leader(&scope, &version.deployment, Retry::Unsafe, entity_request, &|metadata| {
-        let entries: HashMap<String, Payload> = metadata
-            .into_iter()
-            .filter_map(|(key, payload)| Some((key, Payload::decode(&payload[..]).ok()?)))
-            .collect();
-        let metadata = Some(VersionMetadata { entries });
+        let metadata = VersionMetadata::decode(&metadata[..]).ok();
         encode(&UpdateWorkerDeploymentVersionMetadataResponse { metadata })
     })
     .await

@@ -23,8 +23,8 @@ use super::{Cluster, Record, Reply, usage::Charged};
 use crate::base::context::DecisionContext;
 
 pub use everlog_state::cluster::batches::{
-    Batch, BatchUpdate, Batches, Page, apply_update, delete, find, listed, of_namespace, put,
-    standalone_stop, target_type, targets_of,
+    Batch, BatchUpdate, Batches, Page, Targets, apply_update, delete, find, listed, of_namespace,
+    put, standalone_stop, target_type,
 };
 
 /// Maximum batch operations kept per namespace. The oldest closed ones are evicted.
@@ -66,17 +66,21 @@ pub(super) fn start(
         return Err(already_started(known));
     }
 
+    let mut request = request.clone();
+    let targets = Targets::take(&mut request);
+    let total = Some(targets.starting_at(0).count() as i64).filter(|total| *total > 0);
     let batch = Batch {
         namespace_id: namespace_id.clone(),
         job_id: request.job_id.clone(),
         run_id: ctx.uuid(),
         start_request_id: ctx.uuid(),
-        request: Proto(request.clone()),
+        request: Proto(request),
+        targets,
         request_bytes,
         state: State::Running as i32,
         start_time: ctx.now,
         close_time: None,
-        total: Some(targets_of(request).len() as i64).filter(|total| *total > 0),
+        total,
         completed: 0,
         failed: 0,
         cursor: Vec::new(),

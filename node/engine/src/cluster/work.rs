@@ -61,12 +61,7 @@ pub struct Work {
 impl Work {
     /// The work for the targets of a page. They share one copy of the request.
     pub fn of_page(batch: &Batch, page: &Page) -> Vec<Work> {
-        let mut request = batch.request.0.clone();
-        #[allow(deprecated, reason = "clients name workflows so")]
-        request.executions.clear();
-        request.target_executions.clear();
-        let request: Shared<Proto<StartBatchOperationRequest>> = Proto(request).into();
-
+        let request = Shared::from(batch.request.clone());
         let is_reset = matches!(request.operation, Some(Operation::ResetOperation(_)));
         let work = |(id, run_id): &(String, String)| {
             let workflow = WorkflowKey::new(&batch.namespace_id, id);

@@ -3,15 +3,20 @@
 
 use std::collections::BTreeMap;
 
-use everlog_proto::api::enums::v1::VersionDrainageStatus;
+use everlog_proto::{
+    api::{deployment::v1::VersionMetadata, enums::v1::VersionDrainageStatus},
+    encode_ordered,
+};
 use everlog_state::{
-    base::reject::Reject,
+    base::{reject::Reject, shared::Shared},
     deployment::{
         name::dotted_or_unversioned,
         record::{DeploymentRecord, apply},
         state::{DeploymentState, Drainage, Head, PolledQueue, Ramp, Version},
     },
+    schedule::state::Encoded,
 };
+use prost::Message;
 
 use super::request::{
     DeploymentReply, DeploymentRequest, SetCurrent, SetRamping, not_found, token_bytes,
@@ -76,14 +81,11 @@ pub fn decide(
                 )));
             };
 
-            version.metadata.extend(upsert.clone());
-            for key in remove {
-                version.metadata.remove(key);
-            }
+            let metadata = Shared::from(merged(&version.metadata, upsert, remove));
+            version.metadata = metadata.clone();
             version.last_modifier.clone_from(identity);
             check_metadata(tx, build_id, &version)?;
 
-            let metadata = (*version.metadata).clone();
             tx.put_version(build_id, version);
             Ok(DeploymentReply::Metadata(metadata))
         }
@@ -134,6 +136,25 @@ fn replace(tx: &mut DeploymentTransaction<'_>, head: Head, versions: &BTreeMap<S
     for (build_id, version) in versions {
         tx.put_version(build_id, version.clone());
     }
+}
+
+/// The metadata of a version after an update.
+fn merged(metadata: &[u8], upsert: &VersionMetadata, remove: &[String]) -> Encoded {
+    /// A `VersionMetadata` with ordered keys, whose payloads need not be decoded.
+    #[derive(Message)]
+    struct Metadata {
+        #[prost(btree_map = "string, bytes", tag = "1")]
+        entries: BTreeMap<String, Vec<u8>>,
+    }
+
+    let mut metadata = Metadata::decode(metadata).unwrap_or_default();
+    for (key, payload) in &upsert.entries {
+        metadata.entries.insert(key.clone(), encode_ordered(payload));
+    }
+    for key in remove {
+        metadata.entries.remove(key);
+    }
+    metadata.encode_to_vec().into()
 }
 
 /// Checks the size of the metadata. Temporal stores a version in one payload, so the blob size

@@ -119,10 +119,7 @@ pub fn version(state: &DeploymentState, build_id: &str) -> Option<WorkerDeployme
     let named = state.named(build_id);
     let is_draining = version.drainage_status() != VersionDrainageStatus::Unspecified;
     let ramp = if state.is_ramping(build_id) { state.head.routing.ramp.as_ref() } else { None };
-    let entries = version
-        .metadata
-        .iter()
-        .filter_map(|(key, payload)| Some((key.clone(), Message::decode(&payload[..]).ok()?)));
+    let metadata = VersionMetadata::decode(&version.metadata[..]).ok();
 
     Some(WorkerDeploymentVersionInfo {
         version: named.dotted(),
@@ -139,8 +136,7 @@ pub fn version(state: &DeploymentState, build_id: &str) -> Option<WorkerDeployme
             .map(|queue| VersionTaskQueueInfo { name: queue.name.clone(), r#type: queue.kind })
             .collect(),
         drainage_info: if is_draining { version.drainage.as_ref().map(drainage) } else { None },
-        metadata: (!version.metadata.is_empty())
-            .then(|| VersionMetadata { entries: entries.collect() }),
+        metadata: metadata.filter(|metadata| !metadata.entries.is_empty()),
         last_modifier_identity: version.last_modifier.clone(),
         ..Default::default()
     })

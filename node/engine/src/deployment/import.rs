@@ -124,10 +124,7 @@ fn version(
     let info = described.worker_deployment_version_info.as_ref()?;
     let queues = (described.version_task_queues.iter().map(|it| (&it.name, it.r#type)))
         .chain(info.task_queue_infos.iter().map(|it| (&it.name, it.r#type)));
-    let metadata: BTreeMap<String, Encoded> =
-        (info.metadata.iter().flat_map(|metadata| &metadata.entries))
-            .map(|(key, payload)| (key.clone(), encode_ordered(payload).into()))
-            .collect();
+    let metadata = Encoded::from(info.metadata.as_ref().map(encode_ordered).unwrap_or_default());
     let drainage = info.drainage_info.as_ref().map(|drainage| Drainage {
         status: drainage.status,
         changed: time(drainage.last_changed_time).unwrap_or(now),

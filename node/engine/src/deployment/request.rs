@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use everlog_proto::api::deployment::v1::VersionMetadata;
 use everlog_state::{
-    base::reject::Reject,
+    base::{codec::Proto, reject::Reject, shared::Shared},
     deployment::state::{DeploymentState, Head, PolledQueue, Ramp, Version},
     schedule::state::Encoded,
 };
@@ -44,7 +45,7 @@ pub enum DeploymentRequest {
     },
     UpdateMetadata {
         build_id: String,
-        upsert: BTreeMap<String, Encoded>,
+        upsert: Proto<VersionMetadata>,
         remove: Vec<String>,
         identity: String,
     },
@@ -103,11 +104,23 @@ pub struct SetRamping {
 #[derive(Clone, Debug)]
 pub enum DeploymentReply {
     Done,
-    Created { conflict_token: i64 },
-    Current { conflict_token: i64, previous: Option<String> },
-    Ramping { conflict_token: i64, previous: Option<Ramp> },
-    Manager { conflict_token: i64, previous: String },
-    Metadata(BTreeMap<String, Encoded>),
+    Created {
+        conflict_token: i64,
+    },
+    Current {
+        conflict_token: i64,
+        previous: Option<String>,
+    },
+    Ramping {
+        conflict_token: i64,
+        previous: Option<Ramp>,
+    },
+    Manager {
+        conflict_token: i64,
+        previous: String,
+    },
+    /// See [`Version::metadata`].
+    Metadata(Shared<Encoded>),
     State(Arc<DeploymentState>),
 }
 

@@ -2,7 +2,11 @@
 
 use std::{fmt::Write, sync::Arc};
 
-use everlog_state::deployment::state::{DeploymentKey, DeploymentState, PolledQueue, Ramp};
+use everlog_proto::api::{common::v1::Payload, deployment::v1::VersionMetadata};
+use everlog_state::{
+    base::codec::Proto,
+    deployment::state::{DeploymentKey, DeploymentState, PolledQueue, Ramp},
+};
 use everlog_types::time::Time;
 use expect_test::{Expect, expect};
 
@@ -147,13 +151,17 @@ impl Runner {
                 identity,
                 is_polled: is("polled"),
             },
-            "metadata" => DeploymentRequest::UpdateMetadata {
-                build_id: words[1].to_owned(),
-                upsert: [(words[2].to_owned(), vec![b'x'; words[3].parse().unwrap()].into())]
-                    .into(),
-                remove: Vec::new(),
-                identity,
-            },
+            "metadata" => {
+                let data = vec![b'x'; words[3].parse().unwrap()];
+                let entries =
+                    [(words[2].to_owned(), Payload { data, ..Payload::default() })].into();
+                DeploymentRequest::UpdateMetadata {
+                    build_id: words[1].to_owned(),
+                    upsert: Proto(VersionMetadata { entries }),
+                    remove: Vec::new(),
+                    identity,
+                }
+            }
             "delete" => DeploymentRequest::Delete,
             other => panic!("{other} is not a request"),
         }
@@ -559,10 +567,12 @@ fn metadata_is_limited_per_version_and_in_total() {
     let mut scenario = Runner::default();
     scenario.step("create r");
     let large = 2 << 20;
+    // The key, and the tags and lengths of the encoding.
+    let overhead = 17;
     for build in 0..9 {
         scenario.step(&format!("version {build}"));
         scenario.output.clear();
-        scenario.step(&format!("metadata {build} key {}", large - 3));
+        scenario.step(&format!("metadata {build} key {}", large - overhead));
         let is_accepted = scenario.output.contains("metadata (1 records)");
         assert_eq!(
             is_accepted,

@@ -6,6 +6,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use everlog_proto::api::{
     common::v1::{Memo, Payload, Payloads, SearchAttributes, WorkflowExecution, WorkflowType},
+    deployment::v1::VersionMetadata,
     enums::v1::WorkflowExecutionStatus,
     failure::v1::Failure,
     schedule::v1::{Schedule, ScheduleAction, schedule_action::Action},
@@ -18,17 +19,17 @@ use everlog_proto::api::{
 };
 use everlog_state::{
     base::{
+        codec::Proto,
         payload::keywords,
         reject::Reject,
         rows::{Rows, execution_key},
     },
     entity::entry::Entry,
-    schedule::state::{Encoded, ScheduleKey},
+    schedule::state::ScheduleKey,
     workflow::execution::Execution,
 };
 use everlog_types::{id::SlotId, key::WorkflowKey, time::Time};
 use expect_test::expect;
-use prost::Message;
 
 use super::{
     ENTRY_BYTES_FULL, ENTRY_RECORDS_MAX, Input, Offer, Output, Shard,
@@ -166,7 +167,7 @@ fn the_entry_size_limit_applies_to_all_entity_kinds() {
     let version =
         DeploymentRequest::CreateVersion { build_id, request_id, identity, evicted: None };
     let metadata = (2..=REQUESTS).map(|call| {
-        let upsert = [("key".to_owned(), Encoded::from(payload().encode_to_vec()))].into();
+        let upsert = Proto(VersionMetadata { entries: [("key".to_owned(), payload())].into() });
         let (build_id, identity) = ("1".to_owned(), String::new());
         deployment(
             call,

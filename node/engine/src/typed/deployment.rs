@@ -1,8 +1,10 @@
 //! Typed requests to a worker deployment.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
+use everlog_proto::api::deployment::v1::VersionMetadata;
 use everlog_state::{
+    base::{codec::Proto, shared::Shared},
     deployment::state::{DeploymentState, Ramp},
     schedule::state::Encoded,
 };
@@ -59,12 +61,12 @@ pub fn set_manager(
 
 pub fn update_metadata(
     build_id: String,
-    upsert: BTreeMap<String, Encoded>,
+    upsert: VersionMetadata,
     remove: Vec<String>,
     identity: String,
-) -> Typed<DeploymentRequest, BTreeMap<String, Encoded>> {
+) -> Typed<DeploymentRequest, Shared<Encoded>> {
     typed!(
-        DeploymentRequest::UpdateMetadata { build_id, upsert, remove, identity },
+        DeploymentRequest::UpdateMetadata { build_id, upsert: Proto(upsert), remove, identity },
         Reply::Deployment(DeploymentReply::Metadata(metadata)) => metadata,
     )
 }

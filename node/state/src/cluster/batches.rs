@@ -1,7 +1,8 @@
 //! Batch operations and their progress.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, iter, mem, sync::Arc};
 
+use bytes::Bytes;
 use everlog_proto::api::{
     batch::v1::BatchOperationInfo,
     common::v1::Execution,
@@ -12,6 +13,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_types::{id::NamespaceId, time::Time};
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -34,8 +36,11 @@ pub struct Batch {
     /// Distinguishes this batch from earlier ones with the same job id.
     pub run_id: String,
     pub start_request_id: String,
+    /// The request without its targets.
     pub request: Proto<StartBatchOperationRequest>,
-    /// The memory of the decoded request.
+    /// Empty if a query selects them.
+    pub targets: Targets,
+    /// The memory of the decoded request, with its targets.
     pub request_bytes: u32,
     /// The API's `BatchOperationState`.
     pub state: i32,
@@ -45,12 +50,51 @@ pub struct Batch {
     pub total: Option<i64>,
     pub completed: i64,
     pub failed: i64,
-    /// The position after the last processed target: a list position or an index.
+    /// The position after the last processed target: in a list, or in [`Batch::targets`].
     pub cursor: Vec<u8>,
     /// The targets after the cursor that are being processed.
     pub page: Option<Page>,
     /// The time after which a closed batch may be deleted.
     pub keep_until: Option<Time>,
+}
+
+/// The executions that a request names, as length-delimited messages. There can be 100,000, so they
+/// are decoded only on demand, and a position is a byte offset.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Targets(Bytes);
+
+impl Targets {
+    /// Removes the targets from a request, which may have them in either of two fields.
+    pub fn take(request: &mut StartBatchOperationRequest) -> Targets {
+        let r#type = target_type(request) as i32;
+        #[allow(deprecated, reason = "clients name workflows so")]
+        let older = mem::take(&mut request.executions).into_iter().map(|execution| Execution {
+            r#type,
+            business_id: execution.workflow_id,
+            run_id: execution.run_id,
+        });
+        older.chain(mem::take(&mut request.target_executions)).collect()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The targets from a position on, each with the position after it. The first is at 0.
+    pub fn starting_at(&self, position: usize) -> impl Iterator<Item = (Execution, usize)> {
+        let mut rest = self.0.get(position..).unwrap_or_default();
+        iter::from_fn(move || {
+            let target = Execution::decode_length_delimited(&mut rest).ok()?;
+            Some((target, self.0.len() - rest.len()))
+        })
+    }
+}
+
+impl FromIterator<Execution> for Targets {
+    fn from_iter<I: IntoIterator<Item = Execution>>(targets: I) -> Targets {
+        let encoded = targets.into_iter().flat_map(|it| it.encode_length_delimited_to_vec());
+        Targets(encoded.collect())
+    }
 }
 
 /// Targets that are processed together and counted when all are done.
@@ -197,17 +241,6 @@ pub fn standalone_stop(request: &StartBatchOperationRequest) -> Option<(&str, &s
     }
 }
 
-/// The targets that a request lists explicitly, in either of its two fields.
-pub fn targets_of(request: &StartBatchOperationRequest) -> Vec<Execution> {
-    #[allow(deprecated, reason = "clients name workflows so")]
-    let older = request.executions.iter().map(|execution| Execution {
-        r#type: target_type(request) as i32,
-        business_id: execution.workflow_id.clone(),
-        run_id: execution.run_id.clone(),
-    });
-    older.chain(request.target_executions.iter().cloned()).collect()
-}
-
 impl Charged for Batch {
     fn owner(&self) -> &str {
         &self.namespace_id
@@ -293,7 +326,7 @@ impl Batch {
             identity: self.identity().to_owned(),
             reason: self.request.reason.clone(),
             query: self.request.visibility_query.clone(),
-            executions: targets_of(&self.request),
+            executions: self.targets.starting_at(0).map(|(target, _)| target).collect(),
         }
     }
 

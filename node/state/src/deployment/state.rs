@@ -110,9 +110,8 @@ pub struct Version {
     pub drainage: Option<Drainage>,
     /// The queues for which its workers have polled.
     pub queues: BTreeSet<PolledQueue>,
-    /// User metadata. Payloads are kept as received, because protobuf maps have no canonical
-    /// encoding.
-    pub metadata: Shared<BTreeMap<String, Encoded>>,
+    /// An encoded `VersionMetadata`. Decoded, many small entries take several times their size.
+    pub metadata: Shared<Encoded>,
     pub last_modifier: String,
 }
 
@@ -212,12 +211,11 @@ impl DeploymentState {
 
         let queues = || self.versions.values().flat_map(|version| &version.queues);
         let indexed: BTreeSet<&PolledQueue> = queues().collect();
-        let versions =
-            self.versions.values().map(|it| OBJECT_BYTES + it.metadata.len() * ITEM_BYTES);
+        let objects = (1 + self.versions.len()) * OBJECT_BYTES;
         let index =
             indexed.iter().map(|queue| INDEX_BYTES + queue.name.len() + self.key.name().len());
         let items = queues().map(|queue| ITEM_BYTES + queue.name.len());
-        OBJECT_BYTES + self.metadata_bytes() + versions.chain(index).chain(items).sum::<usize>()
+        objects + self.metadata_bytes() + index.chain(items).sum::<usize>()
     }
 
     /// The combined size in bytes of the metadata of all versions.
@@ -259,7 +257,7 @@ impl DeploymentState {
 
 impl Version {
     pub fn metadata_bytes(&self) -> usize {
-        self.metadata.iter().map(|(key, payload)| key.len() + payload.len()).sum()
+        self.metadata.len()
     }
 
     pub fn drainage_status(&self) -> VersionDrainageStatus {

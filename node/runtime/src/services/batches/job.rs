@@ -167,7 +167,7 @@ impl Job {
     }
 
     fn next_page(&mut self, batch: &Batch) -> Action {
-        if batches::targets_of(&batch.request).is_empty() {
+        if batch.targets.is_empty() {
             return Action::List {
                 query: query(batch),
                 after: batch.cursor.clone(),
@@ -232,10 +232,14 @@ fn query(batch: &Batch) -> ListQuery {
 
 /// The next of the targets that the request names.
 fn explicit_page(batch: &Batch) -> Page {
-    let done = batch.cursor.clone().try_into().map_or(0, u64::from_be_bytes) as usize;
-    let page = batches::targets_of(&batch.request).into_iter().skip(done).take(PAGE_TARGETS_MAX);
-    let targets: Vec<_> = page.map(|target| (target.business_id, target.run_id)).collect();
-    let to = ((done + targets.len()) as u64).to_be_bytes().to_vec();
+    let mut position = batch.cursor.clone().try_into().map_or(0, u64::from_be_bytes) as usize;
+    let mut targets = Vec::new();
+    for (target, after) in batch.targets.starting_at(position).take(PAGE_TARGETS_MAX) {
+        targets.push((target.business_id, target.run_id));
+        position = after;
+    }
+
+    let to = (position as u64).to_be_bytes().to_vec();
     Page { ends: targets.len() < PAGE_TARGETS_MAX, targets, to, ..Page::default() }
 }
 
@@ -267,10 +271,7 @@ mod tests {
         base::{context::DecisionContext, limits::Limits},
         cluster,
     };
-    use everlog_proto::api::{
-        common::v1::Execution, enums::v1::BatchOperationState as State,
-        workflowservice::v1::StartBatchOperationRequest,
-    };
+    use everlog_proto::api::{common::v1::Execution, enums::v1::BatchOperationState as State};
     use everlog_state::base::codec::Proto;
     use everlog_types::time::Time;
 
@@ -283,7 +284,7 @@ mod tests {
             run_id: "r".into(),
             ..Default::default()
         };
-        let target_executions: Vec<_> = workflows.into_iter().map(target).collect();
+        let targets: Vec<_> = workflows.into_iter().map(target).collect();
         let batch = Batch {
             request_bytes: 0,
             namespace_id: "namespace".into(),
@@ -293,8 +294,9 @@ mod tests {
             state: State::Running as i32,
             start_time: Time(1),
             close_time: None,
-            total: Some(target_executions.len() as i64).filter(|total| *total > 0),
-            request: Proto(StartBatchOperationRequest { target_executions, ..Default::default() }),
+            total: Some(targets.len() as i64).filter(|total| *total > 0),
+            request: Proto::default(),
+            targets: targets.into_iter().collect(),
             completed: 0,
             failed: 0,
             cursor: Vec::new(),
@@ -357,6 +359,17 @@ mod tests {
                 ((State::Completed, 249, 1), 250),
                 "after {steps}"
             );
+        }
+    }
+
+    #[test]
+    fn the_targets_may_end_with_a_page() {
+        for count in PAGE_TARGETS_MAX - 1..=PAGE_TARGETS_MAX + 1 {
+            let mut cluster = cluster_with_batch(0..count);
+            let mut operated = HashSet::new();
+            run(&mut cluster, usize::MAX, &mut operated);
+            assert_eq!(outcome(&cluster), (State::Completed, count as i64 - 1, 1));
+            assert_eq!(operated.len(), count);
         }
     }
 
