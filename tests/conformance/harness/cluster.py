@@ -13,6 +13,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 
 from harness import wire
@@ -55,13 +56,15 @@ def free_ports(count: int) -> int:
     Taken below the range from which the kernel gives ports to outgoing connections, so that none of those can take one
     before the server does.
     """
-    for port in range(FIRST_PORT, 32000, count):
-        if all(is_free(port + i) for i in range(count)):
-            return port
+    with _giving:
+        for port in range(FIRST_PORT, 32000, count):
+            if all(is_free(port + i) for i in range(count)):
+                return port
     raise RuntimeError("no free port")
 
 
 _given = set()
+_giving = threading.Lock()
 
 
 def is_free(port: int) -> bool:

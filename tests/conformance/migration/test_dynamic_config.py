@@ -74,7 +74,10 @@ def run(name, program, settings):
         with contextlib.suppress(AssertionError):
             server.until_ready(name, process, lambda: is_answering(server))
             return outcomes(server)
-        return REJECTED if name == "everlog" else UNUSABLE
+        if name != "everlog":
+            return UNUSABLE
+        assert any(f"`{key}`" in server.tails() for key in settings), f"it fails for another reason:\n{server.tails()}"
+        return REJECTED
 
 
 def is_answering(server):
@@ -92,7 +95,7 @@ def is_answering(server):
 
 def differences(everlog, settings):
     temporal = [servers.temporal_cli(), "server", "start-dev", "--headless", "--log-level=error"]
-    ports = [f"--{it}-port={free_ports(1)}" for it in ("http", "peer")]
+    ports = [f"--{it}-port={free_ports(1)}" for it in ("http", "peer", "metrics")]
     ours = run("everlog", [everlog, "dev", "--headless", *ports], settings)
     if ours == REJECTED:
         return REJECTED
