@@ -372,8 +372,8 @@ pub(crate) async fn update_metadata(
     );
 
     call_leader(&scope, &version.deployment, Retry::Unsafe, entity_request, &|metadata| {
-        let metadata = VersionMetadata::decode(&metadata[..]).ok();
-        encode(&UpdateWorkerDeploymentVersionMetadataResponse { metadata })
+        let metadata = VersionMetadata::decode(&metadata[..]).expect("the engine encoded it");
+        encode(&UpdateWorkerDeploymentVersionMetadataResponse { metadata: Some(metadata) })
     })
     .await
 }

@@ -68,7 +68,7 @@ pub(super) fn start(
 
     let mut request = request.clone();
     let targets = Targets::take(&mut request);
-    let total = Some(targets.starting_at(0).count() as i64).filter(|total| *total > 0);
+    let total = Some(targets.all().len() as i64).filter(|total| *total > 0);
     let batch = Batch {
         namespace_id: namespace_id.clone(),
         job_id: request.job_id.clone(),

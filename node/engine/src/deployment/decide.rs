@@ -81,7 +81,7 @@ pub fn decide(
                 )));
             };
 
-            let metadata = Shared::from(merged(&version.metadata, upsert, remove));
+            let metadata = Shared::from(merged(&version.metadata, upsert, remove)?);
             version.metadata = metadata.clone();
             version.last_modifier.clone_from(identity);
             check_metadata(tx, build_id, &version)?;
@@ -139,7 +139,7 @@ fn replace(tx: &mut DeploymentTransaction<'_>, head: Head, versions: &BTreeMap<S
 }
 
 /// The metadata of a version after an update.
-fn merged(metadata: &[u8], upsert: &VersionMetadata, remove: &[String]) -> Encoded {
+fn merged(metadata: &[u8], upsert: &VersionMetadata, remove: &[String]) -> Result<Encoded, Reject> {
     /// A `VersionMetadata` with ordered keys, whose payloads need not be decoded.
     #[derive(Message)]
     struct Metadata {
@@ -147,14 +147,15 @@ fn merged(metadata: &[u8], upsert: &VersionMetadata, remove: &[String]) -> Encod
         entries: BTreeMap<String, Vec<u8>>,
     }
 
-    let mut metadata = Metadata::decode(metadata).unwrap_or_default();
+    let mut metadata = Metadata::decode(metadata)
+        .map_err(|error| Reject::Internal(format!("the stored metadata is invalid: {error}")))?;
     for (key, payload) in &upsert.entries {
         metadata.entries.insert(key.clone(), encode_ordered(payload));
     }
     for key in remove {
         metadata.entries.remove(key);
     }
-    metadata.encode_to_vec().into()
+    Ok(metadata.encode_to_vec().into())
 }
 
 /// Checks the size of the metadata. Temporal stores a version in one payload, so the blob size

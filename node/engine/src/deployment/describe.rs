@@ -119,7 +119,7 @@ pub fn version(state: &DeploymentState, build_id: &str) -> Option<WorkerDeployme
     let named = state.named(build_id);
     let is_draining = version.drainage_status() != VersionDrainageStatus::Unspecified;
     let ramp = if state.is_ramping(build_id) { state.head.routing.ramp.as_ref() } else { None };
-    let metadata = VersionMetadata::decode(&version.metadata[..]).ok();
+    let metadata = VersionMetadata::decode(&version.metadata[..]).expect("the engine encoded it");
 
     Some(WorkerDeploymentVersionInfo {
         version: named.dotted(),
@@ -136,7 +136,7 @@ pub fn version(state: &DeploymentState, build_id: &str) -> Option<WorkerDeployme
             .map(|queue| VersionTaskQueueInfo { name: queue.name.clone(), r#type: queue.kind })
             .collect(),
         drainage_info: if is_draining { version.drainage.as_ref().map(drainage) } else { None },
-        metadata: metadata.filter(|metadata| !metadata.entries.is_empty()),
+        metadata: (!metadata.entries.is_empty()).then_some(metadata),
         last_modifier_identity: version.last_modifier.clone(),
         ..Default::default()
     })

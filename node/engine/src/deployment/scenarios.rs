@@ -2,10 +2,14 @@
 
 use std::{fmt::Write, sync::Arc};
 
-use everlog_proto::api::{common::v1::Payload, deployment::v1::VersionMetadata};
+use everlog_proto::api::{
+    common::v1::Payload, deployment::v1::VersionMetadata,
+    workflowservice::v1::DescribeWorkerDeploymentVersionResponse,
+};
 use everlog_state::{
     base::codec::Proto,
     deployment::state::{DeploymentKey, DeploymentState, PolledQueue, Ramp},
+    schedule::state::Encoded,
 };
 use everlog_types::time::Time;
 use expect_test::{Expect, expect};
@@ -53,12 +57,15 @@ impl Runner {
             self.show();
             return;
         }
-        let request = self.request(&words);
+        self.run(&self.request(&words));
+    }
+
+    fn run(&mut self, request: &DeploymentRequest) {
         let before = self.state.clone();
         let fresh = DeploymentState::fresh(DeploymentKey::new(&"n".into(), "shop"));
         let ctx = DecisionContext::new(self.now, 1, &self.limits);
         let mut tx = DeploymentTransaction::new(&ctx, before.clone().unwrap_or(fresh));
-        let answer = decide(&mut tx, before.is_some(), &request);
+        let answer = decide(&mut tx, before.is_some(), request);
         let records = tx.records.len();
         match answer {
             Ok(reply) => {
@@ -590,6 +597,42 @@ fn metadata_is_limited_per_version_and_in_total() {
         "shrinking is always accepted: {}",
         scenario.output
     );
+}
+
+#[test]
+fn imported_metadata_is_kept_and_can_be_updated() {
+    let mut source = Runner::default();
+    for step in ["create r", "version 1", "metadata 1 kept 3", "metadata 1 replaced 4"] {
+        source.step(step);
+    }
+    let state = source.state.as_ref().unwrap();
+    let described = DescribeWorkerDeploymentVersionResponse {
+        worker_deployment_version_info: describe::version(state, "1"),
+        ..Default::default()
+    };
+
+    let mut copy = Runner::default();
+    let info = describe::deployment(state);
+    copy.run(&import::request(&info, &[described], &copy.limits, copy.now).unwrap());
+    copy.step("metadata 1 replaced 5");
+
+    let version = describe::version(copy.state.as_ref().unwrap(), "1").unwrap();
+    let entries = version.metadata.unwrap().entries;
+    assert_eq!(entries.len(), 2);
+    assert_eq!(entries["kept"].data.len(), 3);
+    assert_eq!(entries["replaced"].data.len(), 5);
+}
+
+#[test]
+fn metadata_that_cannot_be_decoded_is_not_overwritten() {
+    let mut runner = Runner::default();
+    runner.step("create r");
+    runner.step("version 1");
+    let version = runner.state.as_mut().unwrap().versions.get_mut("1").unwrap();
+    version.metadata = Encoded::from(vec![0xff]).into();
+
+    runner.step("metadata 1 key 1");
+    assert!(runner.output.contains("the stored metadata is invalid"), "{}", runner.output);
 }
 
 #[test]

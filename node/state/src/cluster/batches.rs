@@ -1,6 +1,6 @@
 //! Batch operations and their progress.
 
-use std::{collections::BTreeMap, iter, mem, sync::Arc};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use bytes::Bytes;
 use everlog_proto::api::{
@@ -80,13 +80,20 @@ impl Targets {
         self.0.is_empty()
     }
 
-    /// The targets from a position on, each with the position after it. The first is at 0.
-    pub fn starting_at(&self, position: usize) -> impl Iterator<Item = (Execution, usize)> {
-        let mut rest = self.0.get(position..).unwrap_or_default();
-        iter::from_fn(move || {
-            let target = Execution::decode_length_delimited(&mut rest).ok()?;
-            Some((target, self.0.len() - rest.len()))
-        })
+    pub fn all(&self) -> Vec<Execution> {
+        let (targets, _) = self.read(0, usize::MAX).expect("only executions are encoded here");
+        targets
+    }
+
+    /// Up to `limit` targets from a position on, and the position after them. The first is at 0.
+    /// Returns `None` if the position is beyond the end, or if the bytes there cannot be decoded.
+    pub fn read(&self, position: usize, limit: usize) -> Option<(Vec<Execution>, usize)> {
+        let mut rest = self.0.get(position..)?;
+        let mut targets = Vec::new();
+        while !rest.is_empty() && targets.len() < limit {
+            targets.push(Execution::decode_length_delimited(&mut rest).ok()?);
+        }
+        Some((targets, self.0.len() - rest.len()))
     }
 }
 
@@ -326,7 +333,7 @@ impl Batch {
             identity: self.identity().to_owned(),
             reason: self.request.reason.clone(),
             query: self.request.visibility_query.clone(),
-            executions: self.targets.starting_at(0).map(|(target, _)| target).collect(),
+            executions: self.targets.all(),
         }
     }
 

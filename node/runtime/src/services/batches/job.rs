@@ -126,7 +126,7 @@ impl Job {
             }
             Input::Listed(part) => self.commit_page(&batch, listed_page(&batch, part)),
             Input::Read(run_ids) => {
-                let mut page = explicit_page(&batch);
+                let Some(mut page) = explicit_page(&batch) else { return self.fail() };
                 let found = ids_without_run(&page).zip(run_ids);
                 page.current_runs = found
                     .filter_map(|(id, run_id)| {
@@ -137,10 +137,7 @@ impl Job {
             }
             Input::Operated(results) => self.commit_results(&batch, &results),
             // The query is invalid, and no retry will change that.
-            Input::QueryFailed(Reject::InvalidArgument(_)) => {
-                let JobId { namespace_id, job_id, .. } = self.id.clone();
-                Action::Commit(Request::StopBatch { namespace_id, job_id })
-            }
+            Input::QueryFailed(Reject::InvalidArgument(_)) => self.fail(),
             Input::Committed(Err(Reject::NotFound(_))) => Action::Stop,
             Input::QueryFailed(_) | Input::Committed(Err(_)) => {
                 let next = (self.backoff * 2).min(BACKOFF_MAX);
@@ -175,7 +172,7 @@ impl Job {
             };
         }
 
-        let page = explicit_page(batch);
+        let Some(page) = explicit_page(batch) else { return self.fail() };
         let rows: Vec<_> = ids_without_run(&page).map(|id| Work::current_row(batch, id)).collect();
         if rows.is_empty() {
             return self.commit_page(batch, page);
@@ -207,6 +204,11 @@ impl Job {
         self.commit(batch, Progress::Done { completed, failed })
     }
 
+    fn fail(&self) -> Action {
+        let JobId { namespace_id, job_id, .. } = self.id.clone();
+        Action::Commit(Request::StopBatch { namespace_id, job_id })
+    }
+
     fn commit(&self, batch: &Batch, what: Progress) -> Action {
         let JobId { namespace_id, job_id, run_id } = self.id.clone();
         Action::Commit(Request::StepBatch(Step {
@@ -230,17 +232,20 @@ fn query(batch: &Batch) -> ListQuery {
         .with(Purpose::Match, batch.start_time)
 }
 
-/// The next of the targets that the request names.
-fn explicit_page(batch: &Batch) -> Page {
-    let mut position = batch.cursor.clone().try_into().map_or(0, u64::from_be_bytes) as usize;
-    let mut targets = Vec::new();
-    for (target, after) in batch.targets.starting_at(position).take(PAGE_TARGETS_MAX) {
-        targets.push((target.business_id, target.run_id));
-        position = after;
-    }
+/// The next of the targets that the request names, or `None` if they cannot be read at the cursor.
+fn explicit_page(batch: &Batch) -> Option<Page> {
+    let position = match batch.cursor.as_slice() {
+        [] => 0,
+        cursor => u64::from_be_bytes(cursor.try_into().ok()?),
+    };
+    let (targets, after) = batch.targets.read(position as usize, PAGE_TARGETS_MAX)?;
 
-    let to = (position as u64).to_be_bytes().to_vec();
-    Page { ends: targets.len() < PAGE_TARGETS_MAX, targets, to, ..Page::default() }
+    Some(Page {
+        ends: targets.len() < PAGE_TARGETS_MAX,
+        targets: targets.into_iter().map(|target| (target.business_id, target.run_id)).collect(),
+        to: (after as u64).to_be_bytes().to_vec(),
+        ..Page::default()
+    })
 }
 
 fn ids_without_run(page: &Page) -> impl Iterator<Item = &String> {
@@ -370,6 +375,20 @@ mod tests {
             run(&mut cluster, usize::MAX, &mut operated);
             assert_eq!(outcome(&cluster), (State::Completed, count as i64 - 1, 1));
             assert_eq!(operated.len(), count);
+        }
+    }
+
+    #[test]
+    fn a_cursor_that_is_not_at_a_target_fails_the_batch() {
+        let inside_a_target = 1_u64.to_be_bytes().to_vec();
+        let beyond_the_end = 1_000_u64.to_be_bytes().to_vec();
+        for cursor in [inside_a_target, beyond_the_end, vec![0]] {
+            let mut cluster = cluster_with_batch(0..3);
+            let batch = cluster.batches.values_mut().next().unwrap();
+            Arc::make_mut(batch).cursor = cursor;
+
+            let action = job(&cluster).step(&cluster, Input::Ready);
+            assert!(matches!(action, Action::Commit(Request::StopBatch { .. })), "{action:?}");
         }
     }
 
