@@ -177,6 +177,15 @@ def some_fail(t):
 
 
 @script(seconds=3)
+def named_twice(t):
+    """A workflow that is named twice gets one signal, and counts twice."""
+    several(t, 1)
+    start_batch(t, executions=executions(t, 1) * 2, signal_operation={"signal": "go"})
+    done(t)
+    t.history(t.other("0"))
+
+
+@script(seconds=3)
 def none(t):
     """A filter that matches nothing."""
     own_namespace(t)

@@ -35,7 +35,7 @@ const DEFAULT_OPERATIONS_PER_SECOND: f64 = 50.0;
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-/// Maximum number of targets that are remembered, so that one that is listed twice counts once.
+/// Maximum number of targets that are remembered, so that one that a query finds twice counts once.
 const SEEN_MAX: usize = 1 << 20;
 
 /// Identifies one execution of a batch. A job id can be reused after its batch has been evicted.
@@ -185,14 +185,17 @@ impl Job {
     }
 
     fn commit_results(&mut self, batch: &Batch, results: &[bool]) -> Action {
+        // As in Temporal, a target counts as often as the request names it.
+        let are_named = !batch.targets.is_empty();
         let mut completed = 0;
         let mut failed = 0;
         for ((id, run_id), has_succeeded) in
             batch.page.iter().flat_map(|page| &page.targets).zip(results)
         {
-            let is_new = self.seen.len() >= SEEN_MAX
+            let is_counted = are_named
+                || self.seen.len() >= SEEN_MAX
                 || self.seen.insert(xxh3_64_with_seed(id.as_bytes(), xxh3_64(run_id.as_bytes())));
-            if !is_new {
+            if !is_counted {
                 continue;
             }
             if *has_succeeded {
@@ -401,8 +404,26 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_target_counts_once() {
-        let mut cluster = cluster_with_batch([7, 1, 7]);
+    fn a_target_counts_as_often_as_it_is_named() {
+        for steps in 0..6 {
+            let mut cluster = cluster_with_batch((0..60).chain(0..60));
+            run(&mut cluster, steps, &mut HashSet::new());
+            if !running(&cluster).is_empty() {
+                run(&mut cluster, usize::MAX, &mut HashSet::new());
+            }
+            assert_eq!(outcome(&cluster), (State::Completed, 118, 2), "after {steps}");
+        }
+    }
+
+    #[test]
+    fn a_target_that_a_query_finds_twice_counts_once() {
+        let mut cluster = cluster_with_batch([]);
+        let mut batch = Batch::clone(cluster.batches.values().next().unwrap());
+        let targets = ["w7", "w1", "w7"].map(|id| (id.to_owned(), "r".to_owned())).into();
+        batch.total = Some(3);
+        batch.page = Some(Page { targets, ends: true, ..Page::default() });
+        batches::put(&mut cluster, batch);
+
         run(&mut cluster, usize::MAX, &mut HashSet::new());
         assert_eq!(outcome(&cluster), (State::Completed, 1, 1));
     }
