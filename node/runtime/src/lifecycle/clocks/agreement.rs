@@ -127,9 +127,15 @@ impl Clocks {
         let ours = self.own.cluster;
         let running = || self.others.iter().filter(|it| it.is_set());
 
+        // Nodes that were suspended together have missed the same time, so they cannot confirm it
+        // for each other.
+        let may_have_slept = self.own.machine.saturating_sub(ours) > nanos(SUPPORT_TOLERANCE);
+        let witnesses =
+            running().filter(|it| !(may_have_slept && it.supports(it.machine, self.own.machine)));
+
         // Following the earliest keeps the nodes from drifting apart. A node that is behind by less
         // than the error would drag the time back in every round.
-        let supporting = running().filter(|it| it.supports(it.cluster, ours));
+        let supporting = witnesses.filter(|it| it.supports(it.cluster, ours));
         if let Some(earliest) = supporting.map(|it| it.cluster + it.error).min() {
             return Some(earliest.min(ours));
         }
@@ -138,7 +144,6 @@ impl Clocks {
         }
 
         let is_contradicted = running().next().is_some();
-        let may_have_slept = self.own.machine.saturating_sub(ours) > nanos(SUPPORT_TOLERANCE);
         (!is_contradicted && !may_have_slept).then_some(ours)
     }
 
@@ -245,8 +250,19 @@ mod tests {
     fn two_of_five_clocks_neither_set_nor_move_the_time() {
         assert_eq!(verdict(&[DAY, DAY].map(booted), 5), Verdict::Unknown(TooFewClocks));
         assert_eq!(verdict(&[DAY, DAY, 0].map(booted), 5), Verdict::Unknown(Disagreement));
-        let pair = [running(DAY, 0); 2];
+        let pair = [running(-DAY, 0); 2];
         assert_eq!(verdict(&pair, 5), Verdict::Assumed(0, TooFewClocks));
+        let with_a_right_clock = [running(DAY, 0), running(DAY, 0), running(0, 0)];
+        assert_eq!(verdict(&with_a_right_clock, 5), Verdict::Assumed(0, Disagreement));
+    }
+
+    #[test]
+    fn nodes_that_may_have_slept_together_wait_for_another_clock() {
+        for missed in [7_000, DAY] {
+            let resumed = running(0, -missed);
+            assert_eq!(verdict(&[resumed; 2], 4), Verdict::Unknown(TooFewClocks));
+            assert_eq!(verdict(&[resumed, resumed, running(0, 0)], 4), agreed(0));
+        }
     }
 
     #[test]
