@@ -243,7 +243,7 @@ def upgrade(cluster):
 def recover(cluster):
     # No load runs here, because a recovery may lose the writes that have not reached the survivor.
     before = await_health(cluster)
-    step(cluster, "kubectl delete pvc/data-everlog-{0,2} pod/everlog-{0,2}")
+    step(cluster, "kubectl delete --wait=false pvc/data-everlog-{0,2} pod/everlog-{0,2}")
     await_unready(cluster, "everlog-1", "leader")
     stop_all(cluster)
     with blocks_of(GUIDE, "recover") as take:
@@ -292,7 +292,9 @@ def step(cluster, script: str) -> str:
 
 
 def running_pods(cluster) -> set[str]:
-    return {it["metadata"]["uid"] for it in cluster.api(f"{CORE}/pods?fieldSelector=status.phase=Running")["items"]}
+    """The pods that `kubectl get pods` shows as `Running`, which excludes those that are terminating."""
+    pods = cluster.api(f"{CORE}/pods?fieldSelector=status.phase=Running")["items"]
+    return {it["metadata"]["uid"] for it in pods if "deletionTimestamp" not in it["metadata"]}
 
 
 def operate(cluster, command: str) -> dict:
