@@ -22,6 +22,9 @@ const OFFER_AFTER_REJECTION_MIN: Duration = Duration::from_millis(200);
 const OFFER_AFTER_REJECTION_MAX: Duration = Duration::from_secs(10);
 /// Enough doublings to reach each of these maximums.
 const DOUBLINGS_MAX: u32 = 10;
+/// The doublings of the periodic interval that remain after a failed offer: the fewest with which
+/// it is longer than [`OFFER_AFTER_REJECTION_MAX`].
+const DOUBLINGS_AFTER_REJECTION_MAX: u32 = 3;
 /// A call without a reply after this long is presumed lost: its own timeouts are shorter.
 const CALL_LOST_AFTER: Duration = Duration::from_secs(30);
 /// How long a child waits for its parent's release before it requests it.
@@ -51,7 +54,7 @@ pub(super) struct Offered {
 
 impl Offered {
     pub(super) fn new(offer: Offer, now: Time) -> Offered {
-        Offered { backoff: Backoff::again(now, 0), offer: Box::new(offer) }
+        Offered { backoff: Backoff::due_at(now).advanced(now), offer: Box::new(offer) }
     }
 
     pub(super) fn again_at(&self) -> Time {
@@ -64,7 +67,7 @@ impl Offered {
             return None;
         }
 
-        self.backoff = Backoff::again(now, self.backoff.times);
+        self.backoff = self.backoff.advanced(now);
         Some((*self.offer).clone())
     }
 
@@ -75,7 +78,7 @@ impl Offered {
 
     /// Makes it due now, and restarts its backoff.
     pub(super) fn reset(&mut self, now: Time) {
-        self.backoff = Backoff { again_at: now, times: 0 };
+        self.backoff = Backoff::due_at(now);
     }
 
     /// Whether its queue is in one of these slots.
@@ -87,14 +90,22 @@ impl Offered {
 #[derive(Clone, Copy, Debug)]
 struct Backoff {
     again_at: Time,
+    /// The number of attempts so far.
     times: u32,
+    /// The doublings of the periodic interval after the next attempt.
+    doublings: u32,
 }
 
 impl Backoff {
-    /// The backoff after sending now, with `times` earlier attempts.
-    fn again(now: Time, times: u32) -> Backoff {
-        let interval = doubled(OFFER_INTERVAL_MIN, times).min(OFFER_INTERVAL_MAX);
-        Backoff { again_at: now + interval, times: times + 1 }
+    /// The backoff before the first attempt.
+    fn due_at(at: Time) -> Backoff {
+        Backoff { again_at: at, times: 0, doublings: 0 }
+    }
+
+    /// The backoff after sending now.
+    fn advanced(self, now: Time) -> Backoff {
+        let interval = doubled(OFFER_INTERVAL_MIN, self.doublings).min(OFFER_INTERVAL_MAX);
+        Backoff { again_at: now + interval, times: self.times + 1, doublings: self.doublings + 1 }
     }
 
     /// Schedules an early retry after a rejection.
@@ -102,6 +113,10 @@ impl Backoff {
         // `times` is 0 after a reset.
         let interval = doubled(OFFER_AFTER_REJECTION_MIN, self.times.saturating_sub(1));
         self.again_at = self.again_at.min(now + interval.min(OFFER_AFTER_REJECTION_MAX));
+
+        // A long interval suits a task that waits in its queue. The first offer that arrives after
+        // an outage is the most likely to be lost, because the nodes still disagree about leaders.
+        self.doublings = self.doublings.min(DOUBLINGS_AFTER_REJECTION_MAX);
     }
 }
 
@@ -123,7 +138,7 @@ impl Outgoing {
         }
 
         let offer = make(task.clone());
-        let backoff = Backoff::again(now, before.map_or(0, |backoff| backoff.times));
+        let backoff = before.unwrap_or(Backoff::due_at(now)).advanced(now);
         self.offered.insert(task, Offered { backoff, offer: Box::new(offer.clone()) });
         Some(offer)
     }
@@ -155,16 +170,16 @@ impl Outgoing {
             let backoff = match self.sent.get(&entity) {
                 // The parent's message is most likely in flight.
                 None if entity == MessageKey::Release => {
-                    Backoff { again_at: now + REQUEST_RELEASE_AFTER, times: 0 }
+                    Backoff::due_at(now + REQUEST_RELEASE_AFTER)
                 }
                 Some(before) if before.again_at > now => *before,
                 before => {
                     messages.extend(compose(entity));
-                    let times = before.map_or(0, |backoff| backoff.times);
+                    let backoff = before.copied().unwrap_or(Backoff::due_at(now)).advanced(now);
                     if entity.is_call() {
-                        Backoff { again_at: now + CALL_LOST_AFTER, times: times + 1 }
+                        Backoff { again_at: now + CALL_LOST_AFTER, ..backoff }
                     } else {
-                        Backoff::again(now, times)
+                        backoff
                     }
                 }
             };
@@ -258,9 +273,41 @@ impl Parked {
 
         let mut is_any_due = false;
         for backoff in offered.map(|offered| &mut offered.backoff).chain(messages) {
-            *backoff = Backoff { again_at: now, times: 0 };
+            *backoff = Backoff::due_at(now);
             is_any_due = true;
         }
         is_any_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The pauses between attempts, in milliseconds. The first `rejections` of them fail at once.
+    fn pauses(attempts: usize, rejections: usize) -> Vec<u128> {
+        let mut backoff = Backoff::due_at(Time(0));
+        let mut pauses = Vec::new();
+        for attempt in 0..attempts {
+            let now = backoff.again_at;
+            backoff = backoff.advanced(now);
+            if attempt < rejections {
+                backoff.retry_soon(now);
+            }
+            pauses.push(backoff.again_at.since(now).as_millis());
+        }
+        pauses
+    }
+
+    #[test]
+    fn a_delivered_offer_is_repeated_ever_more_rarely() {
+        assert_eq!(pauses(10, 0)[6..], [128_000, 256_000, 300_000, 300_000]);
+    }
+
+    #[test]
+    fn an_offer_that_is_lost_after_an_outage_is_repeated_within_seconds() {
+        let pauses = pauses(10, 8);
+        assert_eq!(pauses[..8], [200, 400, 800, 1_600, 3_200, 6_400, 10_000, 10_000]);
+        assert_eq!(pauses[8..], [16_000, 32_000]);
     }
 }
