@@ -163,6 +163,11 @@ async fn exchange(port: SocketAddr, request: &[u8], half_closes: bool) -> anyhow
 }
 
 async fn call(port: SocketAddr, request: &[u8]) -> anyhow::Result<String> {
+    // Connect first. A header may be valid at only one size of a pattern, and if the other sizes
+    // cost almost nothing, that one looks like superlinear growth.
+    let mut channel = Channel::from_shared(format!("http://{port}"))?.connect().await?;
+    std::future::poll_fn(|context| channel.poll_ready(context)).await?;
+
     let (head, body) = split(request, b"||");
     let mut lines = head.split(|byte| *byte == b'|');
     let (verb, path) = split(lines.next().unwrap_or_default(), b" ");
@@ -177,8 +182,7 @@ async fn call(port: SocketAddr, request: &[u8]) -> anyhow::Result<String> {
         .fold(request, |it, (name, value)| it.header(name, value));
     let body = Body::new(Full::new(Bytes::copy_from_slice(body)));
     let request = request.header("content-type", "application/grpc").body(body)?;
-    let mut channel = Channel::from_shared(format!("http://{port}"))?.connect().await?;
-    std::future::poll_fn(|context| channel.poll_ready(context)).await?;
+
     let (head, body) = channel.call(request).await?.into_parts();
     let body = body.collect().await?;
     let status = tonic::Status::from_header_map(body.trailers().unwrap_or(&head.headers));
