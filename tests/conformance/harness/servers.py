@@ -41,8 +41,8 @@ SWITCHED_ON = {
     "callback.allowedAddresses": '[{"Pattern":"127.0.0.1:*","AllowInsecure":true},{"Pattern":"*.secure.invalid"}]',
 }
 # Settings under which no leader changes, even on a busy machine. A new leader dispatches a started workflow task again,
-# which Temporal does not.
-STABLE_LEADERS = ("raft.election_min_ms=3000", "raft.election_max_ms=4000")
+# which Temporal does not. Balancing is put off rather than disabled, so that a new cluster still spreads its leaders.
+STABLE_LEADERS = ("raft.election_min_ms=3000", "raft.election_max_ms=4000", "raft.balance_ms=3600000")
 
 
 class Server(Processes):
