@@ -19,7 +19,7 @@ use everlog_proto::{
 };
 use everlog_state::base::event;
 
-use crate::checks::version::OWN_SDK;
+use crate::checks::version::{ON_CORE, OWN_SDK};
 
 /// A built-in query that every SDK handles.
 const QUERY: &str = "__temporal_workflow_metadata";
@@ -62,8 +62,6 @@ impl Technique {
     /// Whether an SDK is known to report the sentinel as expected. The errors of another may be
     /// about the sentinel.
     pub fn supports(sdk: &str) -> bool {
-        const ON_CORE: [&str; 4] =
-            ["temporal-python", "temporal-typescript", "temporal-dotnet", "temporal-ruby"];
         Technique::of(sdk) != Technique::FailingQuery || ON_CORE.contains(&sdk)
     }
 

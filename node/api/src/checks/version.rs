@@ -38,6 +38,10 @@ const ANNOUNCES_SHUTDOWN_FIRST: [(&str, &str); 4] = [
 /// The name that Everlog's Rust crate sends.
 pub(crate) const OWN_SDK: &str = "everlog-rust";
 
+/// The SDKs that are built on Temporal's Rust core.
+pub(crate) const ON_CORE: [&str; 5] =
+    ["temporal-dotnet", "temporal-python", "temporal-ruby", "temporal-rust", "temporal-typescript"];
+
 /// Clients that read histories for display. All others may read them for replay.
 const READERS: [&str; 2] = ["temporal-cli", "temporal-ui"];
 

@@ -20,7 +20,7 @@ use tonic::Status;
 use crate::{
     backend::{HistoryRead, Order},
     call::Call,
-    methods::history_token::Token,
+    methods::history_token::{Origin, Token},
     replay::Technique,
     route::RouteError,
     shared::Shared,
@@ -170,7 +170,12 @@ pub(crate) async fn workflow_task(
             page.push(event);
         }
     } else {
-        let token = Token::forward(&span.run.run_id, next).of_task(!is_replay);
+        let origin = match response.query {
+            _ if is_replay => Origin::Read,
+            Some(_) => Origin::QueryTask,
+            None => Origin::WorkflowTask,
+        };
+        let token = Token::forward(&span.run.run_id, next).with_origin(origin);
         response.next_page_token = token.of_replay(is_replay.then_some(span.to)).encode();
     }
     Ok(with_message(response, POLL_HISTORY, Some(&page.history)))

@@ -8,6 +8,9 @@
 //! it synthesized, because in Temporal it is already in the history. The Scheduled and Started
 //! events of a retried (transient) task are shown only to clients that replay: the worker received
 //! them, and a replay without them would end too early.
+//!
+//! A worker that reads for a query gets no synthesized event. It would cache that, and if the event
+//! is never stored, skip the one that takes its id.
 
 use bytes::Bytes;
 use everlog_admission::give_up_seats;
@@ -41,11 +44,11 @@ use tonic::{Code, Status};
 use crate::{
     backend::{ArchivedPage, HistoryRead, Order},
     call::{CallResult, LONG_POLL_MARGIN, Scope},
-    checks::validate,
+    checks::{validate, version::ON_CORE},
     methods::{
         archival,
         events::{Page, first_page, page_of, read_page, with_message},
-        history_token::{BACKWARD, FORWARD, Token},
+        history_token::{BACKWARD, FORWARD, Origin, Token},
         workflow::{call_local, call_local_within},
     },
     replay::Technique,
@@ -72,6 +75,7 @@ pub(crate) async fn forward(
         token,
         rows_max: page_size_of(&scope, request.maximum_page_size),
         waits: request.wait_new_event,
+        is_of_core_worker: is_of_core_worker(&scope, &request),
     };
     let close_only = request.history_event_filter_type() == HistoryEventFilterType::CloseEvent;
 
@@ -104,6 +108,17 @@ pub(crate) async fn forward(
     }
 }
 
+/// Whether a request looks like that of a worker on Temporal's Rust core, which names the run and
+/// sets no option. The clients of those SDKs send the same headers.
+fn is_of_core_worker(scope: &Scope, request: &GetWorkflowExecutionHistoryRequest) -> bool {
+    ON_CORE.contains(&scope.call.client.name.as_str())
+        && request.execution.as_ref().is_some_and(|execution| !execution.run_id.is_empty())
+        && request.history_event_filter_type() == HistoryEventFilterType::Unspecified
+        && request.maximum_page_size == 0
+        && !request.wait_new_event
+        && !request.skip_archival
+}
+
 /// Moves the events of a response to its `raw_history`.
 fn with_raw_history(response: Bytes) -> Result<Bytes, Status> {
     let mut response = GetWorkflowExecutionHistoryResponse::decode(response)
@@ -134,6 +149,7 @@ pub(crate) async fn reverse(
         token,
         rows_max: page_size_of(&scope, request.maximum_page_size),
         waits: false,
+        is_of_core_worker: false,
     };
     to_leader(
         &scope.call,
@@ -161,6 +177,7 @@ struct Read<'a> {
     token: Option<Token>,
     rows_max: usize,
     waits: bool,
+    is_of_core_worker: bool,
 }
 
 impl Read<'_> {
@@ -224,7 +241,7 @@ impl Read<'_> {
             }
             None
         } else {
-            Some(Token::forward(execution.run_id(), next).of_task(self.is_of_task()))
+            Some(Token::forward(execution.run_id(), next).with_origin(self.origin()))
         };
         Ok(self.response(execution, token, page))
     }
@@ -338,8 +355,8 @@ impl Read<'_> {
         with_message(&response, HISTORY, Some(&page.history))
     }
 
-    fn is_of_task(&self) -> bool {
-        self.token.as_ref().is_some_and(|token| token.is_of_task)
+    fn origin(&self) -> Origin {
+        self.token.as_ref().map_or(Origin::Read, |token| token.origin)
     }
 
     async fn page(
@@ -352,7 +369,7 @@ impl Read<'_> {
         let run = state.execution.key();
         // A worker that gets a sticky task for a run that it has evicted reads the history like any
         // client.
-        let is_urgent = self.is_of_task() || state.started.is_some() || from == to;
+        let is_urgent = self.origin() != Origin::Read || state.started.is_some() || from == to;
         let read =
             HistoryRead { order, rows_max: self.rows_max, is_urgent, ..first_page(from, to) };
         let page = read_page(&self.scope.call.shared, run, read).await?;
@@ -364,6 +381,18 @@ impl Read<'_> {
 
     /// Returns the synthesized events that this client gets after the last stored event.
     fn unwritten(&self, state: &StateReply) -> Vec<HistoryEvent> {
+        let may_serve_query = match self.origin() {
+            Origin::QueryTask => true,
+            Origin::WorkflowTask => false,
+            // After a cache miss, a worker reads in the same way for a sticky query and for a
+            // sticky workflow task. Only the core caches the run after a query, and it takes a
+            // task's own events from the task. No query task precedes the first completed task.
+            Origin::Read => self.is_of_core_worker && state.execution.has_completed_task(),
+        };
+        if may_serve_query {
+            return Vec::new();
+        }
+
         if self.scope.call.client.replays() {
             return anonymous(state);
         }
@@ -394,7 +423,8 @@ impl Read<'_> {
             return self.state(shard).await;
         }
 
-        let read = typed::workflow::read_for_replay(self.run_id.clone(), from, self.is_of_task());
+        let is_of_task = self.origin() == Origin::WorkflowTask;
+        let read = typed::workflow::read_for_replay(self.run_id.clone(), from, is_of_task);
         call_local(self.scope, shard, self.key, read).await
     }
 

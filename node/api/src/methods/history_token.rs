@@ -12,8 +12,15 @@ pub(crate) struct Token {
     order: u8,
     /// In the history of a replay, the last event to return.
     pub(crate) replay_end: Option<i64>,
-    /// Whether the first page came with a workflow task.
-    pub(crate) is_of_task: bool,
+    pub(crate) origin: Origin,
+}
+
+/// The response that had the first page.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Origin {
+    Read,
+    WorkflowTask,
+    QueryTask,
 }
 
 const TOKEN_KIND: u8 = b'P';
@@ -28,7 +35,7 @@ impl Token {
             next,
             order: FORWARD,
             replay_end: None,
-            is_of_task: false,
+            origin: Origin::Read,
         }
     }
 
@@ -36,8 +43,8 @@ impl Token {
         Token { replay_end, ..self }
     }
 
-    pub(crate) fn of_task(self, is_of_task: bool) -> Token {
-        Token { is_of_task, ..self }
+    pub(crate) fn with_origin(self, origin: Origin) -> Token {
+        Token { origin, ..self }
     }
 
     pub(crate) fn backward(run_id: &str, next: i64) -> Token {
@@ -46,7 +53,7 @@ impl Token {
             next,
             order: BACKWARD,
             replay_end: None,
-            is_of_task: false,
+            origin: Origin::Read,
         }
     }
 

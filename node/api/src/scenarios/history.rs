@@ -1,5 +1,7 @@
 //! History reads: pagination, long polls, and reverse order.
 
+use std::sync::Arc;
+
 use everlog_engine::workflow::{
     reply::Reply,
     request::{Request, Until},
@@ -8,6 +10,7 @@ use everlog_proto::api::{
     common::v1::WorkflowExecution,
     enums::v1::{HistoryEventFilterType, WorkflowExecutionStatus},
     history::v1::History,
+    query::v1::WorkflowQuery,
     workflowservice::v1::*,
 };
 use prost::Message as _;
@@ -202,6 +205,61 @@ async fn replaying_clients_see_transient_events() {
         // A long poll gets them only once they are stored.
         let follow = GetWorkflowExecutionHistoryRequest { wait_new_event: true, ..request() };
         assert_eq!(read(&server, &follow).await.0.len(), 7);
+    }
+}
+
+/// A run with `events` events and a completed task, whose next task is started.
+fn queryable(events: i64, attempt: i32) -> Reply {
+    let mut state = with_started_task(events, attempt);
+    Arc::make_mut(&mut state.execution).tasks.last_completed_event_id = 4;
+    Reply::State(state)
+}
+
+#[tokio::test]
+async fn a_worker_that_may_cache_for_a_query_sees_only_stored_events() {
+    let execution = WorkflowExecution { workflow_id: "w".into(), run_id: RUN_ID.into() };
+    let of_worker = GetWorkflowExecutionHistoryRequest { execution: Some(execution), ..request() };
+    let of_client = GetWorkflowExecutionHistoryRequest {
+        history_event_filter_type: HistoryEventFilterType::AllEvent as i32,
+        ..of_worker.clone()
+    };
+
+    // (SDK, request, attempt, expected events after the seven stored ones)
+    let cases: [(&str, _, i32, &[i64]); 8] = [
+        ("temporal-python", &of_worker, 1, &[]),
+        ("temporal-python", &of_worker, 3, &[]),
+        ("temporal-rust", &of_worker, 3, &[]),
+        ("temporal-python", &of_client, 1, &[8]),
+        ("temporal-python", &of_client, 3, &[8, 9]),
+        ("temporal-typescript", &request(), 3, &[8, 9]),
+        ("temporal-java", &of_worker, 3, &[8, 9]),
+        ("temporal-go", &of_client, 3, &[8, 9]),
+    ];
+    for (sdk, request, attempt, more) in cases {
+        let server = fake(move |_| queryable(7, attempt)).serve().with("client-name", sdk);
+        assert_eq!(read(&server, request).await.0[7..], *more, "{sdk} {attempt} {request:?}");
+    }
+}
+
+#[tokio::test]
+async fn transient_events_end_the_pages_of_a_workflow_task_but_not_of_a_query() {
+    for (query, last) in [(None, 302), (Some(WorkflowQuery::default()), 300)] {
+        let mut task = super::workers::task(1, 300);
+        task.response.query = query;
+        let rows = (1..=300).map(|id| vec![id]).collect();
+        let server = Fake { task: Some(task), rows, ..fake(|_| queryable(300, 3)) }
+            .serve()
+            .with("grpc-timeout", "60S")
+            .with("client-name", "temporal-python");
+
+        let task: PollWorkflowTaskQueueResponse =
+            server.call("PollWorkflowTaskQueue", &super::workers::poll()).await.unwrap();
+        let rest = GetWorkflowExecutionHistoryRequest {
+            execution: Some(WorkflowExecution { workflow_id: "w".into(), run_id: RUN_ID.into() }),
+            next_page_token: task.next_page_token,
+            ..request()
+        };
+        assert_eq!(read(&server, &rest).await, ((257..=last).collect(), vec![]));
     }
 }
 

@@ -22,7 +22,7 @@ use tonic::Code;
 
 use crate::testing::{Fake, NAMESPACE, NAMESPACE_ID, RUN_ID, Server, event, signed};
 
-fn poll() -> PollWorkflowTaskQueueRequest {
+pub(super) fn poll() -> PollWorkflowTaskQueueRequest {
     PollWorkflowTaskQueueRequest {
         namespace: NAMESPACE.into(),
         task_queue: Some(TaskQueue { name: "q".into(), ..TaskQueue::default() }),
@@ -30,7 +30,7 @@ fn poll() -> PollWorkflowTaskQueueRequest {
     }
 }
 
-fn task(from: i64, to: i64) -> WorkflowTaskReply {
+pub(super) fn task(from: i64, to: i64) -> WorkflowTaskReply {
     let run = WorkflowKey::new(&NAMESPACE_ID.into(), "w").run(RUN_ID);
     WorkflowTaskReply {
         response: PollWorkflowTaskQueueResponse {

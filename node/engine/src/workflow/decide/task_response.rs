@@ -286,6 +286,11 @@ fn finish(
     tx.buffering = false;
     query::task_completed(tx, &request.query_results);
 
+    // Before the first completed task there is no event to roll back to, and SDKs take the id 0 for
+    // no rollback. The worker would keep the discarded events, and skip those that get their ids.
+    // After an error, it drops the run instead.
+    let must_evict = outcome.is_discarded && !tx.execution.has_completed_task();
+
     let reset_history_event_id =
         if outcome.is_discarded { tx.execution.tasks.last_completed_started_event_id } else { 0 };
     let mut reply = CompletedReply {
@@ -333,7 +338,7 @@ fn finish(
             }
         }
 
-        if request.return_new_workflow_task && tx.workflow_task().is_some() {
+        if request.return_new_workflow_task && !must_evict && tx.workflow_task().is_some() {
             let after_heartbeat = request.force_create_new_workflow_task;
             let version = WorkerVersion::of_worker(request.deployment_options.as_ref());
             let build_id = build_of(request);
@@ -349,6 +354,10 @@ fn finish(
     }
 
     query::unblock(tx);
+    if must_evict {
+        let message = "The first workflow task only rejected updates, so it was discarded.";
+        return Reply::Rejected(Reject::NotFound(message.into()));
+    }
     Reply::Completed(Box::new(reply))
 }
 

@@ -116,6 +116,31 @@ fn rejection_leaves_no_events() {
 }
 
 #[test]
+fn discarded_first_task_keeps_the_delay_and_makes_the_worker_evict_the_run() {
+    check(
+        "
+        start  order delay=60s
+        send-update order one
+        take   order
+        send-update order two
+        finish order reject=one,no can-discard inline
+        take   order
+        finish order reject=two,no can-discard
+        ",
+        expect![[r#"
+            order: task delivers one
+            ! NotFound: The first workflow task only rejected updates, so it was discarded.
+            update order one (send-update 2): Completed failed: no
+            order: task delivers two
+            ! NotFound: The first workflow task only rejected updates, so it was discarded.
+            update order two (send-update 4): Completed failed: no
+            1 WorkflowExecutionStarted
+            pending: wake in 60s
+        "#]],
+    );
+}
+
+#[test]
 fn speculative_task_after_other_events_is_written_unless_the_worker_can_roll_back() {
     check(
         "
