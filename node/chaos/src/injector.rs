@@ -136,6 +136,11 @@ impl State {
         if self.durations.len() > ENTRIES_MAX {
             self.durations.clear();
         }
+
+        // Some clients never retry.
+        if self.lost_responses.len() > ENTRIES_MAX {
+            self.lost_responses.clear();
+        }
     }
 }
 

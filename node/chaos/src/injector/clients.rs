@@ -28,7 +28,7 @@ use crate::{
 
 /// Some SDKs retry a call only within 10 s of its first attempt.
 const LOSS_AFTER_MAX: Duration = Duration::from_secs(5);
-/// A client that has not repeated its call within this time is taken to have given up.
+/// The clock is held for at most this long, until a client repeats its call.
 const REPEAT_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// An idempotent call to a workflow.
@@ -165,6 +165,9 @@ impl Injector {
     }
 
     /// Records a lost response, and returns the error that the client gets instead.
+    ///
+    /// The record stays until the call is repeated, however late. Otherwise a slow retry could lose
+    /// its response too, and the next one, until the SDK gives up.
     fn lose_response(&self, key: &WorkflowKey, site: &Site, request_id: String) -> Status {
         self.record(Kind::LoseResponse, key, site);
         self.update(|state| {
@@ -178,7 +181,6 @@ impl Injector {
         tokio::spawn(async move {
             let is_repeated = |state: &mut State| !state.lost_responses.contains(&request_id);
             injector.wait_until(REPEAT_WAIT_MAX, is_repeated).await;
-            injector.state().lost_responses.remove(&request_id);
             drop(hold);
         });
         Status::unavailable(injected_message("the response was lost"))

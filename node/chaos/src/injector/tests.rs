@@ -200,3 +200,22 @@ async fn the_suggestion_to_a_workflow_that_is_left_behind_reaches_no_later_test(
     injector.signal_workflow(&call("SignalWorkflowExecution", &signal)).await.unwrap();
     assert_eq!(suggestion(), Some(4));
 }
+
+/// An SDK retries a call only for some seconds, so a second loss could fail a correct program.
+#[tokio::test(start_paused = true)]
+async fn a_late_retry_gets_its_response() {
+    let request = StartWorkflowExecutionRequest {
+        workflow_id: "order".into(),
+        request_id: "once".into(),
+        ..Default::default()
+    };
+    let start = call("StartWorkflowExecution", &request);
+
+    for seed in 0..20 {
+        let injector = injector_with(Plan::dense(seed, &[Kind::LoseResponse]), Arc::default());
+        assert!(injector.start_workflow(&start).await.is_err(), "seed {seed}");
+
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        assert!(injector.start_workflow(&start).await.is_ok(), "seed {seed}");
+    }
+}
