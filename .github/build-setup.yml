@@ -2,9 +2,9 @@
 - name: Install Python
   uses: actions/setup-python@v6
   with:
-    python-version: "3.12"
+    python-version-file: .python-version
 - name: Install Rust
-  run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+  run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
 - name: Prepare the Web UI and the licence notices
   run: |
     bundle=$(scripts/packaging/build.py prepare)

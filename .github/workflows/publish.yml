@@ -92,7 +92,7 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v5
-      - run: rustup toolchain install 1.95 --profile minimal && rustup default 1.95
+      - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: |
           missing=()
           for crate in $(cargo metadata --no-deps --format-version 1 | jq -r '.packages[] | select(.publish != []).name'); do

@@ -37,7 +37,7 @@ pub use each::Each;
 pub use external::{External, Sent};
 pub use join::{JoinAll, MaybeDone, SelectAll};
 pub use local::Local;
-pub use next_run::{Never, NextRun};
+pub use next_run::NextRun;
 pub use operation::Operation;
 pub use saga::{Saga, SagaCall};
 pub use shield::Shielded;

@@ -2152,12 +2152,7 @@ pub struct DescribeTaskQueueRequest {
         super::super::taskqueue::v1::TaskQueueVersionSelection,
     >,
     #[deprecated]
-    #[prost(
-        enumeration = "super::super::enums::v1::TaskQueueType",
-        repeated,
-        packed = "false",
-        tag = "7"
-    )]
+    #[prost(enumeration = "super::super::enums::v1::TaskQueueType", repeated, tag = "7")]
     pub task_queue_types: ::prost::alloc::vec::Vec<i32>,
     #[deprecated]
     #[prost(bool, tag = "9")]
@@ -6456,6 +6451,7 @@ pub mod workflow_service_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;

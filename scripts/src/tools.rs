@@ -27,7 +27,7 @@ pub const ALL_CODE: [&str; 2] =
 pub const CI_BUILD: [&str; 3] = ["--profile=ci", ALL_CODE[0], ALL_CODE[1]];
 
 const ACTIONLINT_VERSION: &str = "1.7.12";
-const CARGO_DENY_VERSION: &str = "0.20.2";
+const CARGO_DENY_VERSION: &str = "0.22.3";
 const NEXTEST_VERSION: &str = "0.9.132";
 
 /// Builds a binary of the workspace on the libraries of `cargo test`, and returns its path.

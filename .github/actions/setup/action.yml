@@ -6,23 +6,31 @@ runs:
   steps:
     - shell: bash
       run: |
-        rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt
-        rustup default 1.95
+        rustup toolchain install 1.100 --profile minimal --component clippy,rustfmt
+        rustup default 1.100
         # The full-disk tests mount a tmpfs in a user namespace. Without this they are skipped, which fails CI.
         sudo sysctl --write kernel.apparmor_restrict_unprivileged_userns=0
+    - uses: actions/setup-python@v6
+      with:
+        python-version-file: .python-version
     - uses: actions/setup-node@v4
       with:
-        node-version: 22
+        node-version: 26
     - uses: actions/setup-go@v5
       with:
-        go-version: "1.26"
+        go-version: "1.27"
         cache-dependency-path: tests/conformance/sdk/go/*.sum
     - uses: actions/setup-java@v4
       with:
         distribution: temurin
-        java-version: 17
+        java-version: 25
     # With micromamba, `cargo x` installs prebuilt cargo-nextest and actionlint.
     - uses: mamba-org/setup-micromamba@v2
+    # The runner's own compiler is too old for the C23 of the fault injection.
+    - shell: bash
+      run: |
+        micromamba create --yes --channel conda-forge --prefix ~/gcc gcc=16 gxx=16
+        echo ~/gcc/bin >> "$GITHUB_PATH"
     - uses: actions/cache@v4
       with:
         path: |

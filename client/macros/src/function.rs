@@ -210,7 +210,7 @@ impl<'a> Parts<'a> {
         future_bounds: TokenStream,
         extra: Option<TokenStream>,
     ) -> TokenStream {
-        let ItemFn { attrs, vis, sig, block } = self.function;
+        let ItemFn { attrs, vis, sig, block, .. } = self.function;
         let is = |names: &'static [&'static str]| {
             move |attribute: &&Attribute| names.iter().any(|name| attribute.path().is_ident(name))
         };

@@ -107,7 +107,7 @@ fn wrap(
         return Err(syn::Error::new_spanned(&function.sig, message));
     }
 
-    let ItemFn { attrs: attributes, vis: visibility, sig, block } = &function;
+    let ItemFn { attrs: attributes, vis: visibility, sig, block, .. } = &function;
     let Signature { ident: name, inputs, output, .. } = sig;
 
     Ok(quote! {

@@ -2,7 +2,6 @@
 
 use std::any::{Any, TypeId, type_name};
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -209,14 +208,14 @@ impl Acx {
     /// #[activity(start_to_close = "72h")]
     /// async fn confirm(acx: &Acx, address: String) -> Result<bool> {
     ///     mail(format!("{address}: https://example.com/confirm/{}", acx.token())).await?;
-    ///     match acx.leave_open().await {}
+    ///     acx.leave_open().await
     /// }
     ///
     /// async fn confirmed(client: &Client, token: &str) -> std::result::Result<(), ClientError> {
     ///     client.activity(token).complete(true).await
     /// }
     /// ```
-    pub async fn leave_open(&self) -> Infallible {
+    pub async fn leave_open(&self) -> ! {
         self.heartbeats.completes_async.send_replace(true);
         std::future::pending().await
     }

@@ -472,8 +472,9 @@ impl Headers {
             })
             .collect();
 
-        let namespace =
-            namespace.parse().map_err(|_| bad(namespace, "not a valid namespace name"))?;
+        // From bytes, because the name of a namespace need not be ASCII.
+        let namespace = MetadataValue::try_from(namespace.as_bytes())
+            .map_err(|_| bad(namespace, "not a valid namespace name"))?;
         Ok(Self { namespace, more: more? })
     }
 }
@@ -579,6 +580,12 @@ mod tests {
         assert_eq!(channels_after(Status::unavailable("")), 2, "not again so soon");
         tokio::time::advance(RECONNECT_INTERVAL).await;
         assert_eq!(channels_after(Status::unavailable("")), 3);
+    }
+
+    #[test]
+    fn a_namespace_need_not_be_ascii() {
+        let headers = Headers::new("zürich", &[]).unwrap();
+        assert_eq!(headers.namespace.as_bytes(), "zürich".as_bytes());
     }
 
     #[tokio::test]

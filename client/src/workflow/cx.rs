@@ -342,7 +342,7 @@ impl Cx {
     /// async fn countdown(cx: &Cx, from: u32) -> Result<()> {
     ///     match from {
     ///         0 => Ok(()),
-    ///         n => match cx.continue_as_new(countdown, n - 1).await {},
+    ///         n => cx.continue_as_new(countdown, n - 1).await,
     ///     }
     /// }
     /// ```
@@ -377,7 +377,7 @@ impl Cx {
     ) {
         assert!(!self.state.in_handler.get(), "{WAITS_FOR_ITSELF}");
         if self.is_history_long() {
-            match self.continue_as_new(workflow, input).await {}
+            self.continue_as_new(workflow, input).await
         }
     }
 
@@ -402,7 +402,7 @@ impl Cx {
     /// the run can continue as new.
     #[doc = example!(
         "if cx.should_upgrade() || cx.is_history_long() {",
-        "    match cx.continue_as_new(order, 500).upgrade().await {}",
+        "    cx.continue_as_new(order, 500).upgrade().await;",
         "}"
     )]
     pub fn should_upgrade(&self) -> bool {

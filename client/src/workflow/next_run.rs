@@ -16,9 +16,6 @@ use crate::replay::meaning::Encoded;
 use crate::replay::state::RunState;
 use crate::retry::Retry;
 
-/// The output of a future that never returns; `match` it with no arms.
-pub type Never = std::convert::Infallible;
-
 /// A builder for continue-as-new; `.await` closes the current run and starts the next.
 ///
 /// The next run inherits the memo, search attributes and retry policy unless they are overridden
@@ -44,21 +41,21 @@ impl NextRun {
     }
 
     /// Sets a field of the memo.
-    #[doc = example!(r#"match cx.continue_as_new(order, 500).memo("month", 2).await {}"#)]
+    #[doc = example!(r#"cx.continue_as_new(order, 500).memo("month", 2).await;"#)]
     pub fn memo(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
         self.next.memo.insert(name.into(), written(codec::encode(&value)));
         self
     }
 
     /// Sets a search attribute.
-    #[doc = example!(r#"match cx.continue_as_new(order, 500).search_attribute("Region", "eu").await {}"#)]
+    #[doc = example!(r#"cx.continue_as_new(order, 500).search_attribute("Region", "eu").await;"#)]
     pub fn search_attribute(mut self, name: impl Into<String>, value: impl Serialize) -> Self {
         self.next.search_attributes.insert(name.into(), written(codec::encode_attribute(&value)));
         self
     }
 
     /// Sets the retry policy.
-    #[doc = example!("match cx.continue_as_new(order, 500).retry(Retry::none()).await {}")]
+    #[doc = example!("cx.continue_as_new(order, 500).retry(Retry::none()).await;")]
     pub fn retry(mut self, retry: Retry) -> Self {
         self.next.retry = Some(retry.to_wire());
         self
@@ -67,14 +64,14 @@ impl NextRun {
     /// Starts the next run of a pinned workflow on the current version of its deployment; see
     /// [`Cx::should_upgrade`](super::Cx::should_upgrade). That version must be able to decode the
     /// input and the unread signals.
-    #[doc = example!("match cx.continue_as_new(order, 500).upgrade().await {}")]
+    #[doc = example!("cx.continue_as_new(order, 500).upgrade().await;")]
     pub fn upgrade(mut self) -> Self {
         self.next.upgrades = true;
         self
     }
 
     /// Sets the task queue. Defaults to the current one.
-    #[doc = example!(r#"match cx.continue_as_new(order, 500).queue("archive").await {}"#)]
+    #[doc = example!(r#"cx.continue_as_new(order, 500).queue("archive").await;"#)]
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
         self.next.queue = queue.into();
         self
@@ -82,8 +79,8 @@ impl NextRun {
 }
 
 impl IntoFuture for NextRun {
-    type Output = Never;
-    type IntoFuture = Pin<Box<dyn Future<Output = Never>>>;
+    type Output = !;
+    type IntoFuture = Pin<Box<dyn Future<Output = !>>>;
 
     fn into_future(self) -> Self::IntoFuture {
         let Self { state, next, at } = self;

@@ -187,7 +187,7 @@ mod tests {
 
     fn parse(text: &str) -> Option<Option<Duration>> {
         let mut headers = HeaderMap::new();
-        headers.insert("grpc-timeout", text.parse().unwrap());
+        headers.insert("grpc-timeout", text.as_bytes().try_into().unwrap());
         timeout(&headers).ok()
     }
 

@@ -76,7 +76,9 @@ pub fn header<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
 
 /// Sets a header. Returns `false`, and sets nothing, if the name or value is not valid in HTTP.
 pub fn set(headers: &mut HeaderMap, name: &str, value: &str) -> bool {
-    let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) else {
+    // Unlike the conversion from a string, this accepts text that is not ASCII, as Temporal does.
+    let value = HeaderValue::from_bytes(value.as_bytes());
+    let (Ok(name), Ok(value)) = (HeaderName::try_from(name), value) else {
         return false;
     };
     headers.try_insert(name, value).is_ok()
@@ -93,7 +95,7 @@ pub fn written_link(link: &Link) -> String {
 
 pub fn add_links(headers: &mut HeaderMap, links: &[Link]) {
     for link in links.iter().take(LINKS_MAX) {
-        if let Ok(value) = HeaderValue::try_from(written_link(link)) {
+        if let Ok(value) = HeaderValue::from_bytes(written_link(link).as_bytes()) {
             headers.append(LINK, value);
         }
     }
@@ -118,6 +120,17 @@ pub fn links(headers: &HeaderMap) -> Option<Vec<Link>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn headers_and_links_may_have_any_text() {
+        let link = Link { url: "https://example.com/Zürich".to_owned(), r#type: "A".to_owned() };
+        let mut headers = HeaderMap::new();
+        assert!(set(&mut headers, "city", "Zürich"));
+        add_links(&mut headers, std::slice::from_ref(&link));
+
+        assert_eq!(header(&headers, "city"), "Zürich");
+        assert_eq!(links(&headers), Some(vec![link]));
+    }
 
     #[test]
     fn links_come_in_one_header_or_in_several() {

@@ -15,7 +15,6 @@ mod workflow_tasks;
 
 use std::{
     collections::{HashMap, HashSet},
-    convert::Infallible,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime},
 };
@@ -182,7 +181,7 @@ impl Injector {
         let service =
             hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
                 let injector = injector.clone();
-                async move { Ok::<_, Infallible>(injector.respond(request.map(Body::new)).await) }
+                async move { Ok::<_, !>(injector.respond(request.map(Body::new)).await) }
             });
 
         let mut server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());

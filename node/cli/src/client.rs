@@ -99,7 +99,7 @@ impl Endpoint {
         let mut origin: http::Uri = url.parse()?;
         let mut headers = http::HeaderMap::new();
         for (name, value) in &config.headers {
-            headers.insert(name.parse::<http::HeaderName>()?, value.parse()?);
+            headers.insert(name.parse::<http::HeaderName>()?, value.as_bytes().try_into()?);
         }
 
         let builder =
@@ -208,7 +208,7 @@ impl Client {
         if let Some(authorization) = &self.authorization {
             request.metadata_mut().insert("authorization", authorization.clone());
             // Temporal Cloud needs this header to route a request with an API key.
-            if let Ok(namespace) = self.namespace.parse::<AsciiMetadataValue>() {
+            if let Ok(namespace) = AsciiMetadataValue::try_from(self.namespace.as_bytes()) {
                 request.metadata_mut().insert("temporal-namespace", namespace);
             }
         }

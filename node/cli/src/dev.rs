@@ -9,7 +9,6 @@
 //! Without `--data-dir`, the data is in a temporary directory that is deleted on exit.
 
 use std::{
-    convert::Infallible,
     net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener},
     path::{Path, PathBuf},
     sync::Arc,
@@ -216,7 +215,7 @@ async fn run_single(options: &Options, config: &Config) -> Result<()> {
     };
     tokio::select! {
         ran = run_node(config.clone(), application, stopped(options.stop_on_stdin_end)) => ran,
-        never = announce => match never {},
+        never = announce => never,
     }
 }
 
@@ -229,8 +228,8 @@ async fn run_injected(options: &Options) -> Result<()> {
     let serve = |connection| server.injector.serve(connection);
     tokio::select! {
         () = stopped(options.stop_on_stdin_end) => Ok(()),
-        never = announce_ready(&server.config, server.config.ui.listen) => match never {},
-        never = balancer::accept(&server.listener, serve) => match never {},
+        never = announce_ready(&server.config, server.config.ui.listen) => never,
+        never = balancer::accept(&server.listener, serve) => never,
     }
 }
 
@@ -270,7 +269,7 @@ async fn run_cluster(
     let serve = async {
         tokio::select! {
             () = stopped(options.stop_on_stdin_end) => Ok(()),
-            (never, ..) = select_all(tasks) => match never {},
+            (never, ..) = select_all(tasks) => never,
         }
     };
     cluster.run(serve).await
@@ -287,14 +286,14 @@ fn print_fault(event: Event) {
     outln!("{}", printable(&format!("fault   {} in {workflow_id:?}: {fault}", fault.kind.name())));
 }
 
-async fn announce_cluster(cluster: &Arc<LocalCluster>, front: &Front) -> Infallible {
+async fn announce_cluster(cluster: &Arc<LocalCluster>, front: &Front) -> ! {
     cluster.ready().await;
     outln!("cluster api {} peer {} http {}", front.api, front.peer, front.http);
     announce_ready(&cluster.nodes[0].config, front.ui).await
 }
 
 /// Prints the URLs of the Web UI and the console, and `ready`. Never returns.
-async fn announce_ready(config: &Config, ui: Option<SocketAddr>) -> Infallible {
+async fn announce_ready(config: &Config, ui: Option<SocketAddr>) -> ! {
     if let Some(mut address) = ui {
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into());

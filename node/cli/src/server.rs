@@ -231,19 +231,18 @@ pub(crate) async fn run_node(
 
 /// Shows systemd's watchdog, if there is one, that the runtime still runs tasks.
 async fn feed_watchdog() {
-    let mut timeout_micros = 0;
-    if !sd_notify::watchdog_enabled(false, &mut timeout_micros) {
+    let Some(timeout) = sd_notify::watchdog_enabled() else {
         return;
-    }
+    };
     loop {
         notify_systemd(NotifyState::Watchdog);
-        tokio::time::sleep(Duration::from_micros(timeout_micros) / WATCHDOG_DIVISOR).await;
+        tokio::time::sleep(timeout / WATCHDOG_DIVISOR).await;
     }
 }
 
 /// Has no effect unless systemd has started the process.
 fn notify_systemd(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(false, &[state]) {
+    if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot notify systemd");
     }
 }

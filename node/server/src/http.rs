@@ -6,7 +6,6 @@
 //! the Nexus routes.
 
 use std::{
-    convert::Infallible,
     io::Read as _,
     sync::{Arc, LazyLock},
     time::Duration,
@@ -243,8 +242,7 @@ impl Http {
                 };
 
                 for event in json {
-                    if stream.send(Ok::<_, Infallible>(format!("{before}{event}\n"))).await.is_err()
-                    {
+                    if stream.send(Ok::<_, !>(format!("{before}{event}\n"))).await.is_err() {
                         return;
                     }
                     before = ",";

@@ -96,7 +96,6 @@ fn rejected(status: StatusCode, code: u32, why: &str) -> Response {
 mod tests {
     use axum::Router;
     use http_body_util::BodyExt as _;
-    use tower::Service as _;
 
     use super::*;
 

@@ -526,9 +526,7 @@ mod tests {
     #[tokio::test]
     async fn redirects_and_responses_are_limited() {
         let endless = || async {
-            Body::from_stream(futures::stream::repeat(Ok::<_, std::convert::Infallible>(
-                Bytes::from_static(&[0; 4096]),
-            )))
+            Body::from_stream(futures::stream::repeat(Ok::<_, !>(Bytes::from_static(&[0; 4096]))))
         };
         let routes = axum::Router::new()
             .route("/moved", post(|| async { Redirect::temporary("http://127.0.0.1:1/") }))

@@ -23,6 +23,7 @@ use everlog_runtime::lifecycle::ports::PortsTls;
 use everlog_types::time::Time;
 use rustls::{
     ClientConfig, CommonState, RootCertStore, ServerConfig,
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _},
     server::WebPkiClientVerifier,
 };
@@ -68,8 +69,9 @@ pub fn reload() {
 
 /// Installs the cryptography provider. Must be called before any use of TLS; idempotent.
 ///
-/// `ring` lacks the curve P-521 and ECDSA with SHA-512. AWS-LC has them, but takes much longer to
-/// build.
+/// `ring` lacks the curve P-521, ECDSA with SHA-512 and post-quantum key exchange. AWS-LC has them,
+/// but takes much longer to build.
+#[cfg_attr(not(feature = "p521"), expect(deprecated, reason = "`ring` is not post-quantum"))]
 pub fn prepare() {
     #[cfg(feature = "p521")]
     use rustls::crypto::aws_lc_rs::default_provider as provider;
@@ -230,13 +232,16 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Ar
         }
     }
 
-    let clients = WebPkiClientVerifier::builder(roots.clone().into());
+    let provider = CryptoProvider::get_default().expect("`prepare` has installed a provider");
+    let clients =
+        WebPkiClientVerifier::builder_with_provider(roots.clone().into(), Arc::clone(provider));
     let clients = match config.authority {
         None => WebPkiClientVerifier::no_client_auth(),
         Some(_) if config.names.is_empty() => clients.allow_unauthenticated().build()?,
         Some(_) => clients.build()?,
     };
-    let mut server = ServerConfig::builder()
+    let mut server = ServerConfig::builder_with_provider(Arc::clone(provider))
+        .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(clients)
         .with_single_cert(chain.clone(), key.clone_key())?;
     // No session resumption: a session that is resumed repeatedly would outlive its certificate.
@@ -244,8 +249,10 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Ar
     server.send_tls13_tickets = 0;
     server.alpn_protocols = vec![protocol.into()];
 
-    let mut client =
-        ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?;
+    let mut client = ClientConfig::builder_with_provider(Arc::clone(provider))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, key)?;
     client.alpn_protocols = vec![protocol.into()];
 
     Ok(Arc::new(Sides {

@@ -1,7 +1,6 @@
 //! The test environment.
 
 use std::{
-    convert::Infallible,
     future::ready,
     io,
     sync::{Arc, Mutex, OnceLock},
@@ -134,7 +133,7 @@ impl Env {
                     acx.activity_id(),
                     attempt_of(&acx).attempt,
                 );
-                std::future::pending::<Infallible>().await
+                std::future::pending::<!>().await
             };
             async move {
                 tokio::select! {
@@ -142,7 +141,7 @@ impl Env {
                     // open.
                     biased;
                     result = running => result,
-                    never = left => match never {},
+                    never = left => never,
                 }
             }
         });

@@ -869,9 +869,14 @@ mod tests {
         let disk = SimDisk::new(1);
         drop(table(&disk, 7));
         let written = disk.content(NAME);
-        let with_prefixes = golden::check("sstable-5-prefixes.bin", &written);
+        let goldens = [
+            // The same format has other bytes with another release of the compressor.
+            golden::check("sstable-5-lz4_flex-1.bin", &written),
+            golden::read("sstable-5-prefixes.bin", &written),
+            golden::read("sstable-5.bin", &written),
+        ];
 
-        for content in [with_prefixes, golden::read("sstable-5.bin", &written)] {
+        for content in goldens {
             disk.replace(NAME, Some(content));
             let table = SsTable::open(NAME.to_owned(), disk.open(NAME).expect("a file")).unwrap();
             assert!(table.may_have_any(&KeyRange { from: key(2), to: key(3) }.into()));

@@ -109,7 +109,11 @@ impl Cluster {
         let (source, library) = (dir.join("machine.c"), dir.join("machine.so"));
         std::fs::write(&source, include_str!("cluster/machine.c"))?;
         let mut compile = std::process::Command::new("cc");
-        compile.args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&source).arg("-ldl");
+        compile
+            .args(["-std=c23", "-shared", "-fPIC", "-O1", "-o"])
+            .arg(&library)
+            .arg(&source)
+            .arg("-ldl");
         ensure!(
             compile.status().context("cannot run `cc`")?.success(),
             "machine.c does not compile"

@@ -12,7 +12,7 @@ import sys
 
 from .environment import NEWEST, cache_dir, cached, run
 
-NODE_MAJOR_MIN = 20
+NODE_MAJOR_MIN = 26
 
 
 def ensure(directory: pathlib.Path) -> dict:

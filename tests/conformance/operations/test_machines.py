@@ -94,7 +94,7 @@ class Machines(Cluster):
         return f"node-{node.id}.test"
 
     def set_up(self):
-        self.run("cc", "-shared", "-fPIC", "-o", "machine.so", ROOT / "tests/cluster/src/cluster/machine.c", "-ldl")
+        self.run("cc", "-std=c23", "-shared", "-fPIC", "-o", "machine.so", ROOT / "tests/cluster/src/cluster/machine.c", "-ldl")
         (self.directory / "resolv.conf").write_text(f"nameserver {self.regions.address(OWN_HOST)}\n")
         (self.directory / "names").touch()
         self.dns = self.spawn(

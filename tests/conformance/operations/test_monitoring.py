@@ -98,7 +98,7 @@ def test_a_queue_has_no_workers(t):
 
 
 def test_a_clock_is_wrong(t):
-    t.run("cc", "-shared", "-fPIC", "-o", "machine.so", ROOT / "tests/cluster/src/cluster/machine.c", "-ldl")
+    t.run("cc", "-std=c23", "-shared", "-fPIC", "-o", "machine.so", ROOT / "tests/cluster/src/cluster/machine.c", "-ldl")
     t.nodes[0].env = {"LD_PRELOAD": t.directory / "machine.so", "EVERLOG_TEST_MACHINE": t.directory}
     watch, clock = Prometheus(t), t.directory / "clock"
     clock.write_text("3600")

@@ -8,7 +8,7 @@ from harness import environment
 from . import releases
 
 DIRECTORY = pathlib.Path(__file__).parent / "go"
-GO_MINOR_MIN = 26
+GO_MINOR_MIN = 27
 # The module file and build tag of each release. The tag `old` excludes the topics that the old release lacks.
 RELEASES = (("go.mod", "current"), ("old.mod", "old"))
 # Optimisation and debug information would only lengthen the build.

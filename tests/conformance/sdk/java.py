@@ -9,9 +9,9 @@ from harness import environment
 from . import releases
 
 DIRECTORY = pathlib.Path(__file__).parent / "java"
-JAVA_MAJOR_MIN = 17
+JAVA_MAJOR_MIN = 25
 # Each release has a directory of this name, for the code that differs between them.
-VERSIONS = {"current": "1.38.0", "old": "1.27.0"}
+VERSIONS = {"current": "1.42.0", "old": "1.27.0"}
 # The programs whose features the old release lacks.
 ONLY_CURRENT = ("Deployments", "StandaloneActivities", "StandaloneNexus", "WorkerHeartbeats")
 # The processes are too short-lived to gain from the optimising compiler or a concurrent collector.

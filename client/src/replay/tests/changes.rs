@@ -133,7 +133,7 @@ impl<R: Release> Workflow for Account<R> {
         let signals = cx.signals("deposit");
         if is_first {
             let input = (kind, false, (kind == Kind::Input).then(R::sample));
-            match cx.continue_as_new(Self::default, input).memo("deposit", R::sample()).await {}
+            cx.continue_as_new(Self::default, input).memo("deposit", R::sample()).await
         }
 
         let value = match kind {
@@ -390,7 +390,7 @@ fn a_signal_that_has_lost_its_inbox_is_reported() {
 
 #[workflow(name = "w")]
 async fn continues(cx: &Cx, _note: Signals<()>) -> Result<()> {
-    match cx.continue_as_new(continues, ()).await {}
+    cx.continue_as_new(continues, ()).await
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn a_shielded_or_detached_call_runs_after_a_cancellation_wherever_it_was_created
 async fn leaves(cx: &Cx, continues: bool) -> Result<()> {
     cx.call(pay, 1).detach();
     if continues {
-        match cx.continue_as_new(leaves, false).await {}
+        cx.continue_as_new(leaves, false).await
     }
     Ok(())
 }

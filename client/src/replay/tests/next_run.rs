@@ -25,9 +25,9 @@ async fn agency(cx: &Cx, form: String, add: Updates<()>) -> Result<()> {
     }
 
     let began = cx.now();
-    let renew = async {
+    let renew = async || -> Result<()> {
         cx.wait_until(|| cx.now() > began).await?;
-        Ok::<_, Error>(cx.continue_as_new(agency, "restarted").await)
+        cx.continue_as_new(agency, "restarted").await
     };
     let trip = async {
         match form.as_str() {
@@ -38,8 +38,8 @@ async fn agency(cx: &Cx, form: String, add: Updates<()>) -> Result<()> {
         cx.saga(async |saga| Ok(saga.step(cx.call(book, ()), cx.call(undo, ())).await?)).await
     };
     match form.as_str() {
-        "foreign" => futures_util::future::join(renew, trip).await.1,
-        _ => join!(renew, trip).1,
+        "foreign" => futures_util::future::join(renew(), trip).await.1,
+        _ => join!(renew(), trip).1,
     }
 }
 
@@ -112,7 +112,7 @@ async fn parent(
     children.modify(|all| all.push(child));
     let renew = async {
         go.recv().await?;
-        match cx.continue_as_new(parent, "restarted").await {}
+        cx.continue_as_new(parent, "restarted").await
     };
     select! { booked = cx.call(book, ()) => Ok(booked?), never = renew => never }
 }

@@ -22,7 +22,7 @@ async fn trip(cx: &Cx, form: String, stop: Signals<()>) -> Result<()> {
             cx.continue_as_new_if_long(trip, &form).await;
         }
         if form == "continues" {
-            match cx.continue_as_new(trip, &form).await {}
+            cx.continue_as_new(trip, &form).await
         }
         Ok(())
     });

@@ -209,7 +209,7 @@ async fn counts(cx: &Cx, rounds: u32) -> Result<u32> {
         sum += inbox.recv().await?;
         cx.publish(&sum);
         if sum >= 10 && rounds == 0 {
-            match cx.continue_as_new(counts, sum).await {}
+            cx.continue_as_new(counts, sum).await
         }
     }
     Ok(sum)
@@ -502,7 +502,7 @@ async fn read_late(cx: &Cx, run: u32) -> Result<usize> {
     let inbox = cx.inbox::<String>();
     cx.sleep(SECOND).await?;
     if run < 2 {
-        match cx.continue_as_new(read_late, run + 1).await {}
+        cx.continue_as_new(read_late, run + 1).await
     }
     Ok(std::iter::from_fn(|| inbox.try_recv()).count())
 }
@@ -530,8 +530,8 @@ async fn hop(cx: &Cx, more: u32) -> Result<()> {
     cx.set_search_attribute("Step", more);
     match more {
         0 => Ok(()),
-        1 => match cx.continue_as_new(hop, 0).memo("note", "other").retry(Retry::none()).await {},
-        _ => match cx.continue_as_new(hop, more - 1).await {},
+        1 => cx.continue_as_new(hop, 0).memo("note", "other").retry(Retry::none()).await,
+        _ => cx.continue_as_new(hop, more - 1).await,
     }
 }
 

@@ -10,7 +10,7 @@ async fn ticker(cx: &Cx, _note: Signals<u32>) -> Result<()> {
     while !cx.is_history_long() {
         cx.sleep(SECOND).await?;
     }
-    match cx.continue_as_new(ticker, ()).await {}
+    cx.continue_as_new(ticker, ()).await
 }
 
 #[workflow(name = "ticker")]

@@ -33,7 +33,7 @@ fn answer(sim: &Sim, id: &str) -> String {
 #[workflow]
 async fn feed(cx: &Cx, #[name = "news"] _news: Topic<String>, next: Signals<()>) -> Result<()> {
     next.recv().await?;
-    match cx.continue_as_new(feed, ()).await {}
+    cx.continue_as_new(feed, ()).await
 }
 
 #[test]

@@ -41,7 +41,7 @@ async fn shop(
             "waits" => cx.all_handlers_finished().await,
             _ => {}
         }
-        match cx.continue_as_new(shop, (&form, sum.get())).await {}
+        cx.continue_as_new(shop, (&form, sum.get())).await
     };
     select! { ended = serve => ended, ended = end => ended }
 }
@@ -118,7 +118,10 @@ async fn drops(cx: &Cx, form: String, note: Signals<()>) -> Result<()> {
                 select! { _done = cx.shielded(call()) => {}, _done = note.recv() => break }
             }
             "continues" => {
-                let next = async { (note.recv().await, cx.continue_as_new(drops, &form).await).0 };
+                let next = async {
+                    let _note = note.recv().await;
+                    cx.continue_as_new(drops, &form).await
+                };
                 select! { _done = call() => {}, _done = next => {} }
             }
             "race" => select! { _done = call() => {}, _done = note.recv() => break },
@@ -236,9 +239,9 @@ async fn two_parts(cx: &Cx, form: String, orders: Signals<()>, approve: Signals<
     let renew = async {
         cx.inbox::<()>().recv().await?;
         cx.all_handlers_finished().await;
-        Ok(cx.continue_as_new(two_parts, &form).await)
+        cx.continue_as_new(two_parts, &form).await
     };
-    join!(handle, approval, renew).2.map(drop)
+    join!(handle, approval, renew).2
 }
 
 #[test]

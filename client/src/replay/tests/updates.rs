@@ -31,7 +31,7 @@ async fn account(
         balance.set(balance.get() + cx.call(book, cents).await?);
         reply.send(balance.get());
         if always {
-            match cx.continue_as_new(account, (balance.get(), always)).await {}
+            cx.continue_as_new(account, (balance.get(), always)).await
         }
         cx.continue_as_new_if_long(account, (balance.get(), always)).await;
     }
@@ -169,7 +169,7 @@ async fn hasty(cx: &Cx, opening: u64, deposit: Updates<u64>) -> Result<()> {
         stopped = cx.inbox::<()>().recv() => Ok(stopped?),
         failed = async {
             cx.sleep(DAY).await?;
-            match cx.continue_as_new(hasty, balance.get()).await {}
+            cx.continue_as_new(hasty, balance.get()).await
         } => failed,
     }
 }
@@ -193,7 +193,7 @@ fn continue_as_new_waits_for_a_handler_but_never_with_an_outdated_input() {
 #[workflow]
 async fn forgets_to_reply(cx: &Cx, add: Updates<()>) -> Result<()> {
     let _update = add.recv().await?;
-    match cx.continue_as_new(forgets_to_reply, ()).await {}
+    cx.continue_as_new(forgets_to_reply, ()).await
 }
 
 #[test]
@@ -249,10 +249,7 @@ fn a_steady_sender_does_not_keep_a_polling_run_from_continuing() {
 
 #[workflow]
 async fn continues_in_handler(cx: &Cx, add: Updates<()>) -> Result<()> {
-    Err(add
-        .serve(async |()| match cx.continue_as_new(continues_in_handler, ()).await {})
-        .await
-        .into())
+    Err(add.serve(async |()| cx.continue_as_new(continues_in_handler, ()).await).await.into())
 }
 
 #[test]

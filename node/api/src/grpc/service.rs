@@ -11,7 +11,6 @@ mod scope;
 pub mod stream;
 
 use std::{
-    convert::Infallible,
     panic::AssertUnwindSafe,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
@@ -430,10 +429,10 @@ macro_rules! named_service {
 
         impl tower::Service<Request<Body>> for $service {
             type Response = Response<Body>;
-            type Error = Infallible;
-            type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+            type Error = !;
+            type Future = BoxFuture<'static, Result<Response<Body>, !>>;
 
-            fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+            fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
                 Poll::Ready(Ok(()))
             }
 

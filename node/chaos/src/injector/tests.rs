@@ -2,7 +2,6 @@
 //! None of those may take a task with it.
 
 use std::{
-    convert::Infallible,
     io,
     pin::pin,
     sync::{Arc, Mutex},
@@ -69,7 +68,7 @@ fn echo() -> Channel {
     let respond = async |request: http::Request<Incoming>| {
         let echo =
             tower::service_fn(async |it: Request<Bytes>| Ok(tonic::Response::new(it.into_inner())));
-        Ok::<_, Infallible>(Grpc::new(Raw).unary(echo, request).await)
+        Ok::<_, !>(Grpc::new(Raw).unary(echo, request).await)
     };
     Endpoint::from_static("http://echo").connect_with_connector_lazy(tower::service_fn(
         move |_| async move {

@@ -109,8 +109,8 @@ impl Servers {
         tokio::select! {
             _ = connection.read_u8() => {}
             _ = self.stop.wait() => {}
-            never = self.journal.watch(injector) => match never {},
-            never = balancer::accept(&server.listener, |it| injector.serve(it)) => match never {},
+            never = self.journal.watch(injector) => never,
+            never = balancer::accept(&server.listener, |it| injector.serve(it)) => never,
         }
 
         let _stopping = self.stopping.read().await;

@@ -1,7 +1,6 @@
 //! The reports of all injectors during one trial.
 
 use std::{
-    convert::Infallible,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -89,7 +88,7 @@ impl Journal {
     }
 
     /// Ends the stuck workflows of an injector.
-    pub(super) async fn watch(&self, injector: &Injector) -> Infallible {
+    pub(super) async fn watch(&self, injector: &Injector) -> ! {
         loop {
             sleep(CHECK_INTERVAL).await;
             injector.end_stuck_workflows(self.stall_timeout).await;

@@ -201,8 +201,8 @@ impl Harness<'_> {
             processes.start_workers();
             let exit = tokio::select! {
                 exit = self.run_command(trial, launcher, journal, Some(&processes)) => exit?,
-                never = self.serve(&injector, &is_used) => match never {},
-                never = journal.watch(&injector) => match never {},
+                never = self.serve(&injector, &is_used) => never,
+                never = journal.watch(&injector) => never,
             };
             processes.stop_workers();
             journal.close(&injector);
@@ -233,7 +233,7 @@ impl Harness<'_> {
         LocalCluster::prepare(configs, &setup.contents, Supervision::Test)
     }
 
-    async fn serve(&self, injector: &Injector, is_used: &AtomicBool) -> std::convert::Infallible {
+    async fn serve(&self, injector: &Injector, is_used: &AtomicBool) -> ! {
         let serve = |connection| {
             is_used.store(true, Ordering::Relaxed);
             injector.serve(connection);
@@ -277,7 +277,7 @@ impl Harness<'_> {
             },
             exit = early_exit(trial, journal, processes) => exit,
             () = self.stopped(trial) => Exit::Stopped,
-            never = balancer::accept(&self.host.listener, host) => match never {},
+            never = balancer::accept(&self.host.listener, host) => never,
         };
 
         drop(command);

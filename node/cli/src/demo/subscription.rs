@@ -64,7 +64,7 @@ pub(super) async fn subscription(
                 sub.so_far.charges = period;
                 sub.so_far.cents += sub.cents;
                 if period.is_multiple_of(CHARGES_PER_RUN) {
-                    match cx.continue_as_new(subscription, &sub).await {}
+                    cx.continue_as_new(subscription, &sub).await
                 }
                 due = cx.sleep(sub.period);
             }

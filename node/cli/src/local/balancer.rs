@@ -1,7 +1,7 @@
 //! A TCP load balancer, which gives a local cluster one address that survives the death of any
 //! node.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use everlog_common::config::Config;
 use futures::{StreamExt as _, stream::FuturesUnordered};
@@ -16,7 +16,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 pub(crate) type Port = fn(&Config) -> Option<SocketAddr>;
 
 /// Passes each connection of `listener` to `serve`. Never returns.
-pub(crate) async fn accept(listener: &TcpListener, mut serve: impl FnMut(TcpStream)) -> Infallible {
+pub(crate) async fn accept(listener: &TcpListener, mut serve: impl FnMut(TcpStream)) -> ! {
     loop {
         match listener.accept().await {
             Ok((connection, _)) => {
@@ -34,11 +34,7 @@ pub(crate) async fn accept(listener: &TcpListener, mut serve: impl FnMut(TcpStre
 
 /// Relays each connection of `listener` to a node. When that node dies, the client reconnects, and
 /// gets another one.
-pub(crate) async fn balance(
-    listener: &TcpListener,
-    cluster: &Arc<LocalCluster>,
-    port: Port,
-) -> Infallible {
+pub(crate) async fn balance(listener: &TcpListener, cluster: &Arc<LocalCluster>, port: Port) -> ! {
     let relay = |mut client: TcpStream| {
         let cluster = cluster.clone();
         tokio::spawn(async move {

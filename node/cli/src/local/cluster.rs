@@ -218,7 +218,7 @@ impl LocalCluster {
 
             let exited = tokio::select! {
                 exited = child.wait() => exited?,
-                never = self.send_suggestions(&mut pipe) => match never {},
+                never = self.send_suggestions(&mut pipe) => never,
                 () = wait_until_set(&mut stopping) => return self.stop(node, child, pipe).await,
             };
             node.pid.store(0, Ordering::Relaxed);
@@ -275,7 +275,7 @@ impl LocalCluster {
         Ok(child)
     }
 
-    async fn send_suggestions(&self, pipe: &mut ChildStdin) -> std::convert::Infallible {
+    async fn send_suggestions(&self, pipe: &mut ChildStdin) -> ! {
         let mut changes = self.suggested_events.subscribe();
         loop {
             let events =

@@ -1,7 +1,7 @@
 //! The Raft layer of one node, wired as the server wires it, on a simulated disk and an in-memory
 //! network.
 
-use std::{convert::Infallible, future::ready, sync::Arc, time::Duration};
+use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everlog_common::{
@@ -204,7 +204,7 @@ where
     });
     let service = tower::service_fn(move |request: axum::extract::Request| {
         let (unary, codec) = (unary.clone(), tonic_prost::ProstCodec::<Reply, Request>::default());
-        async move { Ok::<_, Infallible>(tonic::server::Grpc::new(codec).unary(unary, request).await) }
+        async move { Ok::<_, !>(tonic::server::Grpc::new(codec).unary(unary, request).await) }
     });
     axum::Router::new().route_service(&format!("/everlog.cluster.v1.Admin/{name}"), service)
 }

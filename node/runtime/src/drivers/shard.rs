@@ -10,7 +10,6 @@ mod world;
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     panic::resume_unwind,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -313,7 +312,7 @@ impl Driver {
             self.scanning_if(self.shard.is_taking_over(), |shard, now, world| {
                 shard.end_tick(now, world)
             });
-            Ok::<(), Infallible>(())
+            Ok::<(), !>(())
         });
         let Err(reason) = decided else { return };
 

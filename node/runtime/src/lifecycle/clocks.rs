@@ -97,7 +97,7 @@ pub(super) async fn synchronize(node: &Node, can_restart: bool) -> ExitError {
 
     tokio::select! {
         error = steer => error,
-        never = save(dir, to_save) => match never {},
+        never = save(dir, to_save) => never,
     }
 }
 
@@ -175,10 +175,7 @@ async fn load(dir: &Arc<DataDir>) -> Option<Passed> {
 }
 
 /// Keeps the saved time up to date. It runs beside the comparisons, since the disk may hang.
-async fn save(
-    dir: &Arc<DataDir>,
-    mut passed: watch::Receiver<Option<Passed>>,
-) -> std::convert::Infallible {
+async fn save(dir: &Arc<DataDir>, mut passed: watch::Receiver<Option<Passed>>) -> ! {
     loop {
         let time = passed.wait_for(Option::is_some).await.ok().and_then(|time| *time);
         if let Some(time) = time {

@@ -7,7 +7,7 @@
 //! shard. Until then the node is in *standby*: it serves only status requests. The damaged
 //! store stays in the data directory, where `everlog cluster recover` finds it.
 
-use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use everlog_common::clock;
 use everlog_common::{
@@ -243,7 +243,7 @@ impl Opening<'_> {
         let serve = tower::service_fn(move |request: http::Request<axum::body::Body>| {
             let handler = handler.clone();
             async move {
-                Ok::<_, Infallible>(match request.uri().path() {
+                Ok::<_, !>(match request.uri().path() {
                     STATUS_PATH => {
                         tonic::server::Grpc::new(tonic_prost::ProstCodec::default())
                             .unary(handler, request)

@@ -6,7 +6,6 @@
 //! budget.
 
 use std::{
-    convert::Infallible,
     future::poll_fn,
     pin::{Pin, pin},
     sync::Arc,
@@ -42,10 +41,10 @@ pub fn serve<R, B, F, H>(
     mut request: Request<R>,
     unavailable: fn(&str) -> Response<B>,
     handler: H,
-) -> impl Future<Output = Result<Response<Charged<B>>, Infallible>> + Send + use<R, B, F, H>
+) -> impl Future<Output = Result<Response<Charged<B>>, !>> + Send + use<R, B, F, H>
 where
     H: FnOnce(Request<R>) -> F,
-    F: Future<Output = Result<Response<B>, Infallible>> + Send,
+    F: Future<Output = Result<Response<B>, !>> + Send,
     B: Body + Send,
 {
     let fields = request

@@ -16,7 +16,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     future::ready,
     io,
     net::SocketAddr,
@@ -230,12 +229,12 @@ impl Connections {
         mut stop: watch::Receiver<bool>,
     ) where
         Handler: Fn(Request<Incoming>) -> ResponseFuture + Clone + Send + Sync + 'static,
-        ResponseFuture: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
+        ResponseFuture: Future<Output = Result<Response<B>, !>> + Send + 'static,
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<tower::BoxError>,
     {
         let Self { mut listener, budget, age, tls, heartbeat_runtime } = self;
-        let rejecting = move |_: Request<Incoming>| ready(Ok::<_, Infallible>(rejection()));
+        let rejecting = move |_: Request<Incoming>| ready(Ok::<_, !>(rejection()));
         let rejecting = ConnectionServer {
             http: http.clone(),
             age,
@@ -304,7 +303,7 @@ impl Connections {
 impl<Handler, ResponseFuture, B> ConnectionServer<Handler>
 where
     Handler: Fn(Request<Incoming>) -> ResponseFuture + Send + Sync + 'static,
-    ResponseFuture: Future<Output = Result<Response<B>, Infallible>> + Send + 'static,
+    ResponseFuture: Future<Output = Result<Response<B>, !>> + Send + 'static,
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<tower::BoxError>,
 {
@@ -573,7 +572,7 @@ impl LogLimiter {
 mod tests {
     use axum::body::Body;
     use hyper_util::rt::TokioTimer;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::io::AsyncWriteExt as _;
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;

@@ -10,7 +10,6 @@
 //! tasks, and a panic there stops the node.
 
 use std::{
-    convert::Infallible,
     future::ready,
     panic::AssertUnwindSafe,
     sync::Arc,
@@ -102,14 +101,14 @@ impl<S> tower::Layer<S> for Guard {
 
 impl<S, B> tower::Service<http::Request<B>> for GuardedService<S>
 where
-    S: tower::Service<http::Request<B>, Response = http::Response<Body>, Error = Infallible>,
+    S: tower::Service<http::Request<B>, Response = http::Response<Body>, Error = !>,
     S::Future: Send + 'static,
 {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.inner.poll_ready(context)
     }
 

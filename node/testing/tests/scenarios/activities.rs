@@ -44,7 +44,7 @@ type Tokens = Arc<Mutex<Vec<String>>>;
 async fn confirm(acx: &Acx, address: String) -> Result<String> {
     acx.dep::<Tokens>().lock().expect("no panic").push(acx.token());
     drop(address);
-    match acx.leave_open().await {}
+    acx.leave_open().await
 }
 
 #[workflow]

@@ -181,7 +181,7 @@ async fn traced(acx: &Acx) -> Result<Option<String>> {
 async fn traced_child(cx: &Cx, depth: u32) -> Result<Vec<Option<String>>> {
     let mut seen = match depth {
         0 => vec![cx.local(traced, ()).await?],
-        1 => match cx.continue_as_new(traced_child, 0_u32).await {},
+        1 => cx.continue_as_new(traced_child, 0_u32).await,
         depth => cx.child(traced_child, depth - 1).await?,
     };
     seen.extend([cx.header("trace"), cx.call(traced, ()).await?]);

@@ -192,7 +192,7 @@ async fn a_lost_attempt_counts_until_another_replaces_it(env: &Env) -> Result<()
 #[activity(start_to_close = "1h")]
 async fn ask(acx: &Acx) -> Result<u32> {
     acx.dep::<mpsc::UnboundedSender<String>>().send(acx.token())?;
-    match acx.leave_open().await {}
+    acx.leave_open().await
 }
 
 #[workflow]

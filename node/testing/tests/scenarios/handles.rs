@@ -12,7 +12,7 @@ use everlog_testing::Env;
 async fn relay(cx: &Cx, number: u32) -> Result<u32> {
     cx.publish(&number);
     match cx.inbox::<String>().recv().await?.as_str() {
-        "continue" => match cx.continue_as_new(relay, number + 1).await {},
+        "continue" => cx.continue_as_new(relay, number + 1).await,
         "fail" => Err(Error::new("as requested")),
         _ => Ok(number),
     }

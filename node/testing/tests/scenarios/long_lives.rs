@@ -23,7 +23,7 @@ async fn account(cx: &Cx, count: u64, deposit: Updates<u64, u64>) -> Result<()> 
         _ => {}
     }
     reply.send(count + 1);
-    match cx.continue_as_new(account, count + 1).await {}
+    cx.continue_as_new(account, count + 1).await
 }
 
 /// A clone of a request is what the client's own retry sends.
@@ -66,7 +66,7 @@ macro_rules! release {
                 let (may_upgrade, reply) = ask.recv().await?;
                 reply.send($number);
                 if may_upgrade && cx.should_upgrade() {
-                    match cx.continue_as_new($name, ()).upgrade().await {}
+                    cx.continue_as_new($name, ()).upgrade().await
                 }
             }
         }
@@ -151,7 +151,7 @@ fn a_call_that_is_never_awaited_fails_the_test() {
 async fn counter(cx: &Cx, mut sum: u64, add: Updates<u64, u64>) -> Result<()> {
     loop {
         if cx.history_length() > 30 {
-            match cx.continue_as_new(counter, sum).await {}
+            cx.continue_as_new(counter, sum).await
         }
 
         let (amount, reply) = add.recv().await?;

@@ -43,7 +43,7 @@ async fn tally(cx: &Cx, before: u32, add: Updates<u32>, sum: State<u32>) -> Resu
         sum.set(sum.get() + number);
         reply.send(());
         if cx.now() > cx.info().start_time + hours(1) {
-            match cx.continue_as_new(tally, sum.get()).await {}
+            cx.continue_as_new(tally, sum.get()).await
         }
     }
 }

@@ -15,7 +15,7 @@ async fn keys(acx: &Acx) -> Result<(String, String)> {
 
 #[activity(start_to_close = "1h", retry(max = 1))]
 async fn unanswered(acx: &Acx) -> Result<()> {
-    match acx.leave_open().await {}
+    acx.leave_open().await
 }
 
 #[everlog_testing::test]

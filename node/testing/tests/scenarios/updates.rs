@@ -118,7 +118,7 @@ async fn office(cx: &Cx, before: u32, visit: Updates<(), u32>, served: State<u32
     let ((), reply) = visit.recv().await?;
     cx.sleep(days(1)).await?;
     reply.send(before + 1);
-    match cx.continue_as_new(office, before + 1).await {}
+    cx.continue_as_new(office, before + 1).await
 }
 
 #[everlog_testing::test(nodes = 3)]

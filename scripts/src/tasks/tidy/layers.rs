@@ -151,9 +151,12 @@ const EDGES: &[(&str, &[&str])] = &[
     ("everlog-fuzz-harness", &["everlog-common", "everlog-runtime", "everlog-server"]),
 ];
 
-/// The one program with unsafe code, which the lints of the workspace forbid: it interposes
-/// functions of the C library.
-const WITH_OWN_LINTS: &str = "tests/power-cut/Cargo.toml";
+const WITH_OWN_LINTS: &[&str] = &[
+    // It interposes functions of the C library, which takes unsafe code.
+    "tests/power-cut/Cargo.toml",
+    // It uses none of its dependencies.
+    "scripts/workspace-hack/Cargo.toml",
+];
 
 const INHERITED: &[&str] =
     &["version.workspace = true", "edition.workspace = true", "license.workspace = true"];
@@ -170,7 +173,7 @@ pub fn manifests(texts: &[Text]) -> Findings {
         {
             findings.push(format!("{}: lacks `{line}`", text.path));
         }
-        if text.path != WITH_OWN_LINTS
+        if !WITH_OWN_LINTS.contains(&text.path.as_str())
             && section(&text.content, "[lints]").all(|line| line != "workspace = true")
         {
             findings.push(format!("{}: lacks the lints of the workspace", text.path));

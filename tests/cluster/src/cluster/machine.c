@@ -13,7 +13,7 @@
 
 static const char *of_machine(char *path, const char *name) {
     const char *directory = getenv("EVERLOG_TEST_MACHINE");
-    if (!directory) return NULL;
+    if (!directory) return nullptr;
     snprintf(path, PATH_MAX, "%s/%s", directory, name);
     return path;
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     sync::{
         Mutex,
         atomic::{AtomicUsize, Ordering},
@@ -110,7 +109,7 @@ pub(crate) async fn backlog(operator: &Operator, step: &Step) -> Result<()> {
     };
     let began = tokio::select! {
         began = timeout(RECEIVED_WITHIN, with_fault) => began,
-        (never, ..) = select_all(workers) => match never {},
+        (never, ..) = select_all(workers) => never,
     };
 
     let receipts = std::mem::take(&mut *lock(&receipts));
@@ -263,7 +262,7 @@ fn activity_poll(queue: &str) -> PollActivityTaskQueueRequest {
     }
 }
 
-async fn take_tasks(mut node: api::Client, queue: &str, receipts: &Receipts) -> Infallible {
+async fn take_tasks(mut node: api::Client, queue: &str, receipts: &Receipts) -> ! {
     loop {
         let poll = node.poll_activity_task_queue(with_deadline(activity_poll(queue), POLL_TIMEOUT));
         match limited(2 * POLL_TIMEOUT, poll).await {

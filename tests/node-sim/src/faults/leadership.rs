@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    convert::Infallible,
     sync::atomic::{AtomicI64, Ordering},
     time::Duration,
 };
@@ -61,14 +60,14 @@ pub(crate) async fn stale_leader(operator: &Operator, step: &Step) -> Result<()>
     let reads = workflows.iter().map(|(id, signals)| Box::pin(read(&reader, id, signals)));
     tokio::select! {
         _ = faults => {}
-        (never, ..) = select_all(writes) => match never {},
-        (stale, ..) = select_all(reads) => drop(stale?),
+        (never, ..) = select_all(writes) => never,
+        (stale, ..) = select_all(reads) => stale?,
     }
     operator.repair().await
 }
 
 /// Signals a workflow, and counts the acknowledged signals.
-async fn signal(api: &Api, workflow_id: &str, acknowledged: &AtomicI64) -> Infallible {
+async fn signal(api: &Api, workflow_id: &str, acknowledged: &AtomicI64) -> ! {
     loop {
         let request = SignalWorkflowExecutionRequest {
             namespace: NAMESPACE.into(),
@@ -85,7 +84,7 @@ async fn signal(api: &Api, workflow_id: &str, acknowledged: &AtomicI64) -> Infal
 }
 
 /// Reads a workflow until a read lacks a signal that was acknowledged before it began.
-async fn read(api: &Api, workflow_id: &str, acknowledged: &AtomicI64) -> Result<Infallible> {
+async fn read(api: &Api, workflow_id: &str, acknowledged: &AtomicI64) -> Result<!> {
     /// The events of a run that no worker has seen, besides its signals.
     const FIRST_EVENTS: i64 = 2;
     let request = DescribeWorkflowExecutionRequest {

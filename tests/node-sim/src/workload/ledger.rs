@@ -55,7 +55,7 @@ pub(super) async fn ledger(
             reply.send(entries.with(|all| all.iter().take_while(|it| **it != value).count()));
         }
         if cx.history_length() > RUN_EVENTS {
-            match cx.continue_as_new(ledger, entries.get()).await {}
+            cx.continue_as_new(ledger, entries.get()).await
         }
     }
 }

@@ -131,7 +131,7 @@ async fn pair(
             }
             Feature::ContinueAsNew => {
                 let rest = Program { features: features[index + 1..].to_vec(), sum: sum + 1 };
-                match cx.continue_as_new(pair, rest).await {}
+                cx.continue_as_new(pair, rest).await
             }
             _ => sum + 1,
         };

@@ -224,7 +224,7 @@ pub(super) async fn interpreted(cx: &Cx, continues: bool, news: Topic<Tag>) -> R
     let interpreter = Interpreter { cx, news, drawn: RefCell::default(), steps: cx.state(0) };
     interpreter.block(&PROGRAM.with_borrow(Clone::clone)).await?;
     if continues {
-        match cx.continue_as_new(interpreted, false).await {}
+        cx.continue_as_new(interpreted, false).await
     }
     Ok(())
 }

@@ -200,7 +200,7 @@ async fn transcode(acx: &Acx, is_left_open: bool) -> Result<u32> {
     }
     acx.heartbeat(&acx.token());
     if is_left_open {
-        match acx.leave_open().await {}
+        acx.leave_open().await
     }
     std::future::pending().await
 }

@@ -101,7 +101,7 @@ type Tokens = Arc<Mutex<Vec<String>>>;
 #[activity(start_to_close = "60s")]
 async fn ask(acx: &Acx) -> Result<String> {
     acx.dep::<Tokens>().lock().unwrap().push(acx.token());
-    match acx.leave_open().await {}
+    acx.leave_open().await
 }
 
 #[workflow]

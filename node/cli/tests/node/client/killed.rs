@@ -70,7 +70,7 @@ async fn subscription(cx: &Cx, mut sub: Subscription) -> Result<u64> {
         }
         // Continue as new while workers are being killed.
         if sub.charges.is_multiple_of(4) {
-            match cx.continue_as_new(subscription, &sub).await {}
+            cx.continue_as_new(subscription, &sub).await
         }
     }
     Ok(sub.charges)

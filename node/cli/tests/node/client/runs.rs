@@ -85,7 +85,7 @@ async fn adds(
         }
         // Continue as new frequently: no signal may be lost.
         if start < sum && sum.is_multiple_of(3) {
-            match cx.continue_as_new(adds, sum).await {}
+            cx.continue_as_new(adds, sum).await
         }
     }
 }
@@ -284,7 +284,7 @@ async fn ignores_errors(cx: &Cx, runs: u32) -> Result<()> {
         return Ok(());
     }
     let _ = cx.sleep(Duration::from_secs(3600)).await;
-    match cx.continue_as_new(ignores_errors, runs + 1).await {}
+    cx.continue_as_new(ignores_errors, runs + 1).await
 }
 
 #[tokio::test]

@@ -1,6 +1,6 @@
 //! A panic in one decision, as the driver sees it.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use everlog_proto::api::{
     common::v1::WorkflowType, taskqueue::v1::TaskQueue,
@@ -83,7 +83,7 @@ fn a_decision_that_panics_is_abandoned_and_other_entities_continue() {
 
     let decided = catch_panic(|| {
         shard.end_tick(now, &Panicking);
-        Ok::<(), Infallible>(())
+        Ok::<(), !>(())
     });
     assert_eq!(decided, Err("panicked: a bug".to_owned()));
     assert_eq!(shard.abandon_decision(), Some(Entity::Workflow(key("broken"))));

@@ -1,6 +1,6 @@
 //! The sending side of a snapshot transfer.
 
-use std::{convert::Infallible, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use everlog_proto::cluster::{SnapshotChunk, SnapshotOffer, SnapshotReply};
 use everlog_raft_store::{
@@ -365,7 +365,7 @@ impl Transfer {
 
         tokio::select! {
             biased;
-            never = keep_retained(self.transfers.clone(), self.group, self.target, index) => match never {},
+            never = keep_retained(self.transfers.clone(), self.group, self.target, index) => never,
             reply = self.send(vote, snapshot, gaps) => reply,
         }
     }
@@ -419,12 +419,7 @@ impl Transfer {
 
 /// Keeps the entries after a snapshot in the log until this is dropped. A large shard sends no
 /// chunk for minutes while it is scanned and while it is installed.
-async fn keep_retained(
-    transfers: Arc<Transfers>,
-    group: ShardId,
-    member: NodeId,
-    after: u64,
-) -> Infallible {
+async fn keep_retained(transfers: Arc<Transfers>, group: ShardId, member: NodeId, after: u64) -> ! {
     loop {
         transfers.retain(group, member, after);
         sleep(RETAINED_FOR / 12).await;

@@ -21,7 +21,7 @@ async fn batch(cx: &Cx, from: u64, to: u64, sum: u64) -> Result<u64> {
     if end == to {
         return Ok(sum);
     }
-    match cx.continue_as_new(batch, (end, to, sum)).await {}
+    cx.continue_as_new(batch, (end, to, sum)).await
 }
 
 #[everlog_testing::chaos(seeds = 1)]

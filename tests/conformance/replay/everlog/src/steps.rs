@@ -38,7 +38,7 @@ pub(crate) async fn reject(_value: i64) -> Result<i64> {
 
 #[activity(start_to_close = "1h")]
 pub(crate) async fn leave(acx: &Acx, _value: i64) -> Result<i64> {
-    match acx.leave_open().await {}
+    acx.leave_open().await
 }
 
 #[activity(start_to_close = "1h", heartbeat = "3s")]
@@ -193,7 +193,7 @@ async fn step(cx: &Cx, name: &str, at: &Program, updates: &Updates<i64, i64>) ->
             cx.shielded(cx.call(add_one, value)).await?;
             slept.map(|()| value)?
         }
-        "continue" => match cx.continue_as_new(program, at).await {},
+        "continue" => cx.continue_as_new(program, at).await,
         "fail" => return Err(rejection()),
         _ => panic!("there is no step {name}"),
     })
