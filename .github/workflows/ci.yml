@@ -35,5 +35,8 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           cache-directories: ~/.cache/everlog
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: scripts/packaging/build.py
       - uses: ./.github/actions/test-platform

@@ -24,6 +24,9 @@ jobs:
           pattern: artifacts-build-local-*
           path: target/distrib
           merge-multiple: true
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - run: chmod +x ~/.cargo/bin/dist
       - run: scripts/packaging/build.py packages
       # dist attaches `artifacts-*` to the release. It uploads the installer and the formula itself.

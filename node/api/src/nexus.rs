@@ -105,7 +105,7 @@ pub fn add_links(headers: &mut HeaderMap, links: &[Link]) {
 pub fn links(headers: &HeaderMap) -> Option<Vec<Link>> {
     let mut links = Vec::new();
     for value in headers.get_all(LINK) {
-        let mut rest = value.to_str().ok()?.trim();
+        let mut rest = std::str::from_utf8(value.as_bytes()).ok()?.trim();
         while !rest.is_empty() && links.len() < LINKS_MAX {
             let (url, after) = rest.strip_prefix('<')?.split_once('>')?;
             let (parameters, next) = after.split_once(',').unwrap_or((after, ""));

@@ -66,16 +66,26 @@ pub(super) fn text_contains(text: &str, query: &str) -> bool {
 
 /// Splits a text as Elasticsearch's standard tokenizer does: by Unicode's Annex 29, with each emoji
 /// as a word.
+///
+/// Words are stored in index keys. So the pinned library decides what a letter is, and not
+/// `char::is_alphanumeric`, which changes with the compiler.
 pub(super) fn words(text: &str) -> Vec<String> {
     let is_emoji = |letter| matches!(letter, '\u{2600}'..='\u{27BF}' | '\u{1F000}'..='\u{1FAFF}');
-    let is_word =
-        |part: &&str| part.chars().any(|letter| letter.is_alphanumeric() || is_emoji(letter));
+    let is_word = |part: &&str| part.unicode_words().next().is_some() || part.chars().any(is_emoji);
     text.split_word_bounds().filter(is_word).map(str::to_lowercase).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn words_follow_unicode_18() {
+        let why = "other words are other index keys, which need a new version of the derived rows";
+        assert_eq!(unicode_segmentation::UNICODE_VERSION, (18, 0, 0), "{why}");
+        // Unicode 17 has no such letter, and finds two words.
+        assert_eq!(words("A\u{0558}b"), ["a\u{0558}b"], "{why}");
+    }
 
     #[test]
     fn integers_and_doubles_compare_exactly() {
