@@ -336,7 +336,7 @@ async fn step(ctx: &Context, name: &str, at: &Program) -> WorkflowResult<i64> {
                 .await
                 .map_err(|_| WorkflowTermination::cancelled())?
         }
-        "continue" => match ctx.continue_as_new(at.clone(), usual())? {},
+        "continue" => ctx.continue_as_new(at.clone(), usual())?,
         "fail" => return Err(rejection().into()),
         _ => panic!("there is no step {name}"),
     })

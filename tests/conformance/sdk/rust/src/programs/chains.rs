@@ -49,8 +49,7 @@ impl BecomesAnother {
         memo.insert("note", "another".to_owned());
         let options =
             ContinueAsNewOptions::builder().workflow_type("WhoAmI".to_owned()).memo(memo).build();
-        ctx.continue_as_new((), options)?;
-        Ok(())
+        ctx.continue_as_new((), options)?
     }
 }
 
