@@ -208,6 +208,10 @@ pub(crate) async fn serve_peers(
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpStream,
+    };
     use tonic::{Code, Request};
     use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
@@ -284,5 +288,95 @@ mod tests {
         ready.store(false, Ordering::Relaxed);
         // The old status may be repeated before the new one.
         while updates.message().await.expect("lives").expect("a status").status != 2 {}
+    }
+
+    /// h2 keeps the memory of the most streams that a connection ever had, including reset ones.
+    /// Anyone can have a stream reset, by not ending a request that fails. A late frame shows
+    /// whether its stream is remembered: it is then ignored, and otherwise an error.
+    #[tokio::test]
+    async fn a_connection_remembers_few_reset_streams() {
+        const STREAMS: u32 = 300;
+        const REMEMBERED_MAX: usize = 50;
+        /// From HPACK's static table: POST, http and the path `/`.
+        const REQUEST: &[u8] = b"\x83\x86\x84";
+
+        let port = Port::bind(&crate::net::port::tcp(), "api", ([127, 0, 0, 1], 0).into())
+            .expect("a port");
+        let address = port.address();
+        let connections =
+            port.listen(10, &ConnectionMetrics::new(&Metrics::new())).expect("it listens");
+        let (_running, stop) = watch::channel(false);
+        let health = HealthChecks::default();
+        tokio::spawn(serve(connections, Routes::default(), health, stop.clone(), stop));
+
+        let mut client = RawClient::connect(address).await;
+        let streams = (1..2 * STREAMS).step_by(2);
+        for stream in streams.clone() {
+            client.send(HEADERS, END_HEADERS, stream, REQUEST).await;
+            while client.receive().await != RST_STREAM {}
+        }
+
+        let mut remembered = 0;
+        for stream in streams {
+            client.send(DATA, 0, stream, b"late").await;
+            remembered += usize::from(!client.receives_reset().await);
+        }
+        assert!(remembered <= REMEMBERED_MAX, "{remembered} streams are remembered");
+    }
+
+    /// HTTP/2 frame types and flags (RFC 9113, 6).
+    const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const END_HEADERS: u8 = 4;
+
+    /// An HTTP/2 client that sends any frame on any stream.
+    struct RawClient(TcpStream);
+
+    impl RawClient {
+        async fn connect(address: std::net::SocketAddr) -> Self {
+            let mut socket = TcpStream::connect(address).await.expect("a connection");
+            socket.set_nodelay(true).expect("a TCP socket");
+            socket.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.expect("written");
+
+            let mut client = Self(socket);
+            client.send(SETTINGS, 0, 0, &[]).await;
+            client
+        }
+
+        async fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+            let length = (payload.len() as u32).to_be_bytes();
+            let frame = [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat();
+            self.0.write_all(&frame).await.expect("written");
+        }
+
+        /// Returns the type of the next frame.
+        async fn receive(&mut self) -> u8 {
+            let mut header = [0; 9];
+            self.0.read_exact(&mut header).await.expect("a frame");
+            let [high, middle, low, kind, ..] = header;
+
+            let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
+            self.0.read_exact(&mut payload).await.expect("a payload");
+            kind
+        }
+
+        /// Whether the node answers the frames so far with a reset.
+        async fn receives_reset(&mut self) -> bool {
+            let mut is_reset = false;
+            // The reply to the first ping can overtake a reset.
+            for _ in 0..2 {
+                self.send(PING, 0, 0, &[0; 8]).await;
+                loop {
+                    match self.receive().await {
+                        PING => break,
+                        kind => is_reset |= kind == RST_STREAM,
+                    }
+                }
+            }
+            is_reset
+        }
     }
 }
