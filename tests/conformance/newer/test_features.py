@@ -8,7 +8,6 @@ from differential.scripts.external_payloads import external
 from differential.scripts.fields_of_services import add_attribute, colour
 from differential.scripts.resets import reset
 from differential.scripts.worker_commands import control_queue, receive, running
-from google.protobuf.unknown_fields import UnknownFieldSet
 from temporalio.api.nexus.v1 import PropagatedSerializationContext
 from temporalio.api.update.v1 import Request
 
@@ -137,9 +136,8 @@ def test_schedules_counted_in_groups(t):
 
 
 def test_nexus_batches_are_advertised(t):
-    """The pinned SDK does not know the capability, so it is found by its field number."""
     capabilities = t.quiet("DescribeNamespace").namespace_info.capabilities
-    assert 18 in [field.field_number for field in UnknownFieldSet(capabilities)]
+    assert capabilities.standalone_nexus_operation_batch_operations
 
 
 def test_deadline_of_a_delayed_activity(t):
