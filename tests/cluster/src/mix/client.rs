@@ -161,7 +161,8 @@ impl Client {
         }
     }
 
-    fn acknowledged<T>(&self, what: &str, answer: Answer<T>) -> Result<T> {
+    /// Returns the response to a call that must succeed.
+    pub fn acknowledged<T>(&self, what: &str, answer: Answer<T>) -> Result<T> {
         match answer {
             Answer::Done(response) => Ok(response),
             Answer::Rejected(status) => bail!("{what} was rejected: {status}"),

@@ -146,13 +146,28 @@ fn history(workflow: &WorkflowState<'_>) -> (Vec<(String, String, u64)>, BTreeMa
 /// Retries an update until it has an outcome.
 async fn update(client: &Client, workflow_id: &str, name: &str, value: u64) -> Result<Outcome> {
     let request = request(workflow_id, name, value);
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        let answer = client.write("an update", &request, send).await?;
+        let answer = client.call(&request, send).await;
+        if is_not_ready(&answer) && Instant::now() < deadline {
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            continue;
+        }
+
         // A response without an outcome means that the server's long poll expired.
-        if let Some(outcome) = answer.outcome {
+        if let Some(outcome) = client.acknowledged("an update", answer)?.outcome {
             return Ok(outcome);
         }
     }
+}
+
+/// Whether an update was rejected because two attempts of a workflow task have failed, as Temporal
+/// does. A partition can make both time out. Updates are accepted again once an attempt completes.
+fn is_not_ready<T>(answer: &ApiAnswer<T>) -> bool {
+    let (ApiAnswer::Rejected(status) | ApiAnswer::Unknown(_, status)) = answer else {
+        return false;
+    };
+    status.message().ends_with("due to Workflow Task in failed state.")
 }
 
 /// Like [`update`], for a workflow that is being reset. A reset fails the old run's pending
