@@ -6,6 +6,9 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
+// Only hyper calls it. The dependency keeps a program that embeds a node, and so has its own lock
+// file, from getting a release that lets any caller exhaust its memory.
+use h2 as _;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use tokio::sync::{Mutex, watch};
