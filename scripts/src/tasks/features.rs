@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::{process::output, tally::Tally, tools::artifacts, workspace::Workspace};
@@ -20,9 +20,11 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let libraries = |arguments: &[&str]| {
         let artifacts = artifacts(&mut workspace.cargo(arguments))?;
         let files = artifacts.iter().filter(|artifact| artifact["executable"].is_null());
-        anyhow::Ok(files.filter_map(library).collect::<BTreeSet<_>>())
+        files.map(library).collect::<Result<BTreeSet<_>>>()
     };
     let shared = libraries(&["test", "--no-run"])?;
+    ensure!(!shared.is_empty(), "Cargo reports no library");
+
     let metadata = output(&mut workspace.cargo(["metadata", "--no-deps", "--format-version=1"]))?;
     let metadata: Value = serde_json::from_str(&metadata)?;
     let packages = metadata["packages"].as_array().context("cargo metadata lists no packages")?;
@@ -44,10 +46,11 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     Ok(tally)
 }
 
-/// The name of a library, and the file in `deps/` that has its hash.
-fn library(artifact: &Value) -> Option<(String, String)> {
-    let mut files = artifact["filenames"].as_array()?.iter().filter_map(Value::as_str);
-    let file = files.rfind(|file| file.contains("/deps/"))?;
-    let stem = file.rsplit_once('.')?.0;
-    Some((artifact["target"]["name"].as_str()?.to_owned(), stem.to_owned()))
+/// The name of a library or build script, and a file whose path has its hash.
+fn library(artifact: &Value) -> Result<(String, String)> {
+    let name = artifact["target"]["name"].as_str().context("an artifact has no name")?;
+    let files = artifact["filenames"].as_array();
+    let file = files.and_then(|files| files.last()?.as_str());
+    let file = file.with_context(|| format!("{name} has no file"))?;
+    Ok((name.to_owned(), file.to_owned()))
 }

@@ -26,7 +26,6 @@ const ROUTES: &[&str] = &[
 const OTHER_PATHS: &[&str] = &[
     // Parts of paths, which code appends or searches for.
     "/compile_fail/",
-    "/deps/",
     "/golden/",
     "/programs/",
     "/registry/src/",
