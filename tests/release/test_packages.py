@@ -89,6 +89,8 @@ def test_archive(machine):
     with blocks_of(PUBLISHED, "test_archive") as take:
         machine.run(take("tar", {RELEASE: MIRROR, "sudo ": "", "x86_64": platform.machine()}))
     with blocks_of(INSTALL, "test_archive") as take:
+        machine.run('rm "$(command -v everlog)"')
+        machine.run(take("tar", {"target/distrib": "mirror", "sudo ": "", "x86_64": platform.machine()}))
         machine.run(take("completion"))
     machine.run("test -s .local/share/man/man1/everlog.1; source .bashrc; complete -p everlog")
     check_notices(machine, f"{STEM}/THIRD-PARTY.txt")

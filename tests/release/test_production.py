@@ -20,6 +20,7 @@ from support.machines import Machines
 from ui import FLAGS
 
 NODES = ("node-1", "node-2", "node-3")
+ADDED_NODE = "node-4"
 S3 = f"http://{GATEWAY}:9000"
 
 
@@ -30,8 +31,11 @@ class Site:
         self.directory, self.sandbox = directory, Sandbox(cleanup, everlog, directory)
         self.machines = Machines(self.sandbox)
         self.sandbox.spawn("s3", sys.executable, "-m", "moto.server", "--host", GATEWAY, "--port", "9000")
-        for host in *NODES, "balancer":
-            self.machines.boot(host)
+        for node in NODES:
+            self.machines.boot(node)
+        # Addresses are assigned in order, and the guide gives the next one to the node that it adds.
+        self.sandbox.address(ADDED_NODE)
+        self.machines.boot("balancer")
         self.balancer = self.sandbox.address("balancer")
         for program in everlog, pathlib.Path(sys.executable).with_name("temporal"):
             (self.machines.bin / program.name).symlink_to(program)
@@ -74,7 +78,7 @@ def test_recipe(site):
         site.sh(install := take("install.sh"))
         site.sh(take("cluster init"))
         site.await_health()
-        site.sh(take("haproxy.cfg"))
+        site.sh(configure_balancer := take("haproxy.cfg"))
         site.sh(take("namespace create"))
         variables = site.sh(take("TEMPORAL_ADDRESS") + "env | grep ^TEMPORAL_")
         load = Load(site.sandbox, **dict(line.split("=", 1) for line in variables.splitlines()))
@@ -89,7 +93,7 @@ def test_recipe(site):
             site.machines.ssh("node-2", "systemctl enable --now everlog")
             site.await_health()
             eventually(lambda: not site.query('ALERTS{severity="critical"}'), "the alerts to resolve")
-            renew(site, take("everlog cert"))
+            renew(site, take("everlog cert operator"))
         load.check()
         see_a_workflow(site)
 
@@ -104,10 +108,12 @@ def test_recipe(site):
         # A node that starts too early must join as well.
         site.machines.ssh("node-3", "systemctl start everlog")
         site.sh(take("everlog restore"))
+        addition = take("cert node node-4"), take("join ="), take("cluster add")
     site.await_health()
     eventually(lambda: site.sh("temporal operator cluster health"), "the load balancer")
-    # The calls after the backup are lost, and the checker must notice that.
-    assert "not found" in run(*load.LEDGER, "check", load.record, env=load.env, code=1)
+    # The calls after the backup are lost, and the checker must notice that. It reports whichever it finds first: a
+    # workflow that started after the backup, or the later calls of one that was open.
+    assert re.search("not found|has lost", run(*load.LEDGER, "check", load.record, env=load.env, code=1))
     load.record.write_text(before_backup)
 
     # The restored node is now the only one that has its configured id.
@@ -117,8 +123,40 @@ def test_recipe(site):
         site.replace("node-1", install)
         site.machines.ssh("node-1", "systemctl enable --now everlog")
         site.await_health()
+        add_a_machine(site, install, *addition)
+        site.sh(configure_balancer)
+        eventually(lambda: len(site.query("up == 1")) == 4, "Prometheus to scrape the added node")
+        load.await_progress()
     load.check()
     site.sh("everlog cluster hashes")
+
+
+def add_a_machine(site, install: str, copy_files: str, join: str, start: str):
+    """Runs the guide's commands, and makes the edits that it describes."""
+    files = site.directory / "everlog-cluster"
+    old, new = site.sandbox.address("node-3"), site.sandbox.address(ADDED_NODE)
+
+    def renamed(text: str) -> str:
+        return text.replace(old, new).replace("node-3", ADDED_NODE).replace("running-3", "running-4")
+
+    def edit(name: str, pattern: str, replacement):
+        text, count = re.subn(pattern, replacement, (files / name).read_text(), flags=re.MULTILINE)
+        assert count, f"{name} has no {pattern}"
+        (files / name).write_text(text)
+
+    site.sh(copy_files)
+    config = f"{ADDED_NODE}/everlog.toml"
+    edit(config, r".+", lambda line: renamed(line[0]))
+    edit(config, r"^node_id = .*\n", "")
+    join = re.sub(r"10\.0\.0\.(\d)", lambda address: site.sandbox.address(f"node-{address[1]}"), join)
+    edit(config, r"^peers = \[[^]]*]", join)
+    site.replace(ADDED_NODE, install)
+    assert "has its shards" in site.sh(start)
+
+    edit("haproxy.cfg", rf"^.* {old}:.*\n", lambda line: line[0] + renamed(line[0]))
+    edit("prometheus.yml", rf'"{old}:\d+"', lambda target: f"{target[0]}, {renamed(target[0])}")
+    # Clients must accept the node under the name of the load balancer.
+    site.sh(f"temporal workflow list -n orders --address {new}:7233 --tls-server-name everlog.example.com")
 
 
 def check_access(site):
