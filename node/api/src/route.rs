@@ -88,11 +88,22 @@ pub async fn to_queue<F: Future<Output = Result<Bytes, RouteError>> + Send>(
     here: impl Fn() -> F + Sync,
 ) -> Result<Bytes, Status> {
     let target = if poll.sticky {
-        Target::StickyQueue(&poll.namespace_id, &poll.queue)
+        Target::StickyQueue { namespace_id: &poll.namespace_id, name: &poll.queue, is_poll: true }
     } else {
         Target::Leader(slot(&poll.namespace_id, &poll.queue))
     };
     route(call, target, Retry::Safe, &|_| Box::pin(here())).await
+}
+
+/// Like [`to_leader`], for a read of a sticky queue. Unlike a poll, it never moves the queue.
+pub async fn to_sticky_host<F: Future<Output = Result<Bytes, RouteError>> + Send>(
+    call: &Call,
+    namespace_id: &NamespaceId,
+    name: &str,
+    here: impl Fn(ShardId) -> F + Sync,
+) -> Result<Bytes, Status> {
+    let target = Target::StickyQueue { namespace_id, name, is_poll: false };
+    route(call, target, Retry::Safe, &|shard| Box::pin(here(shard))).await
 }
 
 /// The node that must serve a call.
@@ -100,7 +111,11 @@ pub async fn to_queue<F: Future<Output = Result<Bytes, RouteError>> + Send>(
 enum Target<'a> {
     Leader(SlotId),
     /// The host of the sticky queue with this name.
-    StickyQueue(&'a NamespaceId, &'a str),
+    StickyQueue {
+        namespace_id: &'a NamespaceId,
+        name: &'a str,
+        is_poll: bool,
+    },
 }
 
 /// The leader's part of a call. Its type is erased so that the retry loop is compiled once, not
@@ -142,7 +157,8 @@ async fn retry_loop(
 
         let place = match target {
             Target::Leader(slot) => backend.shards.locate(slot),
-            Target::StickyQueue(namespace_id, name) => {
+            Target::StickyQueue { namespace_id, name, is_poll } => {
+                let attempt = is_poll.then_some(attempt);
                 backend.shards.locate_sticky_queue(namespace_id, name, attempt).await
             }
         };

@@ -354,7 +354,12 @@ impl Shards for Fake {
         if places.len() > 1 { places.pop_front().unwrap() } else { places[0] }
     }
 
-    async fn locate_sticky_queue(&self, id: &NamespaceId, name: &str, _: PollAttempt) -> Place {
+    async fn locate_sticky_queue(
+        &self,
+        id: &NamespaceId,
+        name: &str,
+        _: Option<PollAttempt>,
+    ) -> Place {
         self.locate(everlog_types::key::slot(id, name))
     }
 

@@ -26,13 +26,13 @@ pub trait Shards: Send + Sync {
     /// Returns the current leader of the shard that owns `slot`. Does not wait for an election.
     fn locate(&self, slot: SlotId) -> Place;
 
-    /// Returns the node that hosts a sticky queue, for a poll. That usually makes this node the
-    /// host.
+    /// Returns the node that hosts a sticky queue. A poll usually makes this node the host. Any
+    /// other call has no `attempt`, and leaves the queue where it is.
     async fn locate_sticky_queue(
         &self,
         namespace_id: &NamespaceId,
         name: &str,
-        attempt: PollAttempt,
+        attempt: Option<PollAttempt>,
     ) -> Place;
 
     /// Forwards an encoded API call to another node and returns the encoded response.

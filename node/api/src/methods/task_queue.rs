@@ -20,7 +20,7 @@ use crate::{
     backend::{Place, WorkerShutdown},
     call::{CallResult, Scope, encode},
     checks::validate,
-    route::{Retry, to_leader},
+    route::{Retry, to_leader, to_sticky_host},
 };
 
 /// The prefix of Temporal's partition names. Everlog's queues have a single partition.
@@ -38,13 +38,14 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
     }
 
     let queue = validate::task_queue(&mut request.task_queue, &scope.limits)?.clone();
-    if enhanced && queue.kind == TaskQueueKind::Sticky as i32 {
+    let is_sticky = queue.kind == TaskQueueKind::Sticky as i32;
+    if enhanced && is_sticky {
         return Err(Status::invalid_argument(
             "Enhanced DescribeTaskQueue is not valid for a sticky queue, use api_mode=UNSPECIFIED or a normal \
              queue.",
         ));
     }
-    if request.report_stats && queue.kind == TaskQueueKind::Sticky as i32 {
+    if request.report_stats && is_sticky {
         return Err(Status::invalid_argument(
             "DescribeTaskQueue stats are only supported for the root partition",
         ));
@@ -60,7 +61,7 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
 
     let scope = &scope;
     let request = &request;
-    to_leader(&scope.call, scope.namespace_id(), &queue.name, Retry::Safe, |_| async move {
+    let here = |_| async move {
         let described = if enhanced {
             enhanced::describe(scope, request).await?
         } else {
@@ -68,8 +69,12 @@ pub(crate) async fn describe(scope: Scope, mut request: DescribeTaskQueueRequest
             backend.matching.describe_task_queue(scope.namespace_id(), request.clone()).await?
         };
         Ok(encode(&described))
-    })
-    .await
+    };
+    if is_sticky && request.task_queue_type() == TaskQueueType::Workflow {
+        to_sticky_host(&scope.call, scope.namespace_id(), &queue.name, here).await
+    } else {
+        to_leader(&scope.call, scope.namespace_id(), &queue.name, Retry::Safe, here).await
+    }
 }
 
 /// Updates a queue's configuration, which is part of the cluster state and so is replicated to

@@ -16,13 +16,14 @@ use everlog_proto::api::{
     enums::v1::TaskQueueKind,
     taskqueue::v1::{StickyExecutionAttributes, TaskQueue},
     workflowservice::v1::{
-        DescribeWorkflowExecutionRequest, PollWorkflowTaskQueueRequest,
+        DescribeTaskQueueRequest, DescribeWorkflowExecutionRequest, PollWorkflowTaskQueueRequest,
         RespondWorkflowTaskCompletedRequest, SignalWorkflowExecutionRequest,
         StartWorkflowExecutionRequest,
     },
 };
 use futures::future::try_join_all;
 
+const IDENTITY: &str = "worker";
 const MESSAGES: &str = "everlog_raft_link_messages_total";
 const SHARDS: usize = 16;
 /// Each has a workflow and a sticky queue. They are enough for every node to lead some of both.
@@ -111,6 +112,27 @@ async fn a_poll_outlasts_the_graceful_stop_of_its_host() -> Result<()> {
         try_join_all(workers.iter().map(|worker| worker.signal(&api, 2))).await
     };
     tokio::try_join!(try_join_all(polls), stop_and_signal)?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: run by `cargo x cluster`"]
+async fn every_node_lists_the_poller_of_a_sticky_queue() -> Result<()> {
+    let (cluster, api, workers) = spread_cluster().await?;
+
+    for node in [1, 2, 0] {
+        for worker in &workers {
+            let request = DescribeTaskQueueRequest {
+                namespace: NAMESPACE.into(),
+                task_queue: Some(worker.sticky_queue()),
+                ..Default::default()
+            };
+            let described =
+                api.node(node).describe_task_queue(with_deadline(request, TIMEOUT)).await?;
+            let pollers = described.into_inner().pollers;
+            ensure!(pollers.iter().map(|it| &it.identity).eq([IDENTITY]), "{node}: {pollers:?}");
+        }
+    }
     cluster.passed()
 }
 
@@ -252,6 +274,7 @@ async fn poll(api: &Api, node: usize, queue: TaskQueue, timeout: Duration) -> Re
     let request = PollWorkflowTaskQueueRequest {
         namespace: NAMESPACE.into(),
         task_queue: Some(queue),
+        identity: IDENTITY.into(),
         ..Default::default()
     };
     let response = api.node(node).poll_workflow_task_queue(with_deadline(request, timeout)).await?;

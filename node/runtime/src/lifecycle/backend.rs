@@ -220,10 +220,14 @@ impl Shards for NodeBackend {
         &self,
         namespace_id: &NamespaceId,
         name: &str,
-        attempt: PollAttempt,
+        attempt: Option<PollAttempt>,
     ) -> Place {
         let key = queue_key(namespace_id, name, QueueKind::Sticky);
-        match self.queues.host_for_poll(&key, attempt).await {
+        let host = match attempt {
+            Some(attempt) => self.queues.host_for_poll(&key, attempt).await,
+            None => Box::pin(self.queues.find_host(&key)).await,
+        };
+        match host {
             Ok(host) if host == self.context.me() => {
                 Place::Here(self.context.router.shard_of(namespace_id, name))
             }
@@ -421,7 +425,11 @@ impl Matching for NodeBackend {
             .task_queue(namespace_id, name, request.task_queue_type())
             .cloned();
 
-        let described = self.queues.describe(queue_key(namespace_id, name, kind), true).await;
+        let key = match kind {
+            QueueKind::Workflow if is_sticky => queue_key(namespace_id, name, QueueKind::Sticky),
+            _ => queue_key(namespace_id, name, kind),
+        };
+        let described = self.queues.describe(key, true).await;
         let described = described.unwrap_or_else(Description::empty);
         let versioning_info = deployments::versioning_info(&self.context, namespace_id, name, kind);
         let rate = effective_rate_limit(settings.as_deref(), described.worker_rate);

@@ -116,6 +116,16 @@ def task_queue_pollers(t):
     t.terminate()
 
 
+@script(seconds=2)
+def sticky_queue_pollers(t):
+    """A sticky queue lists its poller, and has only workflow tasks."""
+    t.poll_sticky(timeout=3, identity="poller one")
+    sticky = {"name": t.sticky_queue, "kind": "TASK_QUEUE_KIND_STICKY", "normal_name": t.queue}
+    t.call("DescribeTaskQueue", task_queue=sticky, task_queue_type="TASK_QUEUE_TYPE_WORKFLOW")
+    t.call("DescribeTaskQueue", task_queue=sticky)
+    t.call("DescribeTaskQueue", task_queue=sticky, task_queue_type="TASK_QUEUE_TYPE_ACTIVITY")
+
+
 @script
 def task_queue_errors(t):
     """Invalid requests to describe a task queue."""

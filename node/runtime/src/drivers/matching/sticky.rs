@@ -285,7 +285,7 @@ impl Matching {
     }
 
     /// Asks for the host of a sticky queue. A queue without one is on its shard's leader.
-    pub(super) async fn find_host(&self, key: &QueueKey) -> Result<NodeId, Reject> {
+    pub async fn find_host(&self, key: &QueueKey) -> Result<NodeId, Reject> {
         self.ask_leader(key, None).await
     }
 
