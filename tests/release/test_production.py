@@ -1,4 +1,4 @@
-"""Follows docs/production.md with the Debian package, on four machines with systemd, under load."""
+"""Follows docs/production.md with the Debian package, on five machines with systemd, under load."""
 
 import contextlib
 import json
@@ -21,6 +21,7 @@ from ui import FLAGS
 
 NODES = ("node-1", "node-2", "node-3")
 ADDED_NODE = "node-4"
+ALL_NODES = (*NODES, ADDED_NODE)
 S3 = f"http://{GATEWAY}:9000"
 
 
@@ -49,8 +50,8 @@ class Site:
         env = {"PATH": f"{self.machines.bin}:{os.defpath}", "HOME": self.directory}
         return run("bash", "-euo", "pipefail", "-c", script, cwd=self.directory, env=env, **options)
 
-    def await_health(self):
-        eventually(lambda: self.sh("everlog cluster status").count(" ready ") == 3, "three ready nodes")
+    def await_health(self, nodes: int = 3):
+        eventually(lambda: self.sh("everlog cluster status").count(" ready ") == nodes, f"{nodes} ready nodes")
 
     def query(self, expression: str) -> list[dict]:
         url = f"http://{self.balancer}:9090/api/v1/query?query={urllib.parse.quote(expression)}"
@@ -93,6 +94,11 @@ def test_recipe(site):
             site.machines.ssh("node-2", "systemctl enable --now everlog")
             site.await_health()
             eventually(lambda: not site.query('ALERTS{severity="critical"}'), "the alerts to resolve")
+
+            prepare_a_machine(site, take("cert node node-4"), take("join ="))
+            add_the_machine(site, install, start_added_node := take("cluster add"))
+            site.sh(configure_balancer)
+            eventually(lambda: len(site.query("up == 1")) == 4, "Prometheus to scrape the added node")
             renew(site, take("everlog cert operator"))
         load.check()
         see_a_workflow(site)
@@ -101,14 +107,13 @@ def test_recipe(site):
             before_backup = load.record.read_text()
             assert "the latest backup is" in site.sh(take("backup create"))
             load.await_progress()
-            for node in NODES:
+            for node in ALL_NODES:
                 site.machines.destroy(node)
         for node in NODES:
             site.replace(node, install)
         # A node that starts too early must join as well.
         site.machines.ssh("node-3", "systemctl start everlog")
         site.sh(take("everlog restore"))
-        addition = take("cert node node-4"), take("join ="), take("cluster add")
     site.await_health()
     eventually(lambda: site.sh("temporal operator cluster health"), "the load balancer")
     # The calls after the backup are lost, and the checker must notice that. It reports whichever it finds first: a
@@ -123,16 +128,14 @@ def test_recipe(site):
         site.replace("node-1", install)
         site.machines.ssh("node-1", "systemctl enable --now everlog")
         site.await_health()
-        add_a_machine(site, install, *addition)
-        site.sh(configure_balancer)
-        eventually(lambda: len(site.query("up == 1")) == 4, "Prometheus to scrape the added node")
+        add_the_machine(site, install, start_added_node)
         load.await_progress()
     load.check()
     site.sh("everlog cluster hashes")
 
 
-def add_a_machine(site, install: str, copy_files: str, join: str, start: str):
-    """Runs the guide's commands, and makes the edits that it describes."""
+def prepare_a_machine(site, copy_files: str, join: str):
+    """Copies the files for the added node, and makes the edits that the guide describes."""
     files = site.directory / "everlog-cluster"
     old, new = site.sandbox.address("node-3"), site.sandbox.address(ADDED_NODE)
 
@@ -150,13 +153,19 @@ def add_a_machine(site, install: str, copy_files: str, join: str, start: str):
     edit(config, r"^node_id = .*\n", "")
     join = re.sub(r"10\.0\.0\.(\d)", lambda address: site.sandbox.address(f"node-{address[1]}"), join)
     edit(config, r"^peers = \[[^]]*]", join)
-    site.replace(ADDED_NODE, install)
-    assert "has its shards" in site.sh(start)
 
     edit("haproxy.cfg", rf"^.* {old}:.*\n", lambda line: line[0] + renamed(line[0]))
     edit("prometheus.yml", rf'"{old}:\d+"', lambda target: f"{target[0]}, {renamed(target[0])}")
+
+
+def add_the_machine(site, install: str, start: str):
+    site.replace(ADDED_NODE, install)
+    assert "has its shards" in site.sh(start)
+    site.await_health(len(ALL_NODES))
+
     # Clients must accept the node under the name of the load balancer.
-    site.sh(f"temporal workflow list -n orders --address {new}:7233 --tls-server-name everlog.example.com")
+    address = site.sandbox.address(ADDED_NODE)
+    site.sh(f"temporal workflow list -n orders --address {address}:7233 --tls-server-name everlog.example.com")
 
 
 def check_access(site):
@@ -169,10 +178,10 @@ def check_access(site):
 
 def renew(site, commands: str):
     def certificates():
-        return {ssl.get_server_certificate((site.sandbox.address(node), 7233)) for node in NODES}
+        return {ssl.get_server_certificate((site.sandbox.address(node), 7233)) for node in ALL_NODES}
 
     old = certificates()
-    site.sh(commands)
+    site.sh(commands.replace("1 2 3", "1 2 3 4"))
     eventually(lambda: not certificates() & old, "the new certificates")
     site.sh("temporal operator namespace list; everlog problems -n orders")
 
