@@ -150,11 +150,6 @@ async fn retry_loop(
 
     loop {
         let tried = Instant::now();
-        if let Some(slot) = &call.delivery_slot {
-            let forwarded = call.forwarded.then_some(&call.metadata);
-            slot.set(Delivery::begin(backend.matching.clone(), forwarded));
-        }
-
         let place = match target {
             Target::Leader(slot) => backend.shards.locate(slot),
             Target::StickyQueue { namespace_id, name, is_poll } => {
@@ -162,6 +157,15 @@ async fn retry_loop(
                 backend.shards.locate_sticky_queue(namespace_id, name, attempt).await
             }
         };
+
+        // An attempt that goes nowhere starts no task, so no other node has to hear of its failure.
+        if let Some(slot) = &call.delivery_slot
+            && !matches!(place, Place::Unknown)
+        {
+            let forwarded = call.forwarded.then_some(&call.metadata);
+            slot.set(Delivery::begin(backend.matching.clone(), forwarded));
+        }
+
         let failure = match place {
             Place::Here(shard) => match here(shard).await {
                 Ok(response) => return Ok(response),

@@ -65,7 +65,7 @@ const FULL: &[Part] = &[
     ("node-sim-2", node_sim::fresh_quarter, &["1"]),
     ("node-sim-3", node_sim::fresh_quarter, &["2"]),
     ("node-sim-4", node_sim::fresh_quarter, &["3"]),
-    ("regressions", node_sim::run, &["--regressions=8"]),
+    ("regressions", node_sim::all_regressions, &["--regressions=8"]),
     ("mutants", mutants::run, &[]),
     ("cli", conformance::run, &["cli"]),
     ("live", conformance::run, &["--live", "differential", "cli"]),

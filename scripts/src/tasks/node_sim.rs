@@ -10,6 +10,8 @@ use anyhow::{Context, Result};
 use crate::{tally::Tally, tools, workspace::Workspace};
 
 const PROGRAM: &str = "everlog-node-sim";
+/// The plans that have failed, and simulate too much time for the gate's unoptimized build.
+const LONG_REGRESSIONS: &str = "tests/node-sim/regressions/long";
 /// The number of seeds that are new for each version of the sources.
 const FRESH_SEEDS: u64 = 1_000;
 /// The directories of the code that the simulation runs. `Cargo.lock` stands for the dependencies.
@@ -32,6 +34,15 @@ pub fn optimized_binary(workspace: &Workspace) -> Result<PathBuf> {
 /// Like [`run`], on the build of `cargo test`.
 pub fn unoptimized(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     Tally::of("node-sim", workspace.command(tools::dev_binary(workspace, PROGRAM)?).args(arguments))
+}
+
+/// Like [`run`], for the usual directory of regressions and then for [`LONG_REGRESSIONS`].
+pub fn all_regressions(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    let mut tally = run(workspace, arguments)?;
+
+    let long = [arguments, &[format!("--regressions-dir={LONG_REGRESSIONS}")]].concat();
+    tally.add(run(workspace, &long)?);
+    Ok(tally)
 }
 
 /// Runs a quarter of the fresh seeds. The argument says which, from 0 to 3.

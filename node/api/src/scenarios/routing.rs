@@ -340,3 +340,18 @@ async fn the_delivery_of_a_lost_attempt_is_abandoned() {
     assert_ne!(ids[0], ids[1]);
     assert_eq!(*server.fake.abandoned.lock().unwrap(), ids[..1]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_attempt_that_finds_no_leader_abandons_no_delivery() {
+    let places = at([Place::Unknown, Place::Unknown, Place::There(NodeId::new(2))]);
+    let server = Fake { places, ..Fake::default() }.serve();
+    server.fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
+
+    let request = StartWorkflowExecutionRequest { request_eager_execution: true, ..start() };
+    assert_eq!(server.rejection("StartWorkflowExecution", &request).await, "");
+
+    let forwarded = server.fake.forwarded.lock().unwrap();
+    let (.., metadata) = &forwarded[0];
+    assert!(metadata.contains_key(DELIVERY_ID));
+    assert_eq!(*server.fake.abandoned.lock().unwrap(), []);
+}
