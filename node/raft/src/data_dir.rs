@@ -447,12 +447,15 @@ impl DataDir {
         self.identity().timeline.term
     }
 
-    /// Whether the node is or was a member, as far as this directory has recorded.
-    pub fn knows(&self, node: NodeId) -> bool {
+    /// Whether this directory has recorded the node as a voter, or as removed.
+    pub fn lists(&self, node: NodeId) -> bool {
         let it = self.identity();
-        it.others.contains_key(&node)
-            || it.other_incarnations.contains_key(&node)
-            || it.removed.contains(&node)
+        it.others.contains_key(&node) || it.removed.contains(&node)
+    }
+
+    /// Whether this directory [lists](Self::lists) the node, or has admitted an incarnation of it.
+    pub fn knows(&self, node: NodeId) -> bool {
+        self.lists(node) || self.identity().other_incarnations.contains_key(&node)
     }
 
     /// Records that the node may have lost state.

@@ -45,6 +45,14 @@ const TIMELINE: &str = "everlog-timeline";
 /// that outlasts this time belongs to a running process.
 const RIVAL_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// The reason for a loss that a member has revealed.
+const REPLACED: &str = "another process with its node id has replaced it";
+/// The reason for a loss that a node has revealed which this directory does not list. This node
+/// never calls that one, so the two cannot settle their difference, and a vouch is soon undone.
+const OLDER_THAN_A_MEMBER: &str = "its data directory is a copy from before another node joined; \
+    start it with `--join ADDRESS`. If the other directories are such copies too, neither that \
+    nor a vouch helps; see `everlog cluster recover --help`";
+
 /// The incarnation of this process, and the latest of each other node.
 pub(super) struct Fencing {
     me: NodeId,
@@ -138,11 +146,7 @@ impl Fencing {
         let own = self.dir.timeline_term();
         if theirs != own {
             if theirs < own && !self.dir.knows(from) {
-                self.require_recovery(
-                    "its data directory is a copy from before the cluster grew; start it with \
-                     `--join ADDRESS`. If the other directories are such copies too, neither that \
-                     nor a vouch helps; see `everlog cluster recover --help`",
-                );
+                self.require_recovery(OLDER_THAN_A_MEMBER);
             }
             return Err(not_applied(format!(
                 "node {} is in timeline {own}, and node {from} in {theirs}",
@@ -166,7 +170,9 @@ impl Fencing {
             get(metadata, TARGET_INCARNATION).filter(|meant| meant.token != mine.token)
         {
             if meant.number >= mine.number {
-                self.require_recovery("another process with its node id has replaced it");
+                // Not `knows`: a recovering node admits the incarnations of strangers too.
+                let is_listed = self.dir.lists(from);
+                self.require_recovery(if is_listed { REPLACED } else { OLDER_THAN_A_MEMBER });
             }
             let why = format!(
                 "the call is meant for incarnation {} of node {}, and this is {}",
@@ -297,4 +303,39 @@ fn put(metadata: &mut MetadataMap, key: &'static str, incarnation: &Incarnation)
 
 fn get(metadata: &MetadataMap, key: &str) -> Option<Incarnation> {
     metadata.get(key)?.to_str().ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    const ME: NodeId = NodeId::new(1);
+    const FOUNDER: NodeId = NodeId::new(2);
+    const NEWCOMER: NodeId = NodeId::new(4);
+
+    /// Returns the reason for the loss that a call for a later incarnation of this node causes.
+    fn loss_after_a_call_from(caller: NodeId) -> Option<String> {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = Arc::new(DataDir::open(temporary.path(), ME, 1).unwrap());
+        dir.remember_members([(FOUNDER, "founder:7333".to_owned())].into(), BTreeSet::new())
+            .unwrap();
+        dir.begin_incarnation("on the copy".to_owned()).unwrap();
+
+        let theirs = Incarnation::default().next("of the caller".to_owned());
+        dir.record_incarnation(caller, &theirs).unwrap();
+        let mut metadata = MetadataMap::new();
+        put(&mut metadata, INCARNATION, &theirs);
+        put(&mut metadata, TARGET_INCARNATION, &dir.incarnation().next("later".to_owned()));
+
+        assert!(Fencing::new(ME, dir.clone()).check(caller, &metadata).is_err());
+        dir.recovering()
+    }
+
+    #[test]
+    fn a_copy_that_a_newer_member_stops_is_told_that_a_vouch_does_not_help() {
+        assert_eq!(loss_after_a_call_from(NEWCOMER).as_deref(), Some(OLDER_THAN_A_MEMBER));
+        assert_eq!(loss_after_a_call_from(FOUNDER).as_deref(), Some(REPLACED));
+    }
 }

@@ -178,7 +178,7 @@ impl Operator {
                 continue;
             };
             // A member that the copies do not know would stop them again at once.
-            if status.not_ready.contains("before the cluster grew") {
+            if status.not_ready.contains("before another node joined") {
                 continue;
             }
             trace::note(format_args!("the operator vouches for {machine}"));
