@@ -45,10 +45,10 @@ const TIMELINE: &str = "everlog-timeline";
 /// that outlasts this time belongs to a running process.
 const RIVAL_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The reason for a loss that a member has revealed.
+/// The reason for a loss, if the data directory lists the caller that revealed it.
 const REPLACED: &str = "another process with its node id has replaced it";
-/// The reason for a loss that a node has revealed which this directory does not list. This node
-/// never calls that one, so the two cannot settle their difference, and a vouch is soon undone.
+/// The reason for a loss, if the data directory does not list the caller that revealed it. This
+/// node never calls an unlisted node, so that node's next call undoes a vouch.
 const OLDER_THAN_A_MEMBER: &str = "its data directory is a copy from before another node joined; \
     start it with `--join ADDRESS`. If the other directories are such copies too, neither that \
     nor a vouch helps; see `everlog cluster recover --help`";
@@ -170,7 +170,7 @@ impl Fencing {
             get(metadata, TARGET_INCARNATION).filter(|meant| meant.token != mine.token)
         {
             if meant.number >= mine.number {
-                // Not `knows`: a recovering node admits the incarnations of strangers too.
+                // Not `knows`: a recovering node also admits the incarnations of unlisted nodes.
                 let is_listed = self.dir.lists(from);
                 self.require_recovery(if is_listed { REPLACED } else { OLDER_THAN_A_MEMBER });
             }
