@@ -38,7 +38,8 @@ impl ErasedTables {
 impl Store {
     /// Erases the data of a scope that was deleted before this call from the SSTables and the value
     /// log. Waits for free disk space, and for snapshots and backups that still read an old
-    /// generation.
+    /// generation. After a restart it also waits for [`opened`](Self::opened), which deletes the
+    /// generations that nothing refers to.
     ///
     /// # Errors
     ///

@@ -77,6 +77,7 @@ impl Node {
     fn open(world: World, options: Options) -> Node {
         let store = world.open_with(options).expect("it opens");
         let (log, state) = store.group(GROUP, Arc::new(Series)).expect("a group");
+        store.opened();
         Node { group: Group { number: GROUP, log, state }, store, world }
     }
 
@@ -501,6 +502,28 @@ fn only_a_full_erasure_rewrites_a_generation_for_its_expired_data() {
             assert_eq!(node.store.metrics().history_copied_bytes / BYTES as u64, generations);
             assert!(!node.dirs_with(&secret).contains(&"history"));
         }
+    });
+}
+
+#[test]
+fn an_erasure_ends_although_a_crash_has_left_a_dead_generation() {
+    run(async {
+        let mut node = Node::new();
+        let secret = noise(99, 16);
+        node.write("deleted", 0, &secret).await;
+        node.store.tables().checkpoint().expect("a checkpoint");
+        let name = format!("history/{}", node.world.disk.list("history").unwrap()[0]);
+        let content = node.world.disk.content(&name);
+        node.write("deleted", ERASE, b"").await;
+        node.compact().await;
+
+        // As after a crash between the merge and the deletion of the generation.
+        let world = node.stop().cut();
+        world.disk.open(&name).and_then(|file| file.write_at(0, &content)).expect("it is back");
+
+        let mut node = Node::open(world, lazy());
+        node.erase(Scope::Marked).await;
+        assert_eq!(node.dirs_with(&secret), [""; 0]);
     });
 }
 

@@ -25,6 +25,9 @@ use openraft::{
     },
 };
 
+/// Turns a hang into a failure. The longest scenario takes less than a minute.
+const SCENARIO_TIMEOUT: Duration = Duration::from_secs(600);
+
 pub(crate) type Entry = EntryOf<Types>;
 
 /// Resolves when an append is durable.
@@ -339,9 +342,10 @@ pub(crate) async fn until(what: &str, mut is_done: impl FnMut() -> bool) {
     }
 }
 
-/// Runs a test's scenario.
+/// Runs a test's scenario, and fails if it hangs.
 pub(crate) fn run<T>(scenario: impl Future<Output = T>) -> T {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    runtime.expect("a runtime").block_on(scenario)
+    let limited = async { tokio::time::timeout(SCENARIO_TIMEOUT, scenario).await };
+    runtime.expect("a runtime").block_on(limited).expect("the scenario hangs")
 }
