@@ -21,7 +21,8 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     tools::component("fmt", "rustfmt")?;
     let mut tally = Tally::default();
     for manifest in MANIFESTS {
-        let mut command = workspace.cargo(["fmt", "--all", "--manifest-path", manifest]);
+        // Not `--all`: it follows path dependencies, and would format the root workspace again.
+        let mut command = workspace.cargo(["fmt", "--manifest-path", manifest]);
         if arguments.iter().any(|argument| argument == "--check") {
             command.args(["--", "--check"]);
         }
