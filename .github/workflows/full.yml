@@ -29,6 +29,7 @@ jobs:
           - client
           - chaos
           - kit-seeds
+          - guide-seeds
           - bugs
           - fuzz
           - fuzz-readers

@@ -18,9 +18,9 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
 }
 
 /// The tests of the kit, each `chaos` test with the default number of seeds. `cargo test` runs
-/// fewer.
-pub fn kit(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+/// fewer. Arguments are passed on to the test binaries.
+pub fn kit(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     let mut test = workspace.cargo(["test", "--test=scenarios", "--test=examples"]);
-    test.args(CI_BUILD).args(["--", "--include-ignored"]);
+    test.args(CI_BUILD).args(["--", "--include-ignored"]).args(arguments);
     Tally::of("kit", test.env("EVERLOG_SEEDS", "100"))
 }

@@ -1,6 +1,6 @@
 //! The programs of the guide, `docs/rust.md`, as tests.
 //!
-//! `cargo x slow` runs a few seeds of each, and `cargo x ci kit-seeds` a hundred.
+//! `cargo x slow` runs a few seeds of each, and `cargo x ci guide-seeds` a hundred.
 
 mod agent;
 mod approval;
