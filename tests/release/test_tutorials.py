@@ -40,7 +40,7 @@ def test_quick_start(terminal):
 
 def test_chaos_tutorial(terminal, everlog):
     terminal.install(everlog, "everlog")
-    with blocks_of("docs/tutorials/chaos.md", "test_chaos_tutorial") as take:
+    with blocks_of("docs/chaos.md", "test_chaos_tutorial") as take:
         terminal.run(take("cd shop"))
         program = take("import uuid")
         terminal.save("billing.py", program)
@@ -75,7 +75,7 @@ def test_chaos_guide(terminal, everlog):
     with blocks_of("docs/chaos.md", "test_chaos_guide") as take:
         assert "kill-worker" in terminal.run(take("--worker"))
         terminal.save("test_it.py", f"{start}def test_it(): asyncio.run(main('no_key', 'fixed'))")
-        assert "chaos: passed" in terminal.run(take("chaos -- pytest"))
+        assert "chaos: passed" in terminal.run("everlog chaos -- pytest")
         terminal.start(take("dev --chaos"), until=READY)
         terminal.run("TEMPORAL_ADDRESS=127.0.0.1:7233 python -m chaos.bugs no_key fixed", until="`charge` runs twice")
 
@@ -96,14 +96,17 @@ def see_completed(terminal, url: str, workflow: str, result: str) -> None:
 
 @contextlib.contextmanager
 def tutorial(language: str, terminal, everlog: pathlib.Path):
-    """Lets the caller build the project, and then follows the steps that all tutorials share."""
-    document = f"docs/tutorials/{language}.md"
+    """Lets the caller build the project, and then follows the steps that all languages share."""
+    document = "docs/tutorial.md"
     why, result = (block.text.strip() for block in blocks(document) if block.language == "text")
     terminal.install(everlog, "everlog")
-    with blocks_of(document, "tutorial") as take:
+    with blocks_of(document, f"test_{language}_tutorial") as take:
         terminal.run(take("cd orders"))
         yield take
         terminal.isolate()
+        terminal.run(f"shopt -s expand_aliases; {take('alias orders')}")
+
+    with blocks_of(document, "tutorial") as take:
         # The binary under test may lack the Web UI that the packages have.
         terminal.run("everlog ui install")
         terminal.run(take("everlog dev"), until=READY)
@@ -180,7 +183,7 @@ async fn main() -> Result<()> {
 def test_rust_guide(terminal, everlog):
     terminal.install(everlog, "everlog")
     terminal.run("cargo new guide; cd guide")
-    depend_on_checkout(terminal, next(it.text for it in blocks("docs/tutorials/rust.md") if it.language == "toml"))
+    depend_on_checkout(terminal, next(it.text for it in blocks("docs/tutorial.md") if it.language == "toml"))
     with blocks_of("docs/rust.md", "test_rust_guide") as take:
         workflow, calls = take("fn account").split("\n\n")
         connect = take("Client::connect", {"cluster.example.com": "localhost"})
