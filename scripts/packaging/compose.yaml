@@ -1,4 +1,4 @@
-# Three nodes on one machine, for development: without TLS or authentication. See docs/compose.md.
+# Three nodes on one machine, for development: without TLS or authentication. See docs/containers.md.
 name: everlog
 
 x-node: &node

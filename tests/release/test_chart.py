@@ -1,4 +1,4 @@
-"""The Helm chart: its manifests, and the procedures of docs/kubernetes.md on its pods."""
+"""The Helm chart: its manifests, and the procedures of docs/containers.md on its pods."""
 
 import base64
 import contextlib
@@ -22,7 +22,7 @@ from support.documents import blocks_of
 from support.kubernetes import CORE, ZONES, Kubernetes, helm, programs
 
 CHART = ROOT / "scripts/packaging/helm/everlog"
-GUIDE = "docs/kubernetes.md"
+GUIDE = "docs/containers.md"
 S3 = f"http://{GATEWAY}:9000"
 LOCAL_VALUES = f"""
 requireZones: true

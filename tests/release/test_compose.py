@@ -1,4 +1,4 @@
-"""The Compose file: its validity, and the commands of docs/compose.md on its services."""
+"""The Compose file: its validity, and the commands of docs/containers.md on its services."""
 
 import contextlib
 import json
@@ -72,7 +72,7 @@ def test_compose_publishes_only_on_loopback(services):
 
 def test_compose_survives_a_killed_node(compose):
     load = Load(compose.sandbox, TEMPORAL_ADDRESS="127.0.0.1:7233")
-    with blocks_of("docs/compose.md", "test_compose_survives_a_killed_node") as take:
+    with blocks_of("docs/containers.md", "test_compose_survives_a_killed_node") as take:
         compose.shell(take("everlog cluster"))
         for port in 8233, 8234, 8235:
             assert b"/_app/" in urllib.request.urlopen(f"http://127.0.0.1:{port}").read()

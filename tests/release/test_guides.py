@@ -84,7 +84,7 @@ def test_events(terminal, guide, dev):
 
 
 def test_limits(terminal, guide, dev):
-    with guide("limits") as take:
+    with guide("concurrency") as take:
         terminal.run(take("task-queue config set"))
         config = terminal.run("temporal task-queue config get -o json -t payments --task-queue-type activity")
         assert re.search(r'concurren\w+": 10\b', config)
@@ -95,7 +95,7 @@ def test_limits(terminal, guide, dev):
 
 def test_rate_limit(terminal, guide, dev):
     terminal.run("temporal operator namespace create -n reports")
-    with guide("overload") as take:
+    with guide("sizing") as take:
         terminal.run(take("config set"))
     assert "100" in terminal.run("everlog config get frontend.namespaceRPS --namespace reports")
     assert "100" not in terminal.run("everlog config get frontend.namespaceRPS --namespace orders")

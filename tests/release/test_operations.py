@@ -58,7 +58,7 @@ def test_failover_and_disk_replacement(terminal, guide, practice_cluster):
 
 
 def test_membership(terminal, guide, practice_cluster):
-    with guide("nodes") as take:
+    with guide("cluster") as take:
         assert re.search("four .*voter", terminal.run(take("--join")))
         assert "is drained" in terminal.run(take("drain"))
         assert "eligible for leadership" in terminal.run(take("resume"))
@@ -92,7 +92,7 @@ def test_loss_of_quorum(terminal, guide, practice_cluster):
     # The workflow survives only if it has reached node 1.
     terminal.poll("everlog cluster hashes", until="all shards are the same on all nodes")
 
-    with guide("quorum") as take:
+    with guide("disks") as take:
         terminal.run(take("rm -r"))
         terminal.run(take("cp -a"))
         assert "nothing was changed" in terminal.run("! " + take("cluster recover"))

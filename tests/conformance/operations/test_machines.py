@@ -1,4 +1,4 @@
-"""docs/operations/machines.md: three nodes on real parts, whose names, addresses, clocks and disks misbehave.
+"""docs/operations/failures.md: three nodes on real parts, whose names, addresses, clocks and disks misbehave.
 
 Each node has a network namespace, a small file system and a clock. The nodes use TLS, and know each other by names
 from dnsmasq. A worker of the Python SDK reaches them through nginx.
@@ -36,7 +36,7 @@ DISK_BYTES = 256 << 20
 MONTH_SECONDS = 30 * 86400
 CLIENTS = 3
 NAP_SECONDS = 2
-# The error of cluster time that docs/operations/machines.md allows.
+# The error of cluster time that docs/operations/failures.md allows.
 TOLERANCE_SECONDS = 2.5
 # Longer than the timeouts of connections and elections.
 FAULT_SECONDS = 8

@@ -1,4 +1,4 @@
-# The values of the chart. docs/kubernetes.md describes the procedures.
+# The values of the chart. docs/containers.md describes the procedures.
 
 # The number of pods, at least 3. Run `everlog cluster remove` before you lower it.
 replicas: 3
