@@ -48,7 +48,7 @@ def test_links_of_the_sources():
 
 
 def test_links_of_the_site(tmp_path):
-    with blocks_of("docs/internals/documentation.md", "test_links_of_the_site") as take:
+    with blocks_of("docs/internals/testing.md", "test_links_of_the_site") as take:
         command = take("build", {"mdbook": tools.conda("mdbook", "mdbook=0.5.2")})
     run(*command.split(), "--dest-dir", tmp_path, cwd=ROOT)
     repository = re.search('git-repository-url = "(.*)"', (ROOT / "book.toml").read_text())[1]
