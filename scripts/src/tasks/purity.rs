@@ -12,7 +12,8 @@ use serde_json::Value;
 use crate::{process::output, tally::Tally, workspace::Workspace};
 
 const ENGINE: &str = "everlog-engine";
-const SOURCES: [&str; 3] = ["node/engine/src/", "node/state/src/", "node/types/src/"];
+const SOURCES: [&str; 4] =
+    ["node/engine/src/", "node/state/src/", "node/types/src/", "util/src/backoff.rs"];
 
 /// The dependencies that the engine may declare. Adding one is a deliberate decision, made by
 /// changing this list.
@@ -21,6 +22,9 @@ const DIRECT_ALLOWED: &[&str] = &[
     "everlog-proto",
     "everlog-state",
     "everlog-types",
+    // Without its feature `text`, which reads files.
+    "everlog-util",
+    "hex",
     // For its compiled-in time zone database. Without its feature `std` it reads neither clock nor
     // disk.
     "jiff",
@@ -38,15 +42,18 @@ const DIRECT_ALLOWED: &[&str] = &[
 /// without it.
 const TESTING_ONLY: &[&str] = &["expect-test"];
 
-/// Forbidden transitive dependencies: runtimes, networking, storage, clocks and randomness.
+/// Forbidden transitive dependencies: runtimes, networking, storage, locks, clocks and randomness.
 const TREE_FORBIDDEN: &[&str] = &[
     "ahash",
     "async-std",
+    // It comes with the reader of text files.
+    "encoding_rs",
     "fastrand",
     "getrandom",
     "hyper",
     "mio",
     "openraft",
+    "parking_lot",
     "rand",
     "rand_core",
     "rayon",

@@ -7,15 +7,19 @@ use super::{Findings, Text};
 /// Each of our crates, with those that it may depend on outside its tests.
 const EDGES: &[(&str, &[&str])] = &[
     ("everlog-proto", &[]),
-    ("everlog-raft-store", &[]),
+    ("everlog-util", &[]),
+    ("everlog-raft-store", &["everlog-util"]),
     ("everlog-types", &[]),
     ("everlog-state", &["everlog-proto", "everlog-types"]),
-    ("everlog-engine", &["everlog-proto", "everlog-state", "everlog-types"]),
+    ("everlog-engine", &["everlog-proto", "everlog-state", "everlog-types", "everlog-util"]),
     ("everlog-client-macros", &[]),
-    ("everlog-client", &["everlog-client-macros", "everlog-proto"]),
+    ("everlog-client", &["everlog-client-macros", "everlog-proto", "everlog-util"]),
     ("everlog-admission", &["everlog-types"]),
-    ("everlog-common", &["everlog-proto", "everlog-raft-store", "everlog-types"]),
-    ("everlog-raft", &["everlog-common", "everlog-proto", "everlog-raft-store", "everlog-types"]),
+    ("everlog-common", &["everlog-proto", "everlog-raft-store", "everlog-types", "everlog-util"]),
+    (
+        "everlog-raft",
+        &["everlog-common", "everlog-proto", "everlog-raft-store", "everlog-types", "everlog-util"],
+    ),
     (
         "everlog-api",
         &[
@@ -25,6 +29,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "everlog-proto",
             "everlog-state",
             "everlog-types",
+            "everlog-util",
         ],
     ),
     (
@@ -39,6 +44,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "everlog-raft-store",
             "everlog-state",
             "everlog-types",
+            "everlog-util",
         ],
     ),
     (
@@ -54,6 +60,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "everlog-runtime",
             "everlog-state",
             "everlog-types",
+            "everlog-util",
         ],
     ),
     (
@@ -89,6 +96,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "everlog-server",
             "everlog-state",
             "everlog-types",
+            "everlog-util",
         ],
     ),
     ("everlog-launcher", &[]),

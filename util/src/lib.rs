@@ -1,0 +1,1 @@
+//! Utilities that the server and the client share.
