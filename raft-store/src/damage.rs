@@ -13,7 +13,9 @@
 //! At startup the store verifies the files that the record names, and forgets those that are
 //! intact: the read error may have been transient, or an operator may have restored the file.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use crate::{
     Error,
@@ -103,17 +105,13 @@ impl DamageRecord {
         Ok(DamageRecord { disk, known, writing: Mutex::default(), latest: Mutex::default() })
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Damage>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn known(&self) -> Vec<Damage> {
-        self.lock().clone()
+        self.known.lock().clone()
     }
 
     /// Records latent damage to a file.
     pub(crate) fn found(&self, file: &str, error: &Error) {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(file.to_owned());
+        *self.latest.lock() = Some(file.to_owned());
         self.record(Damage {
             place: Place::File(file.to_owned()),
             is_fatal: false,
@@ -124,7 +122,7 @@ impl DamageRecord {
     /// Makes the most recently reported damage fatal, because the store cannot continue without
     /// those bytes.
     pub(crate) fn escalate(&self, error: &Error) {
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let latest = self.latest.lock().clone();
         if let Some(file) = latest {
             self.found_fatal(Place::File(file), error);
         }
@@ -150,7 +148,7 @@ impl DamageRecord {
         if let Err(error) = self.write(&known) {
             tracing::warn!(%error, "cannot record the damage; the next start has to find it again");
         }
-        *self.lock() = known;
+        *self.known.lock() = known;
     }
 
     /// Forgets the damage that has disappeared, was repaired, or was accepted by a salvage.
@@ -163,7 +161,7 @@ impl DamageRecord {
         let mut known = self.known();
         known.retain(|damage| !is_gone(damage));
         self.write(&known).map_err(Error::io(PATH))?;
-        *self.lock() = known;
+        *self.known.lock() = known;
         Ok(())
     }
 

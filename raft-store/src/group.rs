@@ -15,7 +15,7 @@ use std::{
     io,
     ops::{Bound, Range, RangeBounds},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -27,6 +27,7 @@ use openraft::{
     storage::{IOFlushed, LogState, RaftLogStorage},
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
+use parking_lot::Mutex;
 
 use crate::{
     Error, Key, LogCorruption,
@@ -97,17 +98,13 @@ impl LogStore {
         let store = LogStore { group, wal, key, log: Arc::new(Mutex::new(log)), purged };
 
         // Only the record of the last entry has its log id.
-        let last_location = store.lock().entries.locations().last().copied();
+        let last_location = store.log.lock().entries.locations().last().copied();
         if let Some(location) = last_location {
-            let index = store.lock().entries.end() - 1;
+            let index = store.log.lock().entries.end() - 1;
             let last = store.read(index, &[location])?.pop().map(|entry| entry.log_id);
-            store.lock().last = last;
+            store.log.lock().last = last;
         }
         Ok(store)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, GroupLog> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn head(&self, kind: Kind, term: u64, index: u64) -> Head {
@@ -116,17 +113,17 @@ impl LogStore {
 
     /// The last purged index and the last index.
     pub(crate) fn extent(&self) -> (Option<u64>, Option<u64>) {
-        let log = self.lock();
+        let log = self.log.lock();
         (log.purged.map(|log_id| log_id.index), log.last.map(|log_id| log_id.index))
     }
 
     /// The latest durable vote. It changes before any other node learns of a new one.
     pub fn vote(&self) -> Option<VoteOf<Types>> {
-        self.lock().vote
+        self.log.lock().vote
     }
 
     pub(crate) fn last(&self) -> Option<LogIdOf<Types>> {
-        self.lock().last
+        self.log.lock().last
     }
 
     /// The id of the entry at an index, unless it is purged or cannot be read.
@@ -137,14 +134,14 @@ impl LogStore {
     /// Reads those entries of a range that are in the log.
     pub(crate) fn get(&self, range: Range<u64>) -> Result<Vec<EntryOf<Types>>, Error> {
         loop {
-            let (first, locations, cached) = self.lock().entries.get(range.start, range.end);
+            let (first, locations, cached) = self.log.lock().entries.get(range.start, range.end);
             match self.read(first, &locations) {
                 Ok(mut found) => {
                     found.extend(cached);
                     return Ok(found);
                 }
                 // The segment may have been removed by a concurrent purge, which is not damage.
-                Err(_) if self.lock().entries.first() > first => {}
+                Err(_) if self.log.lock().entries.first() > first => {}
                 Err(error) => return Err(error),
             }
         }
@@ -153,7 +150,7 @@ impl LogStore {
     /// The oldest segment that holds an entry of this group, and the total size of its entries in
     /// bytes.
     pub(crate) fn live(&self) -> (Option<u64>, u64) {
-        let log = self.lock();
+        let log = self.log.lock();
         let written = log.entries.locations().filter(|location| location.is_written());
         let oldest = written.map(|location| location.segment).min();
         (oldest, log.entries.locations().map(|location| u64::from(location.bytes)).sum())
@@ -161,7 +158,7 @@ impl LogStore {
 
     /// The index of the last entry that is stored in a segment before this one.
     pub(crate) fn last_before(&self, segment: u64) -> Option<u64> {
-        let log = self.lock();
+        let log = self.log.lock();
         let is_old = |location: &Location| location.is_written() && location.segment < segment;
         let from_end = log.entries.locations().rev().position(is_old)?;
         Some(log.entries.end() - 1 - from_end as u64)
@@ -182,6 +179,7 @@ impl LogStore {
         };
         let is_old = |(_, location): &(u64, Location)| location.segment == segment;
         let locations: Vec<_> = self
+            .log
             .lock()
             .entries
             .numbered()
@@ -198,7 +196,7 @@ impl LogStore {
         let mut records = locations.into_iter().map(read).collect::<Result<Vec<_>, Error>>()?;
 
         // Some may have been truncated or purged during the read.
-        let mut log = self.lock();
+        let mut log = self.log.lock();
         records.retain(|(index, _)| {
             log.entries.slot(*index).is_some_and(|location| location.segment == segment)
         });
@@ -221,7 +219,7 @@ impl LogStore {
         let shared = self.log.clone();
         batch.submit(Some(Box::new(move |outcome| {
             if let Ok(first) = outcome {
-                let mut log = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut log = shared.lock();
                 log.entries.moved(&moved, segment, first);
             }
         })));
@@ -242,19 +240,19 @@ impl LogStore {
 
     /// Drops the values that proposers attached to applied entries.
     pub(crate) fn release(&self, applied: u64) {
-        self.lock().entries.release(applied);
+        self.log.lock().entries.release(applied);
     }
 
     /// Empties the entry cache. Called after a checkpoint; followers then read older entries from
     /// disk.
     pub(crate) fn clear_cache(&self) {
-        self.lock().entries.evict(0);
+        self.log.lock().entries.evict(0);
     }
 
     /// Panics unless every entry after the last purged one is in the cache or in a segment.
     #[cfg(test)]
     pub(crate) fn check_invariants(&self) {
-        let log = self.lock();
+        let log = self.log.lock();
         let after = |log_id: Option<LogIdOf<Types>>| log_id.map_or(0, |log_id| log_id.index + 1);
         assert_eq!(
             log.entries.first(),
@@ -384,7 +382,7 @@ impl RaftLogReader<Types> for LogStore {
     ) -> impl Stream<Item = Result<EntryOf<Types>, io::Error>> + OptionalSend {
         let range = half_open(&range);
         let bytes_max = self.wal.options().cached_bytes_max;
-        if self.lock().entries.unapplied_exceed(range.end, bytes_max) {
+        if self.log.lock().entries.unapplied_exceed(range.end, bytes_max) {
             return stream::iter(range.map(placeholder).map(Ok)).left_stream();
         }
 
@@ -396,7 +394,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<Types>>, io::Error> {
-        Ok(self.lock().vote)
+        Ok(self.log.lock().vote)
     }
 }
 
@@ -404,7 +402,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let log = self.lock();
+        let log = self.log.lock();
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last })
     }
 
@@ -425,19 +423,19 @@ impl RaftLogStorage<Types> for LogStore {
         }
 
         durable.await.map_err(|_| Error::Closed)??;
-        self.lock().vote = Some(*vote);
+        self.log.lock().vote = Some(*vote);
         Ok(())
     }
 
     /// Updates only memory. The value is logged with a later append, and never causes a sync of its
     /// own.
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
-        self.lock().committed = committed;
+        self.log.lock().committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogIdOf<Types>>, io::Error> {
-        Ok(self.lock().committed)
+        Ok(self.log.lock().committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
@@ -446,7 +444,7 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         self.wal.wait_for_capacity().await;
-        let mut log = self.lock();
+        let mut log = self.log.lock();
         let first = log.entries.end();
         let ticket = log.entries.ticket();
 
@@ -480,7 +478,7 @@ impl RaftLogStorage<Types> for LogStore {
         let shared = self.log.clone();
         batch.submit(Some(Box::new(move |outcome| {
             let outcome = outcome.map(|location| {
-                let mut log = shared.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut log = shared.lock();
                 log.entries.written(first, count, location, ticket);
                 log.entries.evict(cached_bytes_max);
             });
@@ -493,7 +491,7 @@ impl RaftLogStorage<Types> for LogStore {
     /// one, nothing has been acknowledged that depends on it.
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
         let from = last.map_or(0, |last| last.index + 1);
-        let mut log = self.lock();
+        let mut log = self.log.lock();
         if from < log.entries.end() {
             log.entries.truncate(from);
             log.last = last.or(log.purged);
@@ -505,7 +503,7 @@ impl RaftLogStorage<Types> for LogStore {
     /// Does not wait for durability. Entries that reappear after a power cut are purged again.
     async fn purge(&mut self, log_id: LogIdOf<Types>) -> Result<(), io::Error> {
         let body = encode(&LogId::from(log_id))?;
-        let mut log = self.lock();
+        let mut log = self.log.lock();
         if log.purged.is_some_and(|purged| purged.index >= log_id.index) {
             return Ok(());
         }

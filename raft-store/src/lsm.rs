@@ -54,13 +54,14 @@ use std::{
     },
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use bytes::Bytes;
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, StoredMembershipOf};
+use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
 pub use batch::Batch;
@@ -464,14 +465,6 @@ impl Tables {
         })
     }
 
-    fn layers(&self) -> RwLockReadGuard<'_, Layers> {
-        self.shared.layers.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn layers_mut(&self) -> RwLockWriteGuard<'_, Layers> {
-        self.shared.layers.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The current value of a key.
     pub fn get(&self, key: &[u8]) -> Option<Value> {
         let value = self.lookup(key);
@@ -481,7 +474,7 @@ impl Tables {
 
     /// The reads and writes since the store was opened.
     pub fn traffic(&self) -> Traffic {
-        let Layers { rows_written, bytes_written, .. } = *self.layers();
+        let Layers { rows_written, bytes_written, .. } = *self.shared.layers.read();
         let rows_read = self.shared.rows_read.load(Ordering::Relaxed);
         let bytes_read = self.shared.bytes_read.load(Ordering::Relaxed);
         Traffic { rows_read, bytes_read, rows_written, bytes_written }
@@ -497,7 +490,7 @@ impl Tables {
 
     fn lookup(&self, key: &[u8]) -> Option<Value> {
         let version = {
-            let layers = self.layers();
+            let layers = self.shared.layers.read();
             let visible = self.visible(&layers);
             if let Some(found) = visible.recent(key) {
                 return found.value.clone();
@@ -516,7 +509,7 @@ impl Tables {
     /// and a refill is about to replace them.
     pub fn get_for_repair(&self, key: &[u8]) -> Result<Option<Value>, Error> {
         let version = {
-            let layers = self.layers();
+            let layers = self.shared.layers.read();
             if let Some(found) = self.visible(&layers).recent(key) {
                 return Ok(found.value.clone());
             }
@@ -540,7 +533,7 @@ impl Tables {
     /// False if the current row of a key is known not to be the one with this pointer.
     fn may_point_to(&self, key: &[u8], pointer: Pointer) -> bool {
         let version = {
-            let layers = self.layers();
+            let layers = self.shared.layers.read();
             if self.visible(&layers).recent(key).is_some() {
                 return false;
             }
@@ -587,7 +580,7 @@ impl Tables {
         let wanted = key(numbers.start);
         let end = key(numbers.end);
 
-        let layers = self.layers();
+        let layers = self.shared.layers.read();
         let frozen = layers.frozen.iter().rev().map(|frozen| &frozen.rows);
         let mut values = Vec::new();
         let mut before = &end[..];
@@ -612,28 +605,33 @@ impl Tables {
 
     /// A counter that grows whenever data is [marked](Scope::Marked) for erasure.
     pub(crate) fn marks(&self) -> u64 {
-        self.layers().marks
+        self.shared.layers.read().marks
     }
 
     /// The last applied index of every group.
     pub(crate) fn all_applied(&self) -> BTreeMap<u64, u64> {
-        indexes(&self.layers().watermarks)
+        indexes(&self.shared.layers.read().watermarks)
     }
 
     /// The last applied index of a group, or `None` if nothing has been applied.
     pub fn applied(&self, group: u64) -> Option<u64> {
-        self.layers().watermarks.get(&group).and_then(Watermark::index)
+        self.shared.layers.read().watermarks.get(&group).and_then(Watermark::index)
     }
 
     /// Whether the last snapshot of a group was [metadata
     /// only](crate::SnapshotData::metadata_only).
     pub fn is_metadata_only(&self, group: u64) -> bool {
-        self.layers().watermarks.get(&group).is_some_and(|watermark| watermark.is_metadata_only)
+        self.shared
+            .layers
+            .read()
+            .watermarks
+            .get(&group)
+            .is_some_and(|watermark| watermark.is_metadata_only)
     }
 
     /// The approximate size of all memtables, in bytes.
     pub fn memtable_bytes(&self) -> usize {
-        self.layers().bytes()
+        self.shared.layers.read().bytes()
     }
 
     /// The memory of the block indexes and Bloom filters of all SSTables, in bytes.
@@ -646,7 +644,7 @@ impl Tables {
     }
 
     pub(crate) fn watermark(&self, group: u64) -> Option<Watermark> {
-        self.layers().watermarks.get(&group).cloned()
+        self.shared.layers.read().watermarks.get(&group).cloned()
     }
 
     pub(crate) fn value_log(&self) -> &Arc<ValueLog> {
@@ -654,12 +652,12 @@ impl Tables {
     }
 
     pub(crate) fn version(&self) -> Arc<Version> {
-        self.layers().version.clone()
+        self.shared.layers.read().version.clone()
     }
 
     /// Freezes the active memtable. Returns all that a checkpoint has to write.
     fn freeze(&self) -> Unflushed {
-        let mut layers = self.layers_mut();
+        let mut layers = self.shared.layers.write();
         layers.freeze();
         layers.pinned_bytes = 0;
         self.shared.checkpoints.frozen();
@@ -671,7 +669,7 @@ impl Tables {
     /// Publishes a new SSTable with the generations that it points into. It replaces `unflushed`.
     fn flushed(&self, unflushed: &Unflushed, table: Arc<SsTable>, generations: &[Arc<Generation>]) {
         let is_flushed = |layer: &_| unflushed.frozen.iter().any(|it| Arc::ptr_eq(layer, it));
-        let mut layers = self.layers_mut();
+        let mut layers = self.shared.layers.write();
         layers.frozen.retain(|layer| !is_flushed(layer));
         layers.erased.drain(..unflushed.erased.len());
         layers.push(table, generations);
@@ -685,7 +683,7 @@ impl Tables {
         group: u64,
         watermark: &Watermark,
     ) {
-        let mut layers = self.layers_mut();
+        let mut layers = self.shared.layers.write();
         layers.push(table, generations);
         layers.marks += 1;
         layers.watermarks.insert(group, watermark.clone());
@@ -703,7 +701,7 @@ impl Tables {
         new: Arc<SsTable>,
         generations: &[Arc<Generation>],
     ) {
-        let mut layers = self.layers_mut();
+        let mut layers = self.shared.layers.write();
         let version = Arc::make_mut(&mut layers.version);
         version.add(generations.iter().cloned());
 
@@ -730,7 +728,7 @@ impl Tables {
             generation.set_kept(false);
         }
 
-        let mut layers = self.layers_mut();
+        let mut layers = self.shared.layers.write();
         let version = Arc::make_mut(&mut layers.version);
         version
             .generations
@@ -744,7 +742,7 @@ impl Tables {
         let (writes, erased) = batch.into_writes();
         let mut replaced = Vec::new();
         {
-            let mut layers = self.layers_mut();
+            let mut layers = self.shared.layers.write();
             for (key, mut write) in writes {
                 if write.value.is_some() {
                     watermark.sequence += 1;

@@ -6,10 +6,9 @@
 //! after a restart or a snapshot, has no hash for it. Sampling suffices because the state of a run
 //! is one row that every change rewrites: a divergence persists until a sampled entry exposes it.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::Arc};
+
+use parking_lot::Mutex;
 
 /// The sampling interval. Hashing has to encode rows that would otherwise be replaced before the
 /// next checkpoint.
@@ -40,16 +39,12 @@ struct Spans {
 }
 
 impl RunningHash {
-    fn lock(&self) -> MutexGuard<'_, Spans> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds an entry that is being applied. Calls `written` for the hash of its writes only if the
     /// entry is sampled.
     pub(crate) fn take(&self, index: u64, written: impl FnOnce() -> u64) {
         let hash = if index.is_multiple_of(HASHED_EVERY) { written() } else { 0 };
 
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let span = index / SPAN_ENTRIES;
         if index.is_multiple_of(SPAN_ENTRIES) {
             state.current = Some(SpanHash { span, hash: 0 });
@@ -72,12 +67,18 @@ impl RunningHash {
 
     /// Discards the incomplete span, because the next entry will not follow the previous one.
     pub(crate) fn interrupt(&self) {
-        self.lock().current = None;
+        self.state.lock().current = None;
     }
 
     /// The hashes from a span on, oldest first.
     pub fn since(&self, span: u64) -> Vec<SpanHash> {
-        self.lock().complete.iter().filter(|complete| complete.span >= span).copied().collect()
+        self.state
+            .lock()
+            .complete
+            .iter()
+            .filter(|complete| complete.span >= span)
+            .copied()
+            .collect()
     }
 }
 

@@ -14,13 +14,14 @@ use std::{
     io,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64},
     },
     time::{Duration, Instant},
 };
 
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
+use parking_lot::Mutex;
 
 pub use erasure::ErasedTables;
 pub use salvage::Salvaged;
@@ -337,9 +338,9 @@ impl Store {
             Compactor::new(tables, table_set, options.checkpoint, inner.erasures.clone());
 
         let checkpointer = checkpointer.start().map_err(Error::io("the checkpointing thread"))?;
-        inner.threads().push(checkpointer);
-        inner.threads().push(compactor.start().map_err(Error::io("the compaction thread"))?);
-        inner.threads().push(scrub.start().map_err(Error::io("the scrub thread"))?);
+        inner.threads.lock().push(checkpointer);
+        inner.threads.lock().push(compactor.start().map_err(Error::io("the compaction thread"))?);
+        inner.threads.lock().push(scrub.start().map_err(Error::io("the scrub thread"))?);
         Ok(Store { inner })
     }
 
@@ -361,13 +362,13 @@ impl Store {
         machine: Arc<dyn Machine>,
     ) -> Result<(LogStore, StateMachine), Error> {
         let inner = &self.inner;
-        let mut groups = inner.groups();
+        let mut groups = inner.groups.lock();
         if groups.contains_key(&group) {
             return Err(Error::GroupOpen(group));
         }
 
         // A new group has neither records nor a watermark.
-        let mut recovered_groups = inner.recovered();
+        let mut recovered_groups = inner.recovered.lock();
         let recovered = recovered_groups.remove(&group).unwrap_or_default();
         let log =
             LogStore::new(group, inner.wal.clone(), recovered, inner.purged.clone(), inner.key)?;
@@ -381,7 +382,7 @@ impl Store {
         groups.insert(group, log.clone());
 
         let ranges = machine.ranges(group);
-        inner.ranges().insert(group, ranges.clone());
+        inner.ranges.lock().insert(group, ranges.clone());
         let is_unusable = inner.damage_of(group).iter().any(|damage| damage.is_fatal);
         if is_unusable {
             inner.tables.suspend(group, ranges);
@@ -397,7 +398,7 @@ impl Store {
             metrics: inner.snapshots.clone(),
             snapshot: Arc::new(AtomicU64::new(watermark.index().unwrap_or_default())),
             watermark,
-            running_hash: inner.running_hashes().entry(group).or_default().clone(),
+            running_hash: inner.running_hashes.lock().entry(group).or_default().clone(),
         };
         Ok((log, state))
     }
@@ -413,8 +414,8 @@ impl Store {
     /// The groups that have data in the log or in the tables.
     #[cfg(test)]
     pub(crate) fn groups_on_disk(&self) -> Vec<u64> {
-        let mut groups: Vec<u64> = self.inner.recovered().keys().copied().collect();
-        groups.extend(self.inner.groups().keys());
+        let mut groups: Vec<u64> = self.inner.recovered.lock().keys().copied().collect();
+        groups.extend(self.inner.groups.lock().keys());
         groups.extend(self.inner.tables.durable().keys());
         groups.sort_unstable();
         groups.dedup();
@@ -427,7 +428,7 @@ impl Store {
     pub(crate) fn check_invariants(&self) {
         self.inner.wal.check_invariants();
         self.inner.tables.check_invariants();
-        for log in self.inner.groups().values() {
+        for log in self.inner.groups.lock().values() {
             log.check_invariants();
         }
     }
@@ -450,7 +451,8 @@ impl Store {
     /// The hashes of a group's writes from span `since` on, for comparison with other members.
     pub fn span_hashes(&self, group: u64, since: u64) -> Vec<SpanHash> {
         self.inner
-            .running_hashes()
+            .running_hashes
+            .lock()
             .get(&group)
             .map(|running| running.since(since))
             .unwrap_or_default()
@@ -459,7 +461,7 @@ impl Store {
     /// The last saved vote of a group, and its last entry in the log or the tables. Does not go
     /// through the group's Raft task, which may be blocked on the disk.
     pub fn hard_state(&self, group: u64) -> (Option<VoteOf<Types>>, Option<LogIdOf<Types>>) {
-        let log = self.inner.groups().get(&group).cloned();
+        let log = self.inner.groups.lock().get(&group).cloned();
         let (vote, last) = log.map(|log| (log.vote(), log.last())).unwrap_or_default();
         (vote, last.max(self.inner.tables.watermark(group).and_then(|watermark| watermark.applied)))
     }
@@ -480,12 +482,12 @@ impl Store {
     /// For each group, the last index that should be snapshotted and purged, because the log
     /// exceeds its size limit or is being [erased](Self::erase_log).
     pub fn log_excess(&self) -> BTreeMap<u64, u64> {
-        let erased = self.inner.erased_entries().clone();
+        let erased = self.inner.erased_entries.lock().clone();
         let Some(kept) = self.inner.wal.oldest_within_bounds() else { return erased };
         let last = |(group, log): (&u64, &LogStore)| {
             Some((*group, log.last_before(kept).max(erased.get(group).copied())?))
         };
-        self.inner.groups().iter().filter_map(last).collect()
+        self.inner.groups.lock().iter().filter_map(last).collect()
     }
 
     /// Whether the log writer has nothing left to write, so that a simulated clock may advance.
@@ -497,7 +499,7 @@ impl Store {
     /// The separated rows in the entries that a group has not applied. `None` if the group is not
     /// open.
     pub fn unapplied_rows(&self, group: u64) -> Option<UnappliedRows> {
-        let log = self.inner.groups().get(&group).cloned()?;
+        let log = self.inner.groups.lock().get(&group).cloned()?;
         Some(UnappliedRows::new(log, self.inner.tables.applied(group), self.inner.separated_rows))
     }
 
@@ -676,35 +678,11 @@ fn lock(disk: &dyn Disk) -> Result<Lock, Error> {
 }
 
 impl Inner {
-    fn groups(&self) -> MutexGuard<'_, BTreeMap<u64, LogStore>> {
-        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn ranges(&self) -> MutexGuard<'_, BTreeMap<u64, Vec<KeyRange>>> {
-        self.ranges.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn erased_entries(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
-        self.erased_entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn running_hashes(&self) -> MutexGuard<'_, BTreeMap<u64, RunningHash>> {
-        self.running_hashes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn recovered(&self) -> MutexGuard<'_, BTreeMap<u64, Recovered>> {
-        self.recovered.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn threads(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn stop(&self) -> Result<(), Error> {
         self.wal.stop_waiting_for_space();
         self.tables.close();
 
-        let threads = std::mem::take(&mut *self.threads());
+        let threads = std::mem::take(&mut *self.threads.lock());
         let ended: Vec<_> = threads.into_iter().map(JoinHandle::join).collect();
         self.tables.value_log().close();
 

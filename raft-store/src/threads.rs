@@ -1,18 +1,15 @@
 //! The seam for thread scheduling: everything that starts a thread, or blocks one.
 //!
-//! These are the functions of the standard library and of Tokio, unless a simulation has called
-//! `simulate`. Its threads then run one at a time, in the order in which its runtime polls them,
-//! and wait in its time.
+//! These are the functions of the standard library, `parking_lot` and Tokio, unless a simulation
+//! has called `simulate`. Its threads then run one at a time, in the order in which its runtime
+//! polls them, and wait in its time.
 
 #[cfg(any(test, feature = "testing"))]
 mod simulated;
 
-use std::{
-    io,
-    sync::{self, Arc, Mutex, MutexGuard, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{io, sync::Arc, thread, time::Duration};
+
+use parking_lot::{Mutex, MutexGuard};
 
 #[cfg(any(test, feature = "testing"))]
 pub(crate) use simulated::delay;
@@ -77,10 +74,10 @@ pub fn sleep(duration: Duration) {
     thread::sleep(duration);
 }
 
-/// Locks a mutex whose holder may be blocked, for example on the disk. Ignores poisoning.
+/// Locks a mutex whose holder may be blocked, for example on the disk.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     if_simulated!(simulated::lock(mutex));
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 /// The id of this process.
@@ -89,29 +86,27 @@ pub fn process_id() -> u32 {
     std::process::id()
 }
 
-/// A condition variable. Like that of the standard library, it may wake up spuriously.
+/// A condition variable. It may wake up spuriously.
 #[derive(Default)]
 pub(crate) struct Condvar {
-    real: sync::Condvar,
+    real: parking_lot::Condvar,
     #[cfg(any(test, feature = "testing"))]
     simulated: tokio::sync::Notify,
 }
 
 impl Condvar {
-    /// Releases `guard`, which belongs to `mutex`, until a notification or the timeout.
+    /// Releases `guard` until a notification or the timeout.
     pub(crate) fn wait<'a, T>(
         &self,
-        #[allow(unused_variables, reason = "only a simulation needs it")] mutex: &'a Mutex<T>,
-        guard: MutexGuard<'a, T>,
+        mut guard: MutexGuard<'a, T>,
         timeout: Option<Duration>,
     ) -> MutexGuard<'a, T> {
-        if_simulated!(simulated::wait(&self.simulated, mutex, guard, timeout));
+        if_simulated!(simulated::wait(&self.simulated, guard, timeout));
         match timeout {
-            Some(timeout) => {
-                self.real.wait_timeout(guard, timeout).unwrap_or_else(PoisonError::into_inner).0
-            }
-            None => self.real.wait(guard).unwrap_or_else(PoisonError::into_inner),
+            Some(timeout) => _ = self.real.wait_for(&mut guard, timeout),
+            None => self.real.wait(&mut guard),
         }
+        guard
     }
 
     pub(crate) fn notify_all(&self) {
@@ -155,7 +150,7 @@ impl<T> Receiver<T> {
         loop {
             match guard.take() {
                 Some(value) => return value,
-                None => guard = changed.wait(mutex, guard, None),
+                None => guard = changed.wait(guard, None),
             }
         }
     }

@@ -29,10 +29,12 @@ mod writer;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 pub(crate) use open::open;
 pub(crate) use queue::Batch;
@@ -166,18 +168,6 @@ impl Shared {
             durable_end: Mutex::default(),
         }
     }
-
-    fn durable_end(&self) -> MutexGuard<'_, (u64, u64)> {
-        self.durable_end.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn segments(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<Segment>>> {
-        self.segments.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn threads(&self) -> MutexGuard<'_, Vec<JoinHandle<()>>> {
-        self.threads.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Wal {
@@ -234,20 +224,20 @@ impl Wal {
     /// Reads up to `bytes` bytes of one segment, starting at a location.
     pub(crate) fn read(&self, from: &Location, bytes: usize) -> Result<Vec<u8>, Error> {
         let path = || segment::path(from.segment);
-        let segment = self.shared.segments().get(&from.segment).cloned();
+        let segment = self.shared.segments.lock().get(&from.segment).cloned();
         let gone = || self.damaged(from, LogCorruption::EntrySegmentMissing);
         segment.ok_or_else(gone)?.read(from.offset, bytes as u64).map_err(Error::io(path()))
     }
 
     pub(crate) fn segment_numbers(&self) -> Vec<u64> {
-        self.shared.segments().keys().copied().collect()
+        self.shared.segments.lock().keys().copied().collect()
     }
 
     /// Verifies a chunk of a segment, starting with offset 0. Returns the offset of the next chunk,
     /// or `None` at the end or if the segment was deleted.
     pub(crate) fn verify(&self, number: u64, offset: u64) -> Result<Option<u64>, Error> {
-        let (current, durable) = *self.shared.durable_end();
-        let segment = self.shared.segments().get(&number).cloned();
+        let (current, durable) = *self.shared.durable_end.lock();
+        let segment = self.shared.segments.lock().get(&number).cloned();
         let Some(segment) = segment else { return Ok(None) };
         if number > current {
             // Its first write has not completed.
@@ -302,7 +292,7 @@ impl Wal {
 
     /// The current segments.
     pub(crate) fn extent(&self) -> Extent {
-        let segments = self.shared.segments();
+        let segments = self.shared.segments.lock();
         Extent {
             oldest: segments.first_key_value().map_or(0, |(number, _)| *number),
             newest: segments.last_key_value().map_or(0, |(number, _)| *number),
@@ -314,7 +304,7 @@ impl Wal {
     /// If the log exceeds its target size: the oldest segment that it may keep.
     pub(crate) fn oldest_within_bounds(&self) -> Option<u64> {
         let options = self.options();
-        let segments = self.shared.segments();
+        let segments = self.shared.segments.lock();
         // The preallocated segment and the spare count too.
         let mut left = options.log_bytes_max.saturating_sub(2 * options.segment_bytes);
         let kept = segments.values().rev().take_while(|segment| {
@@ -387,7 +377,7 @@ impl Wal {
         let mut dropped = 0;
         loop {
             let oldest = {
-                let mut segments = self.shared.segments();
+                let mut segments = self.shared.segments.lock();
                 if segments.len() < 2 {
                     return Ok(dropped);
                 }
@@ -411,8 +401,14 @@ impl Wal {
         let path = segment::path(obsolete.number);
         let unfinished = segment::unfinished_path(obsolete.number);
 
-        let active_bytes =
-            self.shared.segments().last_key_value().expect("the active segment is kept").1.bytes;
+        let active_bytes = self
+            .shared
+            .segments
+            .lock()
+            .last_key_value()
+            .expect("the active segment is kept")
+            .1
+            .bytes;
         let has_shrunk = obsolete.number < self.shared.shrunk_to.load(Ordering::Acquire)
             || obsolete.bytes > active_bytes;
         let is_reusable = !has_shrunk && !self.is_retired(obsolete.number);
@@ -447,7 +443,7 @@ impl Wal {
         self.shared.queue.close();
         self.shared.preallocator.close();
 
-        let threads = std::mem::take(&mut *self.shared.threads());
+        let threads = std::mem::take(&mut *self.shared.threads.lock());
         for thread in threads {
             if thread.join().is_err() {
                 return Err(Error::ThreadPanicked("log"));

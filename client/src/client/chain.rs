@@ -4,7 +4,7 @@
 //! first run identifies. The server checks that id for a cancellation, termination or update. All
 //! other requests must name a run.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use everlog_proto::api::common::v1::WorkflowExecution;
 use everlog_proto::api::enums::v1::{ContinueAsNewInitiator, HistoryEventFilterType};
@@ -13,6 +13,7 @@ use everlog_proto::api::history::v1::history_event::Attributes;
 use everlog_proto::api::workflowservice::v1::{
     DescribeWorkflowExecutionRequest, GetWorkflowExecutionHistoryRequest,
 };
+use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::Client;
@@ -64,7 +65,7 @@ impl Chain {
 
     /// The latest known run, which may have a successor by now.
     pub(super) fn known_run(&self) -> String {
-        self.known().clone()
+        self.runs.known.lock().clone()
     }
 
     pub(super) async fn first_run(&self) -> Result<String, ClientError> {
@@ -91,7 +92,7 @@ impl Chain {
         match self.describe("").await {
             current if first.is_empty() => current.map(Some),
             Ok(current) if first_run_of(&current) == first => {
-                self.known().clone_from(&current.execution.run_id);
+                self.runs.known.lock().clone_from(&current.execution.run_id);
                 Ok(Some(current))
             }
             Ok(_) | Err(ClientError::NotFound(_)) => Ok(None),
@@ -114,7 +115,7 @@ impl Chain {
                 _ => next_run(&self.close_event(&run.execution.run_id).await?),
             };
             match next {
-                Some(next) => *self.known() = next,
+                Some(next) => *self.runs.known.lock() = next,
                 None => return Ok(run),
             }
         }
@@ -207,10 +208,6 @@ impl Chain {
             }
             next_page_token = response.next_page_token;
         }
-    }
-
-    fn known(&self) -> MutexGuard<'_, String> {
-        self.runs.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

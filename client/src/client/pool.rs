@@ -7,12 +7,13 @@
 
 use std::error::Error as _;
 use std::future::Future;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use everlog_proto::api::operatorservice::v1::operator_service_client::OperatorServiceClient;
 use everlog_proto::api::workflowservice::v1::workflow_service_client::WorkflowServiceClient;
+use parking_lot::Mutex;
 use prost::Name;
 use tokio::time::Instant;
 use tonic::metadata::{Ascii, MetadataKey, MetadataValue};
@@ -385,12 +386,8 @@ impl Node {
         Ok(Self { address, endpoint, headers, transport: transport.clone(), connection })
     }
 
-    fn connection(&self) -> MutexGuard<'_, Connection> {
-        self.connection.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn channel(&self) -> Channel {
-        self.connection().channel.clone()
+        self.connection.lock().channel.clone()
     }
 
     fn stub(&self) -> Service {
@@ -409,7 +406,7 @@ impl Node {
         let is_suspect = status.source().is_none()
             && matches!(status.code(), Unavailable | Unimplemented | Unknown | Internal);
 
-        let mut connection = self.connection();
+        let mut connection = self.connection.lock();
         if is_suspect && connection.replaced_at.is_none_or(|at| at.elapsed() >= RECONNECT_INTERVAL)
         {
             let channel = (self.transport)(&self.endpoint);

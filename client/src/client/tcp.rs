@@ -1,12 +1,13 @@
 //! The default transport: TCP to any address of a name.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::{GaiResolver, Name};
+use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 use tower::Service as _;
 
@@ -22,7 +23,7 @@ pub(super) fn transport() -> Transport {
     // The number of lookups for each endpoint.
     let turns = Mutex::new(BTreeMap::<String, Arc<AtomicUsize>>::new());
     Arc::new(move |endpoint| {
-        let mut turns = turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = turns.lock();
         channel(endpoint, turns.entry(endpoint.uri().to_string()).or_default().clone())
     })
 }

@@ -6,9 +6,10 @@
 //! result cannot be in that buffer any more.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 use tokio::time::timeout;
 
@@ -48,7 +49,7 @@ pub(super) struct TaskInFlight(Arc<Window>);
 
 impl Windows {
     pub(super) fn of(&self, run_id: &str) -> Arc<Window> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         if let Some(window) = all.get(run_id).and_then(Weak::upgrade) {
             return window;
         }
@@ -101,7 +102,7 @@ impl Window {
 
 impl Drop for Window {
     fn drop(&mut self) {
-        let mut all = self.all.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.all.0.lock();
         // The run may already have a new window.
         if all.get(&self.run_id).is_some_and(|window| window.strong_count() == 0) {
             all.remove(&self.run_id);
@@ -155,7 +156,7 @@ mod tests {
         task.complete(async {}).await;
         assert_eq!(during.now_or_never(), Some(()));
         drop((window, task));
-        assert!(windows.0.lock().unwrap().is_empty());
+        assert!(windows.0.lock().is_empty());
     }
 
     #[tokio::test]

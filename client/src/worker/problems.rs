@@ -3,11 +3,12 @@
 
 use std::collections::HashMap;
 use std::io::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use everlog_proto::api::failure::v1::Failure;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tonic::Code;
 
 use crate::activity::Task;
@@ -52,11 +53,7 @@ impl Problems {
             test.problem(severity, message);
         }
 
-        let admitted = self.limiter.lock().unwrap_or_else(PoisonError::into_inner).admit(
-            Instant::now(),
-            topic,
-            message,
-        );
+        let admitted = self.limiter.lock().admit(Instant::now(), topic, message);
         let Some(message) = admitted else {
             tracing::debug!("{message}");
             return;

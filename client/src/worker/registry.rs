@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use everlog_proto::api::common::v1::Payload;
 use everlog_proto::api::enums::v1::TaskQueueType;
 use everlog_proto::api::nexus::v1::StartOperationRequest;
+use parking_lot::RwLock;
 
 use crate::activity::{self, Activity, Acx, Deps};
 use crate::client::Client;
@@ -96,11 +97,11 @@ impl Registry {
     }
 
     fn change<T>(&self, change: impl FnOnce(&mut Known) -> T) -> T {
-        change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
+        change(&mut self.0.write())
     }
 
     fn read<T>(&self, read: impl FnOnce(&Known) -> T) -> T {
-        read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        read(&self.0.read())
     }
 
     fn all_workflows(&self) -> HashMap<&'static str, Arc<run::Definition>> {

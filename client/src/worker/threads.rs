@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use everlog_proto::api::common::v1::Payloads;
@@ -14,6 +14,7 @@ use everlog_proto::api::failure::v1::Failure;
 use everlog_proto::api::history::v1::HistoryEvent;
 use everlog_proto::api::protocol::v1::Message;
 use everlog_proto::api::query::v1::WorkflowQuery;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::Registry;
@@ -147,12 +148,6 @@ struct Blocked {
     limit_reached: Notify,
 }
 
-impl Blocked {
-    fn runs(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.runs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// A thread's current job, for deadlock detection.
 #[derive(Default)]
 struct Work(Mutex<WorkState>);
@@ -166,24 +161,20 @@ struct WorkState {
 }
 
 impl Work {
-    fn state(&self) -> MutexGuard<'_, WorkState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn begin(&self, run_id: String) {
-        self.state().run = Some((run_id, Instant::now()));
+        self.0.lock().run = Some((run_id, Instant::now()));
     }
 
     /// Restarts the deadlock timer when the workflow resumes from an await.
     fn reset_timer(&self) {
-        if let Some((_, since)) = &mut self.state().run {
+        if let Some((_, since)) = &mut self.0.lock().run {
             *since = Instant::now();
         }
     }
 
     /// Finishes the job. Returns false if this thread has been replaced.
     fn end(&self) -> bool {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.run = None;
         !state.is_abandoned
     }
@@ -241,7 +232,7 @@ impl ThreadPool {
         std::thread::Builder::new().name("everlog-workflows".into()).spawn(move || {
             let thread = Thread { registry, problems, cache: Cache::new(capacity), work };
             if let Some(run_id) = thread.run(&inbox) {
-                blocked.runs().remove(&run_id);
+                blocked.runs.lock().remove(&run_id);
             }
         })?;
 
@@ -317,15 +308,15 @@ impl ThreadPool {
     }
 
     fn is_blocked(&self, run_id: &str) -> bool {
-        self.blocked.runs().contains(run_id)
+        self.blocked.runs.lock().contains(run_id)
     }
 
     /// Replaces the run's thread if it is blocked. The new thread continues with the queued jobs.
     fn replace_if_blocked(&self, run_id: &str) {
-        let mut thread = self.slot(run_id).lock().unwrap_or_else(PoisonError::into_inner);
+        let mut thread = self.slot(run_id).lock();
         let old = Arc::clone(&thread);
-        let mut blocked = self.blocked.runs();
-        let mut state = old.work.state();
+        let mut blocked = self.blocked.runs.lock();
+        let mut state = old.work.0.lock();
         let Some(culprit) = state.blocked_by() else { return };
 
         if blocked.len() >= ABANDONED_MAX {
@@ -348,7 +339,7 @@ impl ThreadPool {
     }
 
     fn thread(&self, run_id: &str) -> Arc<ThreadHandle> {
-        Arc::clone(&self.slot(run_id).lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.slot(run_id).lock())
     }
 
     fn slot(&self, run_id: &str) -> &Mutex<Arc<ThreadHandle>> {
@@ -369,7 +360,7 @@ impl Thread {
     /// the blocking run).
     fn run(mut self, inbox: &Mutex<mpsc::Receiver<Job>>) -> Option<String> {
         loop {
-            let job = inbox.lock().unwrap_or_else(PoisonError::into_inner).recv().ok()?;
+            let job = inbox.lock().recv().ok()?;
             let run_id = job.run_id().to_owned();
             self.work.begin(run_id.clone());
 

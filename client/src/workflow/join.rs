@@ -8,8 +8,10 @@ use std::collections::{BTreeSet, VecDeque};
 use std::future::Future;
 use std::panic::Location;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
+
+use parking_lot::Mutex;
 
 use super::Branch;
 use crate::replay::command::CallSite;
@@ -78,12 +80,6 @@ pub(super) struct Group<F: Future> {
 #[derive(Default)]
 struct Woken(Mutex<BTreeSet<usize>>);
 
-impl Woken {
-    fn positions(&self) -> MutexGuard<'_, BTreeSet<usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// The waker of one future in a group: records its position and wakes the group's task.
 struct Part {
     position: usize,
@@ -93,7 +89,7 @@ struct Part {
 
 impl Wake for Part {
     fn wake(self: Arc<Self>) {
-        self.woken.positions().insert(self.position);
+        self.woken.0.lock().insert(self.position);
         self.whole.wake_by_ref();
     }
 }
@@ -111,7 +107,7 @@ impl<F: Future> Group<F> {
     }
 
     pub(super) fn push(&mut self, future: impl IntoFuture<IntoFuture = F>) {
-        self.woken.positions().insert(self.taken + self.futures.len());
+        self.woken.0.lock().insert(self.taken + self.futures.len());
         self.futures.push_back(MaybeDone::Running(Branch::at(future, self.at)));
         self.running += 1;
     }
@@ -128,7 +124,7 @@ impl<F: Future> Group<F> {
         context: &mut Context<'_>,
         is_fatal: fn(&F::Output) -> bool,
     ) -> Option<F::Output> {
-        let mut woken = std::mem::take(&mut *self.woken.positions());
+        let mut woken = std::mem::take(&mut *self.woken.0.lock());
         while let Some(position) = woken.pop_first() {
             // A waker may outlive its future.
             let Some(index) = position.checked_sub(self.taken) else { continue };
@@ -146,7 +142,7 @@ impl<F: Future> Group<F> {
             if let MaybeDone::Done(output) = future
                 && let Some(fatal) = output.take_if(|output| is_fatal(output))
             {
-                self.woken.positions().append(&mut woken);
+                self.woken.0.lock().append(&mut woken);
                 return Some(fatal);
             }
         }

@@ -18,16 +18,10 @@ mod scheduler;
 mod tests;
 mod work;
 
-use std::{
-    cell::Cell,
-    future::poll_fn,
-    pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    task::Poll,
-    time::Duration,
-};
+use std::{cell::Cell, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use everlog_types::id::NamespaceId;
+use parking_lot::Mutex;
 use tokio::{
     sync::oneshot,
     time::{Instant, sleep, sleep_until, timeout},
@@ -86,7 +80,7 @@ impl AdmissionQueue {
     /// Admits work if it need not wait.
     pub fn try_admit(&self, work: Work) -> Option<Seats> {
         let now = Instant::now();
-        let mut scheduler = self.lock();
+        let mut scheduler = self.0.lock();
         let admitted = scheduler.try_admit(&work, now)?;
         Some(self.seats(&scheduler, admitted, now))
     }
@@ -140,44 +134,44 @@ impl AdmissionQueue {
 
     /// Notes that this node serves a call of a namespace, which another node has admitted.
     pub fn observe_call(&self, namespace_id: &NamespaceId) {
-        self.lock().controller.monitor.observe_namespace(namespace_id, Instant::now());
+        self.0.lock().controller.monitor.observe_namespace(namespace_id, Instant::now());
     }
 
     /// Notes that a worker has got a task which had waited for this long.
     pub fn observe_task(&self, waited: Duration) {
         if waited >= conditions::BACKLOG_WAIT {
-            self.lock().controller.monitor.observe_backlog(Instant::now());
+            self.0.lock().controller.monitor.observe_backlog(Instant::now());
         }
     }
 
     /// The conditions that this node has observed itself.
     pub fn conditions(&self) -> Conditions {
-        self.lock().controller.monitor.conditions(Instant::now())
+        self.0.lock().controller.monitor.conditions(Instant::now())
     }
 
     /// Whether work has recently waited on any node.
     pub fn is_cluster_overloaded(&self) -> bool {
-        self.lock().controller.conditions(Instant::now()).is_overloaded
+        self.0.lock().controller.conditions(Instant::now()).is_overloaded
     }
 
     /// Sets what the other nodes have observed, and the latency of a commit without queueing.
     pub fn set_environment(&self, of_peers: Conditions, base_latency: Duration) {
-        self.lock().controller.set_environment(of_peers, base_latency);
+        self.0.lock().controller.set_environment(of_peers, base_latency);
     }
 
     /// The current limit on the seats of this node.
     pub fn seats_max(&self) -> usize {
-        self.lock().controller.all.seats()
+        self.0.lock().controller.all.seats()
     }
 
     /// The number of waiters with a priority.
     pub fn waiting(&self, priority: Priority) -> usize {
-        self.lock().waiting(priority)
+        self.0.lock().waiting(priority)
     }
 
     fn enter(&self, work: Work, wait_max: Duration) -> Result<Entered, Overloaded> {
         let now = Instant::now();
-        let mut scheduler = self.lock();
+        let mut scheduler = self.0.lock();
         if let Some(admitted) = scheduler.try_admit(&work, now) {
             return Ok(Entered::Admitted(self.seats(&scheduler, admitted, now)));
         }
@@ -191,7 +185,7 @@ impl AdmissionQueue {
         let now = Instant::now();
         let mut granted = Vec::new();
         {
-            let mut scheduler = self.lock();
+            let mut scheduler = self.0.lock();
             scheduler.release(&seats.work, seats.is_measured.then(|| now - seats.since), now);
             while let Some((work, waiter)) = scheduler.next(now) {
                 granted.push((self.seats(&scheduler, work, now), waiter));
@@ -212,10 +206,6 @@ impl AdmissionQueue {
     ) -> Seats {
         let lease = scheduler.controller.lease(&work);
         Seats { queue: self.clone(), work, since: now, lease, is_measured: false }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Scheduler<oneshot::Sender<Seats>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -114,7 +114,7 @@ async fn two_backfills_yield_to_a_bystander_but_not_to_each_other() {
     let mut seats = 0;
     for _ in 0..100 {
         sleep(20 * MILLISECOND).await;
-        seats += cluster.queue.lock().held();
+        seats += cluster.queue.0.lock().held();
     }
     assert!(seats >= 100 * 6, "longer queues make larger commits: {seats}");
 
@@ -273,7 +273,7 @@ async fn work_that_waits_for_something_else_blocks_nothing() {
 
     let _stuck: JoinSet<_> = (0..3_000).map(stuck).collect();
     sleep(2 * SECOND).await;
-    assert!(cluster.queue.lock().is_empty());
+    assert!(cluster.queue.0.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -283,7 +283,7 @@ async fn callers_that_leave_take_no_seat_along() {
     sleep(SECOND).await;
     drop(floods);
     sleep(MILLISECOND).await;
-    assert!(cluster.queue.lock().is_empty());
+    assert!(cluster.queue.0.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,11 +8,12 @@
 //!
 //! An abandoned delivery has reached no worker, so even an activity with a single attempt returns.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use everlog_common::random;
 use everlog_state::base::token::DeliveryId;
+use parking_lot::Mutex;
 use tonic::metadata::MetadataMap;
 
 use crate::backend::Matching;
@@ -95,7 +96,7 @@ impl DeliverySlot {
     }
 
     pub(crate) fn get(&self) -> Option<Arc<Delivery>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     pub(crate) fn abandon(&self) {
@@ -108,6 +109,6 @@ impl DeliverySlot {
     }
 
     fn replace(&self, delivery: Option<Arc<Delivery>>) -> Option<Arc<Delivery>> {
-        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), delivery)
+        std::mem::replace(&mut self.0.lock(), delivery)
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     future::pending,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
@@ -56,6 +56,7 @@ use everlog_types::{
 };
 use http::Request;
 use http_body_util::{BodyExt, Full};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status, body::Body, metadata::MetadataMap};
 use tower::Service;
@@ -350,7 +351,7 @@ impl LocalNode for Fake {
 #[tonic::async_trait]
 impl Shards for Fake {
     fn locate(&self, _slot: SlotId) -> Place {
-        let mut places = self.places.lock().unwrap();
+        let mut places = self.places.lock();
         if places.len() > 1 { places.pop_front().unwrap() } else { places[0] }
     }
 
@@ -371,12 +372,12 @@ impl Shards for Fake {
         metadata: MetadataMap,
         timeout: Duration,
     ) -> Result<Bytes, Status> {
-        self.forwarded.lock().unwrap().push((node, path, request, metadata));
-        self.forward_timeouts.lock().unwrap().push(timeout);
+        self.forwarded.lock().push((node, path, request, metadata));
+        self.forward_timeouts.lock().push(timeout);
         if self.hangs {
             pending::<()>().await;
         }
-        let response = self.forwards.lock().unwrap().pop_front();
+        let response = self.forwards.lock().pop_front();
         response.unwrap_or_else(|| Err(Status::unavailable("no response was scripted")))
     }
 
@@ -392,7 +393,7 @@ impl Shards for Fake {
         }
         match request {
             EntityRequest::Workflow(_, request) => {
-                self.requests.lock().unwrap().push(request.clone());
+                self.requests.lock().push(request.clone());
                 (self.replies)(&request)
             }
             EntityRequest::Standalone(_, StandaloneRequest::Watch { timeout_ms, .. }) => {
@@ -401,7 +402,7 @@ impl Shards for Fake {
                 if deadline < expiry { Err(CallError::Lost) } else { Ok(Reply::Standalone(None)) }
             }
             EntityRequest::Standalone(_, request) => {
-                self.standalone_requests.lock().unwrap().push(request);
+                self.standalone_requests.lock().push(request);
                 Ok(Reply::Done)
             }
             _ => Err(CallError::NotHere),
@@ -433,18 +434,18 @@ impl Metadata for Fake {
     }
 
     fn state(&self) -> Arc<Cluster> {
-        Arc::new(self.cluster.lock().unwrap().clone())
+        Arc::new(self.cluster.lock().clone())
     }
 
     async fn refresh(&self) -> Result<(), CallError> {
-        for namespace in self.unapplied.lock().unwrap().drain(..) {
-            cluster::apply(&mut self.cluster.lock().unwrap(), &Record::Namespace(namespace));
+        for namespace in self.unapplied.lock().drain(..) {
+            cluster::apply(&mut self.cluster.lock(), &Record::Namespace(namespace));
         }
         Ok(())
     }
 
     async fn change(&self, request: cluster::Request) -> Result<cluster::Reply, CallError> {
-        let (mut state, limits) = (self.cluster.lock().unwrap(), Limits::default());
+        let (mut state, limits) = (self.cluster.lock(), Limits::default());
         let (records, reply) = cluster::decide(
             &state,
             &request,
@@ -462,7 +463,7 @@ impl Matching for Fake {
         poll: Poll,
     ) -> Result<Option<Box<WorkflowTaskReply>>, CallError> {
         let deadline = poll.deadline;
-        self.polls.lock().unwrap().push(poll);
+        self.polls.lock().push(poll);
         match &self.task {
             Some(task) => Ok(Some(Box::new(task.clone()))),
             None => {
@@ -476,7 +477,7 @@ impl Matching for Fake {
         &self,
         poll: Poll,
     ) -> Result<Option<Box<PollActivityTaskQueueResponse>>, CallError> {
-        self.polls.lock().unwrap().push(poll);
+        self.polls.lock().push(poll);
         pending().await
     }
 
@@ -484,7 +485,7 @@ impl Matching for Fake {
         &self,
         poll: Poll,
     ) -> Result<Option<Box<PollNexusTaskQueueResponse>>, CallError> {
-        self.polls.lock().unwrap().push(poll);
+        self.polls.lock().push(poll);
         pending().await
     }
 
@@ -495,7 +496,7 @@ impl Matching for Fake {
     fn finish_delivery(&self, _: DeliveryId) {}
 
     fn abandon_delivery(&self, id: DeliveryId) {
-        self.abandoned.lock().unwrap().push(id);
+        self.abandoned.lock().push(id);
     }
 
     async fn respond_nexus_task(&self, _: &NamespaceId, _: u64, _: NexusTaskOutcome) -> bool {
@@ -558,7 +559,7 @@ impl Versioning for Fake {
         &self,
         _namespace_id: &NamespaceId,
     ) -> Result<Vec<Arc<DeploymentState>>, CallError> {
-        Ok(self.deployments.lock().unwrap().clone())
+        Ok(self.deployments.lock().clone())
     }
 
     async fn await_routing(&self, _: &DeploymentKey) -> bool {
@@ -663,7 +664,7 @@ impl Visibility for Fake {
         page_size: usize,
         _: &[u8],
     ) -> Result<ListPage, CallError> {
-        self.queries.lock().unwrap().push(format!("{query} | {page_size}"));
+        self.queries.lock().push(format!("{query} | {page_size}"));
         Ok(ListPage::default())
     }
 

@@ -15,7 +15,7 @@ mod workflow_tasks;
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -31,6 +31,7 @@ use everlog_proto::{
 };
 use futures::future::join_all;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -358,7 +359,7 @@ impl Injector {
 
     /// The state, for reading and for changes that nothing waits for.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {

@@ -5,10 +5,11 @@
 use std::{
     collections::HashMap,
     fmt::Write as _,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tracing::{Event, Level, Subscriber, callsite::Identifier, field::Field};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
@@ -90,19 +91,19 @@ pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
         .with(lines);
     if subscriber.try_init().is_ok() {
         FILTER.get_or_init(|| handle);
-        *WRITER.lock().unwrap_or_else(PoisonError::into_inner) = Some((guard, dropped));
-        LEVELS.lock().unwrap_or_else(PoisonError::into_inner).of_node.clone_from(&log.level);
+        *WRITER.lock() = Some((guard, dropped));
+        LEVELS.lock().of_node.clone_from(&log.level);
     }
     Ok(())
 }
 
 /// Writes the remaining lines, for at most a second. Nothing is logged afterwards.
 pub(crate) fn finish_log() {
-    WRITER.lock().unwrap_or_else(PoisonError::into_inner).take();
+    WRITER.lock().take();
 }
 
 fn dropped_lines() -> Option<ErrorCounter> {
-    WRITER.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|it| it.1.clone())
+    WRITER.lock().as_ref().map(|it| it.1.clone())
 }
 
 /// Registers the counter of dropped lines.
@@ -131,7 +132,7 @@ async fn report_dropped_lines() {
 
 pub(super) fn change_level(change: impl FnOnce(&mut Levels)) -> anyhow::Result<()> {
     let Some(handle) = FILTER.get() else { return Ok(()) };
-    let mut levels = LEVELS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut levels = LEVELS.lock();
     change(&mut levels);
 
     let level = if levels.of_cluster.is_empty() { &levels.of_node } else { &levels.of_cluster };
@@ -166,7 +167,7 @@ impl Dedup {
             }
         });
 
-        let mut last_seen = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_seen = self.last_seen.lock();
         if last_seen.len() >= LINES_MAX {
             last_seen.clear();
         }

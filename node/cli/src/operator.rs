@@ -4,11 +4,7 @@
 //! selected with read-only requests before each call, and the call is sent once, so a failover
 //! never repeats a change.
 
-use std::{
-    path::PathBuf,
-    sync::{Mutex, OnceLock, PoisonError},
-    time::Duration,
-};
+use std::{path::PathBuf, sync::OnceLock, time::Duration};
 
 use anyhow::Context as _;
 use clap::Args;
@@ -16,6 +12,7 @@ use everlog_common::{config, tls::Tls};
 use everlog_proto::{cluster as proto, cluster::operator_client::OperatorClient};
 use everlog_raft::transport;
 use everlog_server::tls;
+use parking_lot::Mutex;
 use tonic::transport::Channel;
 
 use super::node_file;
@@ -138,7 +135,7 @@ pub(super) async fn select(address: &str) -> anyhow::Result<&str> {
         return Ok(only);
     }
 
-    let selected = || SELECTED.lock().unwrap_or_else(PoisonError::into_inner);
+    let selected = || SELECTED.lock();
     if let Some(last) = all.iter().copied().find(|address| *address == selected().as_str())
         && status_of(last).await.is_ok_and(|status| status.ready)
     {

@@ -7,13 +7,14 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicI64, Ordering},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use everlog_types::time::Time;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::watch,
     time::{Instant, Interval, MissedTickBehavior},
@@ -125,7 +126,7 @@ impl Clock {
     }
 
     fn simulation(&self) -> Option<MutexGuard<'_, Simulated>> {
-        Some(self.state.simulated.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
+        Some(self.state.simulated.as_ref()?.lock())
     }
 
     /// Steps the machine time of a [simulated](Clock::simulated) clock, as an administrator or NTP

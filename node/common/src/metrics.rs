@@ -6,8 +6,9 @@
 //! workflow id.
 
 use std::fmt::Write as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeLabelSet, text::encode};
 use prometheus_client::metrics::{
     counter::Counter,
@@ -134,22 +135,22 @@ impl Metrics {
 
     /// Registers the metrics of another component.
     pub fn register(&self, add: impl FnOnce(&mut Registry)) {
-        add(&mut self.inner.registry.lock().unwrap_or_else(PoisonError::into_inner));
+        add(&mut self.inner.registry.lock());
     }
 
     /// Adds a callback that runs before each scrape. It must not block.
     pub fn on_scrape(&self, reader: impl Fn() + Send + Sync + 'static) {
-        self.inner.readers.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(reader));
+        self.inner.readers.lock().push(Box::new(reader));
     }
 
     /// Renders all metrics in the Prometheus text format.
     pub fn text(&self) -> String {
-        for reader in self.inner.readers.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for reader in self.inner.readers.lock().iter() {
             reader();
         }
 
         let mut text = String::new();
-        let registry = self.inner.registry.lock().unwrap_or_else(PoisonError::into_inner);
+        let registry = self.inner.registry.lock();
         if let Err(error) = encode(&mut text, &registry.0) {
             // A partial page would be mistaken for a complete one.
             text.clear();

@@ -5,10 +5,11 @@
 //! each call. Both count as unauthenticated until the API has identified the caller, and charges
 //! them to its [`Tenant`].
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use everlog_proto::api::enums::v1::{ResourceExhaustedCause, ResourceExhaustedScope};
 use everlog_types::budget::Budget;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -72,7 +73,7 @@ impl SharedBudget {
     }
 
     pub fn total(&self) -> usize {
-        lock(&self.0).total()
+        self.0.lock().total()
     }
 
     /// Acquires `amount` if the tenant's share allows it.
@@ -80,8 +81,8 @@ impl SharedBudget {
         let is_acquired = match tenant {
             _ if amount == 0 => return Some(Permit::default()),
             Tenant::Unauthenticated => return Some(Permit::default()),
-            Tenant::Administrator => lock(&self.0).try_acquire_reserved(tenant.key(), amount),
-            Tenant::Named(_) | Tenant::Unnamed => lock(&self.0).try_acquire(tenant.key(), amount),
+            Tenant::Administrator => self.0.lock().try_acquire_reserved(tenant.key(), amount),
+            Tenant::Named(_) | Tenant::Unnamed => self.0.lock().try_acquire(tenant.key(), amount),
         };
         is_acquired.then(|| Permit(Some((self.clone(), tenant.clone(), amount))))
     }
@@ -90,7 +91,7 @@ impl SharedBudget {
 impl Drop for Permit {
     fn drop(&mut self) {
         if let Some((budget, tenant, amount)) = &self.0 {
-            lock(&budget.0).release(tenant.key(), *amount);
+            budget.0.lock().release(tenant.key(), *amount);
         }
     }
 }
@@ -161,7 +162,7 @@ impl CallBudgets {
     /// Fails if another waiting call would leave a namespace too little of its share for the calls
     /// that end the wait. Task polls may fill 94 % of the share, and other waiting calls 80 %.
     pub fn check_waiting(&self, namespace: &str, is_task_poll: bool) -> Result<(), Status> {
-        let budget = lock(&self.calls.0);
+        let budget = self.calls.0.lock();
         let headroom = budget.held(namespace) / if is_task_poll { 16 } else { 4 };
         if budget.allows(namespace, headroom) { Ok(()) } else { Err(too_many("waiting calls")) }
     }
@@ -169,7 +170,7 @@ impl CallBudgets {
     /// Fails if the tenant's unread responses take half of its share. Reads and polls check this,
     /// which leaves the other half for responses that cannot be repeated.
     pub fn check_unread(&self, tenant: &Tenant) -> Result<(), Status> {
-        let budget = lock(&self.responses.0);
+        let budget = self.responses.0.lock();
         let held = budget.held(tenant.key());
         let is_exempt = matches!(tenant, Tenant::Administrator | Tenant::Unauthenticated);
         if is_exempt || budget.allows(tenant.key(), held) {
@@ -201,12 +202,12 @@ impl CallPermits {
 
     /// Returns `None` while the call is unauthenticated.
     pub fn tenant(&self) -> Option<Tenant> {
-        lock(&self.held).as_ref().map(|held| held.tenant.clone())
+        self.held.lock().as_ref().map(|held| held.tenant.clone())
     }
 
     /// Charges the call and its metadata to `tenant`, instead of to any earlier one.
     pub fn charge(&self, tenant: &Tenant, budgets: &CallBudgets) -> Result<(), Status> {
-        let mut held = lock(&self.held);
+        let mut held = self.held.lock();
         if *tenant == Tenant::Unauthenticated
             || held.as_ref().is_some_and(|it| it.tenant == *tenant)
         {
@@ -229,7 +230,7 @@ impl CallPermits {
 
     /// Acquires the permit for a part of the response of an authenticated call.
     pub fn try_acquire_response(&self, bytes: usize) -> Option<Permit> {
-        let held = lock(&self.held);
+        let held = self.held.lock();
         let Held { tenant, responses, .. } = held.as_ref()?;
         responses.try_acquire(tenant, bytes.saturating_sub(INCLUDED_BYTES))
     }
@@ -240,10 +241,6 @@ impl CallPermits {
 pub fn too_many(what: &str) -> Status {
     let text = format!("too many {what} are in flight on this node; retry later");
     exhausted(text, ResourceExhaustedCause::ConcurrentLimit, ResourceExhaustedScope::System)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use everlog_types::{
     key::{RunKey, StandaloneKind},
     time::Time,
 };
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
 use crate::clock::Clock;
@@ -84,7 +85,7 @@ struct Sleeper<'a>(&'a TimeSkipping, u64);
 
 impl Drop for Sleeper<'_> {
     fn drop(&mut self) {
-        self.0.state().sleepers.remove(&self.1);
+        self.0.state.lock().sleepers.remove(&self.1);
         self.0.changes.send_replace(());
     }
 }
@@ -94,7 +95,7 @@ pub struct Awaited<'a>(&'a TimeSkipping, Wait);
 
 impl Drop for Awaited<'_> {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         if let Some(at) = state.awaited.iter().position(|wait| *wait == self.1) {
             state.awaited.swap_remove(at);
         }
@@ -107,7 +108,7 @@ pub struct Hold(Arc<TimeSkipping>);
 
 impl Drop for Hold {
     fn drop(&mut self) {
-        self.0.state().holds -= 1;
+        self.0.state.lock().holds -= 1;
         self.0.changes.send_replace(());
     }
 }
@@ -116,7 +117,7 @@ struct BorrowedLock<'a>(&'a TimeSkipping);
 
 impl Drop for BorrowedLock<'_> {
     fn drop(&mut self) {
-        self.0.state().borrowed -= 1;
+        self.0.state.lock().borrowed -= 1;
     }
 }
 
@@ -133,10 +134,6 @@ impl TimeSkipping {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, SkippingState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn clock(&self) -> &Clock {
         &self.clock
     }
@@ -146,11 +143,11 @@ impl TimeSkipping {
     }
 
     pub fn lock(&self) {
-        self.state().locks += 1;
+        self.state.lock().locks += 1;
     }
 
     pub fn unlock(&self) -> Result<(), NotLocked> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.locks = state.locks.checked_sub(1).ok_or(NotLocked)?;
         state.released_at = Some(Instant::now());
         drop(state);
@@ -160,7 +157,7 @@ impl TimeSkipping {
 
     /// Keeps the clock from jumping while an injected fault delays a client.
     pub fn hold(self: &Arc<Self>) -> Hold {
-        self.state().holds += 1;
+        self.state.lock().holds += 1;
         Hold(Arc::clone(self))
     }
 
@@ -173,7 +170,7 @@ impl TimeSkipping {
     /// Like [`Self::sleep_until`], but borrows one lock meanwhile.
     pub async fn sleep_unlocked_until(&self, at: Time) {
         let _sleeper = self.sleeper(at);
-        self.state().borrowed += 1;
+        self.state.lock().borrowed += 1;
         let _borrowed = BorrowedLock(self);
         self.changes.send_replace(());
         self.reached(at).await;
@@ -182,7 +179,7 @@ impl TimeSkipping {
     /// The number of running activities whose locks are borrowed, so that they do not hold the
     /// clock.
     pub fn sleeping_activities(&self) -> u32 {
-        let state = self.state();
+        let state = self.state.lock();
         state.borrowed.saturating_sub(state.locks)
     }
 
@@ -192,7 +189,7 @@ impl TimeSkipping {
     }
 
     fn sleeper(&self, at: Time) -> Sleeper<'_> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         let sleeper = state.next_sleeper;
         state.next_sleeper += 1;
         state.sleepers.insert(sleeper, at);
@@ -220,7 +217,7 @@ impl TimeSkipping {
     }
 
     pub fn is_locked(&self) -> bool {
-        self.is_held(&self.state())
+        self.is_held(&self.state.lock())
     }
 
     fn is_held(&self, state: &SkippingState) -> bool {
@@ -241,7 +238,7 @@ impl TimeSkipping {
             // The sender lives in `self`.
             let _ = stalls.wait_for(|stalls| *stalls).await;
             if tokio::time::timeout(timeout, stalls.changed()).await.is_err()
-                && !self.state().awaited.is_empty()
+                && !self.state.lock().awaited.is_empty()
             {
                 return;
             }
@@ -250,19 +247,23 @@ impl TimeSkipping {
 
     /// Records that this activity attempt completes asynchronously, so no worker is busy with it.
     pub fn mark_async_completion(&self, run_id: &str, activity_id: &str, attempt: i32) {
-        self.state().async_attempts.insert((run_id.to_owned(), activity_id.to_owned(), attempt));
+        self.state.lock().async_attempts.insert((
+            run_id.to_owned(),
+            activity_id.to_owned(),
+            attempt,
+        ));
         self.changes.send_replace(());
     }
 
     pub fn completes_async(&self, (run_id, activity_id, attempt): (&str, &str, i32)) -> bool {
-        let attempts = &self.state().async_attempts;
+        let attempts = &self.state.lock().async_attempts;
         !attempts.is_empty()
             && attempts.contains(&(run_id.to_owned(), activity_id.to_owned(), attempt))
     }
 
     /// Counts a client as waiting for a result, until the guard is dropped.
     pub fn await_result(&self, wait: Wait) -> Awaited<'_> {
-        self.state().awaited.push(wait.clone());
+        self.state.lock().awaited.push(wait.clone());
         self.changes.send_replace(());
         Awaited(self, wait)
     }
@@ -270,7 +271,7 @@ impl TimeSkipping {
     /// Whether a caller needs the unlocked clock to move. `is_pending` tells whether the outcome of
     /// a wait does not exist yet.
     pub fn is_wanted(&self, is_pending: impl Fn(&Wait) -> bool) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         if state.awaited.iter().any(is_pending) {
             return true;
         }
@@ -285,17 +286,17 @@ impl TimeSkipping {
 
     /// Returns the earliest wake-up time of a sleeper.
     pub fn next_sleeper(&self) -> Option<Time> {
-        self.state().sleepers.values().min().copied()
+        self.state.lock().sleepers.values().min().copied()
     }
 
     /// Stops skipping permanently, so that the state of a failed test can be read.
     pub fn halt(&self) {
-        self.state().is_halted = true;
+        self.state.lock().is_halted = true;
     }
 
     /// Jumps to `at`, unless a lock is held or the clock has halted. Returns whether it jumped.
     pub fn skip_to(&self, at: Time) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         if self.is_held(&state) || state.is_halted {
             return false;
         }

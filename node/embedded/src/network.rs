@@ -4,7 +4,7 @@
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use everlog_client::{Client, client::Connect};
@@ -14,6 +14,7 @@ use everlog_common::net::{
 };
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint};
 
 /// The address of every client and node in a [`MemoryNetwork`].
@@ -72,7 +73,7 @@ impl Network for Bridge {
             return Ok(memory);
         }
 
-        match self.tcp.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        match self.tcp.lock().take() {
             Some(tcp) => {
                 tcp.set_nonblocking(true)?;
                 Ok(Box::new(Both { memory, tcp: tcp.try_into()? }))

@@ -12,7 +12,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use bytes::Bytes;
 use everlog_common::{clock::Clock, metrics::Metrics, status::not_applied};
 use everlog_proto::cluster::{self as proto, raft_message::Body};
 use everlog_types::id::{NodeId, ShardId};
+use parking_lot::{Mutex, RwLock};
 use tokio::{
     runtime::Handle,
     sync::{Notify, watch},
@@ -201,7 +202,7 @@ pub struct Installed(Peers);
 
 impl Drop for Installed {
     fn drop(&mut self) {
-        *self.0.inner.handlers.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.inner.handlers.write() = None;
     }
 }
 
@@ -292,20 +293,20 @@ impl Peers {
 
     /// Drops the connection to a node that has left.
     pub fn forget(&self, node: NodeId) {
-        self.table().remove(&node);
+        self.inner.table.lock().remove(&node);
     }
 
     /// Sets the voters of each group, from which [`Peers::cut_off`] computes quorums.
     pub fn set_voters(&self, voters: BTreeSet<Vec<NodeId>>) {
-        *self.inner.voters.lock().unwrap_or_else(PoisonError::into_inner) = voters;
+        *self.inner.voters.lock() = voters;
     }
 
     pub fn set_leader_zones(&self, zones: LeaderZones) {
-        *self.inner.leader_zones.lock().unwrap_or_else(PoisonError::into_inner) = zones;
+        *self.inner.leader_zones.lock() = zones;
     }
 
     pub(crate) fn leader_zones(&self) -> LeaderZones {
-        self.inner.leader_zones.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.inner.leader_zones.lock().clone()
     }
 
     /// Sets a node's address, unless a source of higher precedence has set it.
@@ -314,7 +315,7 @@ impl Peers {
             return Ok(());
         }
 
-        let mut table = self.table();
+        let mut table = self.inner.table.lock();
         if let Some(peer) = table.get_mut(&node) {
             let is_confirmed = (peer.source, source) == (Source::Announcement, Source::Members);
             if (peer.source < source || is_confirmed) && peer.address == address {
@@ -352,7 +353,7 @@ impl Peers {
 
     /// Chooses the batched peers by the latest latencies.
     fn choose_batched_peers(&self, voters: &BTreeSet<Vec<NodeId>>) {
-        let table = self.table().clone();
+        let table = self.inner.table.lock().clone();
         let latency =
             |node| table.get(&node).map_or(Duration::MAX, |peer| peer.link.append_latency());
         let needed = latency::fastest_quorums(self.identity().node_id, voters, latency);
@@ -376,7 +377,7 @@ impl Peers {
     }
 
     pub(crate) fn links(&self) -> Vec<(NodeId, Link)> {
-        self.table().iter().map(|(node, peer)| (*node, peer.link.clone())).collect()
+        self.inner.table.lock().iter().map(|(node, peer)| (*node, peer.link.clone())).collect()
     }
 
     /// Resolves when a peer has connected or disconnected since the last call. For one caller.
@@ -386,7 +387,12 @@ impl Peers {
 
     /// Returns a node whose link task has panicked, if there is one.
     pub fn dead_link(&self) -> Option<NodeId> {
-        self.table().iter().find(|(_, peer)| peer.link.has_exited()).map(|(node, _)| *node)
+        self.inner
+            .table
+            .lock()
+            .iter()
+            .find(|(_, peer)| peer.link.has_exited())
+            .map(|(node, _)| *node)
     }
 
     /// Whether the Raft stream to a node has been down for at least this long.
@@ -396,22 +402,28 @@ impl Peers {
 
     /// Returns the other nodes whose Raft streams are up.
     pub fn reached(&self) -> Vec<NodeId> {
-        self.table().iter().filter(|(_, peer)| peer.link.is_up()).map(|(node, _)| *node).collect()
+        self.inner
+            .table
+            .lock()
+            .iter()
+            .filter(|(_, peer)| peer.link.is_up())
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     /// Returns the known other nodes with their addresses.
     pub fn known(&self) -> Vec<(NodeId, String)> {
-        self.table().iter().map(|(node, peer)| (*node, peer.address.clone())).collect()
+        self.inner.table.lock().iter().map(|(node, peer)| (*node, peer.address.clone())).collect()
     }
 
     /// Installs the handlers. Until then, requests fail as unavailable and not applied.
     pub fn install(&self, handlers: Handlers) -> Installed {
-        *self.inner.handlers.write().unwrap_or_else(PoisonError::into_inner) = Some(handlers);
+        *self.inner.handlers.write() = Some(handlers);
         Installed(self.clone())
     }
 
     pub fn handlers(&self) -> Result<Handlers, Status> {
-        let handlers = self.inner.handlers.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let handlers = self.inner.handlers.read().clone();
         handlers.ok_or_else(|| not_applied("this node is still starting, or about to stop"))
     }
 
@@ -598,10 +610,6 @@ impl Peers {
     }
 
     fn peer(&self, node: NodeId) -> Result<Arc<Peer>, Error> {
-        self.table().get(&node).cloned().ok_or(Error::UnknownNode(node))
-    }
-
-    fn table(&self) -> std::sync::MutexGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
-        self.inner.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.table.lock().get(&node).cloned().ok_or(Error::UnknownNode(node))
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -41,6 +41,7 @@ use everlog_runtime::{
 };
 use everlog_state::base::codec::Proto;
 use http::{HeaderMap, StatusCode};
+use parking_lot::{Mutex, MutexGuard};
 use reqwest::{Client, Url, redirect::Policy};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout};
@@ -241,7 +242,7 @@ impl External {
 
     /// The recent failures.
     fn failures(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failures = self.failures.lock();
         failures.retain(|_, at| at.elapsed() < UNPOOLED_FOR);
         failures
     }

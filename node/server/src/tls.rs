@@ -7,7 +7,7 @@ use std::{
     ops::Range,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, Once, PoisonError,
+        Arc, Once,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -21,6 +21,7 @@ use everlog_common::{
 };
 use everlog_runtime::lifecycle::ports::PortsTls;
 use everlog_types::time::Time;
+use parking_lot::{Mutex, MutexGuard};
 use rustls::{
     ClientConfig, CommonState, RootCertStore, ServerConfig,
     crypto::CryptoProvider,
@@ -178,7 +179,7 @@ impl ReloadingTls {
     /// Reloads the files if due. Inconsistent files, such as a new key with the old certificate,
     /// are ignored.
     fn loaded(&self) -> MutexGuard<'_, Loaded> {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut loaded = self.loaded.lock();
         let reloads = RELOADS.load(Ordering::Relaxed);
         if loaded.read.elapsed() >= READ_EVERY || loaded.reloads != reloads {
             let files = read(&self.config).unwrap_or_default();

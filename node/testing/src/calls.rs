@@ -4,13 +4,13 @@
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use everlog_chaos::AttemptId;
 use everlog_client::{Acx, activity::Activity, codec::Payloads};
 use futures_util::future::poll_immediate;
+use parking_lot::Mutex;
 use tokio::{sync::oneshot, time::timeout};
 
 /// A slow attempt pauses this long at an await.
@@ -54,45 +54,45 @@ impl Calls {
     /// keeps its position.
     pub(crate) fn add<A: Activity>(&self, acx: &Acx, input: &A::Input) {
         let Ok(input) = A::encode(input) else { return };
-        let mut record = self.record();
+        let mut record = self.0.lock();
         let next = record.positions.len();
         let position = *record.positions.entry(attempt_of(acx)).or_insert(next);
         record.inputs.insert(position, (attempt_of(acx), A::NAME, input));
     }
 
     pub(crate) fn lose(&self, attempt: &AttemptId) {
-        self.record().lost.insert(attempt.clone());
+        self.0.lock().lost.insert(attempt.clone());
     }
 
     pub(crate) fn slow_down(&self, attempt: &AttemptId) {
-        self.record().slow.insert(attempt.clone());
+        self.0.lock().slow.insert(attempt.clone());
     }
 
     pub(crate) fn stop_at(&self, attempt: &AttemptId, await_number: usize) {
         let (sender, stopped) = oneshot::channel();
-        let mut record = self.record();
+        let mut record = self.0.lock();
         record.stops.insert(attempt.clone(), (await_number, sender));
         record.stopped.push(stopped);
     }
 
     /// Waits until the attempts that are to [stop](Self::stop_at) have done so, or have ended.
     pub(crate) async fn await_stops(&self) {
-        let all = std::mem::take(&mut self.record().stopped);
+        let all = std::mem::take(&mut self.0.lock().stopped);
         for stopped in all {
             // Nothing is ever sent.
             let _ = timeout(STOP_TIMEOUT, stopped).await;
         }
-        self.record().stops.clear();
+        self.0.lock().stops.clear();
     }
 
     /// Runs an attempt. A slow one pauses at each await, since the fakes of a test respond at once,
     /// and a fault would never strike between two of their calls.
     pub(crate) async fn run<T>(&self, acx: &Acx, attempt: impl Future<Output = T>) -> T {
         let id = attempt_of(acx);
-        let stop = self.record().stops.remove(&id);
+        let stop = self.0.lock().stops.remove(&id);
         let pauses = match &stop {
             Some((await_number, _)) => *await_number,
-            None if self.record().slow.contains(&id) => PAUSES_MAX,
+            None if self.0.lock().slow.contains(&id) => PAUSES_MAX,
             None => 0,
         };
 
@@ -112,17 +112,13 @@ impl Calls {
 
     /// The inputs of an activity type, without those of the attempts that were replaced.
     pub(crate) fn inputs(&self, name: &str) -> Vec<Payloads> {
-        let record = self.record();
+        let record = self.0.lock();
         record
             .inputs
             .values()
             .filter(|(attempt, of, _)| *of == name && !record.is_replaced(attempt))
             .map(|(_, _, input)| input.clone())
             .collect()
-    }
-
-    fn record(&self) -> MutexGuard<'_, Record> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

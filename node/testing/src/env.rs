@@ -3,7 +3,7 @@
 use std::{
     future::ready,
     io,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     time::{Duration, SystemTime},
 };
 
@@ -17,6 +17,7 @@ use everlog_client::{
 };
 use everlog_embedded::testing::TimeSkipping;
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 
 use crate::{
     calls::attempt_of,

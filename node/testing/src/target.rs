@@ -1,7 +1,7 @@
 //! The embedded nodes and the worker, as a target of faults.
 
 use std::{
-    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::{Duration, SystemTime},
 };
 
@@ -10,6 +10,7 @@ use everlog_chaos::{
 };
 use everlog_embedded::testing::TimeSkipping;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
+use parking_lot::Mutex;
 
 use crate::{server::Server, workers::Workers};
 
@@ -33,7 +34,7 @@ pub(crate) struct Embedded {
 
 impl Embedded {
     pub(crate) fn faults(&self) -> Vec<Fault> {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.faults.lock().clone()
     }
 
     fn workers(&self) -> Option<Arc<Workers>> {
@@ -51,7 +52,7 @@ impl Target for Embedded {
     }
 
     fn report(&self, injected: Injected) {
-        self.faults.lock().unwrap_or_else(PoisonError::into_inner).push(injected.fault);
+        self.faults.lock().push(injected.fault);
     }
 
     fn suggest_continue_as_new(&self, events: Option<i64>) {

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     time::{Duration, SystemTime},
 };
 
@@ -10,6 +10,7 @@ use everlog_chaos::INJECTED_FAULT;
 use everlog_client::{Client, Severity, worker::TestHooks};
 use everlog_embedded::testing::TimeSkipping;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
 use crate::{diagnosis, scheduled::Scheduled};
@@ -99,7 +100,7 @@ impl Watchdog {
         };
 
         self.time.halt();
-        if let Some(warning) = &self.seen().last_warning {
+        if let Some(warning) = &self.seen.lock().last_warning {
             report.extend(["\n  last warning: ", warning.as_str()]);
         }
         tokio::select! {
@@ -146,17 +147,13 @@ impl Watchdog {
     fn awaits_result(&self) -> bool {
         !self.time.is_locked() && self.time.next_sleeper().is_none()
     }
-
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl TestHooks for Watchdog {
     fn problem(&self, severity: Severity, message: &str) {
         match severity {
             Severity::Warning if message.contains(INJECTED_FAULT) => {}
-            Severity::Warning => self.seen().last_warning = Some(message.to_owned()),
+            Severity::Warning => self.seen.lock().last_warning = Some(message.to_owned()),
             Severity::Error => self.fail(message),
         }
     }
@@ -164,7 +161,10 @@ impl TestHooks for Watchdog {
     fn workflow_task(&self, workflow_id: &str) {
         let limit = self.limits.borrow().workflow_tasks;
         if self.awaits_result()
-            && exceeds(self.seen().workflow_tasks.entry(workflow_id.to_owned()).or_default(), limit)
+            && exceeds(
+                self.seen.lock().workflow_tasks.entry(workflow_id.to_owned()).or_default(),
+                limit,
+            )
         {
             self.endless.send_replace(Some(format!(
                 "workflow {workflow_id:?} seems to loop forever: it ran more than {limit} workflow tasks while \
@@ -186,8 +186,8 @@ impl TestHooks for Watchdog {
     ) -> BoxFuture<'a, ()> {
         let key = (run_id.to_owned(), activity_id.to_owned());
         let limit = self.limits.borrow().attempts;
-        let is_suspect =
-            self.awaits_result() && exceeds(self.seen().attempts.entry(key).or_default(), limit);
+        let is_suspect = self.awaits_result()
+            && exceeds(self.seen.lock().attempts.entry(key).or_default(), limit);
 
         // The attempt waits for the verdict, and holds the clock meanwhile.
         Box::pin(async move {

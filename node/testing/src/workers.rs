@@ -3,10 +3,11 @@
 use std::{
     any::type_name,
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use everlog_client::{Client, Worker, worker::Registry, workflow::Workflow};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use crate::{calls::Calls, watchdog::Watchdog};
@@ -63,7 +64,7 @@ impl Workers {
 
     /// Registers a workflow, unless that would roll back the next release.
     pub(crate) fn add_workflow<W: Workflow>(&self, workflow: W) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.versions.entry(W::NAME).or_default().insert(type_name::<W>());
         if !(state.is_released && state.next_release.contains_key(W::NAME)) {
             self.registry.workflow(|| workflow);
@@ -72,22 +73,22 @@ impl Workers {
 
     pub(crate) fn add_to_next_release<W: Workflow + Send>(&self, workflow: W) {
         let register = move |registry: &Registry| registry.workflow(|| workflow);
-        self.state().next_release.insert(W::NAME, Box::new(register));
+        self.state.lock().next_release.insert(W::NAME, Box::new(register));
     }
 
     pub(crate) fn has_next_release(&self) -> bool {
-        !self.state().next_release.is_empty()
+        !self.state.lock().next_release.is_empty()
     }
 
     /// A workflow type of the next release that the test has not registered, so that its new code
     /// would never run.
     pub(crate) fn unknown_in_next_release(&self) -> Option<&'static str> {
-        let state = self.state();
+        let state = self.state.lock();
         state.next_release.keys().copied().find(|name| !state.versions.contains_key(name))
     }
 
     pub(crate) fn deploy_next_release(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_released = true;
         for register in state.next_release.values() {
             register(&self.registry);
@@ -96,7 +97,7 @@ impl Workers {
 
     /// Whether one function has run all workflows of this type.
     pub(crate) fn is_unchanged(&self, workflow_type: &str) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         let is_replaced = state.is_released && state.next_release.contains_key(workflow_type);
         !is_replaced
             && state.versions.get(workflow_type).is_some_and(|versions| versions.len() == 1)
@@ -104,12 +105,12 @@ impl Workers {
 
     pub(crate) fn add_memory(&self, create: Registration) {
         create(&self.registry);
-        self.state().memory.push(create);
+        self.state.lock().memory.push(create);
     }
 
     /// Notes an activity that is in the registry, and starts its workers.
     pub(crate) fn add_activity(&self, name: &'static str) {
-        self.state().activities.insert(name);
+        self.state.lock().activities.insert(name);
         self.start();
     }
 
@@ -128,7 +129,7 @@ impl Workers {
 
     /// Whether the kit runs the workflows of this type on this task queue.
     pub(crate) fn serves(&self, queue: &str, workflow_type: &str) -> bool {
-        let state = self.state();
+        let state = self.state.lock();
         queue == self.client.queue()
             || (state.running.contains_key(queue) && state.versions.contains_key(workflow_type))
     }
@@ -136,7 +137,7 @@ impl Workers {
     /// Starts the workers that do not run yet, unless a fault is about to restart them. A queue
     /// without registered code is left to the test's own workers.
     pub(crate) fn start(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.is_killed || (state.versions.is_empty() && state.activities.is_empty()) {
             return;
         }
@@ -176,12 +177,12 @@ impl Workers {
     /// Drops the workers with their caches and their running activities, as a crash would.
     pub(crate) async fn kill(&self) {
         let running = {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.is_killed = true;
             std::mem::take(&mut state.running)
         };
         for Running { task, instance_key } in running.into_values() {
-            self.state().killed.insert(instance_key);
+            self.state.lock().killed.insert(instance_key);
             task.abort();
             // It reports its cancellation.
             let _ = task.await;
@@ -189,20 +190,16 @@ impl Workers {
     }
 
     pub(crate) fn has_killed(&self, instance_key: &str) -> bool {
-        self.state().killed.contains(instance_key)
+        self.state.lock().killed.contains(instance_key)
     }
 
     pub(crate) fn restart(&self) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.is_killed = false;
         for create in &state.memory {
             create(&self.registry);
         }
         drop(state);
         self.start();
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

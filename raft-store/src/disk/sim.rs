@@ -9,10 +9,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{Disk, DiskFile, Lock, Space};
@@ -118,54 +119,50 @@ impl SimDisk {
         SimDisk { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn lock_state(&self) -> MutexGuard<'_, FileSystem> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn hangs(&self) -> bool {
-        let state = self.lock_state();
+        let state = self.state.lock();
         state.hangs && !state.is_off
     }
 
     /// Cuts the power at the `operations`-th operation from now.
     pub fn cut_after(&self, operations: u64) {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         state.cut_at = Some(state.operations + operations);
     }
 
     /// Cuts the power now.
     pub fn cut(&self) {
-        self.lock_state().is_off = true;
+        self.state.lock().is_off = true;
     }
 
     pub fn is_off(&self) -> bool {
-        self.lock_state().is_off
+        self.state.lock().is_off
     }
 
     /// The number of operations so far: the unit of [`cut_after`](Self::cut_after).
     pub fn operations(&self) -> u64 {
-        self.lock_state().operations
+        self.state.lock().operations
     }
 
     /// The total size of all writes so far.
     pub fn bytes_written(&self) -> u64 {
-        self.lock_state().bytes_written
+        self.state.lock().bytes_written
     }
 
     /// Returns the disk as the next process finds it after this one was killed: unsynced writes are
     /// still in the page cache. This handle fails from now on.
     pub fn reopened(&self) -> SimDisk {
         let next = SimDisk::new(0);
-        std::mem::swap(&mut *self.lock_state(), &mut *next.lock_state());
+        std::mem::swap(&mut *self.state.lock(), &mut *next.state.lock());
         self.cut();
-        next.lock_state().locks.clear();
+        next.state.lock().locks.clear();
         next
     }
 
     /// Returns a durable point-in-time copy of all files, which `seed` distinguishes from this
     /// disk.
     pub fn copy(&self, seed: u64) -> SimDisk {
-        let state = self.lock_state();
+        let state = self.state.lock();
         let copied = |number: &u64| {
             let content = state.files.get(number)?.content.clone();
             Some((*number, File { durable: content.clone(), content, changes: Vec::new() }))
@@ -182,7 +179,7 @@ impl SimDisk {
 
     /// Returns the disk as it is after power returns. This handle stays powered off.
     pub fn survivor(&self) -> SimDisk {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let state = &mut *state;
         state.is_off = true;
         let mut random = StdRng::from_rng(&mut state.random);
@@ -206,42 +203,42 @@ impl SimDisk {
 
     /// Counts an operation. Fails if the power is off.
     fn tick(&self) -> io::Result<()> {
-        self.lock_state().tick()
+        self.state.lock().tick()
     }
 
     /// Limits the total size of all files, in bytes.
     pub fn limit(&self, bytes_max: Option<u64>) {
-        self.lock_state().bytes_max = bytes_max;
+        self.state.lock().bytes_max = bytes_max;
     }
 
     /// The total size of all files.
     pub fn bytes(&self) -> u64 {
-        self.lock_state().bytes()
+        self.state.lock().bytes()
     }
 
     /// Makes the next `count` syncs fail.
     pub fn fail_syncs(&self, count: u64) {
-        self.lock_state().failing_syncs = count;
+        self.state.lock().failing_syncs = count;
     }
 
     /// Makes every further sync take this long.
     pub fn slow_syncs(&self, each: Duration) {
-        self.lock_state().sync_latency = each;
+        self.state.lock().sync_latency = each;
     }
 
     /// Makes syncs block until this is called with `false` or the power is cut.
     pub fn hang(&self, hangs: bool) {
-        self.lock_state().hangs = hangs;
+        self.state.lock().hangs = hangs;
     }
 
     /// Makes the next `count` writes fail.
     pub fn fail_writes(&self, count: u64) {
-        self.lock_state().failing_writes = count;
+        self.state.lock().failing_writes = count;
     }
 
     /// Flips a bit of a file. Panics if the file does not exist.
     pub fn flip_bit(&self, name: &str, offset: u64, bit: u8) {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let number =
             state.names.get(name).copied().unwrap_or_else(|| panic!("there is no file {name}"));
         if let Some(file) = state.files.get_mut(&number) {
@@ -254,14 +251,14 @@ impl SimDisk {
 
     /// The current content of a file, or nothing if it does not exist.
     pub fn content(&self, name: &str) -> Vec<u8> {
-        let state = self.lock_state();
+        let state = self.state.lock();
         let file = state.names.get(name).and_then(|number| state.files.get(number));
         file.map(|file| file.content.clone()).unwrap_or_default()
     }
 
     /// Deletes a file or replaces its content, bypassing the simulation.
     pub fn replace(&self, name: &str, content: Option<Vec<u8>>) {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let Some(number) = state.names.get(name).copied() else { return };
         match content {
             None => {
@@ -423,7 +420,7 @@ fn in_dir<'a>(path: &'a str, dir: &str) -> Option<&'a str> {
 
 impl Disk for SimDisk {
     fn free_bytes(&self) -> u64 {
-        let state = self.lock_state();
+        let state = self.state.lock();
         state.bytes_max.map_or(u64::MAX, |bytes_max| bytes_max.saturating_sub(state.bytes()))
     }
 
@@ -433,12 +430,12 @@ impl Disk for SimDisk {
 
     fn create_dir(&self, dir: &str) -> io::Result<()> {
         self.tick()?;
-        self.lock_state().dirs.insert(dir.to_owned());
+        self.state.lock().dirs.insert(dir.to_owned());
         Ok(())
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let state = &mut *state;
         state.tick()?;
 
@@ -458,13 +455,13 @@ impl Disk for SimDisk {
     }
 
     fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         state.tick()?;
         Ok(state.names.keys().filter_map(|path| in_dir(path, dir)).map(str::to_owned).collect())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let state = &mut *state;
         state.tick()?;
         if !state.names.contains_key(name) {
@@ -479,7 +476,7 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let state = &mut *state;
         state.tick()?;
 
@@ -491,7 +488,7 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         let state = &mut *state;
         state.tick()?;
 
@@ -502,7 +499,7 @@ impl Disk for SimDisk {
     }
 
     fn lock(&self, name: &str) -> io::Result<Lock> {
-        let mut state = self.lock_state();
+        let mut state = self.state.lock();
         state.tick()?;
         if state.locks.get(name).is_some_and(|held| held.strong_count() > 0) {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -522,11 +519,11 @@ struct SimFile {
 impl DiskFile for SimFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let change = Change::Write { offset: offset as usize, bytes: bytes.to_vec() };
-        self.disk.lock_state().change(self.number, change)
+        self.disk.state.lock().change(self.number, change)
     }
 
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut state = self.disk.lock_state();
+        let mut state = self.disk.state.lock();
         state.tick()?;
 
         let content = &state.file(self.number)?.content;
@@ -537,23 +534,23 @@ impl DiskFile for SimFile {
     }
 
     fn bytes(&self) -> io::Result<u64> {
-        let mut state = self.disk.lock_state();
+        let mut state = self.disk.state.lock();
         state.tick()?;
         Ok(state.file(self.number)?.content.len() as u64)
     }
 
     fn set_bytes(&self, bytes: u64) -> io::Result<()> {
-        self.disk.lock_state().change(self.number, Change::Length(bytes as usize))
+        self.disk.state.lock().change(self.number, Change::Length(bytes as usize))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let takes = self.disk.lock_state().sync_latency;
+        let takes = self.disk.state.lock().sync_latency;
         if !takes.is_zero() {
             threads::delay(takes);
         }
         while self.disk.hangs() && threads::delay(HANG_POLL_INTERVAL) {}
 
-        let mut state = self.disk.lock_state();
+        let mut state = self.disk.state.lock();
         let state = &mut *state;
         state.tick()?;
 
@@ -577,7 +574,7 @@ impl super::DataDisk for SimDisk {
     }
 
     fn exists(&self, name: &str) -> bool {
-        let state = self.lock_state();
+        let state = self.state.lock();
         state.names.contains_key(name) || state.dirs.contains(name)
     }
 
@@ -587,7 +584,7 @@ impl super::DataDisk for SimDisk {
     }
 
     fn dir_bytes(&self, dir: &str) -> u64 {
-        let state = self.lock_state();
+        let state = self.state.lock();
         let files = state.names.iter().filter(|(path, _)| in_dir(path, dir).is_some());
         files
             .filter_map(|(_, number)| state.files.get(number))
@@ -602,7 +599,7 @@ impl super::DataDisk for SimDisk {
             _ => path,
         };
 
-        let state = &mut *self.lock_state();
+        let state = &mut *self.state.lock();
         for names in [&mut state.names, &mut state.durable_names] {
             *names =
                 std::mem::take(names).into_iter().map(|(path, file)| (moved(path), file)).collect();
@@ -612,12 +609,12 @@ impl super::DataDisk for SimDisk {
     }
 
     fn space(&self) -> io::Result<Space> {
-        let state = self.lock_state();
+        let state = self.state.lock();
         let all = state.bytes_max.unwrap_or(UNLIMITED_BYTES);
         Ok(Space { free: all.saturating_sub(state.bytes()), all })
     }
 
     fn fingerprint(&self, _lock: &str) -> io::Result<String> {
-        Ok(self.lock_state().seed.to_string())
+        Ok(self.state.lock().seed.to_string())
     }
 }

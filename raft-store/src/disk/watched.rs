@@ -12,10 +12,11 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{Disk, DiskFile, Lock};
@@ -51,20 +52,16 @@ pub(crate) struct InFlightGuard<'a> {
 
 impl Drop for InFlightGuard<'_> {
     fn drop(&mut self) {
-        self.waits.lock().in_flight.remove(&self.number);
+        self.waits.operations.lock().in_flight.remove(&self.number);
     }
 }
 
 impl Waits {
     /// The oldest in-flight operation.
     pub fn longest(&self) -> Option<Wait> {
-        let operations = self.lock();
+        let operations = self.operations.lock();
         let (kind, dir, since) = operations.in_flight.values().min_by_key(|(_, _, since)| since)?;
         Some(Wait { what: format!("{kind} in the directory {dir}"), duration: since.elapsed() })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Operations> {
-        self.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn track(&self, kind: Kind, dir: &Arc<str>) -> InFlightGuard<'_> {
@@ -79,7 +76,7 @@ impl Waits {
         dir: &Arc<str>,
     ) -> InFlightGuard<'_> {
         let since = Instant::now() + grace;
-        let mut operations = self.lock();
+        let mut operations = self.operations.lock();
         operations.begun += 1;
         let number = operations.begun;
         operations.in_flight.insert(number, (kind, dir.clone(), since));
@@ -211,7 +208,7 @@ mod tests {
 
     impl DiskFile for Slow {
         fn read_at(&self, _: u64, _: &mut [u8]) -> io::Result<usize> {
-            let released = self.0.lock().expect("a lock").recv_timeout(Duration::from_secs(30));
+            let released = self.0.lock().recv_timeout(Duration::from_secs(30));
             released.map(|()| 0).map_err(io::Error::other)
         }
 

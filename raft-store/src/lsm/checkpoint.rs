@@ -13,12 +13,13 @@ use std::{
     collections::BTreeMap,
     panic::resume_unwind,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::{
@@ -127,10 +128,6 @@ impl Checkpoints {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Updates the size of the active memtable, and wakes the checkpointer when it reaches the
     /// limit.
     pub(super) fn grown(&self, active_bytes: usize) {
@@ -142,14 +139,14 @@ impl Checkpoints {
 
     /// Sleeps for `duration`, or until a checkpoint completes.
     pub(super) fn pause(&self, duration: Duration) {
-        let progress = self.lock();
+        let progress = self.progress.lock();
         if !progress.is_closing {
-            drop(self.done.wait(&self.progress, progress, Some(duration)));
+            drop(self.done.wait(progress, Some(duration)));
         }
     }
 
     pub(super) fn is_closing(&self) -> bool {
-        self.lock().is_closing
+        self.progress.lock().is_closing
     }
 
     /// Ends a write stall, because a flush has begun.
@@ -159,7 +156,7 @@ impl Checkpoints {
     }
 
     pub(super) fn set_durable(&self, durable: Watermarks) {
-        self.lock().durable.extend(durable);
+        self.progress.lock().durable.extend(durable);
     }
 
     fn is_small(&self) -> bool {
@@ -189,7 +186,7 @@ impl Tables {
 
     fn checkpointed(&self, is_last: bool) -> Result<(), Error> {
         let checkpoints = &self.shared.checkpoints;
-        let mut progress = checkpoints.lock();
+        let mut progress = checkpoints.progress.lock();
         progress.is_last |= is_last;
         progress.wanted += 1;
         let ticket = progress.wanted;
@@ -202,7 +199,7 @@ impl Tables {
             if progress.has_ended {
                 return Err(Error::Closed);
             }
-            progress = checkpoints.done.wait(&checkpoints.progress, progress, None);
+            progress = checkpoints.done.wait(progress, None);
         }
         Ok(())
     }
@@ -216,14 +213,14 @@ impl Tables {
 
     /// Requests a checkpoint, and returns its ticket for [`has_checkpoint`](Self::has_checkpoint).
     pub(crate) fn request_checkpoint(&self) -> u64 {
-        let mut progress = self.shared.checkpoints.lock();
+        let mut progress = self.shared.checkpoints.progress.lock();
         progress.wanted += 1;
         self.shared.checkpoints.wanted.notify_all();
         progress.wanted
     }
 
     pub(crate) fn has_checkpoint(&self, ticket: u64) -> bool {
-        self.shared.checkpoints.lock().done >= ticket
+        self.shared.checkpoints.progress.lock().done >= ticket
     }
 
     /// Delays a new SSTable while compaction is lagging.
@@ -251,7 +248,7 @@ impl Tables {
             tokio::pin!(shrunk);
             shrunk.as_mut().enable();
 
-            if let Some(why) = &checkpoints.lock().failed {
+            if let Some(why) = &checkpoints.progress.lock().failed {
                 return Err(Error::Checkpoint(why.clone()));
             }
             if checkpoints.is_too_large() {
@@ -263,17 +260,17 @@ impl Tables {
 
     /// The durable applied index of each group.
     pub(crate) fn durable(&self) -> BTreeMap<u64, u64> {
-        indexes(&self.shared.checkpoints.lock().durable)
+        indexes(&self.shared.checkpoints.progress.lock().durable)
     }
 
     /// The watermark of a group at the last checkpoint.
     pub(crate) fn durable_watermark(&self, group: u64) -> Option<Watermark> {
-        self.shared.checkpoints.lock().durable.get(&group).cloned()
+        self.shared.checkpoints.progress.lock().durable.get(&group).cloned()
     }
 
     /// The fault that blocks checkpoints or reads, if any.
     pub(crate) fn fault(&self) -> Option<StoreFault> {
-        let progress = self.shared.checkpoints.lock();
+        let progress = self.shared.checkpoints.progress.lock();
         let fault =
             |error: &Arc<Error>, is_transient| StoreFault { error: error.clone(), is_transient };
         let failed = progress.failed.as_ref().map(|error| fault(error, false));
@@ -300,7 +297,7 @@ impl Tables {
     /// Stops the store permanently. The node reports the reason when it exits.
     pub(crate) fn stop(&self, error: Error) -> Arc<Error> {
         let error = Arc::new(error);
-        self.shared.checkpoints.lock().failed.get_or_insert_with(|| error.clone());
+        self.shared.checkpoints.progress.lock().failed.get_or_insert_with(|| error.clone());
         self.shared.checkpoints.done.notify_all();
         self.shared.checkpoints.shrunk.notify_waiters();
         error
@@ -335,7 +332,7 @@ impl Tables {
 
     /// Whether the tables have failed permanently.
     pub fn has_failed(&self) -> bool {
-        self.shared.checkpoints.lock().failed.is_some()
+        self.shared.checkpoints.progress.lock().failed.is_some()
     }
 
     pub(crate) fn checkpoint_metrics(&self) -> &CheckpointMetrics {
@@ -345,7 +342,7 @@ impl Tables {
     /// Signals the background threads to exit.
     pub(crate) fn close(&self) {
         let checkpoints = &self.shared.checkpoints;
-        checkpoints.lock().is_closing = true;
+        checkpoints.progress.lock().is_closing = true;
         checkpoints.wanted.notify_all();
         checkpoints.done.notify_all();
     }
@@ -367,7 +364,7 @@ pub(crate) struct PanicGuard<'a>(&'a Checkpoints, &'static str);
 impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let mut progress = self.0.lock();
+            let mut progress = self.0.progress.lock();
             progress.failed.get_or_insert_with(|| Arc::new(Error::ThreadPanicked(self.1)));
             progress.has_ended = true;
             drop(progress);
@@ -388,12 +385,11 @@ impl Checkpointer {
         let mut last = Instant::now();
 
         loop {
-            let mut progress = checkpoints.lock();
+            let mut progress = checkpoints.progress.lock();
             let is_idle =
                 progress.wanted == progress.done && !progress.is_closing && !checkpoints.is_large();
             if is_idle {
-                progress =
-                    checkpoints.wanted.wait(&checkpoints.progress, progress, Some(POLL_INTERVAL));
+                progress = checkpoints.wanted.wait(progress, Some(POLL_INTERVAL));
             }
             if progress.is_closing {
                 progress.has_ended = true;
@@ -406,7 +402,7 @@ impl Checkpointer {
                 || progress.fault.is_some()
                 || checkpoints.is_large()
                 || last.elapsed() >= self.options.every;
-            let is_changed = self.tables.layers().watermarks != progress.durable;
+            let is_changed = self.tables.shared.layers.read().watermarks != progress.durable;
             drop(progress);
             if !is_due {
                 (self.gc)(false);
@@ -418,7 +414,7 @@ impl Checkpointer {
             let made =
                 if is_changed { self.flusher.run(&self.tables) } else { Ok(Watermarks::new()) };
 
-            let mut progress = checkpoints.lock();
+            let mut progress = checkpoints.progress.lock();
             match made {
                 Ok(durable) => {
                     assert!(
@@ -447,11 +443,7 @@ impl Checkpointer {
                     if progress.fault.replace(why.clone()).is_none() {
                         tracing::warn!(error = %why, "cannot write a checkpoint; retrying every second");
                     }
-                    drop(checkpoints.wanted.wait(
-                        &checkpoints.progress,
-                        progress,
-                        Some(RETRY_AFTER),
-                    ));
+                    drop(checkpoints.wanted.wait(progress, Some(RETRY_AFTER)));
                 }
             }
         }

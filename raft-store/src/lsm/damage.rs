@@ -53,22 +53,28 @@ impl Tables {
     /// Whether a group is [suspended](crate::StateMachine::suspend), so that its rows must not be
     /// used.
     pub fn is_suspended(&self, group: u64) -> bool {
-        self.layers().version.suspended.contains_key(&group)
+        self.shared.layers.read().version.suspended.contains_key(&group)
     }
 
     /// Suspends a group. Reads find no rows in the `hidden` ranges, of which the memtables must
     /// have none.
     pub(crate) fn suspend(&self, group: u64, hidden: Vec<KeyRange>) {
-        Arc::make_mut(&mut self.layers_mut().version).suspended.insert(group, hidden);
+        Arc::make_mut(&mut self.shared.layers.write().version).suspended.insert(group, hidden);
     }
 
     pub(crate) fn is_hidden(&self, group: u64) -> bool {
-        self.layers().version.suspended.get(&group).is_some_and(|hidden| !hidden.is_empty())
+        self.shared
+            .layers
+            .read()
+            .version
+            .suspended
+            .get(&group)
+            .is_some_and(|hidden| !hidden.is_empty())
     }
 
     /// Ends a suspension, if there is one. Readers then trust the rows, and all that the machine
     /// derives from them.
     pub(crate) fn resume(&self, group: u64) {
-        Arc::make_mut(&mut self.layers_mut().version).suspended.remove(&group);
+        Arc::make_mut(&mut self.shared.layers.write().version).suspended.remove(&group);
     }
 }

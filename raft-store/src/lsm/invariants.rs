@@ -7,7 +7,7 @@ impl Tables {
     pub(crate) fn check_invariants(&self) {
         // Read first: a checkpoint publishes it last.
         let durable = self.durable();
-        let layers = self.layers();
+        let layers = self.shared.layers.read();
 
         check_memtable(&layers.active, layers.active_bytes);
         for frozen in &layers.frozen {

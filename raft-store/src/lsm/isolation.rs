@@ -34,7 +34,7 @@ pub(super) struct Isolation {
 
 impl Drop for Isolation {
     fn drop(&mut self) {
-        let undo_log = self.tables.layers_mut().undo_logs.remove(&self.id);
+        let undo_log = self.tables.shared.layers.write().undo_logs.remove(&self.id);
         // It may hold the last reference to a memtable, so free it outside the lock.
         drop(undo_log);
     }
@@ -56,7 +56,7 @@ impl Tables {
     /// It costs each write of that group a copy, so it should live for less than a second.
     pub fn isolated(&self, group: u64) -> Tables {
         assert!(self.isolation.is_none(), "isolation does not nest");
-        let mut layers = self.layers_mut();
+        let mut layers = self.shared.layers.write();
         let id = layers.undo_logs.last_key_value().map_or(0, |(last, _)| last + 1);
         layers.undo_logs.insert(id, UndoLog { group, replaced: BTreeMap::new(), frozen: None });
 

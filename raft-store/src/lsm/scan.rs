@@ -126,7 +126,7 @@ impl Scan {
 
     fn fetch(&mut self) -> Result<(), Error> {
         let (active, frozen, version) = {
-            let layers = self.tables.layers();
+            let layers = self.tables.shared.layers.read();
             let visible = self.tables.visible(&layers);
             (visible.active_batch(&self.cursor), visible.frozen.to_vec(), visible.version.clone())
         };

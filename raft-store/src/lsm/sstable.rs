@@ -31,12 +31,13 @@ use std::{
     collections::BTreeSet,
     ops::Range,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use bytes::{Buf as _, Bytes};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use filter::Filter;
@@ -367,7 +368,7 @@ impl SsTable {
                 .ok_or_else(|| damaged(&self.name, Corruption::BlockChecksum)),
         };
         rows.inspect_err(|error| {
-            self.bad_blocks.lock().unwrap_or_else(PoisonError::into_inner).insert(block);
+            self.bad_blocks.lock().insert(block);
             self.report(error);
         })
     }
@@ -381,7 +382,7 @@ impl SsTable {
 
     /// The blocks that a reader has failed to read.
     pub(super) fn bad_blocks(&self) -> BTreeSet<usize> {
-        self.bad_blocks.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.bad_blocks.lock().clone()
     }
 
     /// Whether a reader has found a bad block, or a bad copy of the meta block.

@@ -40,12 +40,13 @@ use std::{
     fmt,
     ops::Range,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use rustix::io::Errno;
 use tokio::sync::Notify;
 
@@ -311,7 +312,7 @@ impl ValueLog {
                 generations.last().is_some_and(|last| name.addresses.end <= last.addresses.end);
             if is_covered || partial.iter().any(|partial| partial.partly_replaces(&name)) {
                 let fallback = log.generation(name, true)?;
-                log.fallbacks().push(fallback);
+                log.fallbacks.lock().push(fallback);
             } else if sstables.iter().any(|table| table.references().overlaps(&name.addresses)) {
                 generations.push(log.generation(name, true)?);
             } else {
@@ -338,7 +339,7 @@ impl ValueLog {
     /// because they are damaged.
     fn verify_replacements(&self, version: &Version) -> Result<(), Error> {
         let fallbacks: Addresses =
-            self.fallbacks().iter().map(|fallback| fallback.addresses()).collect();
+            self.fallbacks.lock().iter().map(|fallback| fallback.addresses()).collect();
         let mut replacements =
             version.generations.iter().filter(|it| fallbacks.overlaps(&it.addresses));
         replacements.try_for_each(|generation| self.verify_whole(version, generation))
@@ -363,10 +364,6 @@ impl ValueLog {
         Ok(Generation::new(database, name, disk_bytes))
     }
 
-    fn fallbacks(&self) -> MutexGuard<'_, Vec<Arc<Generation>>> {
-        self.fallbacks.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Deletes the fallback generations that overlap no damaged one. The caller must hold
     /// `rewriting`.
     fn remove_fallbacks(&self, version: &Version) {
@@ -374,26 +371,14 @@ impl ValueLog {
         let is_needless = |fallback: &mut Arc<Generation>| {
             !damaged().any(|it| intersect(&it.addresses, &fallback.addresses))
         };
-        let needless: Vec<_> = self.fallbacks().extract_if(.., is_needless).collect();
+        let needless: Vec<_> = self.fallbacks.lock().extract_if(.., is_needless).collect();
         for fallback in needless {
             fallback.set_kept(false);
         }
     }
 
-    fn written_off(&self) -> MutexGuard<'_, Addresses> {
-        self.written_off.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn postponed(&self) -> MutexGuard<'_, Addresses> {
-        self.postponed.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn owned(&self, name: String, is_kept: bool) -> Owned {
         Owned { databases: self.databases.clone(), name, is_kept: is_kept.into() }
-    }
-
-    fn allocation(&self) -> MutexGuard<'_, Allocation> {
-        self.allocation.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the value of a row belongs in the log, unless it is empty.
@@ -414,8 +399,7 @@ impl ValueLog {
     /// Deletes the generations that a crash has left unreferenced. Call it once the SSTables are
     /// known to be complete: an operator may still restore a missing one.
     pub(crate) fn remove_orphans(&self) {
-        let orphans =
-            std::mem::take(&mut *self.orphans.lock().unwrap_or_else(PoisonError::into_inner));
+        let orphans = std::mem::take(&mut *self.orphans.lock());
         for name in orphans {
             drop(self.owned(name, false));
         }
@@ -512,7 +496,7 @@ impl ValueLog {
         self.databases.evict(&generation.database.name);
 
         let live: Addresses = generation.live(&version.sstables).collect();
-        let missing = difference(&difference(&live, &self.written_off()), &progress.found);
+        let missing = difference(&difference(&live, &self.written_off.lock()), &progress.found);
         if missing.is_empty() {
             return Ok(None);
         }
@@ -521,7 +505,7 @@ impl ValueLog {
         // across restarts.
         let is_complete = count(progress.found.iter().cloned()) == generation.value_bytes;
         if is_complete && generation.revision > 0 && !generation.is_damaged() {
-            self.written_off().extend(missing);
+            self.written_off.lock().extend(missing);
             return Ok(None);
         }
         Err(self.damaged(generation, Corruption::BytesMissing(count(missing))))
@@ -644,7 +628,7 @@ impl Reader {
     pub(crate) fn cached(&mut self, pointer: Pointer) -> Result<Bytes, Error> {
         match self.log.id.get(pointer.address, || self.value(pointer)) {
             Err(Error::Unreadable(why))
-                if self.log.written_off().overlaps(&pointer.addresses()) =>
+                if self.log.written_off.lock().overlaps(&pointer.addresses()) =>
             {
                 Err(Error::Lost(why))
             }
@@ -710,7 +694,7 @@ impl Reader {
                 match self.log.block_after(generation, address)?.filter(has) {
                     Some(block) => block,
                     // A repair has left this hole on purpose.
-                    None if self.log.written_off().contains(&address) => {
+                    None if self.log.written_off.lock().contains(&address) => {
                         return Err(Error::Unreadable(DamagedFile {
                             path: generation.path(),
                             what: Corruption::ValueLost,

@@ -24,7 +24,7 @@ use crate::{Error, types::Types};
 impl Tables {
     /// Pins a point-in-time view of all rows.
     pub fn pin(&self) -> View {
-        let mut layers = self.layers_mut();
+        let mut layers = self.shared.layers.write();
         layers.pinned_bytes += layers.active_bytes;
         layers.freeze();
 

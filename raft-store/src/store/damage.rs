@@ -136,7 +136,7 @@ impl Store {
             batch.put(&head, |_| {});
             batch.submit(None);
             inner.wal.barrier()?;
-            inner.recovered().entry(group).or_default().reset();
+            inner.recovered.lock().entry(group).or_default().reset();
 
             // After a crash before this, the next start repeats both steps.
             inner.damage.forget(|known| known.place == damage.place)?;
@@ -155,7 +155,7 @@ impl Inner {
     pub(super) fn damage_of(&self, group: u64) -> Vec<Damage> {
         let mut known = self.damage.known();
         known.retain(|damage| {
-            let ranges = self.ranges().get(&group).cloned().unwrap_or_default();
+            let ranges = self.ranges.lock().get(&group).cloned().unwrap_or_default();
             affects(damage, &self.tables.version(), Some(group), &ranges)
         });
         known

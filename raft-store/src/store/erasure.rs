@@ -5,11 +5,7 @@
 //! replaces all log segments with files that were never used. The background threads do the work;
 //! the functions here request it and wait.
 
-use std::{
-    collections::BTreeMap,
-    sync::{MutexGuard, PoisonError, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use super::Store;
 use crate::{Corruption, DamagedFile, disk::SSTABLE_DIR};
@@ -61,7 +57,8 @@ impl Store {
             }));
         }
 
-        let is_log_clean = scope == Scope::Marked && *self.erased_marks() == Some(log.marks);
+        let is_log_clean =
+            scope == Scope::Marked && *self.inner.erased_marks.lock() == Some(log.marks);
         Ok(ErasedTables((!is_log_clean).then_some(log)))
     }
 
@@ -84,7 +81,7 @@ impl Store {
 
         let inner = &self.inner;
         for (group, index) in &applied {
-            let mut erased = inner.erased_entries();
+            let mut erased = inner.erased_entries.lock();
             let last = erased.entry(*group).or_default();
             *last = (*last).max(*index);
         }
@@ -92,7 +89,7 @@ impl Store {
         self.wait_until(|| {
             let is_purged =
                 |group, purged: Option<u64>| applied.get(group) <= Some(&purged.unwrap_or(0));
-            inner.groups().iter().all(|(group, log)| is_purged(group, log.extent().0))
+            inner.groups.lock().iter().all(|(group, log)| is_purged(group, log.extent().0))
         })
         .await?;
 
@@ -102,13 +99,13 @@ impl Store {
         })
         .await?;
 
-        *self.erased_marks() = Some(marks);
+        *self.inner.erased_marks.lock() = Some(marks);
         Ok(())
     }
 
     /// The last entry of a group that an erasure needs to be purged, or 0.
     pub fn erased_index(&self, group: u64) -> u64 {
-        self.inner.erased_entries().get(&group).copied().unwrap_or(0)
+        self.inner.erased_entries.lock().get(&group).copied().unwrap_or(0)
     }
 
     fn begin_log_erasure(&self) -> LogErasure {
@@ -116,10 +113,6 @@ impl Store {
         let marks = self.inner.tables.marks();
         let applied = self.inner.tables.all_applied();
         LogErasure { marks, applied }
-    }
-
-    fn erased_marks(&self) -> MutexGuard<'_, Option<u64>> {
-        self.inner.erased_marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn wait_until(&self, is_done: impl Fn() -> bool) -> Result<(), Error> {

@@ -48,7 +48,7 @@ impl Store {
 
         log.bytes <= version.sstable_bytes() + version.value_log_bytes()
             && log.count <= KEPT_SEGMENTS_MAX
-            && inner.groups().values().map(entries).sum::<u64>() <= KEPT_ENTRIES_MAX
+            && inner.groups.lock().values().map(entries).sum::<u64>() <= KEPT_ENTRIES_MAX
             && log.bytes * KEPT_FREE_FACTOR <= inner.free_bytes.load(Ordering::Relaxed)
     }
 }
@@ -106,7 +106,7 @@ impl Inner {
     /// just written.
     pub(super) fn gc(&self, after_checkpoint: bool) {
         if after_checkpoint {
-            for log in self.groups().values() {
+            for log in self.groups.lock().values() {
                 log.clear_cache();
             }
             self.free_bytes.store(self.disk.free_bytes(), Ordering::Relaxed);
@@ -146,7 +146,7 @@ impl Inner {
                 return Ok(());
             }
 
-            let logs: Vec<LogStore> = self.groups().values().cloned().collect();
+            let logs: Vec<LogStore> = self.groups.lock().values().cloned().collect();
             for log in logs {
                 while log.move_from(extent.oldest)? {
                     self.wal.barrier()?;
@@ -164,7 +164,7 @@ impl Inner {
     fn live(&self) -> LiveEntries {
         let durable = self.tables.durable();
         let mut live = LiveEntries { oldest: u64::MAX, bytes: 0 };
-        for (group, log) in &*self.groups() {
+        for (group, log) in &*self.groups.lock() {
             let (oldest, bytes) = log.live();
             live.add(oldest, bytes);
             if log.extent().0 > durable.get(group).copied() {
@@ -174,7 +174,7 @@ impl Inner {
             }
         }
 
-        for recovered in self.recovered().values() {
+        for recovered in self.recovered.lock().values() {
             let oldest = recovered.entries.values().map(|location| location.segment).min();
             live.add(
                 oldest,

@@ -26,7 +26,7 @@ type Work = Box<dyn FnOnce(&mut Batch) + Send>;
 /// A state machine that runs the queued closures in order.
 #[derive(Default)]
 struct Scripted {
-    work: std::sync::Mutex<Vec<Work>>,
+    work: parking_lot::Mutex<Vec<Work>>,
 }
 
 impl Machine for Scripted {
@@ -38,7 +38,7 @@ impl Machine for Scripted {
         _payload: &Payload,
         batch: &mut Batch,
     ) -> Bytes {
-        for work in self.work.lock().expect("not poisoned").drain(..) {
+        for work in self.work.lock().drain(..) {
             work(batch);
         }
         Bytes::new()
@@ -63,7 +63,7 @@ impl Driver {
     }
 
     async fn apply(&mut self, work: impl FnOnce(&mut Batch) + Send + 'static) {
-        self.machine.work.lock().expect("not poisoned").push(Box::new(work));
+        self.machine.work.lock().push(Box::new(work));
         let entries = [Ok((entry(1, self.next, b""), None))];
         self.state.apply(stream::iter(entries)).await.expect("it applies");
         self.next += 1;

@@ -9,12 +9,13 @@ use std::{
     future::poll_fn,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError, Weak},
+    sync::{Arc, Weak},
     task::{Context, Poll, Waker},
     thread,
     time::Duration,
 };
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::{
     runtime::{self, Handle},
     sync::{Notify, oneshot},
@@ -69,17 +70,13 @@ enum Turn {
 }
 
 impl Thread {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn set(&self, turn: Turn) {
-        self.state().turn = turn;
+        self.state.lock().turn = turn;
         self.changed.notify_one();
     }
 
     fn wait_while(&self, turn: Turn) {
-        drop(self.changed.wait_while(self.state(), |state| state.turn == turn));
+        self.changed.wait_while(&mut self.state.lock(), |state| state.turn == turn);
     }
 
     /// Passes the turn to the scheduler. Called by the thread.
@@ -90,8 +87,8 @@ impl Thread {
 
     /// Lets the thread run until it blocks or exits. Called by the scheduler.
     fn resume(&self, is_urgent: bool) {
-        if self.state().turn == Turn::Blocked {
-            self.state().is_urgent = is_urgent;
+        if self.state.lock().turn == Turn::Blocked {
+            self.state.lock().is_urgent = is_urgent;
             self.set(Turn::Running);
             self.wait_while(Turn::Running);
         }
@@ -114,7 +111,7 @@ where
     let thread = Arc::new(Thread { runtime: handle.id(), state, changed: Condvar::new() });
 
     let mut threads = lock(&THREADS);
-    threads.retain(|it| it.upgrade().is_some_and(|it| it.state().turn != Turn::Exited));
+    threads.retain(|it| it.upgrade().is_some_and(|it| it.state.lock().turn != Turn::Exited));
     threads.push(Arc::downgrade(&thread));
     drop(threads);
 
@@ -125,7 +122,7 @@ where
         let _entered = handle.enter();
         drop(sender.send(catch_unwind(AssertUnwindSafe(work))));
         // The task is not being polled if the scheduler has resumed the thread itself.
-        let waker = std::mem::replace(&mut own.state().waker, Waker::noop().clone());
+        let waker = std::mem::replace(&mut own.state.lock().waker, Waker::noop().clone());
         waker.wake();
     };
     let exiting = thread.clone();
@@ -136,9 +133,9 @@ where
     started.expect("the machine can start a thread");
 
     tokio::spawn(poll_fn(move |cx| {
-        thread.state().waker.clone_from(cx.waker());
+        thread.state.lock().waker.clone_from(cx.waker());
         thread.resume(false);
-        if thread.state().turn == Turn::Exited { Poll::Ready(()) } else { Poll::Pending }
+        if thread.state.lock().turn == Turn::Exited { Poll::Ready(()) } else { Poll::Pending }
     }));
     async { outcome.await.expect("the thread sends its result") }
 }
@@ -150,8 +147,9 @@ pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let current = current();
     let mut rounds = 0;
     loop {
-        let waker =
-            current.as_ref().map_or_else(|| Waker::noop().clone(), |it| it.state().waker.clone());
+        let waker = current
+            .as_ref()
+            .map_or_else(|| Waker::noop().clone(), |it| it.state.lock().waker.clone());
         if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
             return value;
         }
@@ -188,7 +186,7 @@ pub(crate) fn delay(duration: Duration) -> bool {
 
     let mut sleep = pin!(tokio::time::sleep(duration.max(TIMEOUT_MIN)));
     block_on(poll_fn(|cx| {
-        let is_urgent = thread.state().is_urgent;
+        let is_urgent = thread.state.lock().is_urgent;
         if is_urgent { Poll::Ready(false) } else { sleep.as_mut().poll(cx).map(|()| true) }
     }))
 }
@@ -197,13 +195,12 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     let mut rounds = 0;
     loop {
         match mutex.try_lock() {
-            Ok(guard) => return guard,
-            Err(TryLockError::Poisoned(poisoned)) => return poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => match current() {
+            Some(guard) => return guard,
+            None => match current() {
                 Some(thread) => {
                     // The timer is only polled to have the task woken.
                     let timer = pin!(tokio::time::sleep(TIMEOUT_MIN));
-                    let waker = thread.state().waker.clone();
+                    let waker = thread.state.lock().waker.clone();
                     let _ = timer.poll(&mut Context::from_waker(&waker));
                     thread.block();
                 }
@@ -215,11 +212,12 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 pub(super) fn wait<'a, T>(
     notify: &Notify,
-    mutex: &'a Mutex<T>,
     guard: MutexGuard<'a, T>,
     timeout: Option<Duration>,
 ) -> MutexGuard<'a, T> {
     let notified = notify.notified();
+    // Not `MutexGuard::unlocked`, which would block the real thread to lock again.
+    let mutex = MutexGuard::mutex(&guard);
     drop(guard);
     match timeout {
         Some(timeout) => drop(block_on(tokio::time::timeout(timeout.max(TIMEOUT_MIN), notified))),

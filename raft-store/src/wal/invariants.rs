@@ -8,8 +8,8 @@ impl Wal {
     /// Panics unless the segments are consecutive, and contain all that is reported as durable.
     pub(crate) fn check_invariants(&self) {
         // Read first: the writer publishes it last.
-        let (active, durable_end) = *self.shared.durable_end();
-        let segments = self.shared.segments();
+        let (active, durable_end) = *self.shared.durable_end.lock();
+        let segments = self.shared.segments.lock();
 
         let oldest = segments.keys().next().copied().unwrap_or(1);
         for (expected, segment) in (oldest..).zip(segments.values()) {
@@ -29,7 +29,7 @@ impl Wal {
 
     /// Panics unless the log still has the record of a live entry.
     pub(crate) fn check_location(&self, location: &Location) {
-        let segments = self.shared.segments();
+        let segments = self.shared.segments.lock();
         let segment = segments.get(&location.segment).expect("the segment of a live entry is kept");
         let end = location.offset + u64::from(location.bytes);
         assert!(

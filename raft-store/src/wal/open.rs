@@ -74,7 +74,7 @@ pub(crate) fn open(
         Arc::new(Preallocator::new(unused, numbers.last().map_or(1, |last| last + 1)));
     let shared = Arc::new(Shared::new(disk.clone(), segments, preallocator.clone(), options));
     if let Some((segment, end)) = &current {
-        *shared.durable_end() = (segment.number, *end);
+        *shared.durable_end.lock() = (segment.number, *end);
     }
 
     let meta = groups.iter().map(|(group, found)| (*group, found.meta.clone())).collect();
@@ -83,7 +83,7 @@ pub(crate) fn open(
         Writer { shared: shared.clone(), current, meta }.start(),
     ];
     for thread in threads {
-        shared.threads().push(thread.map_err(Error::io("a thread of the log"))?);
+        shared.threads.lock().push(thread.map_err(Error::io("a thread of the log"))?);
     }
     Ok((Wal { shared }, groups))
 }

@@ -8,12 +8,9 @@
 //! Under steady load nothing is zero-filled: the file of an obsolete segment is kept as the
 //! *spare*, and becomes the next segment.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{io, sync::Arc, thread, time::Duration};
+
+use parking_lot::Mutex;
 
 use super::{
     SMALL_SEGMENT_BYTES,
@@ -77,17 +74,9 @@ impl Preallocator {
         Preallocator { state: Mutex::new(state), changed: Condvar::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn wait<'a>(&'a self, state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
-        self.changed.wait(&self.state, state, None)
-    }
-
     /// Requests a segment without waiting for it.
     pub(crate) fn request(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.ready.is_none() && !state.is_requested {
             state.is_requested = true;
             self.changed.notify_all();
@@ -97,7 +86,7 @@ impl Preallocator {
     /// Requests a small segment without waiting for it. Returns the number of the next segment if
     /// it is ready.
     pub(crate) fn request_small(&self) -> Option<u64> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.bytes_max = SMALL_SEGMENT_BYTES;
         if state.ready.is_none() {
             state.is_requested = true;
@@ -108,7 +97,7 @@ impl Preallocator {
 
     /// Keeps `spare` unless there is one already. Returns whether it was kept.
     pub(crate) fn offer(&self, spare: Segment) -> bool {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let is_kept = state.spare.is_none();
         if is_kept {
             state.spare = Some(spare);
@@ -120,18 +109,18 @@ impl Preallocator {
 
     /// The first segment whose creation has not begun.
     pub(crate) fn first_unbegun(&self) -> u64 {
-        let state = self.lock();
+        let state = self.state.lock();
         state.next + u64::from(state.is_requested)
     }
 
     pub(crate) fn take_spare(&self) -> Option<Segment> {
-        self.lock().spare.take()
+        self.state.lock().spare.take()
     }
 
     /// Blocks until the next segment is ready. On a full disk it waits for free space.
     pub(crate) fn take(&self) -> io::Result<Segment> {
         self.request();
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         loop {
             if let Some(ready) = state.ready.take() {
                 return Ok(ready);
@@ -142,13 +131,14 @@ impl Preallocator {
             if state.is_closing {
                 return Err(io::Error::other(LogFailure::Closed));
             }
-            state = self.wait(state);
+            state = self.changed.wait(state, None);
         }
     }
 
     /// The failure, if the preallocation thread has panicked.
     pub(crate) fn panicked(&self) -> Option<LogFailure> {
-        self.lock()
+        self.state
+            .lock()
             .failed
             .clone()
             .filter(|failure| matches!(failure, LogFailure::PreallocatorPanicked))
@@ -156,12 +146,12 @@ impl Preallocator {
 
     /// The failure, while a full disk keeps the log from growing.
     pub(crate) fn out_of_space(&self) -> Option<LogFailure> {
-        self.lock().out_of_space.clone()
+        self.state.lock().out_of_space.clone()
     }
 
     /// Fails current and future waiters when the disk is full.
     pub(crate) fn stop_waiting_for_space(&self) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.waits_for_space = false;
         if let Some(why) = state.out_of_space.clone() {
             state.failed.get_or_insert(why);
@@ -171,7 +161,7 @@ impl Preallocator {
     }
 
     pub(crate) fn close(&self) {
-        self.lock().is_closing = true;
+        self.state.lock().is_closing = true;
         self.changed.notify_all();
     }
 }
@@ -182,7 +172,7 @@ struct PanicGuard(Arc<Preallocator>);
 impl Drop for PanicGuard {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.0.lock().failed = Some(LogFailure::PreallocatorPanicked);
+            self.0.state.lock().failed = Some(LogFailure::PreallocatorPanicked);
             self.0.changed.notify_all();
         }
     }
@@ -201,9 +191,9 @@ pub(crate) fn start(
 
 /// Waits for a request and creates one segment. Returns false when the log is closing.
 fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -> bool {
-    let mut state = preallocator.lock();
+    let mut state = preallocator.state.lock();
     while !state.has_work() && !state.is_closing {
-        state = preallocator.wait(state);
+        state = preallocator.changed.wait(state, None);
     }
     if state.is_closing {
         return false;
@@ -218,7 +208,7 @@ fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -
     let bytes = segment_bytes.min(affordable.max(SMALL_SEGMENT_BYTES));
     let made = segment::create(disk, number, bytes, spare);
 
-    let mut state = preallocator.lock();
+    let mut state = preallocator.state.lock();
     match made {
         Ok(segment) => {
             assert!(state.ready.is_none(), "a segment is requested only while none is ready");
@@ -241,10 +231,7 @@ fn make_next(preallocator: &Preallocator, disk: &dyn Disk, segment_bytes: u64) -
                 preallocator.changed.notify_all();
                 return true;
             }
-            return !preallocator
-                .changed
-                .wait(&preallocator.state, state, Some(RETRY_EVERY))
-                .is_closing;
+            return !preallocator.changed.wait(state, Some(RETRY_EVERY)).is_closing;
         }
         Err(error) => {
             state.failed = Some(LogFailure::Io(error.into()));

@@ -6,13 +6,11 @@
 
 use std::{
     io,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use super::{
@@ -83,10 +81,6 @@ impl Queue {
         Queue { bytes_max, ..Queue::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Inbox> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Waits while the queue is full. Callers that queue only a few bytes may skip this.
     ///
     /// Appenders wait in line. Otherwise a busy group could refill the queue each time before
@@ -107,7 +101,7 @@ impl Queue {
 
     /// Locks the queue for a batch of contiguous records.
     pub(crate) fn open(&self) -> Batch<'_> {
-        let state = self.lock();
+        let state = self.state.lock();
         let at = state.pending.records.len();
         let count = state.pending.count;
         Batch { queue: self, state, at, count, is_submitted: false }
@@ -124,14 +118,14 @@ impl Queue {
             "the previous batch is complete"
         );
 
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.writer_wants_bytes = 0;
         while state.pending.records.is_empty() && state.pending.waiters.is_empty() {
             if state.closing {
                 return false;
             }
             state.writer_sleeps = true;
-            state = self.filled.wait(&self.state, state, None);
+            state = self.filled.wait(state, None);
         }
 
         let until = Instant::now() + timeout;
@@ -142,7 +136,7 @@ impl Queue {
             }
             state.writer_sleeps = true;
             state.writer_wants_bytes = wanted_bytes;
-            state = self.filled.wait(&self.state, state, Some(left));
+            state = self.filled.wait(state, Some(left));
         }
 
         state.writer_sleeps = false;
@@ -156,7 +150,7 @@ impl Queue {
     /// Fails all queued records, and rejects all future ones.
     pub(crate) fn reject(&self, why: &LogFailure) {
         let mut pending = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.rejects.get_or_insert_with(|| why.clone());
             self.is_full.store(false, Ordering::Release);
             std::mem::take(&mut state.pending)
@@ -167,24 +161,24 @@ impl Queue {
 
     /// Lets the writer exit once the queue is empty.
     pub(crate) fn close(&self) {
-        self.lock().closing = true;
+        self.state.lock().closing = true;
         self.filled.notify_all();
     }
 
     pub(crate) fn is_closing(&self) -> bool {
-        self.lock().closing
+        self.state.lock().closing
     }
 
     /// Whether all queued records have been written or rejected.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn is_idle(&self) -> bool {
-        let state = self.lock();
+        let state = self.state.lock();
         let is_idle = state.writer_sleeps && state.pending.records.is_empty();
         is_idle || state.closing || state.rejects.is_some()
     }
 
     pub(crate) fn rejects(&self) -> Option<LogFailure> {
-        self.lock().rejects.clone()
+        self.state.lock().rejects.clone()
     }
 }
 

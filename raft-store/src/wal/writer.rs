@@ -147,7 +147,7 @@ impl Writer {
 
         if batch == 0 {
             // Older segments may be deleted only now that the preamble of this one is durable.
-            self.shared.segments().insert(segment.number, segment.clone());
+            self.shared.segments.lock().insert(segment.number, segment.clone());
         }
         let end = base + bytes;
         if segment::position(end) > segment.bytes / 2 {
@@ -161,7 +161,7 @@ impl Writer {
 
         let number = segment.number;
         self.current = Some((segment, end));
-        *self.shared.durable_end() = (number, end);
+        *self.shared.durable_end.lock() = (number, end);
         Ok((number, base))
     }
 

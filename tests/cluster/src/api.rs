@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     future::Future,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -20,6 +20,7 @@ use everlog_proto::api::{
         GetWorkflowExecutionHistoryRequest, workflow_service_client::WorkflowServiceClient,
     },
 };
+use parking_lot::Mutex;
 use tonic::{
     Code, Request, Response, Status,
     transport::{Channel, Endpoint},
@@ -107,12 +108,12 @@ impl Api {
             true => NOT_PROCESSED.to_owned(),
             false => format!("{:?}: {}", status.code(), status.message()),
         };
-        *self.errors.lock().unwrap_or_else(PoisonError::into_inner).entry(what).or_default() += 1;
+        *self.errors.lock().entry(what).or_default() += 1;
     }
 
     /// Counts of all errors, including those followed by a successful retry.
     pub fn errors(&self) -> BTreeMap<String, usize> {
-        self.errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.errors.lock().clone()
     }
 
     /// Retries a write on each node in turn until it has a definite reply or `deadline` has passed.
@@ -258,7 +259,7 @@ pub fn pad_payloads() {
 }
 
 fn padding() -> Option<(String, Vec<u8>)> {
-    let mut rng = PADDING.get()?.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut rng = PADDING.get()?.lock();
     let bytes = if rng.below(50) == 0 { 32 << 10 } else { (1 << 10) + rng.below(7 << 10) };
     let digits = (0..bytes / 16).flat_map(|_| format!("{:016x}", rng.draw()).into_bytes());
     Some(("padding".to_owned(), digits.collect()))

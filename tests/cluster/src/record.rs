@@ -6,9 +6,11 @@
 //! once.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::Mutex;
 
 use crate::program::Program;
 
@@ -85,7 +87,7 @@ impl Recorder {
     }
 
     pub fn operations(&self) -> Vec<Operation> {
-        self.operations.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.operations.lock().clone()
     }
 }
 
@@ -101,7 +103,7 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         if let Some(mut operation) = self.operation.take() {
             operation.answered = self.recorder.now();
-            self.recorder.operations.lock().unwrap_or_else(PoisonError::into_inner).push(operation);
+            self.recorder.operations.lock().push(operation);
         }
     }
 }

@@ -3,14 +3,12 @@
 
 use std::{
     fmt::Display,
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
 use everlog_raft_store::threads::lock;
+use parking_lot::Mutex;
 use tracing_subscriber::{
     EnvFilter,
     fmt::{format::Writer, time::FormatTime},

@@ -3,11 +3,10 @@
 use std::{
     fmt::Write as _,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{
-        Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
+
+use parking_lot::Mutex;
 
 use crate::{coverage::Coverage, format::event_line, settings::Settings, sim::Sim, trace::Trace};
 
@@ -66,7 +65,7 @@ pub fn many(first: u64, count: u64, threads: usize, each: impl FnMut(Outcome) ->
                         return;
                     }
                     let outcome = one(first + offset, false);
-                    let mut each = each.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+                    let mut each = each.lock();
                     if !(*each)(outcome) {
                         next.store(count, Ordering::Relaxed);
                     }

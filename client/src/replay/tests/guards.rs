@@ -1,7 +1,6 @@
 //! Code that cannot be replayed fails its first task with a clear error.
 
-use std::sync::Mutex;
-
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::sim::Sim;
@@ -36,7 +35,7 @@ static SENDER: Mutex<Option<oneshot::Sender<()>>> = Mutex::new(None);
 #[workflow(unchecked)]
 async fn races_a_channel(cx: &Cx) -> Result<()> {
     let (sender, receiver) = oneshot::channel::<()>();
-    *SENDER.lock().unwrap() = Some(sender);
+    *SENDER.lock() = Some(sender);
     select! { cx;
         _done = receiver => {}
         slept = cx.sleep(SECOND) => slept?,
@@ -49,7 +48,7 @@ fn being_woken_from_outside_fails_the_next_task() {
     let mut sim = Sim::new(races_a_channel, ());
     // The simulator's fresh replay replaces the first run's sender, which wakes that run.
     let _ = sim.try_task();
-    let sender = SENDER.lock().unwrap().take();
+    let sender = SENDER.lock().take();
     let _ = sender.map(|sender| sender.send(()));
     sim.signal("any", ());
     let error = sim.try_task().unwrap_err();

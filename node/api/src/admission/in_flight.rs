@@ -11,7 +11,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use bytes::{Bytes, BytesMut};
 use everlog_common::tenant::{INCLUDED_BYTES, Permit, SharedBudget, Tenant, bytes_capacity};
 use everlog_state::base::reject::Reject;
 use everlog_types::budget::is_within_share;
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::timeout,
@@ -124,7 +125,7 @@ impl JsonParser {
     }
 
     fn queue(&self, tenant: &Tenant) -> Arc<Semaphore> {
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock();
         if let Some(queue) = queues.get(tenant).and_then(Weak::upgrade) {
             return queue;
         }
@@ -223,11 +224,11 @@ mod tests {
         let (parser, order) = (&JsonParser::default(), &Mutex::new(String::new()));
         let request = |name: &'static str| async move {
             let _permit = parser.acquire(&Tenant::named(name)).await;
-            order.lock().unwrap().push_str(name);
+            order.lock().push_str(name);
             tokio::time::sleep(Duration::from_millis(10)).await;
         };
         futures::future::join_all(["a", "a", "a", "a", "a", "b", "b", "c"].map(request)).await;
-        assert_eq!(*order.lock().unwrap(), "aabcabaa");
+        assert_eq!(*order.lock(), "aabcabaa");
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -14,6 +14,7 @@ use everlog_engine::shard::REQUEST_RECORDS_BYTES_MAX;
 use everlog_proto::{api::command::v1::Command, prost::Message};
 use everlog_state::base::token::TaskToken;
 use everlog_types::{budget::Budget, key::RunKey};
+use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 
 use super::decoded_size;
@@ -78,10 +79,6 @@ pub(crate) enum Overflow {
     Budget,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl PageBuffers {
     pub fn new(bytes_max: usize) -> PageBuffers {
         let bytes_max = bytes_max.max(NODE_BYTES_MIN);
@@ -106,7 +103,7 @@ impl PageBuffers {
         let decoded_bytes: usize =
             page.iter().map(|command| decoded_size::of_encoded::<Command>(command)).sum();
 
-        let mut buffers = lock(&self.buffers);
+        let mut buffers = self.buffers.lock();
         // The buffer is taken out of the map, so that an overflow drops the earlier pages too.
         let existing = buffers.remove(&token.run).filter(|buffer| buffer.token == *token);
         let mut buffer = existing.unwrap_or_else(|| self.create(token, timeout));
@@ -125,7 +122,7 @@ impl PageBuffers {
 
     /// Removes the buffer of a started task.
     pub(crate) fn take(&self, token: &TaskToken) -> Option<Buffer> {
-        lock(&self.buffers).remove(&token.run).filter(|buffer| buffer.token == *token)
+        self.buffers.lock().remove(&token.run).filter(|buffer| buffer.token == *token)
     }
 
     fn create(&self, token: &TaskToken, timeout: Duration) -> Buffer {
@@ -133,7 +130,7 @@ impl PageBuffers {
         let run = token.run.clone();
         let expiry = tokio::spawn(async move {
             tokio::time::sleep(timeout).await;
-            lock(&buffers).remove(&run);
+            buffers.lock().remove(&run);
         });
 
         Buffer {
@@ -169,7 +166,7 @@ impl Buffer {
 
         let charge = bytes + PAGE_OVERHEAD_BYTES + page.len() * COMMAND_OVERHEAD_BYTES;
         let share = capped((budget as f64 * limits.completions_namespace_ratio) as usize, budget);
-        let mut usage = lock(&self.usage);
+        let mut usage = self.usage.lock();
         let namespace = &self.token.workflow().namespace_id;
         let is_within_settings =
             usage.total() + charge <= budget && usage.held(namespace) + charge <= share;
@@ -198,7 +195,7 @@ impl Buffer {
 impl Drop for Buffer {
     fn drop(&mut self) {
         self.expiry.abort();
-        lock(&self.usage).release(&self.token.workflow().namespace_id, self.charged_bytes);
+        self.usage.lock().release(&self.token.workflow().namespace_id, self.charged_bytes);
     }
 }
 
@@ -238,7 +235,7 @@ mod tests {
         drop(completing);
         assert!(add(("c", "1")));
         tokio::time::sleep(2 * TIMEOUT).await;
-        assert_eq!(lock(&buffers.usage).total(), 0);
+        assert_eq!(buffers.usage.lock().total(), 0);
     }
 
     #[tokio::test]

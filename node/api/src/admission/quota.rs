@@ -9,7 +9,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -19,6 +19,7 @@ use everlog_proto::api::enums::v1::{
     ResourceExhaustedCause as Cause, ResourceExhaustedScope as Scope,
 };
 use everlog_types::id::NamespaceId;
+use parking_lot::Mutex;
 use tokio::{
     sync::Notify,
     task::JoinSet,
@@ -219,13 +220,13 @@ impl Quotas {
         resource: Resource,
         test: impl FnOnce(&mut Usage) -> bool,
     ) -> bool {
-        let mut all = lock(&self.usage);
+        let mut all = self.usage.lock();
         let usage = all.entry((namespace.id.clone(), resource)).or_default();
         usage.is_active = true;
         if !usage.is_tracked {
             usage.is_tracked = true;
             usage.is_current = false;
-            lock(&self.due).push((namespace.id.clone(), resource));
+            self.due.lock().push((namespace.id.clone(), resource));
             self.is_due.notify_one();
         }
         test(usage)
@@ -237,7 +238,7 @@ impl Quotas {
         loop {
             self.is_due.notified().await;
             while tasks.try_join_next().is_some() {}
-            for key in lock(&self.due).drain(..) {
+            for key in self.due.lock().drain(..) {
                 tasks.spawn(self.clone().track(visibility.clone(), key));
             }
         }
@@ -250,7 +251,7 @@ impl Quotas {
         let mut was_active = true;
         loop {
             let covered = {
-                let mut all = lock(&self.usage);
+                let mut all = self.usage.lock();
                 let usage = all.entry(key.clone()).or_default();
                 usage.is_tracked = usage.is_active || was_active || !usage.in_flight.is_empty();
                 if !usage.is_tracked {
@@ -263,7 +264,7 @@ impl Quotas {
             let began = Instant::now();
             match amount(&*visibility, &key).await {
                 Ok(amount) => {
-                    let mut all = lock(&self.usage);
+                    let mut all = self.usage.lock();
                     let usage = all.entry(key.clone()).or_default();
                     usage.measured = amount as usize;
                     usage.admitted -= covered;
@@ -294,7 +295,7 @@ impl Quotas {
             return Ok(());
         }
 
-        let mut all = lock(&self.connections);
+        let mut all = self.connections.lock();
         let known = all.entry(namespace_id.clone()).or_default();
         let address = connection.as_ptr().addr();
         if !known.contains_key(&address) {
@@ -320,10 +321,6 @@ async fn amount(
         }
         Resource::StoredBytes => visibility.stored_bytes(namespace_id).await,
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

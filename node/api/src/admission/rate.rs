@@ -6,12 +6,10 @@
 //! tokens of a more important one. Lists and counts have a separate limit, because each of them
 //! fans out to every shard. Forwarded calls are counted only on the node that first received them.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashMap;
 
 use everlog_types::time::Time;
+use parking_lot::Mutex;
 
 use crate::checks::dynamic_config::Rate;
 
@@ -59,7 +57,7 @@ impl RateLimiter {
             return false;
         }
 
-        let mut all = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.buckets.lock();
         if all.len() >= BUCKETS_MAX {
             // Full buckets are equivalent to new ones.
             all.retain(|_, buckets| {
@@ -161,6 +159,6 @@ mod tests {
         let later = Time(0) + Duration::from_secs(3);
         assert!(limiter.admit("fast", Class::Progress, RATE, later));
         assert!(!limiter.admit("slow", Class::Progress, slow, later));
-        assert_eq!(limiter.buckets.lock().unwrap().len(), 2);
+        assert_eq!(limiter.buckets.lock().len(), 2);
     }
 }

@@ -4,10 +4,12 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
+
+use parking_lot::Mutex;
 
 /// At this many counters, the idle ones are evicted.
 const COUNTERS_MAX: usize = 10_000;
@@ -28,7 +30,7 @@ impl WaitingCalls {
         operation: &'static str,
         max: usize,
     ) -> Option<WaitPermit> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         if waiting.len() >= COUNTERS_MAX {
             waiting.retain(|_, count| count.load(Ordering::Relaxed) > 0);
         }

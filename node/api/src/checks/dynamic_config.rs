@@ -15,10 +15,7 @@ mod rate_limit;
 mod settings;
 mod values;
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use everlog_engine::{
     base::limits::Limits,
@@ -26,6 +23,7 @@ use everlog_engine::{
     deployment::request::DrainageTimes,
 };
 use everlog_proto::api::enums::v1::TaskQueueType;
+use parking_lot::Mutex;
 use tokio::sync::{SetOnce, watch};
 
 pub use self::{
@@ -161,7 +159,7 @@ impl DynamicConfig {
 
     fn configured_limits(&self, namespace: &Namespace) -> Arc<Limits> {
         let current = self.current.borrow();
-        let mut cached = current.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cached = current.limits.lock();
         let retention = namespace.retention;
         let archived_datasets = namespace.archived_datasets();
         if let Some(limits) = cached.get(&namespace.name)

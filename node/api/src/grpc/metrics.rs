@@ -1,9 +1,6 @@
 //! Metrics of the public API, under Temporal's names so that its dashboards work.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::time::Duration;
 
 use everlog_common::metrics::{
     Metrics,
@@ -18,6 +15,7 @@ use everlog_proto::{
     },
     prost::Message as _,
 };
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::{counter::Counter, histogram::Histogram};
 use tonic::{Code, Status};
 
@@ -108,7 +106,7 @@ impl ApiMetrics {
 
     /// The node's sample of the current interval.
     pub fn sample(&self) -> MutexGuard<'_, Sample> {
-        self.sample.lock().unwrap_or_else(PoisonError::into_inner)
+        self.sample.lock()
     }
 
     fn add_to_sample(&self, operation: &'static str, took: Duration, error: Option<Code>) {

@@ -74,7 +74,7 @@ async fn the_namespace_is_checked_first() {
 #[tokio::test]
 async fn a_namespace_that_is_new_to_this_node_is_found() {
     let fake = Fake::default();
-    fake.unapplied.lock().unwrap().push(namespace("fresh", "id-of-fresh"));
+    fake.unapplied.lock().push(namespace("fresh", "id-of-fresh"));
     let server = fake.serve();
     let request = StartWorkflowExecutionRequest { namespace: "fresh".into(), ..Default::default() };
     assert_eq!(
@@ -88,7 +88,7 @@ async fn a_deprecated_namespace_rejects_starts() {
     let fake = Fake::default();
     let mut leaving = namespace("leaving", "id");
     leaving.state = NamespaceState::Deprecated as i32;
-    fake.unapplied.lock().unwrap().push(leaving);
+    fake.unapplied.lock().push(leaving);
     let server = fake.serve();
     let request = StartWorkflowExecutionRequest { namespace: "leaving".into(), ..start() };
     assert_eq!(
@@ -148,7 +148,7 @@ async fn a_token_is_valid_only_for_its_kind_of_task() {
         server.rejection("RespondQueryTaskCompleted", &query_response).await,
         "query task not found, or already expired"
     );
-    assert!(server.fake.requests.lock().unwrap().is_empty());
+    assert!(server.fake.requests.lock().is_empty());
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ async fn a_list_continues_after_a_deployment_that_was_deleted_or_changed() {
     request.next_page_token = page.next_page_token;
 
     for after in [before, deleted, changed] {
-        *server.fake.deployments.lock().unwrap() = after;
+        *server.fake.deployments.lock() = after;
         let page: ListWorkerDeploymentsResponse =
             server.call("ListWorkerDeployments", &request).await.unwrap();
         let names: Vec<_> =

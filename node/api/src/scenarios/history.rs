@@ -93,7 +93,7 @@ async fn a_token_is_bound_to_its_run() {
     request.next_page_token = token.clone();
     request.execution.as_mut().unwrap().run_id = RUN_ID.into();
     assert_eq!(read(&server, &request).await.0, [3]);
-    let requests = server.fake.requests.lock().unwrap().last().unwrap().clone();
+    let requests = server.fake.requests.lock().last().unwrap().clone();
     assert!(matches!(requests, Request::ReadForReplay { run_id, .. } if run_id == RUN_ID));
     let rejection = async |run_id: &str, next_page_token: Vec<u8>| {
         let execution = Some(WorkflowExecution { workflow_id: "w".into(), run_id: run_id.into() });
@@ -162,7 +162,7 @@ async fn a_long_poll_returns_before_the_deadline() {
         };
         let (events, token) = read(&server, &request).await;
         assert!(events.is_empty() && !token.is_empty());
-        let requests = server.fake.requests.lock().unwrap();
+        let requests = server.fake.requests.lock();
         let Request::Watch { until: Until::ClosedOrPaused, timeout_ms, .. } = &requests[0] else {
             panic!("{requests:?}")
         };

@@ -1,10 +1,7 @@
 //! Long polls without a deadline, and across runs.
 
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
 
@@ -15,6 +12,7 @@ use everlog_proto::api::{
     workflowservice::v1::*,
 };
 use everlog_types::id::NodeId;
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::{
@@ -39,9 +37,9 @@ async fn a_long_poll_without_a_deadline_gets_its_full_time() {
     let server =
         Fake { places: Mutex::new([Place::There(NodeId::new(2))].into()), ..Fake::default() }
             .serve();
-    server.fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
+    server.fake.forwards.lock().push_back(Ok(Default::default()));
     assert_eq!(server.rejection("PollActivityExecution", &request).await, "");
-    assert!(server.fake.forward_timeouts.lock().unwrap()[0] > poll_timeout);
+    assert!(server.fake.forward_timeouts.lock()[0] > poll_timeout);
 }
 
 #[tokio::test]

@@ -178,7 +178,7 @@ async fn legacy_lists_are_rewritten_as_queries() {
     };
     assert_eq!(server.rejection("ListWorkflowExecutions", &list).await, "");
     assert_eq!(
-        *server.fake.queries.lock().unwrap(),
+        *server.fake.queries.lock(),
         ["ExecutionStatus = 'Running' AND WorkflowId = 'it''s' | 5", " | 1000"]
     );
 }
@@ -203,7 +203,7 @@ async fn a_start_gets_its_defaults_before_it_reaches_the_shard() {
         ("run", "first")
     );
     assert!(response.started && response.link.is_some());
-    let requests = server.fake.requests.lock().unwrap();
+    let requests = server.fake.requests.lock();
     let [Request::Start(request)] = &requests[..] else { panic!("{requests:?}") };
     assert_eq!(request.workflow_id_reuse_policy(), WorkflowIdReusePolicy::AllowDuplicate);
     assert_eq!(request.workflow_id_conflict_policy(), WorkflowIdConflictPolicy::Fail);

@@ -2,10 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    sync::{
-        Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::atomic::{AtomicUsize, Ordering},
 };
 
 use everlog_common::status::{NOT_APPLIED, not_applied};
@@ -28,6 +25,7 @@ use everlog_types::{
     id::{NodeId, ShardId},
     key::WorkflowKey,
 };
+use parking_lot::Mutex;
 use tonic::{Code, Status};
 
 use super::admission::start;
@@ -80,13 +78,13 @@ fn failing(errors: Vec<CallError>, then: fn(&Request) -> Reply) -> Fake {
 async fn a_start_gets_a_request_id_before_it_is_forwarded() {
     let fake = Fake { places: at([Place::There(NodeId::new(2))]), ..Fake::default() };
     let response = StartWorkflowExecutionResponse { run_id: "there".into(), ..Default::default() };
-    fake.forwards.lock().unwrap().push_back(Ok(response.encode_to_vec().into()));
+    fake.forwards.lock().push_back(Ok(response.encode_to_vec().into()));
     let server =
         fake.serve().with("client-name", "temporal-python").with("authorization", "secret");
     let response: StartWorkflowExecutionResponse =
         server.call("StartWorkflowExecution", &start()).await.unwrap();
     assert_eq!(response.run_id, "there");
-    let forwarded = server.fake.forwarded.lock().unwrap();
+    let forwarded = server.fake.forwarded.lock();
     let (node, path, message, metadata) = &forwarded[0];
     assert_eq!(*node, NodeId::new(2));
     assert_eq!(*path, "/temporal.api.workflowservice.v1.WorkflowService/StartWorkflowExecution");
@@ -99,13 +97,13 @@ async fn a_start_gets_a_request_id_before_it_is_forwarded() {
 #[tokio::test]
 async fn a_call_with_a_request_id_is_forwarded_unchanged() {
     let fake = Fake { places: at([Place::There(NodeId::new(3))]), ..Fake::default() };
-    fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
+    fake.forwards.lock().push_back(Ok(Default::default()));
     let server = fake.serve();
     // An unknown field must be forwarded too.
     let mut message = signal("named").encode_to_vec();
     message.extend([0xf8, 0x7f, 0x01]);
     server.call_raw("SignalWorkflowExecution", message.clone().into()).await.unwrap();
-    assert_eq!(server.fake.forwarded.lock().unwrap()[0].2, message);
+    assert_eq!(server.fake.forwarded.lock()[0].2, message);
 }
 
 #[tokio::test(start_paused = true)]
@@ -114,13 +112,13 @@ async fn a_leader_that_moved_is_followed() {
         places: at([Place::Here(ShardId::new(1)), Place::Unknown, Place::There(NodeId::new(2))]),
         ..failing(vec![CallError::NotHere], started)
     };
-    fake.forwards.lock().unwrap().push_back(Err(not_applied("not here")));
-    fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
+    fake.forwards.lock().push_back(Err(not_applied("not here")));
+    fake.forwards.lock().push_back(Ok(Default::default()));
     let server = fake.serve();
     // Even a signal without a request id is retried, because no attempt was applied.
     server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await.unwrap();
-    assert_eq!(server.fake.requests.lock().unwrap().len(), 1);
-    assert_eq!(server.fake.forwarded.lock().unwrap().len(), 2);
+    assert_eq!(server.fake.requests.lock().len(), 1);
+    assert_eq!(server.fake.forwarded.lock().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
@@ -131,22 +129,22 @@ async fn a_call_with_an_unknown_outcome_is_retried_only_with_a_request_id() {
         .call_raw("SignalWorkflowExecution", signal("named").encode_to_vec().into())
         .await
         .unwrap();
-    assert_eq!(server.fake.requests.lock().unwrap().len(), 2);
+    assert_eq!(server.fake.requests.lock().len(), 2);
 
     let server = failing(lost(), done).serve();
     let rejected =
         server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await;
     assert_eq!(rejected.unwrap_err().code, Code::Unavailable);
-    assert_eq!(server.fake.requests.lock().unwrap().len(), 1);
+    assert_eq!(server.fake.requests.lock().len(), 1);
 
     // The same holds for a forwarded call.
     let fake = Fake { places: at([Place::There(NodeId::new(2))]), ..Fake::default() };
-    fake.forwards.lock().unwrap().push_back(Err(Status::unavailable("reset")));
+    fake.forwards.lock().push_back(Err(Status::unavailable("reset")));
     let server = fake.serve();
     let rejected =
         server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await;
     assert_eq!(rejected.unwrap_err().code, Code::Unavailable);
-    assert_eq!(server.fake.forwarded.lock().unwrap().len(), 1);
+    assert_eq!(server.fake.forwarded.lock().len(), 1);
 }
 
 /// Returns how often a call is forwarded if the first response is lost.
@@ -156,7 +154,7 @@ async fn attempts(method: &str, request: &impl Message) -> usize {
         Fake { places: at([Place::There(NodeId::new(2))]), forwards, ..Fake::default() }.serve();
     let rejection = server.rejection(method, request).await;
 
-    let attempts = server.fake.forwarded.lock().unwrap().len();
+    let attempts = server.fake.forwarded.lock().len();
     assert!(attempts > 0, "{method}: {rejection}");
     attempts
 }
@@ -262,7 +260,7 @@ async fn a_forwarded_call_is_not_forwarded_again() {
         assert_eq!(rejected.code, Code::Unavailable);
         assert!(rejected.headers.contains_key(NOT_APPLIED));
         assert_eq!(rejected.headers.get(LEADER).map(|leader| leader.to_str().unwrap()), leader);
-        assert!(server.fake.forwarded.lock().unwrap().is_empty());
+        assert!(server.fake.forwarded.lock().is_empty());
     }
 }
 
@@ -280,7 +278,7 @@ async fn a_forwarded_call_that_was_lost_does_not_claim_to_have_changed_nothing()
 #[tokio::test]
 async fn a_rejection_is_passed_to_the_client() {
     let fake = Fake { places: at([Place::There(NodeId::new(2))]), ..Fake::default() };
-    fake.forwards.lock().unwrap().push_back(Err(Status::not_found("no such workflow")));
+    fake.forwards.lock().push_back(Err(Status::not_found("no such workflow")));
     let server = fake.serve();
     assert_eq!(
         server.rejection("SignalWorkflowExecution", &signal("named")).await,
@@ -315,43 +313,43 @@ async fn a_node_that_hangs_is_not_waited_for() {
         .await
         .unwrap();
     assert!(began.elapsed().as_secs() < 2, "{:?}", began.elapsed());
-    assert_eq!(server.fake.requests.lock().unwrap().len(), 1);
+    assert_eq!(server.fake.requests.lock().len(), 1);
 
     // A call that is not idempotent waits for the response until its deadline.
     let server = serve().with("grpc-timeout", "5S");
     let rejected =
         server.call_raw("SignalWorkflowExecution", signal("").encode_to_vec().into()).await;
     assert_eq!(rejected.unwrap_err().code, Code::DeadlineExceeded);
-    assert!(server.fake.requests.lock().unwrap().is_empty());
+    assert!(server.fake.requests.lock().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_delivery_of_a_lost_attempt_is_abandoned() {
     let server = Fake { places: at([Place::There(NodeId::new(2))]), ..Fake::default() }.serve();
     let responses = [Err(Status::unavailable("the connection broke")), Ok(Default::default())];
-    server.fake.forwards.lock().unwrap().extend(responses);
+    server.fake.forwards.lock().extend(responses);
 
     let request = StartWorkflowExecutionRequest { request_eager_execution: true, ..start() };
     assert_eq!(server.rejection("StartWorkflowExecution", &request).await, "");
 
-    let forwarded = server.fake.forwarded.lock().unwrap();
+    let forwarded = server.fake.forwarded.lock();
     let ids = forwarded.iter().map(|(.., metadata)| metadata.get(DELIVERY_ID).unwrap());
     let ids = Vec::from_iter(ids.map(|id| DeliveryId::of(id.to_str().unwrap()).unwrap()));
     assert_ne!(ids[0], ids[1]);
-    assert_eq!(*server.fake.abandoned.lock().unwrap(), ids[..1]);
+    assert_eq!(*server.fake.abandoned.lock(), ids[..1]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_attempt_that_finds_no_leader_abandons_no_delivery() {
     let places = at([Place::Unknown, Place::Unknown, Place::There(NodeId::new(2))]);
     let server = Fake { places, ..Fake::default() }.serve();
-    server.fake.forwards.lock().unwrap().push_back(Ok(Default::default()));
+    server.fake.forwards.lock().push_back(Ok(Default::default()));
 
     let request = StartWorkflowExecutionRequest { request_eager_execution: true, ..start() };
     assert_eq!(server.rejection("StartWorkflowExecution", &request).await, "");
 
-    let forwarded = server.fake.forwarded.lock().unwrap();
+    let forwarded = server.fake.forwarded.lock();
     let (.., metadata) = &forwarded[0];
     assert!(metadata.contains_key(DELIVERY_ID));
-    assert_eq!(*server.fake.abandoned.lock().unwrap(), []);
+    assert_eq!(*server.fake.abandoned.lock(), []);
 }

@@ -105,7 +105,7 @@ async fn a_canceled_call_drops_its_poll() {
         server.rejection("PollWorkflowTaskQueue", &poll),
     );
     assert!(left.await.is_err());
-    let polls = server.fake.polls.lock().unwrap();
+    let polls = server.fake.polls.lock();
     assert_eq!(polls.len(), 1);
     assert!(!polls[0].request_id.is_empty());
 }
@@ -204,14 +204,14 @@ async fn an_activity_may_be_named_by_its_id() {
     assert_eq!(rejection("", "", "a").await, "");
     assert_eq!(rejection("w", "x", "a").await, "RunId is not valid UUID.");
     assert_eq!(rejection("w", "", "a").await, "");
-    let requests = server.fake.requests.lock().unwrap();
+    let requests = server.fake.requests.lock();
     assert!(matches!(
         &requests[..],
         [Request::CompleteActivity { reference: ActivityRef::Id { run_id, activity_id }, .. }]
             if run_id.is_empty() && activity_id == "a"
     ));
     // Without a workflow id, the request addresses a standalone activity.
-    let standalone = server.fake.standalone_requests.lock().unwrap();
+    let standalone = server.fake.standalone_requests.lock();
     assert!(matches!(
         &standalone[..],
         [StandaloneRequest::CompleteActivity { reference: AttemptRef::Id { run_id }, .. }] if run_id.is_empty()
@@ -255,7 +255,7 @@ async fn an_oversized_query_result_fails_the_query() {
     };
     let server = Fake::default().serve();
     assert_eq!(server.rejection("RespondQueryTaskCompleted", &request).await, "");
-    let requests = server.fake.requests.lock().unwrap();
+    let requests = server.fake.requests.lock();
     let [Request::AnswerQuery { request, .. }] = &requests[..] else { panic!("{requests:?}") };
     assert_eq!(request.completed_type(), QueryResultType::Failed);
     assert_eq!(request.error_message, "Blob data size exceeds limit.");

@@ -4,7 +4,7 @@
 use std::{
     io,
     pin::pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -25,6 +25,7 @@ use everlog_proto::{
 use futures::FutureExt as _;
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
 use prost::Message;
 use tonic::{
     Request,
@@ -55,7 +56,7 @@ impl Target for Untouched {
     fn report(&self, _: Injected) {}
 
     fn suggest_continue_as_new(&self, events: Option<i64>) {
-        *self.suggestion.lock().unwrap() = events;
+        *self.suggestion.lock() = events;
     }
 
     fn has_killed(&self, instance_key: &str) -> bool {
@@ -180,7 +181,7 @@ async fn workflows_that_are_never_seen_to_end_take_bounded_memory() {
 async fn the_suggestion_to_a_workflow_that_is_left_behind_reaches_no_later_test() {
     let target = Arc::new(Untouched::default());
     let injector = injector_with(Plan::default(), target.clone());
-    let suggestion = || *target.suggestion.lock().unwrap();
+    let suggestion = || *target.suggestion.lock();
     let start = async |id: &str| {
         let request =
             StartWorkflowExecutionRequest { workflow_id: id.into(), ..Default::default() };

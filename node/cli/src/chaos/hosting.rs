@@ -8,13 +8,14 @@ use std::{
     collections::BTreeSet,
     net::Ipv4Addr,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use anyhow::{Result, ensure};
 use clap::Parser;
 use everlog_chaos::Plan;
+use parking_lot::Mutex;
 use tokio::{
     io::AsyncReadExt as _,
     net::{TcpListener, TcpStream},
@@ -87,7 +88,7 @@ impl Servers {
             let journal = self.journal.clone();
             Arc::new(move |event| {
                 if let Event::Injected(injected) = &event {
-                    let mut namespaces = namespaces.lock().unwrap_or_else(PoisonError::into_inner);
+                    let mut namespaces = namespaces.lock();
                     namespaces.insert(injected.namespace.clone());
                 }
                 journal.add(event);
@@ -117,7 +118,7 @@ impl Servers {
         self.journal.close(injector);
 
         if let Some(dir) = &self.histories {
-            let namespaces = namespaces.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let namespaces = namespaces.lock().clone();
             histories::save(&server.config, namespaces, dir).await;
         }
         drop(server);

@@ -1,11 +1,9 @@
 //! The reports of all injectors during one trial.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use everlog_chaos::{Injected, Injector, Symptom};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
 
 use super::finding::describe;
@@ -64,7 +62,7 @@ impl Journal {
     }
 
     pub(super) fn entries(&self) -> MutexGuard<'_, Entries> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 
     pub(super) fn listener(&self) -> Listener {

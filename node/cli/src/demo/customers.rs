@@ -5,13 +5,13 @@
 //! [`CALL_TIMEOUT`].
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use everlog_client::Random;
 use everlog_client::client::Handle;
 use everlog_client::prelude::*;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -58,12 +58,12 @@ struct Seen {
 impl Observations {
     /// The number of open subscriptions, and the latest query answer since the previous call.
     pub(super) fn take(&self) -> (u64, Option<String>) {
-        let mut seen = self.seen();
+        let mut seen = self.seen.lock();
         (seen.open, seen.answer.take())
     }
 
     pub(super) fn queries(&self) -> u64 {
-        self.seen().queries
+        self.seen.lock().queries
     }
 
     /// Waits until a query has been answered, which the checker requires.
@@ -80,11 +80,7 @@ impl Observations {
 
     /// The answers that were older than earlier ones.
     pub(super) fn stale_answers(&self) -> Vec<String> {
-        self.seen().stale_answers.clone()
-    }
-
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock().stale_answers.clone()
     }
 }
 
@@ -235,7 +231,7 @@ async fn count(client: &Client, observations: &Observations) {
     let filter = format!("WorkflowType = '{WORKFLOW}' AND ExecutionStatus = 'Running'");
     loop {
         if let Ok(open) = client.count(filter.as_str()).await {
-            observations.seen().open = open;
+            observations.seen.lock().open = open;
         }
         tokio::time::sleep(COUNT_INTERVAL).await;
     }
@@ -252,7 +248,7 @@ async fn query(client: &Client, parameters: Parameters, observations: &Observati
             client.handle::<subscription>(id(number)).query(subscription::totals).await
         {
             let before = newest.insert(number, period).unwrap_or_default();
-            let mut seen = observations.seen();
+            let mut seen = observations.seen.lock();
             seen.queries += 1;
             seen.answer = Some(format!(
                 "{} is in period {period} ({} ms)",

@@ -5,11 +5,12 @@
 //! last reported status; an unreachable node is leader of nothing.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use everlog_proto::cluster::admin_client::AdminClient;
 use everlog_proto::cluster::{HashesRequest, StatusReply, StatusRequest};
+use parking_lot::Mutex;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
@@ -66,19 +67,19 @@ impl Watch {
 
     /// Resets the statistics.
     pub(super) fn begin(&self) {
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.lock();
         let leaders = std::mem::take(&mut seen.record.leaders);
         let last_leaders = std::mem::take(&mut seen.record.last_leaders);
         seen.record = Record { leaders, last_leaders, ..Record::default() };
     }
 
     pub(super) fn record(&self) -> Record {
-        lock(&self.seen).record.clone()
+        self.seen.lock().record.clone()
     }
 
     /// Whether all nodes are ready and all shards have leaders.
     pub(super) fn is_healthy(&self, nodes: usize) -> bool {
-        let seen = lock(&self.seen);
+        let seen = self.seen.lock();
         seen.nodes.len() == nodes
             && seen.nodes.values().all(|status| status.ready)
             && !seen.record.leaders.is_empty()
@@ -88,7 +89,7 @@ impl Watch {
     /// How many shards each node leads.
     pub(super) fn leader_counts(&self) -> BTreeMap<u64, usize> {
         let mut leads = BTreeMap::new();
-        for node in lock(&self.seen).record.leaders.values().flatten() {
+        for node in self.seen.lock().record.leaders.values().flatten() {
             *leads.entry(*node).or_default() += 1;
         }
         leads
@@ -96,11 +97,11 @@ impl Watch {
 
     /// The ids of all shards.
     pub(super) fn shards(&self) -> Vec<u64> {
-        lock(&self.seen).record.leaders.keys().copied().collect()
+        self.seen.lock().record.leaders.keys().copied().collect()
     }
 
     pub(super) fn leader(&self, shard: u64) -> Option<u64> {
-        lock(&self.seen).record.leaders.get(&shard).copied().flatten()
+        self.seen.lock().record.leaders.get(&shard).copied().flatten()
     }
 }
 
@@ -147,7 +148,7 @@ async fn poll_status(node: u64, mut admin: AdminClient<Channel>, seen: Arc<Mutex
     loop {
         let answer = tokio::time::timeout(POLL_TIMEOUT, admin.status(StatusRequest {})).await;
         {
-            let mut seen = lock(&seen);
+            let mut seen = seen.lock();
             match answer {
                 Ok(Ok(status)) => drop(seen.nodes.insert(node, status.into_inner())),
                 Ok(Err(status)) if status.code() != Code::DeadlineExceeded => {
@@ -221,10 +222,6 @@ pub(super) async fn replicas(
 fn admin(address: &str) -> anyhow::Result<AdminClient<Channel>> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     Ok(AdminClient::new(endpoint.connect_lazy()))
-}
-
-fn lock(seen: &Mutex<Seen>) -> std::sync::MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -14,6 +14,7 @@ use everlog_chaos::{
 use everlog_common::config::Config;
 use everlog_proto::cluster::StatusReply;
 use futures::future::{BoxFuture, FutureExt as _, join_all};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use tonic::transport::{Channel, Endpoint};
 
@@ -128,7 +129,7 @@ impl Processes {
 
     /// Describes a worker that has exited without being killed, or that could not be started.
     pub(crate) fn worker_failure(&self) -> Option<String> {
-        let mut workers = self.workers();
+        let mut workers = self.workers.lock();
         let mut all = workers.running.iter_mut().zip(&self.worker_commands);
         let exited = all.find_map(|(worker, WorkerCommand { line, .. })| {
             Some(format!("the worker `{line}` has exited ({})", worker.exited()?))
@@ -138,11 +139,7 @@ impl Processes {
 
     /// Kills the workers permanently, and does not wait.
     pub(crate) fn stop_workers(&self) {
-        *self.workers() = Workers { is_over: true, ..Workers::default() };
-    }
-
-    fn workers(&self) -> MutexGuard<'_, Workers> {
-        self.workers.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.workers.lock() = Workers { is_over: true, ..Workers::default() };
     }
 }
 
@@ -223,7 +220,7 @@ impl Target for Processes {
     }
 
     fn kill_workers(&self) -> BoxFuture<'_, ()> {
-        let mut running = std::mem::take(&mut self.workers().running);
+        let mut running = std::mem::take(&mut self.workers.lock().running);
         running.iter_mut().for_each(UserProcess::kill);
         Box::pin(async move {
             join_all(running.iter_mut().map(UserProcess::wait)).await;
@@ -231,7 +228,7 @@ impl Target for Processes {
     }
 
     fn start_workers(&self) {
-        let mut workers = self.workers();
+        let mut workers = self.workers.lock();
         if workers.is_over {
             return;
         }

@@ -1,10 +1,6 @@
 //! A minimal server that implements only the RPCs that a worker needs to replay a history.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use everlog_proto::api::{
@@ -20,6 +16,7 @@ use everlog_proto::api::{
         RespondWorkflowTaskFailedRequest,
     },
 };
+use parking_lot::Mutex;
 use tokio::{
     net::TcpListener,
     sync::{Notify, oneshot},
@@ -160,8 +157,8 @@ impl ReplayServer {
         let queue = queue.or(own_queue).unwrap_or_default().to_owned();
 
         let (verdict, receiver) = oneshot::channel();
-        if !self.state().without_pollers.contains(&queue) {
-            self.state().replay = Some(Replay {
+        if !self.state.lock().without_pollers.contains(&queue) {
+            self.state.lock().replay = Some(Replay {
                 queue: queue.clone(),
                 task,
                 last_event_id,
@@ -174,7 +171,7 @@ impl ReplayServer {
                 return match verdict {
                     Verdict::Compatible => Ok(technique),
                     Verdict::Incompatible(why) | Verdict::Inconclusive(why) => {
-                        Err(match &self.state().unsupported_sdk {
+                        Err(match &self.state.lock().unsupported_sdk {
                             Some(sdk) => format!(
                                 "the SDK {sdk:?} is not supported, so the history may be valid: {why}"
                             ),
@@ -185,7 +182,7 @@ impl ReplayServer {
             }
         }
 
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.replay = None;
         if state.polled.contains(&queue) {
             return Err(format!("the worker did not respond within {timeout:?}"));
@@ -199,10 +196,6 @@ impl ReplayServer {
         };
         state.without_pollers.insert(queue);
         Err(why)
-    }
-
-    fn state(&self) -> MutexGuard<'_, ReplayState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn call(&self, request: axum::extract::Request) -> CallResult {
@@ -237,7 +230,8 @@ impl ReplayServer {
                     .get("client-name")
                     .and_then(|name| name.to_str().ok())
                     .unwrap_or_default();
-                self.state().unsupported_sdk = (!Technique::supports(sdk)).then(|| sdk.to_owned());
+                self.state.lock().unsupported_sdk =
+                    (!Technique::supports(sdk)).then(|| sdk.to_owned());
                 let technique = match Technique::of(sdk) {
                     // Its worker does not answer every such task for a file, and may exit here
                     // without harm.
@@ -248,8 +242,12 @@ impl ReplayServer {
                 return Ok(time::timeout(POLL_MAX, poll).await.unwrap_or_default());
             }
             "GetWorkflowExecutionHistory" => {
-                let history =
-                    self.state().replay.as_ref().and_then(|replay| replay.task.history.clone());
+                let history = self
+                    .state
+                    .lock()
+                    .replay
+                    .as_ref()
+                    .and_then(|replay| replay.task.history.clone());
                 return Ok(encode(&GetWorkflowExecutionHistoryResponse {
                     history,
                     ..Default::default()
@@ -299,14 +297,14 @@ impl ReplayServer {
     async fn poll(&self, request: PollWorkflowTaskQueueRequest, technique: Technique) -> Bytes {
         let queue = request.task_queue.unwrap_or_default();
         if queue.kind() != TaskQueueKind::Sticky {
-            let mut state = self.state();
+            let mut state = self.state.lock();
             state.without_pollers.remove(&queue.name);
             state.polled.insert(queue.name.clone());
         }
 
         loop {
             let offered = self.offers.notified();
-            if let Some(task) = self.state().dispatch(&queue.name, technique) {
+            if let Some(task) = self.state.lock().dispatch(&queue.name, technique) {
                 return task;
             }
             offered.await;
@@ -315,7 +313,7 @@ impl ReplayServer {
 
     /// The command that must close the workflow in the current replay.
     fn close(&self) -> Option<CommandType> {
-        self.state().replay.as_ref()?.close
+        self.state.lock().replay.as_ref()?.close
     }
 
     fn verdict_of(&self, failure: &Failure) -> Verdict {
@@ -328,7 +326,8 @@ impl ReplayServer {
     }
 
     fn complete(&self, token: &[u8], verdict: Verdict) {
-        if let Some(replay) = self.state().replay.take_if(|replay| replay.task.task_token == token)
+        if let Some(replay) =
+            self.state.lock().replay.take_if(|replay| replay.task.task_token == token)
         {
             // The receiver may just have timed out.
             let _ = replay.verdict.send((verdict, replay.technique));

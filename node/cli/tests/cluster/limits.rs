@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -24,6 +24,7 @@ use everlog_proto::api::{
     taskqueue::v1::TaskQueue,
     workflowservice::v1::*,
 };
+use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::sleep};
 
 const KILL_EVERY: Duration = Duration::from_secs(3);
@@ -153,7 +154,7 @@ async fn a_restarted_node_grants_slots_without_being_polled() -> Result<()> {
             if case.activity_task(0).await.is_err() {
                 return Ok(false);
             }
-            Ok(!case.seen().ended.is_empty())
+            Ok(!case.seen.lock().ended.is_empty())
         })
         .await?;
     }
@@ -161,12 +162,8 @@ async fn a_restarted_node_grants_slots_without_being_polled() -> Result<()> {
 }
 
 impl Case {
-    fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn open(&self) -> usize {
-        let seen = self.seen();
+        let seen = self.seen.lock();
         seen.started.saturating_sub(seen.ended.len())
     }
 
@@ -213,8 +210,8 @@ impl Case {
     async fn feed(self: Arc<Self>, until: Instant) -> Result<()> {
         while Instant::now() < until {
             let wanted = (2 * self.limit + 1).saturating_sub(self.open());
-            let first = self.seen().started;
-            self.seen().started += wanted;
+            let first = self.seen.lock().started;
+            self.seen.lock().started += wanted;
             futures::future::try_join_all((first..first + wanted).map(|number| self.start(number)))
                 .await?;
             sleep(PAUSE).await;
@@ -295,15 +292,15 @@ impl Case {
         .into_inner();
         let Some(started) = task.started_time else { return Ok(()) };
         let begun = Instant::now();
-        self.seen().timed_out += task.attempt - 1;
+        self.seen.lock().timed_out += task.attempt - 1;
         sleep(self.work).await;
         let ended = Instant::now();
         // After a stall the attempt may have timed out and lost its slot. Allow for clock skew
         // between nodes.
         if SystemTime::now() < SystemTime::try_from(started)? + self.work + SPARE / 2 {
-            self.seen().spans.push((begun, ended));
+            self.seen.lock().spans.push((begun, ended));
         }
-        self.seen().ended.insert(task.activity_id);
+        self.seen.lock().ended.insert(task.activity_id);
         let request = &RespondActivityTaskCompletedRequest {
             namespace: NAMESPACE.into(),
             task_token: task.task_token,
@@ -335,10 +332,10 @@ impl Case {
             return Ok(());
         };
         let now = Instant::now();
-        let begun = *self.seen().begun.entry(run.workflow_id.clone()).or_insert(now);
+        let begun = *self.seen.lock().begun.entry(run.workflow_id.clone()).or_insert(now);
         let (kind, attributes) =
             if history.events.iter().any(|event| event.event_type() == EventType::TimerFired) {
-                let mut seen = self.seen();
+                let mut seen = self.seen.lock();
                 if seen.ended.insert(run.workflow_id) {
                     seen.spans.push((begun, now));
                 }
@@ -373,7 +370,7 @@ impl Case {
 
     /// The peak concurrency, and the utilization of the slots from the first task to `until`.
     fn measure(&self, until: Instant) -> (usize, f64) {
-        let spans = self.seen().spans.clone();
+        let spans = self.seen.lock().spans.clone();
         let running_at = |at: Instant| {
             spans.iter().filter(|(begun, ended)| (*begun..*ended).contains(&at)).count()
         };
@@ -387,7 +384,7 @@ impl Case {
             self.name,
             spans.len(),
             100.0 * used,
-            self.seen().timed_out
+            self.seen.lock().timed_out
         );
         (most, used)
     }

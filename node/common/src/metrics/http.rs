@@ -5,7 +5,7 @@
 //! Faults of the whole cluster, which a load balancer cannot route around, fail `/clusterz`
 //! instead.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::{
     Router,
@@ -14,6 +14,7 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
+use parking_lot::Mutex;
 
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 
@@ -36,7 +37,7 @@ impl HealthChecks {
         check: impl Fn() -> Result<(), E> + Send + Sync + 'static,
     ) {
         let check = move || check().map_err(|error| error.to_string());
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner).push((name, Box::new(check)));
+        self.checks.lock().push((name, Box::new(check)));
     }
 
     /// Registers a gauge that is 1 for each failing check.
@@ -46,7 +47,7 @@ impl HealthChecks {
         let checks = Arc::downgrade(&self.checks);
         metrics.on_scrape(move || {
             let Some(checks) = checks.upgrade() else { return };
-            for (name, check) in checks.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            for (name, check) in checks.lock().iter() {
                 failing.get_or_create(&[("check", *name)]).set(i64::from(check().is_err()));
             }
         });
@@ -54,7 +55,7 @@ impl HealthChecks {
 
     /// Returns the failing checks with their reasons.
     pub fn failures(&self) -> Vec<(&'static str, String)> {
-        let checks = self.checks.lock().unwrap_or_else(PoisonError::into_inner);
+        let checks = self.checks.lock();
         checks.iter().filter_map(|(name, check)| Some((*name, check().err()?))).collect()
     }
 
@@ -62,7 +63,7 @@ impl HealthChecks {
     pub fn ready(&self) -> (bool, String) {
         let mut all = true;
         let mut lines = String::new();
-        for (name, check) in self.checks.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (name, check) in self.checks.lock().iter() {
             match check() {
                 Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
                 Err(why) => {

@@ -9,13 +9,14 @@ use std::{
     fmt,
     hash::{BuildHasher, Hasher, RandomState},
     sync::{
-        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use everlog_types::budget::Budget;
+use parking_lot::RwLock;
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder},
     metrics::{MetricType, TypedMetric},
@@ -150,7 +151,7 @@ impl<M: TypedMetric> LimitedFamily<M> {
         update: impl FnOnce(&M) -> T,
     ) -> T {
         {
-            let table = self.read();
+            let table = self.table.read();
             let (key, detail) = table.place(namespace, labels);
             if let Some(series) = table.series.get(&key)
                 && !table.must_sweep(detail)
@@ -159,22 +160,14 @@ impl<M: TypedMetric> LimitedFamily<M> {
                 return update(&series.metric);
             }
         }
-        update(self.write().insert(namespace, labels, self.create))
+        update(self.table.write().insert(namespace, labels, self.create))
     }
 
     /// Replaces all series at once, so that no scrape sees a part of them.
     pub fn replace(&self, fill: impl FnOnce(&Self)) {
         let fresh = Self::new(self.create);
         fill(&fresh);
-        std::mem::swap(&mut *self.write(), &mut *fresh.write());
-    }
-
-    fn read(&self) -> RwLockReadGuard<'_, Table<M>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Table<M>> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        std::mem::swap(&mut *self.table.write(), &mut *fresh.table.write());
     }
 }
 
@@ -260,8 +253,13 @@ impl<M: EncodeMetric + TypedMetric + Clone> EncodeMetric for LimitedFamily<M> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         // Encoding takes milliseconds. Under the lock, one new series would block all calls for
         // that long.
-        let all: Vec<_> =
-            self.read().series.values().map(|it| (it.labels.clone(), it.metric.clone())).collect();
+        let all: Vec<_> = self
+            .table
+            .read()
+            .series
+            .values()
+            .map(|it| (it.labels.clone(), it.metric.clone()))
+            .collect();
         for (labels, metric) in &all {
             metric.encode(encoder.encode_family(labels)?)?;
         }
@@ -273,7 +271,7 @@ impl<M: EncodeMetric + TypedMetric + Clone> EncodeMetric for LimitedFamily<M> {
     }
 
     fn is_empty(&self) -> bool {
-        self.read().series.is_empty()
+        self.table.read().series.is_empty()
     }
 }
 
@@ -328,8 +326,8 @@ mod tests {
         ] {
             assert!(text.contains(series), "{series}");
         }
-        assert_eq!(family.read().series.len(), SERIES_MAX + 1);
-        let sum: u64 = family.read().series.values().map(|it| it.metric.get()).sum();
+        assert_eq!(family.table.read().series.len(), SERIES_MAX + 1);
+        let sum: u64 = family.table.read().series.values().map(|it| it.metric.get()).sum();
         assert_eq!(sum, 2 * SERIES_MAX as u64 + 1);
 
         count(&family, "greedy", "7");

@@ -5,10 +5,11 @@ use std::{
     collections::BTreeMap,
     io::{self, ErrorKind},
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, DuplexStream, copy_bidirectional_with_sizes, duplex},
     sync::{mpsc, watch},
@@ -40,10 +41,6 @@ impl MemoryNetwork {
     pub fn host(&self, ip: IpAddr) -> Host {
         Host { network: self.clone(), ip, crashed: watch::Sender::new(false) }
     }
-
-    fn ports(&self) -> MutexGuard<'_, BTreeMap<SocketAddr, Binding>> {
-        self.ports.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 /// One process on a [`MemoryNetwork`]. It dials IP addresses only.
@@ -58,7 +55,7 @@ impl Host {
     /// Closes all ports and connections of the process, as its exit would. It cannot connect again.
     pub fn crash(&self) {
         self.crashed.send_replace(true);
-        self.network.ports().retain(|_, binding| !binding.crashed.same_channel(&self.crashed));
+        self.network.ports.lock().retain(|_, binding| !binding.crashed.same_channel(&self.crashed));
     }
 }
 
@@ -72,7 +69,7 @@ impl Network for Host {
             let address = SocketAddr::new(host.parse().map_err(io::Error::other)?, port);
             let has_crashed = *self.crashed.borrow();
             let binding =
-                if has_crashed { None } else { self.network.ports().get(&address).cloned() };
+                if has_crashed { None } else { self.network.ports.lock().get(&address).cloned() };
             let Some(Binding { backlog: Some(backlog), crashed }) = binding else {
                 return Err(ErrorKind::ConnectionRefused.into());
             };
@@ -99,7 +96,7 @@ impl Network for Host {
     }
 
     fn bind(&self, address: SocketAddr) -> io::Result<Box<dyn BoundPort>> {
-        let mut ports = self.network.ports();
+        let mut ports = self.network.ports.lock();
         let candidates = if address.port() == 0 {
             EPHEMERAL_PORT_MIN..=u16::MAX
         } else {
@@ -126,7 +123,7 @@ impl Drop for Port {
     fn drop(&mut self) {
         // After a crash the address may belong to another process.
         if !*self.host.crashed.borrow() {
-            self.host.network.ports().remove(&self.address);
+            self.host.network.ports.lock().remove(&self.address);
         }
     }
 }
@@ -138,8 +135,13 @@ impl BoundPort for Port {
 
     fn listen(self: Box<Self>) -> io::Result<Box<dyn Listener>> {
         let backlog = Some(self.backlog.clone());
-        self.host.network.ports().get_mut(&self.address).ok_or(ErrorKind::NotConnected)?.backlog =
-            backlog;
+        self.host
+            .network
+            .ports
+            .lock()
+            .get_mut(&self.address)
+            .ok_or(ErrorKind::NotConnected)?
+            .backlog = backlog;
         Ok(self)
     }
 }

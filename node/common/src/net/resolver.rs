@@ -8,10 +8,11 @@ use std::{
     collections::HashMap,
     io,
     net::{IpAddr, SocketAddr, ToSocketAddrs as _},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, watch},
     time::{Instant, sleep_until, timeout},
@@ -120,7 +121,7 @@ impl Resolver {
     }
 
     fn subscribe(&self, host: &str) -> (watch::Sender<Name>, watch::Receiver<Name>) {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         if names.len() >= NAMES_MAX {
             names.retain(|_, name| name.receiver_count() > 0);
         }

@@ -4,8 +4,8 @@
 //! disk, a view set from outside overrides it, until openraft has caught up.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use openraft::impls::ProgressResponder;
 use openraft::storage::RaftStateMachine as _;
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{Instant as _, ServerState};
+use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -301,7 +302,7 @@ impl Group {
 
     /// When a member was sent the last heartbeat or entries that it has acknowledged.
     fn acknowledged_at(&self, node: NodeId) -> Option<Instant> {
-        let confirmed = lock(&self.inner.confirmed_at).get(&node).copied();
+        let confirmed = self.inner.confirmed_at.lock().get(&node).copied();
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let appended = metrics.heartbeat.as_ref().and_then(|all| all.get(&node.get())?.as_ref());
@@ -309,7 +310,7 @@ impl Group {
     }
 
     pub(super) fn record_confirmation(&self, node: NodeId, sent_at: Instant) {
-        let mut confirmed_at = lock(&self.inner.confirmed_at);
+        let mut confirmed_at = self.inner.confirmed_at.lock();
         let latest = confirmed_at.entry(node).or_insert(sent_at);
         *latest = sent_at.max(*latest);
     }
@@ -505,11 +506,11 @@ impl Group {
 
     /// Returns the time since this observer last learned of a leader with a quorum.
     pub fn notice_age(&self) -> Option<Duration> {
-        lock(&self.inner.noticed).map(|at| at.elapsed())
+        self.inner.noticed.lock().map(|at| at.elapsed())
     }
 
     pub(super) fn noticed(&self) {
-        *lock(&self.inner.noticed) = Some(Instant::now());
+        *self.inner.noticed.lock() = Some(Instant::now());
     }
 
     /// The lock that is held shared to add entries or rows, and exclusively to drop the rows. It
@@ -569,7 +570,7 @@ impl Group {
 
     /// Returns what this member may do in the group.
     pub(super) fn trust(&self) -> Trust {
-        *lock(&self.inner.trust)
+        *self.inner.trust.lock()
     }
 
     /// See [`Replica::vote`](super::leadership::view::Replica::vote).
@@ -579,20 +580,20 @@ impl Group {
 
     /// Records that this process has accepted an AppendEntries request of a leader.
     pub(super) fn follow(&self, leader: Vote) {
-        let mut followed = lock(&self.inner.followed);
+        let mut followed = self.inner.followed.lock();
         *followed = Some(leader).max(*followed);
     }
 
     pub(super) fn followed(&self) -> Option<Vote> {
-        *lock(&self.inner.followed)
+        *self.inner.followed.lock()
     }
 
     pub(super) fn sampled(&self) -> Sampled {
-        *lock(&self.inner.sampled)
+        *self.inner.sampled.lock()
     }
 
     pub(super) fn set_sampled(&self, sampled: Sampled) {
-        let before = std::mem::replace(&mut *lock(&self.inner.sampled), sampled);
+        let before = std::mem::replace(&mut *self.inner.sampled.lock(), sampled);
         if before != sampled {
             self.control().changed.notify_one();
         }
@@ -624,7 +625,7 @@ impl Group {
     }
 
     pub(super) fn set_trust(&self, trust: Trust) {
-        *lock(&self.inner.trust) = trust;
+        *self.inner.trust.lock() = trust;
         self.control().changed.notify_one();
     }
 
@@ -637,10 +638,6 @@ impl Group {
             tracing::error!(group = self.inner.id.get(), %error, "the group did not stop cleanly");
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// `None` if a row is unreadable.

@@ -24,11 +24,12 @@ mod receive;
 mod send;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use everlog_common::metrics::RaftMetrics;
 use everlog_types::id::{NodeId, ShardId};
+use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -92,7 +93,7 @@ impl Transfers {
         }
 
         let mut parts = vec![format!("{} MB of snapshots received", total / MEGABYTE)];
-        for (group, incoming) in &*lock(&self.receiving) {
+        for (group, incoming) in &*self.receiving.lock() {
             let received = incoming.bytes / MEGABYTE;
             let expected = incoming.expected_bytes.max(incoming.bytes) / MEGABYTE;
             parts.push(format!("shard {group} is at {received} of about {expected} MB"));
@@ -101,7 +102,7 @@ impl Transfers {
     }
 
     pub(super) fn received_bytes(&self, group: ShardId) -> u64 {
-        lock(&self.receiving).get(&group).map_or(0, |incoming| incoming.bytes)
+        self.receiving.lock().get(&group).map_or(0, |incoming| incoming.bytes)
     }
 
     /// Sets the groups, which are created after their network.
@@ -115,12 +116,12 @@ impl Transfers {
 
     /// Keeps the entries after an index in the log for a member.
     fn retain(&self, group: ShardId, member: NodeId, after: u64) {
-        lock(&self.retained).insert((group, member), (after, Instant::now() + RETAINED_FOR));
+        self.retained.lock().insert((group, member), (after, Instant::now() + RETAINED_FOR));
     }
 
     /// Returns the index after which the log must be kept for members that receive a snapshot.
     pub(super) fn retained(&self, group: &Group) -> Option<u64> {
-        let mut retained = lock(&self.retained);
+        let mut retained = self.retained.lock();
         retained.retain(|_, (_, expires)| *expires > Instant::now());
 
         let needs =
@@ -131,8 +132,4 @@ impl Transfers {
         });
         needs.filter(|after| *after >= group.status().purged_index).min()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

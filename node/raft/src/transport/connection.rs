@@ -1,10 +1,6 @@
 //! Dialing other nodes, addressing calls, and classifying their failures.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{io, sync::Arc, time::Duration};
 
 use everlog_proto::cluster::{
     admin_client::AdminClient, diagnostics_client::DiagnosticsClient,
@@ -13,6 +9,7 @@ use everlog_proto::cluster::{
 use everlog_types::id::NodeId;
 use everlog_types::mutant::{self, Mutant};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -194,14 +191,14 @@ impl Connection {
     }
 
     pub(super) fn channel(&self) -> Channel {
-        self.channel.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.channel.lock().clone()
     }
 
     /// Makes the next call connect anew. The old connection is closed when its calls have ended.
     pub(super) fn replace(&self) {
         if !mutant::is(Mutant::WrongNodeKept) {
             let channel = (self.create)();
-            *self.channel.lock().unwrap_or_else(PoisonError::into_inner) = channel;
+            *self.channel.lock() = channel;
         }
     }
 }

@@ -21,10 +21,11 @@
 //! trace, and the original directory is admitted when it comes back.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use everlog_types::id::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
@@ -83,7 +84,7 @@ pub(super) struct Connected {
 
 impl Drop for Connected {
     fn drop(&mut self) {
-        let mut nodes = self.fencing.nodes();
+        let mut nodes = self.fencing.nodes.lock();
         let node = nodes.get_mut(&self.node).expect("a node that has connected stays known");
         node.streams = node.streams.checked_sub(1).expect("each guard has counted its stream");
     }
@@ -105,34 +106,33 @@ impl Fencing {
         }
     }
 
-    fn nodes(&self) -> MutexGuard<'_, BTreeMap<NodeId, Node>> {
-        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn claim(&self) {
-        *self.claimed.lock().unwrap_or_else(PoisonError::into_inner) =
-            self.dir.loss().map(|loss| loss.id);
+        *self.claimed.lock() = self.dir.loss().map(|loss| loss.id);
     }
 
     pub(super) fn has_claimed(&self) -> bool {
         let Some(loss) = self.dir.loss() else { return true };
-        *self.claimed.lock().unwrap_or_else(PoisonError::into_inner) == Some(loss.id)
+        *self.claimed.lock() == Some(loss.id)
     }
 
     pub(super) fn admitted(&self) -> Vec<String> {
-        self.nodes().values().filter_map(|node| Some(node.latest.as_ref()?.token.clone())).collect()
+        self.nodes
+            .lock()
+            .values()
+            .filter_map(|node| Some(node.latest.as_ref()?.token.clone()))
+            .collect()
     }
 
     /// Returns the number of a node's latest incarnation.
     pub(super) fn latest(&self, node: NodeId) -> Option<u64> {
-        self.nodes().get(&node)?.latest.as_ref().map(|latest| latest.number)
+        self.nodes.lock().get(&node)?.latest.as_ref().map(|latest| latest.number)
     }
 
     /// Adds the timeline and both incarnations to the metadata of a call.
     pub(super) fn annotate(&self, metadata: &mut MetadataMap, node: NodeId) {
         put(metadata, INCARNATION, &self.dir.incarnation());
         metadata.insert(TIMELINE, self.dir.timeline_term().into());
-        if let Some(latest) = self.nodes().get(&node).and_then(|node| node.latest.as_ref()) {
+        if let Some(latest) = self.nodes.lock().get(&node).and_then(|node| node.latest.as_ref()) {
             put(metadata, TARGET_INCARNATION, latest);
         }
     }
@@ -188,8 +188,8 @@ impl Fencing {
 
     /// Persists a node's incarnation as the latest, or rejects it.
     fn admit(&self, from: NodeId, theirs: &Incarnation) -> Result<(), Status> {
-        let _one_at_a_time = self.admitting.lock().unwrap_or_else(PoisonError::into_inner);
-        let node = self.nodes().entry(from).or_default().clone();
+        let _one_at_a_time = self.admitting.lock();
+        let node = self.nodes.lock().entry(from).or_default().clone();
         if node.latest.as_ref() == Some(theirs) {
             return Ok(());
         }
@@ -210,13 +210,13 @@ impl Fencing {
         self.dir.record_incarnation(from, theirs).map_err(|error| {
             not_applied(format!("cannot persist the incarnation of node {from}: {error}"))
         })?;
-        self.nodes().entry(from).or_default().latest = Some(theirs.clone());
+        self.nodes.lock().entry(from).or_default().latest = Some(theirs.clone());
         Ok(())
     }
 
     /// Counts a stream that a node has opened.
     pub(super) fn connect(self: &Arc<Self>, node: NodeId) -> Connected {
-        self.nodes().entry(node).or_default().streams += 1;
+        self.nodes.lock().entry(node).or_default().streams += 1;
         Connected { fencing: self.clone(), node }
     }
 
@@ -243,7 +243,7 @@ impl Fencing {
             let _ = self.admit(node, &theirs);
         }
 
-        let mut rival_since = self.rival_since.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rival_since = self.rival_since.lock();
         match metadata.and_then(|metadata| get(metadata, LATEST_INCARNATION)) {
             Some(latest) if latest == Incarnation::default() => {
                 let since = *rival_since.entry(node).or_insert_with(Instant::now);

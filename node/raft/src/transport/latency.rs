@@ -7,10 +7,10 @@
 //! long until the roles change.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use everlog_types::id::NodeId;
+use parking_lot::Mutex;
 
 /// Maximum time for which a request to a batched peer is held back.
 pub(crate) const BATCH_DELAY: Duration = Duration::from_millis(10);
@@ -30,30 +30,26 @@ pub(super) struct Samples(Mutex<[Duration; SAMPLES]>);
 
 impl Samples {
     pub(super) fn record(&self, sample: Duration) {
-        let mut samples = self.lock();
+        let mut samples = self.0.lock();
         samples.rotate_left(1);
         samples[SAMPLES - 1] = sample;
     }
 
     /// Makes the median that of a lagging peer, until most samples are new.
     pub(super) fn invalidate(&self) {
-        self.lock().fill(LAGGING);
+        self.0.lock().fill(LAGGING);
     }
 
     /// The grace period for these round trips. It uses the shortest, to leave out queueing and
     /// retransmissions.
     pub(super) fn grace(&self) -> Duration {
-        GRACE_ROUND_TRIPS * self.lock().iter().copied().fold(ROUND_TRIP_MAX, Duration::min)
+        GRACE_ROUND_TRIPS * self.0.lock().iter().copied().fold(ROUND_TRIP_MAX, Duration::min)
     }
 
     pub(super) fn median(&self) -> Duration {
-        let mut samples = *self.lock();
+        let mut samples = *self.0.lock();
         samples.sort_unstable();
         samples[SAMPLES / 2]
-    }
-
-    fn lock(&self) -> MutexGuard<'_, [Duration; SAMPLES]> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

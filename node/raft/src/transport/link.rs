@@ -20,14 +20,15 @@
 //! its connection.
 
 use std::collections::{HashMap, hash_map::Entry};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use everlog_proto::cluster::{LinkFrame, NodeReport, RaftMessage, raft_message::Body};
 use everlog_proto::prost::Message as _;
 use everlog_types::id::{NodeId, ShardId};
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -386,7 +387,7 @@ impl Link {
     }
 
     pub(crate) fn heartbeat_state(&self) -> HeartbeatState {
-        let replied_at = *self.latency.replied_at.lock().unwrap_or_else(PoisonError::into_inner);
+        let replied_at = *self.latency.replied_at.lock();
         let (is_connected, since, is_port_closed) = match *self.heartbeats.state.borrow() {
             LinkState::Down { since, is_port_closed, .. } => (false, since, is_port_closed),
             LinkState::Up(since) => match replied_at {
@@ -669,7 +670,7 @@ impl Task {
 
     fn note_reply(&self) {
         if self.priority == Priority::Control {
-            let mut at = self.latency.replied_at.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut at = self.latency.replied_at.lock();
             *at = Some(Instant::now());
         }
     }

@@ -9,7 +9,7 @@
 //! for a node that does not answer, and a node that has lost its quorum can report that to its
 //! callers.
 
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use everlog_types::id::NodeId;
@@ -83,8 +83,7 @@ impl Peers {
             let others = all.len() - 1;
             let lost = lost_of(&all);
 
-            let mut groups =
-                peers.inner.voters.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let mut groups = peers.inner.voters.lock().clone();
             groups.retain(|voters| !voters.is_empty());
             if groups.is_empty() {
                 groups.insert(all);
@@ -119,8 +118,13 @@ impl Peers {
 
     /// Returns the nodes that could relay a call.
     fn others(&self, but: NodeId) -> Vec<(NodeId, Arc<Peer>)> {
-        let others =
-            self.table().iter().map(|(node, peer)| (*node, peer.clone())).collect::<Vec<_>>();
+        let others = self
+            .inner
+            .table
+            .lock()
+            .iter()
+            .map(|(node, peer)| (*node, peer.clone()))
+            .collect::<Vec<_>>();
         others.into_iter().filter(|(node, peer)| *node != but && peer.link.is_up()).collect()
     }
 

@@ -84,7 +84,7 @@ impl Node {
             }
             opened => opened?,
         });
-        stores.lock().expect("a lock").push(Arc::downgrade(&store));
+        stores.lock().push(Arc::downgrade(&store));
         let groups =
             Groups::start(me, &config.raft, &store, machine.clone(), &peers, &metrics).await?;
         groups::activate_groups(&dir, &groups, !others.is_empty()).await?;

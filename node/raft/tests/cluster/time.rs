@@ -12,11 +12,12 @@
 #![expect(clippy::disallowed_methods, reason = "the threads of a store run in real time")]
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::thread;
 use std::time::Duration;
 
 use everlog_raft_store::Store;
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 
@@ -49,7 +50,7 @@ async fn pace(stores: Stores, stalled: Arc<Notify>) {
             () = tokio::time::sleep(STEP) => {}
             () = stalled.notified() => tokio::time::advance(STEP).await,
         }
-        for store in stores.lock().expect("a lock").iter().filter_map(Weak::upgrade) {
+        for store in stores.lock().iter().filter_map(Weak::upgrade) {
             while !store.is_idle() {
                 thread::sleep(Duration::from_micros(50));
             }

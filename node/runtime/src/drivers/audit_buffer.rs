@@ -5,14 +5,11 @@
 //! share of it, and all unauthenticated callers are one principal. Dropped records are counted in a
 //! record of their own.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::VecDeque, time::Duration};
 
 use everlog_state::base::audit::AuditEvent;
 use everlog_types::budget::Budget;
+use parking_lot::Mutex;
 use tokio::time::sleep;
 
 const FLUSH_RETRY_EVERY: Duration = Duration::from_millis(50);
@@ -53,14 +50,10 @@ impl Default for Waiting {
 }
 
 impl AuditBuffer {
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn add(&self, event: AuditEvent) {
         let event = event.shortened();
         let principal = event.principal.to_string();
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         let is_admitted = if waiting.used.held(&principal) < RESERVED_PER_PRINCIPAL {
             waiting.used.try_acquire_reserved(&principal, 1)
         } else {
@@ -76,7 +69,7 @@ impl AuditBuffer {
     }
 
     fn next_page(&self) -> Vec<AuditEvent> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         for _ in 0..REJECTIONS_PER_SECOND {
             let Some(principal) = waiting.holders.pop_front() else { break };
             waiting.used.release(&principal, 1);
@@ -144,8 +137,8 @@ mod tests {
             (0..REJECTIONS_BURST).for_each(|_| buffer.add(event(name)));
         }
         buffer.add(event(0));
-        assert_eq!(buffer.lock().events.back(), Some(&event(0)));
-        assert!(buffer.lock().events.len() <= REJECTIONS_BURST);
+        assert_eq!(buffer.waiting.lock().events.back(), Some(&event(0)));
+        assert!(buffer.waiting.lock().events.len() <= REJECTIONS_BURST);
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     mem::{Discriminant, discriminant},
-    sync::{Arc, PoisonError, Weak, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -71,13 +71,13 @@ rpcs! {
 #[derive(Default)]
 struct FairLock {
     common: Arc<Mutex<()>>,
-    queues: std::sync::Mutex<HashMap<(Discriminant<Request>, Option<String>), Weak<Mutex<()>>>>,
+    queues: parking_lot::Mutex<HashMap<(Discriminant<Request>, Option<String>), Weak<Mutex<()>>>>,
 }
 
 impl FairLock {
     async fn lock(&self, request: &Request) -> OwnedMutexGuard<()> {
         let queue = {
-            let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut queues = self.queues.lock();
             queues.retain(|_, queue| queue.strong_count() > 0);
             let known = queues
                 .entry((discriminant(request), request.tenant().map(str::to_owned)))

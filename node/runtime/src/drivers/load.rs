@@ -8,7 +8,7 @@ mod sketch;
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -22,6 +22,7 @@ use everlog_types::{
     id::{NamespaceId, ShardId},
     key::{WorkflowKey, slot},
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -202,7 +203,7 @@ impl Load {
     }
 
     fn lock(&self, shard: usize) -> MutexGuard<'_, Sketches> {
-        self.shards[shard % self.shards.len()].lock().unwrap_or_else(PoisonError::into_inner)
+        self.shards[shard % self.shards.len()].lock()
     }
 
     /// Counts the requests of a tick that began `at`.

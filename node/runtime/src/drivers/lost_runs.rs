@@ -1,11 +1,9 @@
 //! The runs whose history this node cannot serve, for `everlog cluster status`.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use everlog_types::key::RunKey;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 #[derive(Default)]
@@ -26,7 +24,7 @@ pub struct Lists {
 
 impl LostRuns {
     pub fn lists(&self) -> MutexGuard<'_, Lists> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn add_gap(&self, run: &RunKey) {

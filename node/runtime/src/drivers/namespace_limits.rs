@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
 };
 
 use everlog_api::checks::dynamic_config::DynamicConfig;
@@ -12,6 +12,7 @@ use everlog_engine::{
     cluster::{TaskQueueId, TaskQueueSettings},
 };
 use everlog_types::{id::NamespaceId, time::DURATION_MAX};
+use parking_lot::Mutex;
 
 use super::context::NodeContext;
 
@@ -53,7 +54,7 @@ impl NamespaceLimits {
         }
 
         if !cluster.task_queues.is_empty() {
-            let mut concurrency = self.concurrency.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut concurrency = self.concurrency.lock();
             if let Some(of_queues) = concurrency.of(&cluster.task_queues, namespace_id) {
                 Arc::make_mut(&mut limits).queue_concurrency = of_queues;
             }

@@ -1,12 +1,9 @@
 //! A rate limiter whose callers wait their turn, with one queue for each namespace.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use everlog_types::id::NamespaceId;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 const INTERVAL_MAX: Duration = Duration::from_hours(24);
@@ -31,7 +28,7 @@ impl Pacer {
         }
 
         let queue = {
-            let mut queues = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut queues = self.0.lock();
             queues.entry(namespace_id.clone()).or_default().clone()
         };
         let mut last = queue.lock().await;

@@ -6,9 +6,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// One in this many permits is reserved.
@@ -36,7 +37,7 @@ impl<T> Default for WeakMap<T> {
 
 impl<T> WeakMap<T> {
     pub fn get_or_create(&self, key: &str, create: impl FnOnce() -> T) -> Arc<T> {
-        let mut values = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut values = self.0.lock();
         if let Some(value) = values.get(key).and_then(Weak::upgrade) {
             return value;
         }
@@ -162,6 +163,6 @@ mod tests {
         for host in 0..1000 {
             drop(pool.fill(&host.to_string()));
         }
-        assert!(pool.shares.0.lock().unwrap().len() < 100);
+        assert!(pool.shares.0.lock().len() < 100);
     }
 }

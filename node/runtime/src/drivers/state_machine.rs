@@ -12,7 +12,7 @@ mod deployments;
 mod quarantine_index;
 mod written;
 
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use everlog_common::metrics::Metrics;
@@ -41,6 +41,7 @@ use everlog_types::{
     id::{BlockId, ShardId},
     time::Time,
 };
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
@@ -144,7 +145,7 @@ impl StateMachine {
     /// The cluster metadata, loaded on first use: the log may be replayed before [`Self::load`] is
     /// called.
     fn loaded(&self, tables: &Tables) -> Result<Arc<Cluster>, CodecError> {
-        let mut is_loaded = self.is_loaded();
+        let mut is_loaded = self.is_loaded.lock();
         if !*is_loaded {
             let rows = cluster::rows::range();
             let rows = tables.scan(rows.start, rows.end).map(|(_, value)| value.to_bytes());
@@ -158,10 +159,6 @@ impl StateMachine {
     fn publish(&self, cluster: Arc<Cluster>) {
         (self.on_cluster_change)(&cluster);
         self.cluster.send_replace(cluster);
-    }
-
-    fn is_loaded(&self) -> MutexGuard<'_, bool> {
-        self.is_loaded.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -265,7 +262,7 @@ impl Machine for StateMachine {
         if shard != ShardId::METADATA {
             return;
         }
-        *self.is_loaded() = false;
+        *self.is_loaded.lock() = false;
         let loaded = self.loaded(tables).map(drop);
         if let Err(error) = loaded.and_then(|()| self.deployments.load(tables)) {
             panic!("the state in a snapshot is unreadable: {error}");
@@ -361,16 +358,12 @@ impl EventLogFlag {
     fn get(&self, tables: &Tables, mut blocks: impl Iterator<Item = BlockId>) -> bool {
         let heads = |block| event_log::read::heads(&CountingReader::new(tables), block);
         let is_on = |block| heads(block).map_or(true, |all| all.iter().any(event_log::Head::is_on));
-        *self.lock().get_or_insert_with(|| blocks.any(is_on))
+        *self.0.lock().get_or_insert_with(|| blocks.any(is_on))
     }
 
     /// `None` invalidates the cache.
     fn set(&self, is_enabled: Option<bool>) {
-        *self.lock() = is_enabled;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<bool>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock() = is_enabled;
     }
 }
 

@@ -1,12 +1,7 @@
 //! Time skipping for the test server: whenever no work is in flight, the clock jumps to the next
 //! timer.
 
-use std::{
-    cell::Cell,
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{cell::Cell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_common::{
     clock::Clock,
@@ -16,6 +11,7 @@ use everlog_engine::entity::open::OpenEntities;
 use everlog_raft::groups::Groups;
 use everlog_state::{base::rows::Rows, entity::entry::Entry, workflow::execution::Activity};
 use everlog_types::{id::ShardId, time::Time};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::mailbox::ShardHandle;
@@ -53,13 +49,9 @@ impl TestClock {
         &self.0.time
     }
 
-    fn state(&self) -> MutexGuard<'_, Applied> {
-        self.0.applied.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Tracks an entry, once: the first node to apply it wins.
     pub(super) fn applied(&self, group: ShardId, index: u64, entry: &Entry, rows: &impl Rows) {
-        let mut state = self.state();
+        let mut state = self.0.applied.lock();
         if state.indexes.get(&group).is_none_or(|last| *last < index) {
             state.indexes.insert(group, index);
             state.pending.apply(entry, rows);
@@ -130,7 +122,7 @@ async fn outlook(clock: &TestClock, shards: &[ShardHandle]) -> Outlook {
             || sleeping.replace(sleeping.get().saturating_sub(1)) > 0
     };
 
-    let state = clock.state();
+    let state = clock.0.applied.lock();
     let is_wanted = time.is_wanted(|wait| is_pending(&state.pending, wait));
     match state.pending.next_due(time.now(), &is_idle).into_iter().chain(sleeper).min() {
         Some(at) if is_wanted => Outlook::Due(at),

@@ -1,15 +1,11 @@
 //! Certificates and keys that expire: a metric for each, and a warning and a failing check in good
 //! time.
 
-use std::{
-    collections::BTreeSet,
-    ops::Range,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
 use everlog_common::{clock::Clock, metrics::Metrics, tls::Tls};
 use everlog_types::time::Time;
+use parking_lot::Mutex;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 
 /// The notice for an API key, and the longest for a certificate.
@@ -92,7 +88,7 @@ impl Expiry {
 
     /// Adds a source of things that expire. It is called every few seconds.
     pub fn add(&self, source: impl Fn() -> Vec<Expiring> + Send + Sync + 'static) {
-        self.sources.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(source));
+        self.sources.lock().push(Box::new(source));
     }
 
     pub(super) fn add_certificates(&self, port: &'static str, tls: Option<Arc<dyn Tls>>) {
@@ -105,7 +101,7 @@ impl Expiry {
 
     /// Fails while something has expired, or soon will.
     pub(super) fn check(&self) -> Result<(), ExpiresSoon> {
-        let due = self.due.lock().unwrap_or_else(PoisonError::into_inner);
+        let due = self.due.lock();
         if due.is_empty() { Ok(()) } else { Err(ExpiresSoon(due.clone())) }
     }
 
@@ -128,10 +124,7 @@ impl Expiry {
 
             let now = self.clock.machine_time();
             let due: BTreeSet<Expiring> = all.iter().filter(|it| it.is_due(now)).cloned().collect();
-            let warned = std::mem::replace(
-                &mut *self.due.lock().unwrap_or_else(PoisonError::into_inner),
-                due.clone(),
-            );
+            let warned = std::mem::replace(&mut *self.due.lock(), due.clone());
             for new in due.difference(&warned) {
                 tracing::warn!("{new}");
             }
@@ -142,7 +135,7 @@ impl Expiry {
     }
 
     fn earliest(&self) -> BTreeSet<Expiring> {
-        let sources = self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        let sources = self.sources.lock();
         let earliest =
             |source: &Source| BTreeSet::from_iter(source()).into_iter().take(REPORTED_MAX);
         sources.iter().flat_map(earliest).collect()

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use everlog_types::{
     id::{NodeId, ShardId},
     mutant::{self, Mutant},
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Node;
@@ -113,10 +114,10 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
     let peers = peers.clone();
     health.check("leaders", move || {
         let Err(why) = check_leaders(&checked, &peers) else {
-            coverage.state().has_started = true;
+            coverage.0.lock().has_started = true;
             return Ok(());
         };
-        if coverage.state().suffices(shards_served(&checked, &peers).len()) {
+        if coverage.0.lock().suffices(shards_served(&checked, &peers).len()) {
             Ok(())
         } else {
             Err(why)
@@ -191,7 +192,7 @@ impl Coverage {
 
             serving_since = (served > 0).then(|| serving_since.unwrap_or_else(Instant::now));
             {
-                let mut state = self.state();
+                let mut state = self.0.lock();
                 state.better = if most > served { most } else { 0 };
                 state.has_started |= served == all
                     || serving_since.is_some_and(|since| since.elapsed() >= START_TIMEOUT);
@@ -199,10 +200,6 @@ impl Coverage {
 
             ticks.tick().await;
         }
-    }
-
-    fn state(&self) -> std::sync::MutexGuard<'_, CoverageState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -15,13 +15,7 @@
 //! keepalives detect dead peers.
 
 use std::{
-    collections::BTreeMap,
-    future::ready,
-    io,
-    net::SocketAddr,
-    pin::pin,
-    sync::{Arc, Mutex, PoisonError},
-    task::Poll,
+    collections::BTreeMap, future::ready, io, net::SocketAddr, pin::pin, sync::Arc, task::Poll,
     time::Duration,
 };
 
@@ -36,6 +30,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo},
     server::conn::auto::Builder,
 };
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::EncodeLabelSet,
     metrics::{counter::Counter, family::Family, gauge::Gauge},
@@ -323,7 +318,7 @@ where
         };
 
         // `None` if the connection has just been evicted.
-        let permit = self.budget.pending_connections().remove(&number);
+        let permit = self.budget.pending_connections.lock().remove(&number);
         let (Some(established), Some(Pending { permit, .. })) = (established, permit) else {
             return;
         };
@@ -448,7 +443,7 @@ impl PortBudget {
     /// Acquires a permit for a new connection, evicting the oldest pending one if the port is full.
     /// The receiver resolves if this connection is evicted in turn.
     fn acquire(&self, number: u64) -> Option<oneshot::Receiver<()>> {
-        let mut pending_connections = self.pending_connections();
+        let mut pending_connections = self.pending_connections.lock();
         let permit = self.free.clone().try_acquire_owned().ok();
         let permit =
             permit.or_else(|| pending_connections.pop_first().map(|(_, oldest)| oldest.permit))?;
@@ -470,10 +465,6 @@ impl PortBudget {
             // Until the handshake's waker fires.
             futures::pending!();
         }
-    }
-
-    fn pending_connections(&self) -> std::sync::MutexGuard<'_, BTreeMap<u64, Pending>> {
-        self.pending_connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn rejected(&self, from: SocketAddr) {
@@ -556,7 +547,7 @@ struct LogLimiter(Mutex<(Option<Instant>, u64)>);
 impl LogLimiter {
     /// Returns the number of suppressed lines if a line may be logged now.
     fn permit(&self) -> Option<u64> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let (logged_at, suppressed) = &mut *state;
         if logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
             *suppressed += 1;

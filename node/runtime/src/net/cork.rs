@@ -9,12 +9,13 @@ use std::{
     future::poll_fn,
     io::{self, IoSlice},
     pin::{Pin, pin},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
 use bytes::{Buf as _, BytesMut};
 use everlog_common::net::Stream;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Maximum size of the buffer: that of a TLS record. A larger write is passed on as it is.
@@ -33,7 +34,7 @@ pub(super) async fn run<S: Stream, F: Future>(
         let polled = connection.as_mut().poll(context);
         // If the stream is blocked, it wakes this task. If it has failed, the connection's next
         // read or write fails too.
-        let _ = corked.lock().poll_flush(context);
+        let _ = corked.0.lock().poll_flush(context);
         polled
     })
     .await
@@ -48,12 +49,6 @@ struct Buffered<S> {
     /// It has no memory while it is empty, because most connections are idle.
     buffer: BytesMut,
     needs_flush: bool,
-}
-
-impl<S> Corked<S> {
-    fn lock(&self) -> MutexGuard<'_, Buffered<S>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl<S: Stream> Buffered<S> {
@@ -104,7 +99,7 @@ impl<S: Stream> AsyncRead for Corked<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.lock().stream).poll_read(context, buffer)
+        Pin::new(&mut self.0.lock().stream).poll_read(context, buffer)
     }
 }
 
@@ -114,7 +109,7 @@ impl<S: Stream> AsyncWrite for Corked<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.lock().poll_write(context, &[IoSlice::new(bytes)])
+        self.0.lock().poll_write(context, &[IoSlice::new(bytes)])
     }
 
     fn poll_write_vectored(
@@ -122,7 +117,7 @@ impl<S: Stream> AsyncWrite for Corked<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.lock().poll_write(context, slices)
+        self.0.lock().poll_write(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -134,7 +129,7 @@ impl<S: Stream> AsyncWrite for Corked<S> {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut buffered = self.lock();
+        let mut buffered = self.0.lock();
         ready!(buffered.poll_flush(context))?;
         Pin::new(&mut buffered.stream).poll_shutdown(context)
     }

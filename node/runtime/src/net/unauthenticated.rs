@@ -16,7 +16,7 @@ use std::{
     future::poll_fn,
     pin::pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     task::Poll,
@@ -27,6 +27,7 @@ use everlog_common::{
     net::Stream,
     tenant::{ConnectionPermit, SharedBudget},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, Semaphore},
     time::{Instant, sleep, timeout_at},
@@ -182,7 +183,7 @@ impl Usage {
 
     fn register(&self) -> Registration<'_> {
         let left = self.port.capacity.saturating_sub(self.port.authenticated.total());
-        let mut connections = lock(&self.port.connections);
+        let mut connections = self.port.connections.lock();
         connections.insert(self.number, self.close.clone());
         while connections.len() > left.div_ceil(2).clamp(1, CONNECTIONS_MAX)
             && let Some((_, close)) = connections.pop_first()
@@ -269,13 +270,13 @@ impl Usage {
 
     fn charge(&self, cost: Duration) {
         if self.is_throttled() {
-            *lock(&self.resumes_at) = lock(&self.port.cpu).charge(cost, Instant::now());
+            *self.resumes_at.lock() = self.port.cpu.lock().charge(cost, Instant::now());
         }
     }
 
     /// Waits until the connection has paid for its CPU time, or is authenticated.
     async fn pay(&self) {
-        let resumes_at = *lock(&self.resumes_at);
+        let resumes_at = *self.resumes_at.lock();
         if resumes_at > Instant::now() {
             let _ = timeout_at(resumes_at, self.connection_permit.accepted()).await;
         }
@@ -284,12 +285,8 @@ impl Usage {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        lock(&self.0.port.connections).remove(&self.0.number);
+        self.0.port.connections.lock().remove(&self.0.number);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

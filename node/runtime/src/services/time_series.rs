@@ -3,15 +3,12 @@
 //!
 //! Intervals are aligned in cluster time, and identified by their end in Unix seconds.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_common::metrics::sample::{Latencies, Sample};
 use everlog_proto::inspect::v1::{GetTimeSeriesResponse, TimeSeriesPoint};
 use everlog_types::{id::NodeId, time::Time};
+use parking_lot::Mutex;
 use prost_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +59,7 @@ pub fn register(handlers: &mut Handlers, context: &NodeContext) -> Samples {
         },
     );
     handlers.add(&samples, async |samples: Samples, AddSample(key, sample)| {
-        samples.lock().insert(key, sample);
+        samples.0.lock().insert(key, sample);
         Ok(())
     });
     samples
@@ -98,7 +95,7 @@ impl Samples {
                     GetSamples { after: end - KEPT_SECONDS, until: end, of_all_nodes: true };
                 let (replies, unreachable_nodes) = context.call_members(request).await;
                 has_past = replies.len() > unreachable_nodes.len();
-                self.lock().extend(replies.into_iter().flatten());
+                self.0.lock().extend(replies.into_iter().flatten());
             }
             self.keep_hour_until(end);
         }
@@ -112,7 +109,7 @@ impl Samples {
         // A node may have been cut off when it sent a sample.
         let (replies, unreachable_nodes) =
             context.call_members(GetSamples { after, until, of_all_nodes: false }).await;
-        self.lock().extend(replies.into_iter().flatten());
+        self.0.lock().extend(replies.into_iter().flatten());
 
         let mut intervals = BTreeMap::<i64, Vec<Sample>>::new();
         for ((end, _), sample) in self.select(after, until) {
@@ -126,19 +123,15 @@ impl Samples {
     }
 
     fn keep_hour_until(&self, latest: i64) {
-        self.lock().retain(|(end, _), _| {
+        self.0.lock().retain(|(end, _), _| {
             (latest - KEPT_SECONDS..=latest + INTERVAL_SECONDS).contains(end)
         });
     }
 
     fn select(&self, after: i64, until: i64) -> Vec<(SampleKey, Sample)> {
-        let samples = self.lock();
+        let samples = self.0.lock();
         let selected = samples.iter().filter(|((end, _), _)| after < *end && *end <= until);
         selected.map(|(key, sample)| (*key, sample.clone())).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SampleKey, Sample>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -208,7 +201,7 @@ mod tests {
     #[test]
     fn only_an_hour_is_kept() {
         let samples = Samples::default();
-        samples.lock().extend(
+        samples.0.lock().extend(
             (0..=400)
                 .map(|number| ((number * INTERVAL_SECONDS, NodeId::new(1)), Sample::default())),
         );

@@ -8,11 +8,7 @@ mod growth;
 mod histories;
 mod quota;
 
-use std::{
-    cmp::Reverse,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use everlog_common::metrics::Metrics;
 use everlog_engine::{
@@ -28,6 +24,7 @@ use everlog_types::{
     time::proto_duration,
 };
 use futures::future::join_all;
+use parking_lot::Mutex;
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -128,7 +125,7 @@ impl UsageMeter {
 
         // A missing shard would look like a decrease.
         let growth = if unavailable_shards.is_empty() {
-            self.samples().growth(self.context.clock.time())
+            self.samples.lock().growth(self.context.clock.time())
         } else {
             None
         };
@@ -159,13 +156,13 @@ impl UsageMeter {
     pub async fn sample(self) {
         loop {
             sleep(SAMPLE_CHECK_EVERY).await;
-            if !self.samples().is_due(self.context.clock.time()) {
+            if !self.samples.lock().is_due(self.context.clock.time()) {
                 continue;
             }
 
             let (usage, unavailable) = self.read(None).await;
             if unavailable.is_empty() {
-                let bytes = self.samples().add(self.context.clock.time(), &usage).encode();
+                let bytes = self.samples.lock().add(self.context.clock.time(), &usage).encode();
                 let dir = self.storage.dir.clone();
                 if let Ok(Err(error)) = spawn_blocking(move || dir.save_usage_samples(&bytes)).await
                 {
@@ -180,10 +177,6 @@ impl UsageMeter {
             gather::from_all(&self.context, |shard| ReadUsage { shard, owners: owners.clone() })
                 .await;
         (Usage::merge(parts), unavailable)
-    }
-
-    fn samples(&self) -> MutexGuard<'_, Samples> {
-        self.samples.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn of_namespace(

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use everlog_api::backend::{WorkerFilter, WorkerPage, WorkerShutdown};
@@ -14,6 +14,7 @@ use everlog_engine::worker::{self, Part, Selection, Workers};
 use everlog_proto::api::worker::v1::WorkerHeartbeat;
 use everlog_state::base::reject::Reject;
 use everlog_types::{id::NamespaceId, time::Time};
+use parking_lot::Mutex;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -35,13 +36,9 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 pub struct WorkerRegistry(Arc<Mutex<Workers>>);
 
 impl WorkerRegistry {
-    fn lock(&self) -> MutexGuard<'_, Workers> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn record(&self, now: Time, namespace_id: &NamespaceId, heartbeats: &[WorkerHeartbeat]) {
         for heartbeat in heartbeats {
-            self.lock().record(now, namespace_id, heartbeat);
+            self.0.lock().record(now, namespace_id, heartbeat);
         }
     }
 }
@@ -78,11 +75,11 @@ pub fn register(
     handlers.add(
         &(context.clock.clone(), registry.clone()),
         async |(clock, registry), list: ListWorkers| {
-            Ok(registry.lock().part(clock.time(), &list.namespace_id, &list.wanted))
+            Ok(registry.0.lock().part(clock.time(), &list.namespace_id, &list.wanted))
         },
     );
     handlers.add(&registry, async |registry, ReadHeartbeats { namespace_id, identities }| {
-        Ok(registry.lock().last_heartbeats(&namespace_id, &identities))
+        Ok(registry.0.lock().last_heartbeats(&namespace_id, &identities))
     });
     handlers.add(matching, async |matching, ShutDownWorker(worker)| {
         matching.shut_down_worker(worker).await;

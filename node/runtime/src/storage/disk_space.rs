@@ -4,15 +4,12 @@
 //! node monitors its disk, and reports its [`DiskLevel`] in its status. The cluster is at a level
 //! when the voters above it are no longer a quorum of some shard.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_api::backend::DiskLevel;
 use everlog_proto::cluster::StatusReply;
 use everlog_types::id::NodeId;
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use everlog_common::{config::Config, metrics::Metrics};
@@ -81,17 +78,13 @@ fn quorum_level(mut levels: Vec<DiskLevel>) -> DiskLevel {
 }
 
 impl DiskSpace {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.inner.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub fn local(&self) -> Space {
-        self.state().local
+        self.inner.state.lock().local
     }
 
     /// The level of this node's disk.
     pub fn local_level(&self) -> DiskLevel {
-        self.state().local_level
+        self.inner.state.lock().local_level
     }
 
     /// Takes the levels of the peers from their statuses.
@@ -108,7 +101,7 @@ impl DiskSpace {
 
     /// The level of the cluster.
     pub fn level(&self) -> DiskLevel {
-        self.state().level
+        self.inner.state.lock().level
     }
 
     /// Whether new work is rejected.
@@ -159,7 +152,7 @@ pub async fn watch(disk_space: DiskSpace, config: Arc<Config>, groups: Groups, m
                 }
                 is_warned = should_warn;
 
-                let mut state = disk_space.state();
+                let mut state = disk_space.inner.state.lock();
                 let before = state.local_level;
                 state.local = space;
                 state.local_level = level(usable, config.store.free_bytes_min, before);
@@ -183,7 +176,7 @@ pub async fn watch(disk_space: DiskSpace, config: Arc<Config>, groups: Groups, m
         };
         let level = groups.iter().map(of_shard).max().unwrap_or_default();
 
-        if std::mem::replace(&mut disk_space.state().level, level) != level {
+        if std::mem::replace(&mut disk_space.inner.state.lock().level, level) != level {
             match level {
                 DiskLevel::Enough => {
                     tracing::info!("disk space has recovered; new work is accepted again");

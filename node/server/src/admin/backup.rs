@@ -15,7 +15,7 @@ pub mod target;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     io::{self, BufWriter, Write},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -37,6 +37,7 @@ use futures::{
     future::{join_all, try_join_all},
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -122,8 +123,8 @@ impl Backups {
         self.newest.set(seconds.unwrap_or_default());
     }
 
-    pub fn status(&self) -> std::sync::MutexGuard<'_, BackupStatus> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn status(&self) -> parking_lot::MutexGuard<'_, BackupStatus> {
+        self.status.lock()
     }
 }
 

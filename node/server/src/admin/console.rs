@@ -1,11 +1,7 @@
 //! The cluster console, at `/everlog` on the port of the Web UI: its files, the status of the
 //! nodes, and the actions on them. All else that it shows comes from the public API.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    thread::available_parallelism,
-    time::Duration,
-};
+use std::{sync::Arc, thread::available_parallelism, time::Duration};
 
 use axum::{
     extract::{Path, RawQuery, State},
@@ -29,6 +25,7 @@ use everlog_runtime::{
 };
 use everlog_types::id::NodeId;
 use http::{HeaderMap, StatusCode, header};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -147,7 +144,7 @@ pub fn register(
         Ok(NodeOverview {
             backup: backups.status().clone(),
             clock_ahead_ms: (context.clock.machine_time().0 - context.clock.time().0) / 1_000_000,
-            cpu_used: cpu.lock().unwrap_or_else(PoisonError::into_inner).read(),
+            cpu_used: cpu.lock().read(),
             cpu_limit: available_parallelism().map_or(1, usize::from),
             memory_bytes: platform::resident_memory().map(|memory| memory.anonymous_bytes),
             memory_limit_bytes,

@@ -6,13 +6,14 @@
 use std::{
     collections::BTreeMap,
     fmt::Debug,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use everlog_common::{clock::Clock, config::Config, metrics::Metrics};
 use everlog_proto::{cluster as proto, cluster::diagnostics_server};
 use everlog_raft_store::{Machine as _, threads::spawn_blocking};
 use everlog_runtime::drivers::context::NodeContext;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tonic::{Request, Response, Status};
 use tracing::{
@@ -47,7 +48,7 @@ impl diagnostics_server::Diagnostics for Diagnostics {
     ) -> Result<Response<proto::ReportReply>, Status> {
         let metrics = self.metrics.clone();
         let metrics = spawn_blocking(move || metrics.text()).await;
-        let warnings = json!(*WARNINGS.lock().unwrap_or_else(PoisonError::into_inner));
+        let warnings = json!(*WARNINGS.lock());
         let system = json!({
             "version": VERSION.get(), "os": std::env::consts::OS, "architecture": std::env::consts::ARCH,
             "cpus": std::thread::available_parallelism().ok(), "time": Clock::default().time().proto().to_string(),
@@ -89,7 +90,7 @@ pub fn record_warning(event: &Event<'_>) {
     let mut fields = PublicFields(json!({ "time": now }));
     event.record(&mut fields);
 
-    let mut warnings = WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut warnings = WARNINGS.lock();
     let warning = warnings
         .entry(location)
         .or_insert_with(|| json!({ "level": source.level().as_str(), "first_time": now }));

@@ -3,11 +3,7 @@
 //! It keeps no state: a run that is waiting has a row in its own shard, until the archiver reports
 //! that the run is durable. A *round* reads these rows from all shards, a batch at a time.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow};
 use everlog_admission::{Priority, Work};
@@ -47,6 +43,7 @@ use futures::{
     future::join_all,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -168,7 +165,7 @@ pub(crate) async fn supervise(archives: Arc<Archives>, metrics: Metrics) {
 
         delays.replace(|delays| {
             for namespace in &own {
-                let since = *running[&namespace.id].lock().unwrap_or_else(PoisonError::into_inner);
+                let since = *running[&namespace.id].lock();
                 let seconds = since.map_or(0, |since| since.elapsed().as_secs() as i64);
                 delays.with(&namespace.name, &[("namespace", Value::Namespace)], |it| {
                     it.set(seconds)
@@ -202,10 +199,10 @@ impl Archiver {
         while let Some(namespace) = self.namespace() {
             let delay = self.archives.context.dynamic.api(&namespace.name).archival_delay;
             if ended.is_none_or(|ended| ended.elapsed() >= backoff.unwrap_or(delay)) {
-                self.behind_since().get_or_insert_with(Instant::now);
+                self.behind_since.lock().get_or_insert_with(Instant::now);
                 match self.round().await {
                     Ok(()) => {
-                        *self.behind_since() = None;
+                        *self.behind_since.lock() = None;
                         backoff = None;
                     }
                     Err(error) => {
@@ -222,10 +219,6 @@ impl Archiver {
             sleep(TICK).await;
         }
         self.namespace_id
-    }
-
-    fn behind_since(&self) -> std::sync::MutexGuard<'_, Option<Instant>> {
-        self.behind_since.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn namespace(&self) -> Option<Arc<Namespace>> {

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     ops::Range,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use everlog_proto::{
 };
 use everlog_state::base::payload;
 use everlog_types::time::Time;
+use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 
 use super::{
@@ -42,12 +43,8 @@ struct State {
 }
 
 impl Memory {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap()
-    }
-
     fn request(&self) -> io::Result<MutexGuard<'_, State>> {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.requests += 1;
         if state.fails_at.is_some_and(|at| state.requests >= at) {
             return Err(io::Error::other("the store is down"));
@@ -240,10 +237,10 @@ fn a_batch_that_fails_at_any_request_loses_nothing() {
         let mut datasets = Datasets::new(store.clone());
         datasets.write(&runs[..60]).unwrap();
 
-        store.state().requests = 0;
-        store.state().fails_at = Some(failing);
+        store.0.lock().requests = 0;
+        store.0.lock().fails_at = Some(failing);
         let has_failed = datasets.write(&runs[60..]).is_err();
-        store.state().fails_at = None;
+        store.0.lock().fails_at = None;
         assert_eq!(datasets.events(&runs[7]), all_events(&runs[7]), "request {failing}");
 
         if has_failed {
@@ -294,17 +291,17 @@ fn a_lookup_takes_a_few_requests_at_any_size() {
     for batch in 0..BATCHES {
         let numbers = batch * BATCH..(batch + 1) * BATCH;
         Index::open(&files).unwrap().add(numbers.clone().map(entry).collect()).unwrap();
-        assert!(store.state().files.len() <= 3);
+        assert!(store.0.lock().files.len() <= 3);
 
         for wanted in [0, numbers.end / 2, numbers.end - 1].map(entry) {
-            store.state().requests = 0;
+            store.0.lock().requests = 0;
             assert_eq!(Index::find(&files, wanted.key..=wanted.key, 1).unwrap(), [wanted]);
             // Two listings, and two reads of each level; three for the first key of a page.
-            assert!(store.state().requests <= 9);
+            assert!(store.0.lock().requests <= 9);
         }
     }
 
-    let state = store.state();
+    let state = store.0.lock();
     let stored_bytes: usize = state.files.values().map(Bytes::len).sum();
     assert!(state.written_bytes < 10 * stored_bytes, "{}", state.written_bytes / stored_bytes);
 }
@@ -333,7 +330,7 @@ fn damage_is_an_error_and_not_a_missing_run() {
         datasets.write(&[run(1)]).unwrap();
 
         for (_, file) in
-            store.state().files.iter_mut().filter(|(it, _)| it.starts_with(damaged_dir))
+            store.0.lock().files.iter_mut().filter(|(it, _)| it.starts_with(damaged_dir))
         {
             let mut bytes = file.to_vec();
             bytes[30] ^= 1;

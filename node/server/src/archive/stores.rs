@@ -1,11 +1,6 @@
 //! The open stores of a node, and the reads of the API in them.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use everlog_api::{
     backend::{Archive, ArchivedPage, ListPage},
@@ -19,6 +14,7 @@ use everlog_raft_store::threads::spawn_blocking;
 use everlog_runtime::drivers::context::NodeContext;
 use everlog_state::base::reject::Reject;
 use everlog_types::{id::NamespaceId, key::RunKey, time::Time};
+use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{
@@ -84,7 +80,7 @@ impl Archives {
             return Err(cannot("it is not in `archival.allowedPrefixes`".into()));
         };
 
-        let mut stores = self.stores.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stores = self.stores.lock();
         if !stores.contains_key(prefix) {
             let open = OpenStore {
                 store: store::open(prefix).map_err(|error| cannot(error.to_string()))?,

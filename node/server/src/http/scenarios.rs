@@ -115,7 +115,7 @@ impl Caller {
         let request = request.body(Bytes::from(body.to_owned())).expect("a request");
         let (head, body) = http.serve(request).await.into_parts();
         let body = body.collect().await.expect("a body").to_bytes();
-        let requests = std::mem::take(&mut *server.fake.requests.lock().unwrap());
+        let requests = std::mem::take(&mut *server.fake.requests.lock());
         (head.status, String::from_utf8_lossy(&body).into_owned(), requests)
     }
 }

@@ -3,14 +3,12 @@
 //! A well-formed set replaces the cached one, even if it has no usable key. After any other
 //! response the cached keys stay in use until they expire.
 
-use std::{
-    sync::{Arc, PoisonError, RwLock},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use everlog_api::auth::IssuerKeys;
 use everlog_common::config;
+use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::{
     sync::{Mutex, OwnedMutexGuard},
@@ -115,14 +113,14 @@ impl KeySet {
     }
 
     fn cache(&self) -> Cache {
-        self.cache.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.cache.read().clone()
     }
 
     async fn fetch(self: Arc<Self>, _fetching: OwnedMutexGuard<()>) {
         tokio::time::sleep(FETCH_INTERVAL_MIN.saturating_sub(age(self.cache().tried))).await;
         let keys = self.read().await.and_then(|set| parse(&set));
 
-        let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.write();
         let now = Some(Instant::now());
         cache.tried = now;
         match keys {

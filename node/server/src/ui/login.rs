@@ -6,10 +6,7 @@
 
 mod provider;
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use axum::body::Body;
@@ -33,6 +30,7 @@ use http::{Response, StatusCode, header, request::Parts, response::Builder};
 use openidconnect::{
     OAuth2TokenResponse as _, PkceCodeChallenge, RefreshToken, TokenResponse as _,
 };
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::Instant;
 use url::Url;
@@ -235,7 +233,7 @@ impl Login {
     /// failure.
     async fn provider(&self) -> Result<Arc<Provider>> {
         let discovery = {
-            let mut latest = self.discovery.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut latest = self.discovery.lock();
             latest.take_if(|(it, at)| {
                 matches!(it.peek(), Some(Err(_))) && at.elapsed() >= FETCH_INTERVAL_MIN
             });

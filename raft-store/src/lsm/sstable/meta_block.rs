@@ -4,12 +4,13 @@
 
 use std::{
     io::{self, BufRead as _, BufReader, BufWriter, Read, Write},
-    sync::{Arc, Mutex, atomic::AtomicBool},
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use bincode::Options as _;
 use bytes::Buf as _;
 use crc32c::{Crc32cReader, Crc32cWriter};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::{Index, Properties, SsTable, damaged, filter::Filter, prefixes::Prefixes};

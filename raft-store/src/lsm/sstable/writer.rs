@@ -1,6 +1,8 @@
 //! Writing an SSTable: divides the rows into blocks, and builds the index and the filters.
 
-use std::sync::{Arc, Mutex, atomic::AtomicBool};
+use std::sync::{Arc, atomic::AtomicBool};
+
+use parking_lot::Mutex;
 
 use super::{
     BLOCK_BYTES, CHUNK_BYTES, FILTER_HASHES, FLAG_BITS, HAS_ORIGIN, HUGE_ROW_BYTES, IS_NEW,

@@ -4,9 +4,10 @@
 //! ( key u64 | bytes u32 | block )*
 //! ```
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::{DIR, Databases, NewDatabase};
 use crate::{
@@ -53,7 +54,7 @@ impl Databases for FileDatabases {
 
     fn block_after(&self, name: &str, after: u64) -> Result<Option<(u64, Bytes)>, Error> {
         {
-            let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut opened = self.opened.lock();
             *opened = (name.to_owned(), opened.1 + u64::from(opened.0 != name));
         }
 
@@ -79,7 +80,7 @@ impl Databases for FileDatabases {
     }
 
     fn opens(&self) -> u64 {
-        self.opened.lock().unwrap_or_else(PoisonError::into_inner).1
+        self.opened.lock().1
     }
 
     fn remove(&self, name: &str) -> Result<(), Error> {

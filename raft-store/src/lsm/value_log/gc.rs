@@ -82,7 +82,7 @@ pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<boo
 
     let Some(due) = due(&usages, fan_in, bytes_max) else { return Ok(false) };
     let old = &version.generations[due];
-    let written_off = log.written_off().clone();
+    let written_off = log.written_off.lock().clone();
     let new = match rewrite(log, &version, old, &written_off, &BTreeMap::new(), false) {
         // The next step skips the damaged generation.
         Err(_) if old.iter().any(|generation| generation.is_damaged()) => {
@@ -98,7 +98,7 @@ pub(crate) fn step(tables: &Tables, fan_in: usize, bytes_max: u64) -> Result<boo
 
 /// Each generation that has yet to join the returned version lies within the returned addresses.
 fn version_and_reservations(tables: &Tables) -> (Arc<Version>, Addresses) {
-    let allocation = tables.value_log().allocation();
+    let allocation = tables.value_log().allocation.lock();
     (tables.version(), allocation.reserved.clone())
 }
 
@@ -115,7 +115,7 @@ impl Garbage {
         names.retain(|name| {
             Name::parse(name).is_some_and(|name| !reserved.overlaps(&name.addresses))
         });
-        let written_off = tables.value_log().written_off().clone();
+        let written_off = tables.value_log().written_off.lock().clone();
 
         for generation in &version.generations {
             let live: Addresses = generation.live(&version.sstables).collect();
@@ -138,11 +138,11 @@ impl Garbage {
         let log = tables.value_log();
         let mut names = BTreeSet::from_iter(log.databases.list()?);
         for generation in &tables.version().generations {
-            if generation.is_damaged() && log.written_off().overlaps(&generation.addresses) {
+            if generation.is_damaged() && log.written_off.lock().overlaps(&generation.addresses) {
                 names.remove(&generation.database.name);
             }
         }
-        for fallback in &*log.fallbacks() {
+        for fallback in &*log.fallbacks.lock() {
             names.remove(&fallback.database.name);
         }
         Ok(names.is_disjoint(&self.0))
@@ -191,8 +191,11 @@ pub(super) fn rewrite(
     }
 
     // A fallback may have the same addresses, and must not have the same name.
-    let revision =
-        old.iter().chain(&*log.fallbacks()).map(|generation| generation.revision).fold(0, u64::max);
+    let revision = old
+        .iter()
+        .chain(&*log.fallbacks.lock())
+        .map(|generation| generation.revision)
+        .fold(0, u64::max);
     let new = writer.finish(old[old.len() - 1].addresses.end, revision.saturating_add(1))?;
     new.set_kept(true);
     Ok(new)

@@ -179,7 +179,7 @@ impl Repair {
         let opens =
             generation.value_bytes > 0 && log.databases.make_openable(&generation.database.name);
         let mut reader = Reader::new(log.clone(), tables.version());
-        let mut fallbacks = log.fallbacks().clone();
+        let mut fallbacks = log.fallbacks.lock().clone();
         fallbacks.retain(|fallback| {
             intersect(&fallback.addresses, &generation.addresses)
                 && log.databases.make_openable(&fallback.database.name)
@@ -208,8 +208,8 @@ impl Repair {
                 Some(Err(error)) => return Err(error),
             };
             if !is_unreadable {
-                log.written_off().remove(pointer.addresses());
-                log.postponed().remove(pointer.addresses());
+                log.written_off.lock().remove(pointer.addresses());
+                log.postponed.lock().remove(pointer.addresses());
                 continue;
             }
 
@@ -223,7 +223,7 @@ impl Repair {
             } else if repair.tables.may_point_to(&row.key, pointer) {
                 repair.wanted.insert(row.key.to_vec(), pointer);
             } else {
-                log.written_off().insert(pointer.addresses());
+                log.written_off.lock().insert(pointer.addresses());
             }
         }
         Ok(repair)
@@ -250,14 +250,14 @@ impl Repair {
     /// Declares that no replica has a wanted row. Snapshots and backups then no longer wait for it.
     pub fn write_off(&self, key: &[u8]) {
         if let Some(pointer) = self.wanted.get(key) {
-            self.tables.value_log().written_off().insert(pointer.addresses());
+            self.tables.value_log().written_off.lock().insert(pointer.addresses());
         }
     }
 
     /// Declares that only a replica that does not respond may have a wanted row.
     pub fn postpone(&self, key: &[u8]) {
         if let Some(pointer) = self.wanted.get(key) {
-            self.tables.value_log().postponed().insert(pointer.addresses());
+            self.tables.value_log().postponed.lock().insert(pointer.addresses());
         }
     }
 
@@ -289,14 +289,14 @@ impl Repair {
         // another name.
         if !wanted.is_empty() && old[0].disk_bytes > 0 {
             old[0].set_kept(true);
-            log.fallbacks().extend(old);
+            log.fallbacks.lock().extend(old);
         }
         log.remove_fallbacks(&tables.version());
 
         for (address, value) in found {
             let addresses = address..address + value.len() as u64;
-            log.written_off().remove(addresses.clone());
-            log.postponed().remove(addresses);
+            log.written_off.lock().remove(addresses.clone());
+            log.postponed.lock().remove(addresses);
         }
         Ok(true)
     }
@@ -348,10 +348,10 @@ impl RepairedReader {
 
     fn gap_at(&self, address: u64) -> Option<Range<u64>> {
         let log = self.tables.value_log();
-        let lost = log.written_off().get(&address).cloned();
+        let lost = log.written_off.lock().get(&address).cloned();
         match self.gaps {
             Gaps::Lost => lost,
-            Gaps::LostOrPostponed => lost.or_else(|| log.postponed().get(&address).cloned()),
+            Gaps::LostOrPostponed => lost.or_else(|| log.postponed.lock().get(&address).cloned()),
         }
     }
 

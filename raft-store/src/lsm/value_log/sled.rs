@@ -24,12 +24,13 @@ use std::{
     ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, RwLock};
 
 use super::{DIR, Databases, NewDatabase};
 use crate::{
@@ -158,10 +159,6 @@ impl SledDatabases {
         Ok(SledDatabases { shared: Arc::new(shared) })
     }
 
-    fn lock(&self) -> MutexGuard<'_, OpenDatabases> {
-        self.shared.open.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn path(&self, name: &str) -> PathBuf {
         self.shared.dir.join(name)
     }
@@ -207,7 +204,7 @@ impl SledDatabases {
     }
 
     fn close_database(&self, name: &str) {
-        let cell = self.lock().evict(name);
+        let cell = self.shared.open.lock().evict(name);
         if let Some(cell) = cell {
             close(cell);
         }
@@ -241,7 +238,7 @@ fn reopen(dir: &Path) -> sled::Result<sled::Db> {
 
 fn close(cell: DatabaseCell) {
     // sled panics if its last sync fails. Nothing was written, so nothing is lost.
-    let close = || *cell.write().unwrap_or_else(PoisonError::into_inner) = None;
+    let close = || *cell.write() = None;
     let _ = blocking(|| catch_unwind(AssertUnwindSafe(close)));
 }
 
@@ -302,18 +299,18 @@ impl Databases for SledDatabases {
     }
 
     fn block_after(&self, name: &str, key: u64) -> Result<Option<(u64, Bytes)>, Error> {
-        let cell = self.lock().cell(name);
+        let cell = self.shared.open.lock().cell(name);
         let found = self.run(name, || {
-            if let Some(db) = &*cell.read().unwrap_or_else(PoisonError::into_inner) {
+            if let Some(db) = &*cell.read() {
                 return first_after(db, key);
             }
-            match &mut *cell.write().unwrap_or_else(PoisonError::into_inner) {
+            match &mut *cell.write() {
                 Some(db) => first_after(db, key),
                 closed => first_after(closed.insert(reopen(&self.path(name))?), key),
             }
         });
 
-        let evicted = self.lock().record_read(name, key);
+        let evicted = self.shared.open.lock().record_read(name, key);
         for cell in evicted {
             close(cell);
         }
@@ -325,7 +322,7 @@ impl Databases for SledDatabases {
     }
 
     fn opens(&self) -> u64 {
-        self.lock().opens
+        self.shared.open.lock().opens
     }
 
     fn bytes(&self, name: &str) -> Result<u64, Error> {
@@ -333,13 +330,13 @@ impl Databases for SledDatabases {
     }
 
     fn remove(&self, name: &str) -> Result<(), Error> {
-        if self.lock().is_closed {
+        if self.shared.open.lock().is_closed {
             return Ok(());
         }
 
         self.run(name, || {
             self.close_database(name);
-            self.lock().cells.remove(name);
+            self.shared.open.lock().cells.remove(name);
             match fs::remove_dir_all(self.path(name)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 removed => Ok(removed?),
@@ -360,13 +357,12 @@ impl Databases for SledDatabases {
         self.close_database(name);
         let dir = self.path(name);
         // No reader may open the database meanwhile.
-        let cell = self.lock().cell(name);
+        let cell = self.shared.open.lock().cell(name);
         let is_damaged = || {
-            let reopened =
-                self.run(name, || match &*cell.write().unwrap_or_else(PoisonError::into_inner) {
-                    Some(_) => Ok(()),
-                    None => reopen(&dir).map(drop),
-                });
+            let reopened = self.run(name, || match &*cell.write() {
+                Some(_) => Ok(()),
+                None => reopen(&dir).map(drop),
+            });
             reopened.is_err_and(|error| error.is_damage())
         };
 
@@ -385,7 +381,7 @@ impl Databases for SledDatabases {
     }
 
     fn close(&self) {
-        let mut open = self.lock();
+        let mut open = self.shared.open.lock();
         open.bytes_max = 0;
         open.is_closed = true;
         let all = open.excess();
@@ -545,14 +541,14 @@ mod tests {
                             databases.block_after(name, key - 1).unwrap(),
                             Some((key, block(key).into()))
                         );
-                        assert!(databases.lock().bytes <= LIMIT);
+                        assert!(databases.shared.open.lock().bytes <= LIMIT);
                     }
                 });
             }
         });
         assert_eq!(databases.block_after("a", 48 * BLOCK_BYTES).unwrap(), None);
         databases.close();
-        assert!(databases.lock().cells.values().all(|cell| cell.read().unwrap().is_none()));
+        assert!(databases.shared.open.lock().cells.values().all(|cell| cell.read().is_none()));
     }
 
     #[test]

@@ -138,7 +138,7 @@ pub(crate) struct Appended {
 impl Drop for Appended {
     fn drop(&mut self) {
         for reserved in self.reserved.drain(..) {
-            self.log.allocation().reserved.remove(reserved);
+            self.log.allocation.lock().reserved.remove(reserved);
         }
     }
 }
@@ -154,7 +154,7 @@ impl Appender {
         if self.free.end - self.free.start < bytes {
             self.end_generation()?;
 
-            let mut allocation = self.appended.log.allocation();
+            let mut allocation = self.appended.log.allocation.lock();
             self.free = allocation.next..allocation.next + bytes + EXTRA_ADDRESSES;
             allocation.next = self.free.end;
             allocation.reserved.insert(self.free.clone());

@@ -3,10 +3,9 @@
 //! `cargo test` may have many more threads. Dozens of nodes on two cores would each stall for
 //! seconds, which their peers and clients cannot tell from a fault.
 
-use std::{
-    sync::{Condvar, Mutex},
-    thread::available_parallelism,
-};
+use std::thread::available_parallelism;
+
+use parking_lot::{Condvar, Mutex};
 
 static HOLDERS: Mutex<usize> = Mutex::new(0);
 static RELEASED: Condvar = Condvar::new();
@@ -29,15 +28,16 @@ struct Permit;
 impl Permit {
     fn acquire() -> Permit {
         let cores = available_parallelism().map_or(1, usize::from);
-        let holders = HOLDERS.lock().expect("no holder panics");
-        *RELEASED.wait_while(holders, |holders| *holders >= cores).expect("no holder panics") += 1;
+        let mut holders = HOLDERS.lock();
+        RELEASED.wait_while(&mut holders, |holders| *holders >= cores);
+        *holders += 1;
         Permit
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        *HOLDERS.lock().expect("no holder panics") -= 1;
+        *HOLDERS.lock() -= 1;
         RELEASED.notify_one();
     }
 }

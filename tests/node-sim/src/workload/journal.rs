@@ -4,7 +4,7 @@
 //! nodes.
 
 use std::{
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -23,6 +23,7 @@ use everlog_proto::api::{
     },
 };
 use everlog_raft_store::threads::lock;
+use parking_lot::Mutex;
 use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{task::JoinSet, time::sleep};
 use tonic::{Code, Response, Status};

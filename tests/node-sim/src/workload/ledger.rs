@@ -4,11 +4,7 @@
 //! The final list gives the order of all appends, and the length of a read gives its place among
 //! them. So the check needs no search: it compares that order with the order in real time.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Instant,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use everlog_client::{client::Handle, prelude::*};
@@ -16,6 +12,7 @@ use everlog_cluster_tests::{api::history, unique::unique};
 use everlog_common::random;
 use everlog_proto::api::history::v1::history_event::Attributes;
 use everlog_raft_store::threads::lock;
+use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use tonic::{Code, Response, Status};
 

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, Weak},
+    sync::{Arc, Weak},
     time::Instant,
 };
 
@@ -33,6 +33,7 @@ use everlog_proto::{
     inspect::v1::{ExplainWorkflowRequest, inspect_service_client::InspectServiceClient},
 };
 use everlog_raft_store::threads::lock;
+use parking_lot::Mutex;
 use prost::Message as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use tokio::{sync::watch, time::sleep};

@@ -7,12 +7,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use everlog_raft_store::{inspect_values, threads::lock};
 use everlog_state::base::rows;
+use parking_lot::Mutex;
 
 use super::machine::Machine;
 use crate::trace;

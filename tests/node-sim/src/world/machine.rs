@@ -5,7 +5,7 @@ use std::{
     fmt,
     future::pending,
     sync::{
-        Arc, Mutex, MutexGuard, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -22,6 +22,7 @@ use everlog_raft_store::{Key, Store, disk::sim::SimDisk, threads::lock};
 use everlog_runtime::{drivers::cluster::Bootstrap, lifecycle};
 use everlog_server::join;
 use everlog_types::time::Time;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{runtime::Handle, sync::oneshot, time::sleep};
 use turmoil::Sim;
 

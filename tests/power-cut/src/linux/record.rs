@@ -11,8 +11,9 @@ use std::{
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
     slice,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
+
+use parking_lot::Mutex;
 
 /// The identity of a file, independent of its name.
 pub type FileId = u64;
@@ -69,10 +70,6 @@ pub struct Recording {
 
 static RECORDING: Mutex<Option<Recording>> = Mutex::new(None);
 
-fn recording() -> MutexGuard<'static, Option<Recording>> {
-    RECORDING.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Starts a recording. All existing files below `dir` count as durable.
 pub fn begin(dir: &Path) {
     let dir = fs::canonicalize(dir).expect("the directory is there");
@@ -90,15 +87,15 @@ pub fn begin(dir: &Path) {
             new.contents.insert(file, fs::read(path).expect("it reads"));
         }
     }
-    *recording() = Some(new);
+    *RECORDING.lock() = Some(new);
 }
 
 pub fn end() -> Recording {
-    recording().take().expect("it was begun")
+    RECORDING.lock().take().expect("it was begun")
 }
 
 pub fn acknowledged(entries: u64) {
-    if let Some(recording) = &mut *recording() {
+    if let Some(recording) = &mut *RECORDING.lock() {
         recording.events.push(Event::Acknowledged { entries });
     }
 }
@@ -144,24 +141,25 @@ fn changing(
     change: impl FnOnce(FileId) -> Event,
     make: impl FnOnce() -> i64,
 ) -> i64 {
-    let recorded = recording().as_mut().and_then(|recording| {
+    let recorded = RECORDING.lock().as_mut().and_then(|recording| {
         let file = recording.file(descriptor)?;
         recording.events.push(change(file));
         Some(recording.events.len() - 1)
     });
     let made = make();
-    if let (Some(change), Some(recording)) = (recorded, &mut *recording()) {
+    if let (Some(change), Some(recording)) = (recorded, &mut *RECORDING.lock()) {
         recording.events.push(Event::Done { change });
     }
     made
 }
 
 fn syncing(descriptor: c_int, make: impl FnOnce() -> i64) -> i64 {
-    let began = recording()
+    let began = RECORDING
+        .lock()
         .as_mut()
         .and_then(|recording| Some((recording.file(descriptor)?, recording.events.len())));
     let made = make();
-    if let (Some((file, since)), Some(recording), 0) = (began, &mut *recording(), made) {
+    if let (Some((file, since)), Some(recording), 0) = (began, &mut *RECORDING.lock(), made) {
         recording.events.push(Event::Synced { file, since });
     }
     made
@@ -243,7 +241,7 @@ pub unsafe extern "C" fn unlinkat(dir: c_int, name: *const c_char, flags: c_int)
     let parent = fs::read_link(format!("/proc/self/fd/{dir}")).unwrap_or_default();
     let path = parent.join(path_of(unsafe { CStr::from_ptr(name) }));
     // Under the lock, or a new file could get the inode before it is forgotten.
-    let mut recording = recording();
+    let mut recording = RECORDING.lock();
     let inode = fs::metadata(&path).map(|metadata| metadata.ino());
     let made = unsafe { libc::syscall(libc::SYS_unlinkat, dir, name, flags) };
     if let (Some(recording), Ok(inode), 0) = (&mut *recording, inode, made) {
@@ -258,7 +256,7 @@ fn path_of(name: &CStr) -> &Path {
 }
 
 fn renamed(from: &CStr, to: &CStr, made: i64) {
-    let mut recording = recording();
+    let mut recording = RECORDING.lock();
     let Some(recording) = recording.as_mut().filter(|_| made == 0) else { return };
     let names = recording.name(path_of(from)).zip(recording.name(path_of(to)));
     recording.events.extend(names.map(|(from, to)| Event::Renamed { from, to }));

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Incoming, Transfers, lock};
+use super::{CHUNK_TIMEOUT, CHUNKS_AHEAD, Incoming, Transfers};
 use crate::groups::rejection::Rejection;
 use crate::groups::trust::Trust;
 use crate::groups::{C, Group, Groups, wire};
@@ -69,7 +69,7 @@ async fn run(
         Err(declined) => {
             let rejection = declined.to_string();
             let receiving =
-                lock(&groups.transfers.receiving).get(&group.id()).and_then(|it| it.index);
+                groups.transfers.receiving.lock().get(&group.id()).and_then(|it| it.index);
             return Ok(SnapshotReply { rejection, receiving, ..position(groups, group).await? });
         }
     };
@@ -115,7 +115,7 @@ async fn read(
 
     let index = meta.last_log_id.map(|last| last.index);
     let incoming = Incoming { index, bytes: 0, expected_bytes: offer.bytes };
-    lock(&permit.transfers.receiving).insert(permit.group, incoming);
+    permit.transfers.receiving.lock().insert(permit.group, incoming);
     let (snapshot, bytes) = write(chunks, writer, permit).await?;
     tracing::info!(
         group = permit.group.get(),
@@ -135,7 +135,7 @@ struct ReceivePermit {
 
 impl ReceivePermit {
     fn take(transfers: &Arc<Transfers>, group: ShardId) -> Option<ReceivePermit> {
-        let mut receiving = lock(&transfers.receiving);
+        let mut receiving = transfers.receiving.lock();
         if receiving.len() >= RECEIVING_MAX || receiving.contains_key(&group) {
             return None;
         }
@@ -146,7 +146,7 @@ impl ReceivePermit {
 
     fn count(&self, bytes: u64) {
         self.transfers.received_bytes.inc_by(bytes);
-        let mut receiving = lock(&self.transfers.receiving);
+        let mut receiving = self.transfers.receiving.lock();
         receiving.get_mut(&self.group).expect("a permit has an entry until it is dropped").bytes +=
             bytes;
     }
@@ -154,7 +154,7 @@ impl ReceivePermit {
 
 impl Drop for ReceivePermit {
     fn drop(&mut self) {
-        lock(&self.transfers.receiving).remove(&self.group);
+        self.transfers.receiving.lock().remove(&self.group);
     }
 }
 
@@ -339,7 +339,9 @@ mod tests {
         let [first, second] =
             [1, 2].map(|group| ReceivePermit::take(&transfers, ShardId::new(group)).unwrap());
         assert_eq!(transfers.progress(), None);
-        lock(&transfers.receiving)
+        transfers
+            .receiving
+            .lock()
             .insert(ShardId::new(2), Incoming { expected_bytes: 9_000_000, ..Incoming::default() });
         first.count(5_000_000);
         second.count(2_000_000);

@@ -1,8 +1,9 @@
 //! The state that the matching partitions of a node share.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use everlog_types::id::NamespaceId;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::WorkerShutdown;
 
@@ -35,7 +36,7 @@ impl Partitions {
     }
 
     fn shutdowns(&self) -> MutexGuard<'_, Vec<Weak<WorkerShutdown>>> {
-        let mut shutdowns = self.shutdowns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shutdowns = self.shutdowns.lock();
         shutdowns.retain(|shutdown| shutdown.strong_count() > 0);
         shutdowns
     }

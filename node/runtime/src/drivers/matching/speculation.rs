@@ -5,11 +5,12 @@
 //! allows itself only [`UNCONFIRMED_MAX`] starts after which no quorum has responded. Each further
 //! start first has the leader confirmed, as a read does.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use everlog_raft::groups::Group;
 use everlog_state::base::reject::Reject;
 use everlog_types::mutant::{self, Mutant};
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// For all shards of a node together.
@@ -31,7 +32,7 @@ impl Speculation {
     }
 
     fn try_admit(&self, group: &Group) -> bool {
-        let mut starts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut starts = self.0.lock();
         if starts.len() == UNCONFIRMED_MAX {
             starts.retain(|(group, at)| {
                 group.current_leadership().is_me && !group.has_quorum_since(*at)

@@ -11,7 +11,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -21,6 +21,7 @@ use everlog_api::backend::PollAttempt;
 use everlog_engine::queue::{QUEUE_IDLE, QueueKey, QueueKind, STICKY_POLLER_AWAY_MAX};
 use everlog_state::{base::reject::Reject, task::Offer};
 use everlog_types::{budget::Budget, id::NodeId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -184,7 +185,7 @@ impl Hosts {
 
     fn cached(&self, key: &QueueKey) -> Option<Cached> {
         let (_, term) = self.leader(key).ok()?;
-        lock(&self.cache).hosts.get(key).copied().filter(|cached| cached.host.term == term)
+        self.cache.lock().hosts.get(key).copied().filter(|cached| cached.host.term == term)
     }
 
     fn is_usable(&self, host: &Host) -> bool {
@@ -207,7 +208,7 @@ impl Hosts {
             return Err(Reject::Unavailable("this node does not lead the shard".into()));
         }
 
-        let mut claims = lock(&self.claims);
+        let mut claims = self.claims.lock();
         let before = claims.host(&key, term);
         let Some(Claim { node, failed_host }) = claim else {
             // A worker that had outlived its host would have polled another node by now.
@@ -230,7 +231,7 @@ impl Hosts {
     fn remember(&self, key: &QueueKey, term: u64, node: Option<NodeId>, has_claimed: bool) -> bool {
         let now = Instant::now();
         let me = self.context.me();
-        let mut cache = lock(&self.cache);
+        let mut cache = self.cache.lock();
 
         if now >= cache.swept_at + REFRESH_AFTER {
             cache.swept_at = now;
@@ -303,10 +304,6 @@ impl Matching {
             self.inbox(key).send(&key.namespace_id, Message::Close { key: key.clone() }).await;
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,15 +1,13 @@
 //! The admission of a shard's timers. The entities that timers wake take seats of their namespace,
 //! until their decisions are committed.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use everlog_admission::{AdmissionQueue, Priority, Seats, Work};
 use everlog_state::base::rows::Kind;
 use everlog_types::id::NamespaceId;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 /// Entities that are woken together share a log entry, so each costs less than a call.
 const SEAT_WAKES: usize = 4;
@@ -47,7 +45,7 @@ impl Wakes {
 
     /// Returns how many of the `due` entities have got a seat.
     pub(super) fn admit(&self, timers: Timers, due: usize) -> usize {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let mut admitted = 0;
         while admitted < due {
             let seats = TURN_SEATS_MAX.min((due - admitted).div_ceil(SEAT_WAKES));
@@ -73,7 +71,7 @@ impl Wakes {
 
     /// Keeps the seats of a finished [`Turn`] for the next tick.
     pub(super) fn grant(&self, timers: Timers, seats: Seats) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.waiting.remove(&timers);
         state.granted.entry(timers).or_default().push(seats);
     }
@@ -81,7 +79,7 @@ impl Wakes {
     /// Returns the seats of the entities that were woken, and the turns that the driver must await
     /// for the others.
     pub(super) fn end_tick(&self) -> (Vec<Seats>, Vec<Turn>) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.granted.clear();
 
         let turn = |(timers, work): (Timers, Work)| -> Turn {
@@ -89,10 +87,6 @@ impl Wakes {
             Box::pin(async move { (timers, queue.admit(work).await) })
         };
         (std::mem::take(&mut state.used), state.denied.drain(..).map(turn).collect())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -7,13 +7,14 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use everlog_engine::queue::{QueueKey, Task};
 use everlog_state::base::token::{DeliveryId, TaskToken};
 use everlog_types::mutant::{self, Mutant};
+use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 /// Time for which the deliveries of other nodes, and the abandoned ones, are remembered. It covers
@@ -66,16 +67,16 @@ struct State {
 
 impl Deliveries {
     pub fn begin(&self, id: DeliveryId) {
-        self.state().open.insert(id, Vec::new());
+        self.state.lock().open.insert(id, Vec::new());
     }
 
     pub fn finish(&self, id: DeliveryId) {
-        self.state().open.remove(&id);
+        self.state.lock().open.remove(&id);
     }
 
     /// Notes a start, for a delivery of any node.
     pub fn add(&self, id: DeliveryId, task: Started) {
-        let state = &mut *self.state();
+        let state = &mut *self.state.lock();
         if let Some(started) = state.open.get_mut(&id) {
             return started.push(task);
         }
@@ -101,13 +102,13 @@ impl Deliveries {
 
     /// Returns the tasks of a shard's reply whose caller has gone.
     pub fn add_unsent(&self, tokens: Vec<TaskToken>) {
-        self.give_back(&mut self.state(), tokens.into_iter().map(Started::from));
+        self.give_back(&mut self.state.lock(), tokens.into_iter().map(Started::from));
     }
 
     /// Abandons a delivery on all nodes. No worker may have received its response, or ever will.
     pub fn abandon(&self, id: DeliveryId) {
         self.abandon_here(id);
-        let abandoned = &mut self.state().undelivered.abandoned;
+        let abandoned = &mut self.state.lock().undelivered.abandoned;
         if abandoned.len() < REMEMBERED_MAX {
             abandoned.push(id);
             self.has_undelivered.notify_one();
@@ -116,7 +117,7 @@ impl Deliveries {
 
     /// Like [`Self::abandon`], without telling the other nodes.
     pub fn abandon_here(&self, id: DeliveryId) {
-        let state = &mut *self.state();
+        let state = &mut *self.state.lock();
         let started = state.open.remove(&id).into_iter().chain(state.remember(id).take());
         self.give_back(state, started.flatten());
     }
@@ -140,11 +141,7 @@ impl Deliveries {
     /// Waits until deliveries have been abandoned, or tasks have started for such.
     pub async fn undelivered(&self) -> Undelivered {
         self.has_undelivered.notified().await;
-        std::mem::take(&mut self.state().undelivered)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        std::mem::take(&mut self.state.lock().undelivered)
     }
 }
 
@@ -195,7 +192,7 @@ mod tests {
     }
 
     fn returned(deliveries: &Deliveries) -> Vec<TaskToken> {
-        let tasks = std::mem::take(&mut deliveries.state().undelivered.tasks);
+        let tasks = std::mem::take(&mut deliveries.state.lock().undelivered.tasks);
         tasks.into_iter().filter_map(|task| task.token).collect()
     }
 
@@ -226,11 +223,11 @@ mod tests {
         deliveries.add_applied(vec![token(open)]);
 
         deliveries.add_applied((0..REMEMBERED_MAX + 10).map(|_| token(new_id())).collect());
-        assert_eq!(deliveries.state().remembered.len(), REMEMBERED_MAX);
+        assert_eq!(deliveries.state.lock().remembered.len(), REMEMBERED_MAX);
 
         tokio::time::advance(REMEMBERED_FOR * 2).await;
         deliveries.abandon(open);
-        assert_eq!(deliveries.state().remembered.len(), 1);
+        assert_eq!(deliveries.state.lock().remembered.len(), 1);
         assert_eq!(returned(&deliveries), [token(open)]);
     }
 }

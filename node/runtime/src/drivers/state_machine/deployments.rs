@@ -1,10 +1,7 @@
 //! An in-memory copy of all worker deployments, which shard 0 replicates to every node. Routing a
 //! task needs no RPC.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use everlog_engine::deployment::{DeploymentKey, DeploymentState, Directory};
 use everlog_raft_store::Tables;
@@ -16,6 +13,7 @@ use everlog_state::{
     deployment,
     entity::entry::Entry,
 };
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::watch;
 
 #[derive(Default)]
@@ -29,7 +27,7 @@ pub struct Deployments {
 
 impl Deployments {
     pub fn read(&self) -> RwLockReadGuard<'_, Directory> {
-        self.directory.read().unwrap_or_else(PoisonError::into_inner)
+        self.directory.read()
     }
 
     /// Signals each applied change.
@@ -45,21 +43,18 @@ impl Deployments {
             let Some(version) = run.versioning.version() else { continue };
             let key = DeploymentKey::new(&run.key().workflow.namespace_id, &version.deployment);
             if self.read().get(&key).is_some_and(|state| state.is_unused(&version.build_id)) {
-                self.used_again
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .insert((key, version.build_id.clone()));
+                self.used_again.lock().insert((key, version.build_id.clone()));
             }
         }
     }
 
     /// Takes the versions that [`Self::note_pinned`] has noted, by deployment and build id.
     pub fn take_used_again(&self) -> BTreeSet<(DeploymentKey, String)> {
-        std::mem::take(&mut self.used_again.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.used_again.lock())
     }
 
     pub(super) fn put(&self, state: &Arc<DeploymentState>) {
-        self.directory.write().unwrap_or_else(PoisonError::into_inner).put(state);
+        self.directory.write().put(state);
         self.changes.send_replace(());
     }
 
@@ -75,7 +70,7 @@ impl Deployments {
 
     /// Reloads the deployments from the tables, at startup or after a snapshot.
     pub(super) fn load(&self, tables: &Tables) -> Result<(), CodecError> {
-        let mut directory = self.directory.write().unwrap_or_else(PoisonError::into_inner);
+        let mut directory = self.directory.write();
         *directory = Directory::default();
 
         let slot = DeploymentKey::SLOT;

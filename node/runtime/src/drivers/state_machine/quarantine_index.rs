@@ -3,16 +3,14 @@
 //!
 //! Invariant: for each shard, the index equals the shard's quarantine rows at its applied index.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use everlog_common::metrics::Metrics;
 use everlog_engine::entity::{Entity, quarantine::Quarantine};
 use everlog_raft_store::Tables;
 use everlog_state::base::rows::{self, Kind};
 use everlog_types::id::{ShardId, SlotId};
+use parking_lot::RwLock;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::watch;
 
@@ -30,16 +28,8 @@ struct ShardIndex {
 }
 
 impl ShardIndex {
-    fn read(&self) -> RwLockReadGuard<'_, Option<Entities>> {
-        self.entities.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn write(&self) -> RwLockWriteGuard<'_, Option<Entities>> {
-        self.entities.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn len(&self) -> usize {
-        self.read().as_ref().map_or(0, BTreeMap::len)
+        self.entities.read().as_ref().map_or(0, BTreeMap::len)
     }
 }
 
@@ -55,7 +45,9 @@ impl QuarantineIndex {
     /// Loads a shard from its rows, unless it is loaded already. The log is replayed before the
     /// node has started.
     pub(super) fn load(&self, shard: ShardId, slots: &[SlotId], tables: &Tables) {
-        let Some(index) = self.shard(shard).filter(|index| index.read().is_none()) else { return };
+        let Some(index) = self.shard(shard).filter(|index| index.entities.read().is_none()) else {
+            return;
+        };
 
         let rows = slots.iter().flat_map(|slot| {
             tables.scan(
@@ -72,13 +64,13 @@ impl QuarantineIndex {
                 .ok()
         });
         let found = found.map(|it| (it.entity.clone(), Arc::new(it))).collect();
-        index.write().get_or_insert(found);
+        index.entities.write().get_or_insert(found);
     }
 
     /// Drops a shard's index after a snapshot has replaced its rows.
     pub(super) fn invalidate(&self, shard: ShardId) {
         if let Some(index) = self.shard(shard) {
-            *index.write() = None;
+            *index.entities.write() = None;
         }
     }
 
@@ -104,7 +96,7 @@ impl QuarantineIndex {
         }
 
         {
-            let mut entities = shard_index.write();
+            let mut entities = shard_index.entities.write();
             let entities = entities.get_or_insert_default();
             for entity in released {
                 entities.remove(entity);
@@ -115,7 +107,7 @@ impl QuarantineIndex {
     }
 
     pub fn get(&self, shard: ShardId, entity: &Entity) -> Option<Arc<Quarantine>> {
-        self.shard(shard)?.read().as_ref()?.get(entity).cloned()
+        self.shard(shard)?.entities.read().as_ref()?.get(entity).cloned()
     }
 
     pub fn is_empty(&self, shard: ShardId) -> bool {
@@ -124,7 +116,7 @@ impl QuarantineIndex {
 
     pub fn list(&self, shard: ShardId) -> Vec<Quarantine> {
         let Some(index) = self.shard(shard) else { return Vec::new() };
-        index.read().iter().flat_map(BTreeMap::values).map(|it| (**it).clone()).collect()
+        index.entities.read().iter().flat_map(BTreeMap::values).map(|it| (**it).clone()).collect()
     }
 
     /// Signals each quarantine and release in a shard. Either makes the cached state of its driver

@@ -5,9 +5,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// The bytes that all connections hold beyond their reserved ones.
@@ -54,7 +55,7 @@ impl MemoryBudget {
         // One huge response, such as the metrics of a large node, must not be evicted by the next
         // health check.
         let bytes = bytes.min(SHARED_BYTES_MAX / 2);
-        let mut state = self.state();
+        let mut state = self.0.lock();
         while state.shared_bytes + bytes > SHARED_BYTES_MAX
             && let Some(evicted) = state.remove_from_largest()
         {
@@ -66,10 +67,6 @@ impl MemoryBudget {
         state.permits.insert(key, (bytes, evict));
         state.update(connection, |held| held + bytes);
         EvictablePermit(self.clone(), key)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -102,7 +99,7 @@ impl State {
 
 impl Drop for EvictablePermit {
     fn drop(&mut self) {
-        self.0.state().remove(self.1);
+        self.0.0.lock().remove(self.1);
     }
 }
 
@@ -126,7 +123,7 @@ mod tests {
         let evicted = (0..all.len()).filter(|at| all[*at].1.notified().now_or_never().is_some());
         assert_eq!(evicted.collect::<Vec<_>>(), [all.len() - 3]);
         drop(all);
-        let state = budget.state();
+        let state = budget.0.lock();
         assert_eq!([state.shared_bytes, state.held.len(), state.ranking.len()], [0; 3]);
     }
 }

@@ -3,11 +3,7 @@
 //! An exact measurement scans all its rows, but reads no history. A large namespace is scanned only
 //! now and then. In between, the last scan is adjusted by the change of the usage counters.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use everlog_engine::{derived::footprint, usage::Usage};
 use everlog_raft_store::{Tables, threads::spawn_blocking};
@@ -21,6 +17,7 @@ use everlog_state::{
     workflow::execution::Execution,
 };
 use everlog_types::id::{BlockId, NamespaceId, ShardId, SlotId};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -64,12 +61,6 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
 /// The last scan of each large namespace in each shard.
 #[derive(Clone, Default)]
 struct Scans(Arc<Mutex<BTreeMap<(ShardId, NamespaceId), Scan>>>);
-
-impl Scans {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(ShardId, NamespaceId), Scan>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 #[derive(Clone, Copy)]
 struct Scan {
@@ -115,14 +106,14 @@ async fn measure(
             Usage::read(&reader, &blocks, Some(&[namespace_id.to_string()])).total_bytes();
 
         let key = (shard, namespace_id);
-        let last = scans.lock().get(&key).copied();
+        let last = scans.0.lock().get(&key).copied();
         if let Some(bytes) = last.and_then(|scan| scan.adjusted(now, counted_bytes)) {
             return bytes;
         }
 
         let scanner = Scanner { tables: &context.tables, namespace_id: &key.1 };
         let bytes = blocks.iter().map(|block| scanner.block_bytes(*block)).sum();
-        let mut scans = scans.lock();
+        let mut scans = scans.0.lock();
         scans.retain(|other, scan| *other != key && now - scan.at < RESCAN_AFTER);
         if counted_bytes > LARGE_BYTES {
             scans.insert(key, Scan { at: now, bytes, counted_bytes });

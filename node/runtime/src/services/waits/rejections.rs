@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use everlog_engine::wait::rejections::{self, Rejection, Rejections};
 use everlog_types::{id::NamespaceId, key::WorkflowKey};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::gather;
@@ -21,7 +22,7 @@ pub struct RejectedCalls(Arc<Mutex<Rejections>>);
 
 impl RejectedCalls {
     pub fn lock(&self) -> MutexGuard<'_, Rejections> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,12 +1,7 @@
 //! A node as the source of some shards of a backup: it pins its tables, and serves their rows page
 //! by page.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -20,6 +15,7 @@ use everlog_runtime::drivers::{
 };
 use everlog_state::base::{backup_mark::BackupMark, reject::Reject};
 use everlog_types::id::ShardId;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::mpsc,
@@ -119,12 +115,6 @@ struct Stream {
 #[derive(Clone, Default)]
 struct Pins(Arc<Mutex<BTreeMap<u64, (Arc<Pinned>, Instant)>>>);
 
-impl Pins {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (Arc<Pinned>, Instant)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
     let state = (context.clone(), Pins::default());
     handlers.add(context, async |context, HoldProposals { shard, millis }| {
@@ -145,7 +135,7 @@ pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
             .map_err(|error| Reject::Unavailable(format!("{error:#}")))
     });
     handlers.add(&state.1, async |pins, UnpinTables { id }| {
-        pins.lock().remove(&id);
+        pins.0.lock().remove(&id);
         Ok(())
     });
 }
@@ -168,26 +158,26 @@ fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> 
         shards.insert(shard, pinned);
     }
 
-    pins.lock().insert(id, (Arc::new(Pinned { view, stream: Mutex::default() }), Instant::now()));
+    pins.0.lock().insert(id, (Arc::new(Pinned { view, stream: Mutex::default() }), Instant::now()));
     tokio::spawn(unpin_when_idle(pins, id));
     PinnedShards { shards, feature_level: context.cluster.borrow().feature_level }
 }
 
 async fn unpin_when_idle(pins: Pins, id: u64) {
-    while pins.lock().get(&id).is_some_and(|(_, used)| used.elapsed() < READER_TIMEOUT) {
+    while pins.0.lock().get(&id).is_some_and(|(_, used)| used.elapsed() < READER_TIMEOUT) {
         tokio::time::sleep(READER_TIMEOUT / 10).await;
     }
-    pins.lock().remove(&id);
+    pins.0.lock().remove(&id);
 }
 
 async fn read(context: &NodeContext, pins: &Pins, request: ReadBackupPage) -> anyhow::Result<Page> {
-    let pinned = pins.lock().get_mut(&request.id).map(|(pinned, used)| {
+    let pinned = pins.0.lock().get_mut(&request.id).map(|(pinned, used)| {
         *used = Instant::now();
         pinned.clone()
     });
     let pinned = pinned.context("the node has restarted, or the backup is read too slowly")?;
 
-    let idle_stream = || pinned.stream.lock().unwrap_or_else(PoisonError::into_inner);
+    let idle_stream = || pinned.stream.lock();
     let mut stream = idle_stream()
         .take()
         .unwrap_or_else(|| Stream::start(context, &pinned.view, &request.shards));
