@@ -13,7 +13,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use everlog_common::config::Config;
@@ -22,6 +22,7 @@ use everlog_raft_store::{
     threads,
 };
 use everlog_types::{feature_level::FEATURE_LEVEL, id::NodeId};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 mod incarnation;
@@ -657,7 +658,7 @@ impl DataDir {
         Ok(())
     }
 
-    fn identity(&self) -> std::sync::MutexGuard<'_, Identity> {
+    fn identity(&self) -> MutexGuard<'_, Identity> {
         threads::lock(&self.identity)
     }
 }
