@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use everlog_proto::api::common::v1::RetryPolicy;
+use everlog_util::backoff;
 
 use crate::random::Random;
 use crate::time::to_wire;
@@ -110,21 +111,18 @@ impl Retry {
 /// Exponential backoff with jitter for requests to the server.
 #[derive(Debug)]
 pub(crate) struct Backoff {
-    next: Duration,
-    max: Duration,
+    intervals: backoff::Backoff,
     random: Random,
 }
 
 impl Backoff {
     pub(crate) fn new(first: Duration, max: Duration) -> Self {
-        Self { next: first, max, random: Random::from_entropy() }
+        Self { intervals: backoff::Backoff::new(first, max), random: Random::from_entropy() }
     }
 
     /// The next delay.
     pub(crate) fn wait(&mut self) -> Duration {
-        let whole = self.next;
-        self.next = (whole * 2).min(self.max);
-        let half = whole / 2;
+        let half = self.intervals.next_delay() / 2;
         half + half.mul_f64(self.random.unit())
     }
 }

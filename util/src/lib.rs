@@ -1,1 +1,3 @@
 //! Utilities that the server and the client share.
+
+pub mod backoff;

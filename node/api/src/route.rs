@@ -21,6 +21,7 @@ use everlog_types::{
     id::{NamespaceId, NodeId, ShardId, SlotId},
     key::slot,
 };
+use everlog_util::backoff::Backoff;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status, metadata::MetadataValue};
@@ -42,8 +43,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// An attempt that lasted this long had reached the leader, so it resets the backoff and the
 /// timeout.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(2);
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(250));
 
 /// Whether a call may be retried when an earlier attempt may have been applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -145,7 +145,7 @@ async fn retry_loop(
 ) -> Result<Bytes, Status> {
     let backend = &call.shared.backend;
     let mut failing_since = Instant::now();
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = BACKOFF;
     let mut attempt = if call.forwarded { PollAttempt::Forwarded } else { PollAttempt::First };
 
     loop {
@@ -196,15 +196,15 @@ async fn retry_loop(
             // The attempt was at the leader for a while, as a long poll is, so this is a new
             // failure.
             failing_since = Instant::now();
-            backoff = BACKOFF_MIN;
+            backoff.reset();
         }
+        let delay = backoff.next_delay();
         let give_up = failing_since + ROUTE_TIMEOUT;
-        if Instant::now() + backoff >= call.deadline.unwrap_or(give_up).min(give_up) {
+        if Instant::now() + delay >= call.deadline.unwrap_or(give_up).min(give_up) {
             return Err(lost());
         }
 
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(BACKOFF_MAX);
+        sleep(delay).await;
         attempt = PollAttempt::Retry;
     }
 }

@@ -13,6 +13,7 @@ use clap::Args;
 use everlog_client::client::profile;
 use everlog_common::{config::Config, message_sizes::PEER_MESSAGE_BYTES_MAX};
 use everlog_server::http_client;
+use everlog_util::backoff::Backoff;
 use http_body_util::BodyExt as _;
 use prost::Message;
 use tokio::time::{self, Instant, sleep};
@@ -29,9 +30,10 @@ const CONNECT_ADVICE: &str = "Check that the server is running, that --address o
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a call is retried, unless the command runs indefinitely.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-/// Long enough for an idle connection to expire, and short enough to recover within seconds.
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// Its maximum is long enough for an idle connection to expire, and short enough to recover within
+/// seconds.
+pub(super) const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 #[derive(Debug, Args)]
 pub(super) struct Server {
@@ -151,7 +153,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<Response, Status> {
         let began = Instant::now();
-        let mut backoff = Backoff::default();
+        let mut backoff = BACKOFF;
         let mut index = self.preferred.load(Ordering::Relaxed);
         let count = self.endpoints.len();
         let mut errors = Vec::new();
@@ -181,7 +183,7 @@ impl Client {
             if began.elapsed() >= timeout {
                 return Err(if count == 1 { status } else { Status::new(status.code(), why) });
             }
-            backoff.wait(&why).await;
+            back_off(&mut backoff, &why).await;
         }
     }
 
@@ -235,14 +237,9 @@ fn is_transient(code: Code) -> bool {
     )
 }
 
-/// Exponential backoff between attempts.
-#[derive(Default)]
-pub(super) struct Backoff(Duration);
-
-impl Backoff {
-    pub(super) async fn wait(&mut self, why: &str) {
-        self.0 = (self.0 * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
-        print_error(&format!("{why}; retrying in {:?}", self.0));
-        sleep(self.0).await;
-    }
+/// Reports a failure, and waits before the next attempt.
+pub(super) async fn back_off(backoff: &mut Backoff, why: &str) {
+    let delay = backoff.next_delay();
+    print_error(&format!("{why}; retrying in {delay:?}"));
+    sleep(delay).await;
 }

@@ -37,6 +37,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use everlog_util::backoff::Backoff;
+
 use super::{
     KeyRange, Tables, Version, Write,
     builder::TableBuilder,
@@ -160,20 +162,19 @@ impl Compactor {
         let checkpoints = &tables.shared.checkpoints;
         let _guard = tables.panic_guard("compaction");
 
-        let mut retry_after = RETRY_AFTER_MIN;
+        let mut backoff = Backoff::new(RETRY_AFTER_MIN, RETRY_AFTER_MAX);
         while !checkpoints.is_closing() {
             let damaged = self.bad_blocks();
             match self.step() {
-                Ok(Step::Done) => retry_after = RETRY_AFTER_MIN,
+                Ok(Step::Done) => backoff.reset(),
                 Ok(Step::Idle) => checkpoints.pause(POLL_INTERVAL),
                 // The next step skips the damaged table.
                 Err(_) if self.bad_blocks() > damaged => {}
                 Err(error) if error.is_transient() => {
-                    if retry_after == RETRY_AFTER_MIN {
+                    if backoff.failures() == 0 {
                         tracing::warn!(%error, "compaction waits for disk space or file descriptors");
                     }
-                    tables.sleep_until(Instant::now() + retry_after);
-                    retry_after = (2 * retry_after).min(RETRY_AFTER_MAX);
+                    tables.sleep_until(Instant::now() + backoff.next_delay());
                 }
                 Err(error) => {
                     if error.is_damage() {

@@ -11,7 +11,7 @@ use everlog_server::{http::json_of_event, http_client};
 use ring::{digest, hmac};
 
 use super::{Checkpoint, Sink};
-use crate::client::Backoff;
+use crate::client::{BACKOFF, back_off};
 
 const BATCH_EVENTS_MAX: i32 = 100;
 const POST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,7 +81,7 @@ impl Webhook {
         let id = digest::digest(&digest::SHA256, ids.join(" ").as_bytes());
         let id: String = id.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect();
 
-        let mut backoff = Backoff::default();
+        let mut backoff = BACKOFF;
         loop {
             let seconds = Clock::default().time().proto().seconds;
             let signature = hmac::sign(&self.key, format!("{id}.{seconds}.{body}").as_bytes());
@@ -102,7 +102,7 @@ impl Webhook {
                 Ok(answer) => answer.status().to_string(),
                 Err(error) => anyhow::Error::new(error).root_cause().to_string(),
             };
-            backoff.wait(&format!("webhook delivery failed: {why}")).await;
+            back_off(&mut backoff, &format!("webhook delivery failed: {why}")).await;
         }
     }
 }

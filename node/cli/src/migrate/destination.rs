@@ -14,7 +14,7 @@ use tonic::{Code, Response, Status, transport::Channel};
 
 use super::source::Run;
 use crate::{
-    client::{Backoff, TIMEOUT},
+    client::{BACKOFF, TIMEOUT, back_off},
     operator::{dialer, explain, select, to_anyhow},
 };
 
@@ -180,7 +180,7 @@ impl Destination {
         call: impl AsyncFn(Node) -> Result<Response<T>, Status>,
     ) -> Result<Result<T, Status>> {
         let began = Instant::now();
-        let mut backoff = Backoff::default();
+        let mut backoff = BACKOFF;
         loop {
             let node = self.node.borrow().clone();
             let status = match call(node).await {
@@ -198,7 +198,7 @@ impl Destination {
             if began.elapsed() >= TIMEOUT {
                 return Err(anyhow!(why));
             }
-            backoff.wait(&why).await;
+            back_off(&mut backoff, &why).await;
             if let Ok(node) = connect(&self.address).await {
                 self.node.replace(node);
             }

@@ -11,19 +11,17 @@ use std::{
 };
 
 use everlog_types::{id::SlotId, key::slot, time::Time};
+use everlog_util::backoff::Backoff as Delays;
 
 use super::{Offer, OfferedTask};
 use crate::workflow::message::{Message, MessageKey};
 
-const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
-const OFFER_INTERVAL_MAX: Duration = Duration::from_secs(5 * 60);
+const OFFER_INTERVAL: Delays = Delays::new(Duration::from_secs(2), Duration::from_secs(5 * 60));
 /// The backoff after a failed offer. It starts short, since the queue may only be moving.
-const OFFER_AFTER_REJECTION_MIN: Duration = Duration::from_millis(200);
-const OFFER_AFTER_REJECTION_MAX: Duration = Duration::from_secs(10);
-/// Enough doublings to reach each of these maximums.
-const DOUBLINGS_MAX: u32 = 10;
+const OFFER_AFTER_REJECTION: Delays =
+    Delays::new(Duration::from_millis(200), Duration::from_secs(10));
 /// The doublings of the periodic interval that remain after a failed offer: the fewest with which
-/// it is longer than [`OFFER_AFTER_REJECTION_MAX`].
+/// it is longer than the maximum of [`OFFER_AFTER_REJECTION`].
 const DOUBLINGS_AFTER_REJECTION_MAX: u32 = 3;
 /// A call without a reply after this long is presumed lost: its own timeouts are shorter.
 const CALL_LOST_AFTER: Duration = Duration::from_secs(30);
@@ -104,24 +102,20 @@ impl Backoff {
 
     /// The backoff after sending now.
     fn advanced(self, now: Time) -> Backoff {
-        let interval = doubled(OFFER_INTERVAL_MIN, self.doublings).min(OFFER_INTERVAL_MAX);
+        let interval = OFFER_INTERVAL.delay(self.doublings);
         Backoff { again_at: now + interval, times: self.times + 1, doublings: self.doublings + 1 }
     }
 
     /// Schedules an early retry after a rejection.
     fn retry_soon(&mut self, now: Time) {
         // `times` is 0 after a reset.
-        let interval = doubled(OFFER_AFTER_REJECTION_MIN, self.times.saturating_sub(1));
-        self.again_at = self.again_at.min(now + interval.min(OFFER_AFTER_REJECTION_MAX));
+        let interval = OFFER_AFTER_REJECTION.delay(self.times.saturating_sub(1));
+        self.again_at = self.again_at.min(now + interval);
 
         // A long interval suits a task that waits in its queue. The first offer that arrives after
         // an outage is the most likely to be lost, because the nodes still disagree about leaders.
         self.doublings = self.doublings.min(DOUBLINGS_AFTER_REJECTION_MAX);
     }
-}
-
-fn doubled(interval: Duration, times: u32) -> Duration {
-    interval.saturating_mul(1 << times.min(DOUBLINGS_MAX))
 }
 
 impl Outgoing {

@@ -21,6 +21,7 @@ use everlog_state::{
     },
 };
 use everlog_types::{key::WorkflowKey, time::Time};
+use everlog_util::backoff::Backoff;
 
 use super::{
     Call, CallReply, StateReader,
@@ -49,8 +50,7 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// short one at once.
 const WATCHED_AFTER_START: Duration = Duration::from_mins(1);
 /// The backoff between retries of a failed call.
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(200);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 /// A schedule that is due within this time stays in memory.
 const KEPT_BEFORE_WAKE: Duration = Duration::from_secs(5);
 /// The minimum delay after a wake-up that changed nothing.
@@ -391,8 +391,7 @@ impl Schedule {
 
         if again {
             let attempt = self.attempts.entry(workflow_call).or_default();
-            let pause =
-                RETRY_PAUSE_MIN.saturating_mul(1 << attempt.times.min(10)).min(RETRY_PAUSE_MAX);
+            let pause = RETRY_BACKOFF.delay(attempt.times);
             *attempt = Attempt {
                 in_flight: false,
                 again_at: tx.ctx.now + pause,

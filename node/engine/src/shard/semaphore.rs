@@ -25,6 +25,7 @@ use everlog_types::{
     mutant::{self, Mutant},
     time::Time,
 };
+use everlog_util::backoff::Backoff;
 
 use super::{
     Call, Output, StateReader,
@@ -47,6 +48,7 @@ const SEMAPHORES_IDLE_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 4 << 2
 /// The range of the exponential backoff between `Grant` retries.
 const GRANT_INTERVAL_MIN: Duration = Duration::from_millis(250);
 const GRANT_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const GRANT_INTERVAL: Backoff = Backoff::new(GRANT_INTERVAL_MIN, GRANT_INTERVAL_MAX);
 
 /// See [`rows::position`].
 type Position = Vec<u8>;
@@ -75,7 +77,8 @@ struct Holding {
     /// ago: a semaphore that is evicted repeatedly must still be able to recall its slots.
     confirmed_at: Time,
     grant_at: Time,
-    interval: Duration,
+    /// The doublings of the interval between grants.
+    doublings: u32,
 }
 
 impl Semaphore {
@@ -84,9 +87,11 @@ impl Semaphore {
         self.grants.insert((Time(0), position.clone()));
 
         // A confirmed holder that was just loaded is contacted once, and then rarely.
-        let interval = if slot.is_confirmed { GRANT_INTERVAL_MAX } else { GRANT_INTERVAL_MIN };
-        self.holders
-            .insert(position, Holding { slot, confirmed_at: Time(0), grant_at: Time(0), interval });
+        let doublings = if slot.is_confirmed { u32::MAX } else { 0 };
+        self.holders.insert(
+            position,
+            Holding { slot, confirmed_at: Time(0), grant_at: Time(0), doublings },
+        );
     }
 
     /// Reads up to `limit` tickets of a list after a position.
@@ -164,7 +169,7 @@ impl Semaphore {
             if let Some(holding) =
                 self.holders.get_mut(&grant.1).filter(|holding| holding.slot.is_confirmed)
             {
-                holding.grant_at = now + holding.interval;
+                holding.grant_at = now + GRANT_INTERVAL.delay(holding.doublings);
                 self.grants.remove(&grant);
                 self.grants.insert((holding.grant_at, grant.1));
             }
@@ -292,8 +297,8 @@ impl Actor for Semaphore {
             && let Some((_, position)) = self.grants.pop_first()
             && let Some(holding) = self.holders.get_mut(&position)
         {
-            holding.grant_at = now + holding.interval;
-            holding.interval = (holding.interval * 2).min(GRANT_INTERVAL_MAX);
+            holding.grant_at = now + GRANT_INTERVAL.delay(holding.doublings);
+            holding.doublings = holding.doublings.saturating_add(1);
             self.grants.insert((holding.grant_at, position));
 
             let kind = if has_waiters && holding.slot.is_confirmed {
@@ -313,7 +318,7 @@ impl Actor for Semaphore {
         self.grants.clear();
         for (position, holding) in &mut self.holders {
             holding.grant_at = Time(0);
-            holding.interval = GRANT_INTERVAL_MIN;
+            holding.doublings = 0;
             self.grants.insert((Time(0), position.clone()));
         }
     }

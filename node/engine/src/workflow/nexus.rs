@@ -17,6 +17,7 @@ use everlog_proto::api::{
 };
 use everlog_state::{base::codec::Proto, workflow::execution::Execution};
 use everlog_types::time::{Time, set_duration};
+use everlog_util::backoff::Backoff;
 use serde::{Deserialize, Serialize};
 
 use crate::{base::context::DecisionContext, workflow::nexus::callback::OperationRef};
@@ -31,12 +32,9 @@ pub const SYSTEM_ENDPOINT: &str = "__temporal_system";
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// No call is made with less time left: `component.nexusoperations.limit.request.timeout.min`.
 pub const REQUEST_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
-/// The backoff after the first failed call. It doubles with each further failure.
-const BACKOFF_FIRST: Duration = Duration::from_secs(1);
-/// `component.nexusoperations.retryPolicy.maxInterval`
-const BACKOFF_MAX: Duration = Duration::from_secs(60 * 60);
-/// Enough doublings to reach [`BACKOFF_MAX`].
-const DOUBLINGS_MAX: u32 = 16;
+/// The backoff after a failed call. Its maximum is Temporal's
+/// `component.nexusoperations.retryPolicy.maxInterval`.
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60 * 60));
 /// Maximum jitter of a backoff, so that calls that failed together are not retried together.
 const JITTER_PERCENT: u64 = 20;
 
@@ -184,8 +182,7 @@ fn closes_at(operation: &NexusOperation) -> Option<Time> {
 /// jitter.
 pub fn next_time(ctx: &DecisionContext<'_>, made: i32) -> Time {
     debug_assert!(made >= 0, "attempts are counted from zero");
-    let doublings = made.unsigned_abs().min(DOUBLINGS_MAX);
-    let backoff = BACKOFF_FIRST.saturating_mul(1 << doublings).min(BACKOFF_MAX);
+    let backoff = BACKOFF.delay(made.unsigned_abs());
     let jitter = ctx.rng() % (JITTER_PERCENT + 1);
     ctx.now + backoff.mul_f64((100 - jitter) as f64 / 100.0)
 }

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use everlog_raft_store::{Member, SnapshotData};
 use everlog_types::id::{NodeId, ShardId};
+use everlog_util::backoff::Backoff;
 use futures::{Stream, StreamExt as _};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption};
+use openraft::network::{self, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -45,8 +46,8 @@ const APPEND_BYTES_PER_SECOND_MIN: usize = 4 << 20;
 /// Maximum time for which replication waits for a node's connection, before it reports the node as
 /// unreachable.
 const CONNECT_WAIT_MAX: Duration = Duration::from_millis(800);
-/// Backoff while a node is unreachable. The last value repeats.
-const BACKOFF_MS: [u64; 5] = [50, 100, 200, 400, 800];
+/// Backoff while a node is unreachable.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_millis(800));
 
 /// The factory for the clients of one group.
 pub(super) struct Network {
@@ -189,9 +190,8 @@ impl RaftNetworkV2<C> for Client {
         }
     }
 
-    fn backoff(&self) -> Option<Backoff> {
-        let last = BACKOFF_MS[BACKOFF_MS.len() - 1];
-        let pauses = BACKOFF_MS.into_iter().chain(std::iter::repeat(last));
-        Some(Backoff::new(pauses.map(Duration::from_millis)))
+    fn backoff(&self) -> Option<network::Backoff> {
+        let mut backoff = BACKOFF;
+        Some(network::Backoff::new(std::iter::repeat_with(move || backoff.next_delay())))
     }
 }

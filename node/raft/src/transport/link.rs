@@ -27,6 +27,7 @@ use std::time::Duration;
 use everlog_proto::cluster::{LinkFrame, NodeReport, RaftMessage, raft_message::Body};
 use everlog_proto::prost::Message as _;
 use everlog_types::id::{NodeId, ShardId};
+use everlog_util::backoff::Backoff;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use prometheus_client::metrics::{counter::Counter, family::Family};
@@ -59,8 +60,7 @@ const PROBE_AFTER: Duration = Duration::from_millis(500);
 /// Above this many unanswered requests, the cancelled ones are removed.
 const SWEEP_ABOVE: usize = 1_024;
 /// Exponential backoff between attempts to connect.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
 /// Interval between checks whether a stream that is blocked may be opened.
 const BLOCKED_POLL_EVERY: Duration = Duration::from_millis(50);
 /// The timeout for opening a stream.
@@ -445,7 +445,7 @@ enum End {
 
 impl Task {
     async fn run(mut self) {
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF;
         loop {
             while let Some(why) = self.blocker() {
                 if !self.reject_until(tokio::time::sleep(BLOCKED_POLL_EVERY), &why).await {
@@ -461,7 +461,7 @@ impl Task {
                     }
                     self.note_reply();
                     self.set(LinkState::Up(Instant::now()));
-                    backoff = BACKOFF_MIN;
+                    backoff.reset();
                     let runtime = self.session_runtime.clone();
                     let session = async move { (self.session(frames, answers).await, self) };
                     let ended = match runtime {
@@ -498,10 +498,10 @@ impl Task {
                 is_port_closed: self.is_port_closed,
             });
 
-            if !self.reject_until(tokio::time::sleep(random::jitter(backoff)), &why).await {
+            let delay = random::jitter(backoff.next_delay());
+            if !self.reject_until(tokio::time::sleep(delay), &why).await {
                 return;
             }
-            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 

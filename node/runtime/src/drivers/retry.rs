@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use everlog_admission::give_up_seats;
 use everlog_state::base::reject::Reject;
+use everlog_util::backoff::Backoff;
 use tokio::time::{Instant, sleep};
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(20);
@@ -56,7 +57,7 @@ impl Retry {
         F: Future<Output = Result<T, Reject>>,
     {
         let mut started = (!self.is_timed_from_failure).then(Instant::now);
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = Backoff::new(FIRST_BACKOFF, self.backoff_max);
         let mut has_time = || started.get_or_insert_with(Instant::now).elapsed() < self.timeout;
 
         loop {
@@ -65,8 +66,7 @@ impl Retry {
                 result => return result,
             }
             give_up_seats();
-            sleep(backoff).await;
-            backoff = (backoff * 2).min(self.backoff_max);
+            sleep(backoff.next_delay()).await;
         }
     }
 

@@ -11,6 +11,7 @@ use everlog_engine::entity::open::OpenEntities;
 use everlog_raft::groups::Groups;
 use everlog_state::{base::rows::Rows, entity::entry::Entry, workflow::execution::Activity};
 use everlog_types::{id::ShardId, time::Time};
+use everlog_util::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -72,7 +73,7 @@ enum Outlook {
 pub async fn skip(clock: TestClock, groups: Groups, shards: Vec<ShardHandle>) {
     let time = clock.time();
     let mut changes = time.changes();
-    let mut pause = POLL_MIN;
+    let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
 
     loop {
         changes.borrow_and_update();
@@ -93,15 +94,13 @@ pub async fn skip(clock: TestClock, groups: Groups, shards: Vec<ShardHandle>) {
                 for shard in &shards {
                     shard.wake();
                 }
-                pause = POLL_MIN;
+                backoff.reset();
             }
-            _ => {
-                pause = tokio::select! {
-                    _ = changes.changed() => POLL_MIN,
-                    () = clock.0.has_changed.notified() => POLL_MIN,
-                    () = tokio::time::sleep(pause) => (pause * 2).min(POLL_MAX),
-                };
-            }
+            _ => tokio::select! {
+                _ = changes.changed() => backoff.reset(),
+                () = clock.0.has_changed.notified() => backoff.reset(),
+                () = tokio::time::sleep(backoff.next_delay()) => {}
+            },
         }
     }
 }

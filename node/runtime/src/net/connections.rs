@@ -20,6 +20,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use everlog_util::backoff::Backoff;
 use futures::future::BoxFuture;
 use http::{Request, Response};
 use hyper::{
@@ -57,8 +58,7 @@ const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(300);
 /// Exponential backoff for peeking at an incomplete preamble, since each peek uses the handshake
 /// permit.
-const PEEK_BACKOFF_MIN: Duration = Duration::from_millis(50);
-const PEEK_BACKOFF_MAX: Duration = Duration::from_secs(2);
+const PEEK_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// A longer header counts as complete here; the HTTP server reads and limits the rest.
 const PREAMBLE_BYTES_MAX: usize = 4_096;
 /// The first byte of a TLS connection (RFC 8446, 5.1).
@@ -513,7 +513,7 @@ impl PortBudget {
 /// Peeks until the preamble is complete or known to be invalid, without consuming it. Returns the
 /// first byte.
 async fn peek_preamble(socket: &mut dyn Socket, is_complete: fn(&[u8]) -> bool) -> io::Result<u8> {
-    let mut backoff = PEEK_BACKOFF_MIN;
+    let mut backoff = PEEK_BACKOFF;
     loop {
         let received = socket.peek(PREAMBLE_BYTES_MAX).await?;
         if received.is_empty() {
@@ -523,8 +523,7 @@ async fn peek_preamble(socket: &mut dyn Socket, is_complete: fn(&[u8]) -> bool) 
             return Ok(received[0]);
         }
         drop(received);
-        sleep(backoff).await;
-        backoff = (backoff * 2).min(PEEK_BACKOFF_MAX);
+        sleep(backoff.next_delay()).await;
     }
 }
 

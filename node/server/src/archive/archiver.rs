@@ -38,6 +38,7 @@ use everlog_types::{
     id::{NamespaceId, ShardId},
     key::{RunKey, WorkflowKey},
 };
+use everlog_util::backoff::Backoff;
 use futures::{
     StreamExt as _,
     future::join_all,
@@ -58,7 +59,7 @@ use super::{
 };
 
 const TICK: Duration = Duration::from_secs(1);
-const BACKOFF_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(TICK, Duration::from_secs(60));
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const BATCH_RUNS: usize = 8_192;
 /// The runs that one request marks as archived. They share a log entry.
@@ -195,23 +196,24 @@ impl Archiver {
     /// Returns the namespace's id once its archiver no longer belongs on this node.
     async fn run(self) -> NamespaceId {
         let mut ended: Option<Instant> = None;
-        let mut backoff = None;
+        let mut backoff = BACKOFF;
+        let mut retry_after = None;
         while let Some(namespace) = self.namespace() {
             let delay = self.archives.context.dynamic.api(&namespace.name).archival_delay;
-            if ended.is_none_or(|ended| ended.elapsed() >= backoff.unwrap_or(delay)) {
+            if ended.is_none_or(|ended| ended.elapsed() >= retry_after.unwrap_or(delay)) {
                 self.behind_since.lock().get_or_insert_with(Instant::now);
                 match self.round().await {
                     Ok(()) => {
                         *self.behind_since.lock() = None;
-                        backoff = None;
+                        backoff.reset();
+                        retry_after = None;
                     }
                     Err(error) => {
                         tracing::error!(
                             namespace = namespace.name,
                             "cannot archive closed workflows, so they do not expire; will retry: {error:#}"
                         );
-                        backoff =
-                            Some(backoff.map_or(TICK, |it: Duration| BACKOFF_MAX.min(it * 2)));
+                        retry_after = Some(backoff.next_delay());
                     }
                 }
                 ended = Some(Instant::now());

@@ -32,6 +32,7 @@ use everlog_state::{
     },
 };
 use everlog_types::time::proto_duration;
+use everlog_util::backoff::Backoff;
 
 use crate::workflow::{
     SERVER_IDENTITY, decide::Decided, leader_state::StartedTask, reply::Reply,
@@ -191,7 +192,7 @@ pub fn reset_sticky(tx: &mut Transaction<'_>) -> Decided {
 /// The start-to-close timeout of an attempt. After repeated failures (by default from the fourth
 /// attempt on) it grows exponentially, to limit the load from broken workflow code.
 pub(super) fn start_to_close_timeout(tx: &Transaction<'_>, attempt: i32) -> Duration {
-    const BACKOFF_INITIAL_SECONDS: u64 = 5;
+    const FIRST_BACKOFF: Duration = Duration::from_secs(5);
     const RANDOM_PART: u32 = 5;
     let limits = tx.ctx.limits;
     let base = tx.workflow_task().expect("only a pending task starts").start_to_close_timeout;
@@ -200,9 +201,8 @@ pub(super) fn start_to_close_timeout(tx: &Transaction<'_>, attempt: i32) -> Dura
         return base;
     }
 
-    let factor = 1u64.checked_shl(beyond.unsigned_abs() - 1).unwrap_or(u64::MAX);
-    let backoff = Duration::from_secs(BACKOFF_INITIAL_SECONDS.saturating_mul(factor));
-    let backoff = backoff.min(limits.workflow_task_retry_interval_max);
+    let backoff = Backoff::new(FIRST_BACKOFF, limits.workflow_task_retry_interval_max)
+        .delay(beyond.unsigned_abs() - 1);
     // Jitter of up to a fifth keeps tasks that failed together from being retried together.
     let random = (backoff / RANDOM_PART).as_nanos() as u64;
     base + backoff - Duration::from_nanos(tx.ctx.rng() % random.max(1))

@@ -11,6 +11,7 @@ use everlog_types::{
     id::{NodeId, ShardId},
     mutant::{self, Mutant},
 };
+use everlog_util::backoff::Backoff;
 use futures::Stream;
 use openraft::{
     RaftLogReader as _,
@@ -39,11 +40,10 @@ const PROBE_EVERY: Duration = Duration::from_secs(2);
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The receiver may have to wait for a checkpoint, and for the end of an election.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// Exponential backoff: short after a rejected offer, which is cheap, and long after a failed
-/// transfer.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_REJECTED_MAX: Duration = Duration::from_secs(1);
-const BACKOFF_FAILED_MAX: Duration = Duration::from_secs(60);
+/// The backoff after a rejected offer. It is short, because an offer is cheap.
+const REJECTED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// The backoff after a failed transfer, which doubles it twice.
+const FAILED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(60));
 /// Short waits are normal.
 const WARN_AFTER: Duration = Duration::from_secs(30);
 
@@ -98,11 +98,10 @@ pub(in crate::groups) async fn catch_up(
 ) -> VoteOf<C> {
     let group = connection.group;
     let target = connection.target;
-    let mut catching_up =
-        CatchUp { connection, transfers, vote, wanted, bytes, failed: BACKOFF_MIN };
+    let mut catching_up = CatchUp { connection, transfers, vote, wanted, bytes, failures: 0 };
 
     let began = Instant::now();
-    let mut rejected = BACKOFF_MIN;
+    let mut backoff = REJECTED_BACKOFF;
     let mut is_logged = false;
     loop {
         match catching_up.attempt().await {
@@ -120,8 +119,7 @@ pub(in crate::groups) async fn catch_up(
                     );
                     is_logged = true;
                 }
-                sleep(rejected).await;
-                rejected = (2 * rejected).min(BACKOFF_REJECTED_MAX);
+                sleep(backoff.next_delay()).await;
             }
         }
     }
@@ -190,8 +188,8 @@ struct CatchUp<'a> {
     wanted: Option<LogIdOf<C>>,
     /// The snapshot's size as far as it is known.
     bytes: u64,
-    /// The pause after the next failed transfer.
-    failed: Duration,
+    /// The number of failed transfers.
+    failures: u32,
 }
 
 impl CatchUp<'_> {
@@ -264,8 +262,8 @@ impl CatchUp<'_> {
             why = error.to_string(),
             "a snapshot failed, and will be sent again"
         );
-        sleep(self.failed).await;
-        self.failed = (4 * self.failed).min(BACKOFF_FAILED_MAX);
+        sleep(FAILED_BACKOFF.delay(2 * self.failures)).await;
+        self.failures += 1;
         Ok(None)
     }
 

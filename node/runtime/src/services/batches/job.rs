@@ -23,6 +23,7 @@ use everlog_engine::{
 use everlog_proto::api::enums::v1::ExecutionType;
 use everlog_state::base::reject::Reject;
 use everlog_types::id::{NamespaceId, SlotId};
+use everlog_util::backoff::Backoff;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::services::visibility::ListQuery;
@@ -33,8 +34,7 @@ const PAGE_TARGETS_MAX: usize = 100;
 const DEFAULT_OPERATIONS_PER_SECOND: f64 = 50.0;
 /// Maximum time between two operations.
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// Maximum number of targets that are remembered, so that one that a query finds twice counts once.
 const SEEN_MAX: usize = 1 << 20;
 
@@ -104,12 +104,12 @@ pub(super) struct Job {
     total: Option<i64>,
     /// Hashes of the workflow id and run id.
     seen: HashSet<u64>,
-    backoff: Duration,
+    backoff: Backoff,
 }
 
 impl Job {
     pub(super) fn new(id: JobId) -> Job {
-        Job { id, batch: None, total: None, seen: HashSet::new(), backoff: BACKOFF_MIN }
+        Job { id, batch: None, total: None, seen: HashSet::new(), backoff: BACKOFF }
     }
 
     pub(super) fn step(&mut self, cluster: &Cluster, input: Input) -> Action {
@@ -117,7 +117,7 @@ impl Job {
         match input {
             Input::Ready => self.plan(cluster),
             Input::Committed(Ok(())) => {
-                self.backoff = BACKOFF_MIN;
+                self.backoff.reset();
                 self.plan(cluster)
             }
             Input::Counted(total) => {
@@ -140,8 +140,7 @@ impl Job {
             Input::QueryFailed(Reject::InvalidArgument(_)) => self.fail(),
             Input::Committed(Err(Reject::NotFound(_))) => Action::Stop,
             Input::QueryFailed(_) | Input::Committed(Err(_)) => {
-                let next = (self.backoff * 2).min(BACKOFF_MAX);
-                Action::Wait(std::mem::replace(&mut self.backoff, next))
+                Action::Wait(self.backoff.next_delay())
             }
         }
     }
