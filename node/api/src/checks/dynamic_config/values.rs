@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_engine::base::limits::{RetryDefaults, ScheduleLimits};
+use everlog_engine::base::{
+    go_duration,
+    limits::{RetryDefaults, ScheduleLimits},
+};
 use everlog_state::base::fairness::PRIORITY_MAX;
 use everlog_types::time::DURATION_MAX;
 use serde_json::{Value, json};
@@ -163,31 +166,9 @@ pub fn duration(value: &Value) -> Result<Duration, &'static str> {
         _ => return Err(EXPECTED),
     };
 
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (amount, tail) = rest.split_at(digits);
-        let letters = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(letters);
-
-        let amount: f64 = amount.parse().map_err(|_| EXPECTED)?;
-        let seconds = match unit {
-            "d" => 24.0 * 60.0 * 60.0,
-            "h" => 60.0 * 60.0,
-            "m" => 60.0,
-            "s" | "" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return Err(EXPECTED),
-        };
-        let part = Duration::try_from_secs_f64(amount * seconds).map_err(|_| EXPECTED)?;
-        total = total.checked_add(part).ok_or(EXPECTED)?;
-        rest = tail;
-    }
-
-    if text.is_empty() { Err(EXPECTED) } else { Ok(total) }
+    let lacks_unit = text.ends_with(|c: char| c.is_ascii_digit() || c == '.');
+    let nanos = go_duration::parse(&format!("{text}{}", if lacks_unit { "s" } else { "" }));
+    nanos.and_then(|nanos| nanos.try_into().ok()).map(Duration::from_nanos).ok_or(EXPECTED)
 }
 
 /// Parses a duration that can be added to any time.
@@ -289,4 +270,24 @@ to_value! {
         "MinCatchupWindow": it.catchup_window_min.to_value(),
         "CanceledTerminatedCountAsFailures": it.stops_are_failures,
     }),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_duration_is_in_seconds_or_in_the_syntax_of_go() {
+        for (value, millis) in [
+            (json!(1.5), 1_500),
+            (json!(" 30 "), 30_000),
+            (json!("1m30"), 90_000),
+            (json!("1d1.5s"), 86_401_500),
+        ] {
+            assert_eq!(duration(&value), Ok(Duration::from_millis(millis)), "{value}");
+        }
+        for text in ["", ".", "-1s", "5n", "1h 30m", "9999999999h"] {
+            assert!(duration(&json!(text)).is_err(), "{text}");
+        }
+    }
 }

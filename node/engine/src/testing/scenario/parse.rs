@@ -363,19 +363,8 @@ pub(super) fn failure(text: &str) -> Failure {
 }
 
 pub(super) fn duration(text: &str) -> Duration {
-    let parse =
-        |digits: &str| digits.parse::<f64>().unwrap_or_else(|_| panic!("no duration: {text}"));
-    if let Some(digits) = text.strip_suffix("ms") {
-        Duration::from_secs_f64(parse(digits) / 1000.0)
-    } else if let Some(digits) = text.strip_suffix('s') {
-        Duration::from_secs_f64(parse(digits))
-    } else if let Some(digits) = text.strip_suffix('m') {
-        Duration::from_secs_f64(parse(digits) * 60.0)
-    } else if let Some(digits) = text.strip_suffix('h') {
-        Duration::from_secs_f64(parse(digits) * 3600.0)
-    } else {
-        panic!("no duration: {text}")
-    }
+    let nanos = crate::base::go_duration::parse(text).and_then(|nanos| nanos.try_into().ok());
+    Duration::from_nanos(nanos.unwrap_or_else(|| panic!("no duration: {text}")))
 }
 
 /// The options of a worker of a version: `1` is the build `1` of the deployment `d`.
