@@ -462,7 +462,7 @@ pub(super) async fn fetch_hashes(address: &str) -> anyhow::Result<BTreeMap<u64, 
             found.entry(group.group).or_default().push((
                 report.node,
                 group.applied_index,
-                hex(&group.hash),
+                hex::encode(&group.hash),
             ));
         }
     }
@@ -565,8 +565,4 @@ pub(super) async fn fetch_statuses(address: &str) -> anyhow::Result<Vec<NodeRepo
 
 fn list(numbers: &[u64]) -> String {
     numbers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -8,7 +8,7 @@ use everlog_proto::cluster::{
 use everlog_types::time::Time;
 use serde_json::json;
 
-use super::{call, hex};
+use super::call;
 
 #[derive(Debug, Args)]
 pub(super) struct Options {
@@ -126,7 +126,7 @@ fn to_json(it: &QuarantinedEntity) -> serde_json::Value {
     let EntityName { kind, namespace, id } = it.entity.clone().unwrap_or_default();
     json!({
         "kind": kind, "namespace": namespace, "id": id, "since": since(it), "shard": it.shard,
-        "index": it.index, "term": it.term, "reason": it.reason, "change": hex(&it.change),
+        "index": it.index, "term": it.term, "reason": it.reason, "change": hex::encode(&it.change),
     })
 }
 

@@ -198,7 +198,7 @@ pub(super) async fn replicas(
                 })?
                 .map_err(|status| anyhow::anyhow!("node {node}: {}", status.message()))?;
             for group in answer.into_inner().groups {
-                let hash = group.hash.iter().map(|byte| format!("{byte:02x}")).collect();
+                let hash = hex::encode(&group.hash);
                 let replica = Replica { node: *node, applied_index: group.applied_index, hash };
                 shards.entry(group.group).or_default().push(replica);
             }

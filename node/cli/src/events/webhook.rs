@@ -79,7 +79,7 @@ impl Webhook {
         // The idempotency key: a hash of the event ids.
         let ids: Vec<&str> = events.iter().map(|event| &*event.id).collect();
         let id = digest::digest(&digest::SHA256, ids.join(" ").as_bytes());
-        let id: String = id.as_ref()[..16].iter().map(|byte| format!("{byte:02x}")).collect();
+        let id = hex::encode(&id.as_ref()[..16]);
 
         let mut backoff = BACKOFF;
         loop {

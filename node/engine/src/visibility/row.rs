@@ -279,11 +279,7 @@ mod tests {
             first_run_id: "f".to_owned(),
             has_large_memo: true,
         };
-        let lines: Vec<String> = row
-            .encode()
-            .chunks(40)
-            .map(|chunk| chunk.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
-            .collect();
+        let lines: Vec<String> = row.encode().chunks(40).map(hex::encode).collect();
         expect_test::expect![[r#"
             560101000000000000006e0100000000000000770100000000000000720100000000000000740100
             00000000000071020000000100000000000000020000000000000001030000000000000001040000

@@ -74,8 +74,7 @@ fn unpack(bundle: Bytes) -> Result<Files> {
 }
 
 pub(super) fn verify(bundle: &[u8]) -> Result<()> {
-    let hash: String =
-        digest(&SHA256, bundle).as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+    let hash = hex::encode(digest(&SHA256, bundle));
     ensure!(
         hash == PINNED_SHA256,
         "the files are not those of Web UI {UI_VERSION}: their SHA-256 is {hash}"

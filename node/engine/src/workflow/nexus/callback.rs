@@ -64,17 +64,13 @@ impl OperationRef {
     pub fn encode(&self) -> String {
         let mut bytes = codec::encode(TOKEN_KIND, TOKEN_VERSION, self);
         bytes.extend(xxh3_64(&bytes).to_le_bytes());
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(bytes)
     }
 
     pub fn decode(text: &str) -> Option<OperationRef> {
-        let text = text.split(SIGNATURE_MARK).next()?;
-        let digits: Vec<u32> = text.chars().map(|c| c.to_digit(16)).collect::<Option<_>>()?;
-        let bytes: Vec<u8> =
-            digits.chunks(2).map(|pair| pair.iter().fold(0, |n, d| n * 16 + d) as u8).collect();
-
+        let bytes = hex::decode(text.split(SIGNATURE_MARK).next()?).ok()?;
         let (body, checksum) = bytes.split_at(bytes.len().checked_sub(CHECKSUM_BYTES)?);
-        let is_valid = digits.len().is_multiple_of(2) && xxh3_64(body).to_le_bytes() == checksum;
+        let is_valid = xxh3_64(body).to_le_bytes() == checksum;
         if is_valid { codec::decode(TOKEN_KIND, TOKEN_VERSION, body).ok() } else { None }
     }
 }
