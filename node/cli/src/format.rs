@@ -1,5 +1,6 @@
 //! Text for people: tables, sizes, counts and durations.
 
+use console::{Alignment, measure_text_width, pad_str};
 pub(super) use everlog_engine::base::text::{count, duration};
 
 /// Aligns rows under their headers. Every line ends with a newline.
@@ -7,15 +8,15 @@ pub(super) fn table(headers: &[&str], rows: impl IntoIterator<Item = Vec<String>
     let headers = headers.iter().map(|header| (*header).to_owned()).collect();
     let rows = rows.into_iter().map(|row| row.iter().map(|cell| printable(cell)).collect());
     let rows: Vec<Vec<String>> = std::iter::once(headers).chain(rows).collect();
-    let width = |column| {
-        rows.iter().filter_map(|row| row.get(column)).map(|it: &String| it.chars().count()).max()
+    let width = |column: usize| {
+        rows.iter().filter_map(|row| row.get(column)).map(|it| measure_text_width(it)).max()
     };
     let widths: Vec<usize> = (0..).map_while(width).collect();
 
     let mut text = String::new();
     for row in &rows {
         let pad = |(cell, width): (&String, &usize)| {
-            cell.clone() + &" ".repeat(width + 2 - cell.chars().count())
+            pad_str(cell, width + 2, Alignment::Left, None).into_owned()
         };
         text += row.iter().zip(&widths).map(pad).collect::<String>().trim_end();
         text.push('\n');
@@ -55,6 +56,15 @@ mod tests {
         assert_eq!(
             table(&["ID", "SIZE"], rows),
             "ID         SIZE\nü\\n        999 B\n\\u{1b}[2J  1.5 MB\n"
+        );
+    }
+
+    #[test]
+    fn a_table_is_aligned_by_the_columns_of_the_terminal() {
+        let rows = ["注文-7", "e\u{301}", "order"].map(|id| vec![id.into(), "1".into()]);
+        assert_eq!(
+            table(&["ID", "N"], rows),
+            "ID      N\n注文-7  1\ne\u{301}       1\norder   1\n"
         );
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
-use console::{Alignment, Term, pad_str, style, truncate_str};
+use console::{Alignment, Term, measure_text_width, pad_str, style, truncate_str};
 use everlog_api::proto::complete_json;
 use everlog_proto::inspect::v1::{
     GetTopRequest, GetTopResponse, HistorySize, ListLargestHistoriesRequest,
@@ -17,7 +17,7 @@ use everlog_types::time;
 
 use super::Inspector;
 use crate::{
-    format::{bytes, count, duration, table},
+    format::{bytes, count, duration, printable, table},
     runtime,
 };
 
@@ -27,7 +27,7 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(15);
 const TABLES: i64 = 5;
 const ROWS_MAX: i64 = 100;
 /// One longer name would make all rows of its table unreadable.
-const CELL_CHARS_MAX: usize = 120;
+const CELL_COLUMNS_MAX: usize = 120;
 /// A younger backlog needs no explanation.
 const SLOW_BACKLOG_AGE: Duration = Duration::from_secs(2);
 const RATE_HEADERS: [&str; 4] = ["READS/S", "WRITES/S", "EVENTS/S", "HISTORY/S"];
@@ -69,7 +69,7 @@ pub(crate) fn run(Options { task_queue, limit, once, common }: Options) -> Resul
         } else {
             outln!(
                 "{}",
-                [snapshot.notices(), snapshot.tables(CELL_CHARS_MAX)]
+                [snapshot.notices(), snapshot.tables(CELL_COLUMNS_MAX)]
                     .concat()
                     .join("\n")
                     .trim_end()
@@ -207,8 +207,8 @@ impl Snapshot {
         runs
     }
 
-    /// The tables that have rows, with cells of at most `cell_chars_max` characters.
-    fn tables(&self, cell_chars_max: usize) -> Vec<String> {
+    /// The tables that have rows, with cells of at most `cell_columns_max` columns.
+    fn tables(&self, cell_columns_max: usize) -> Vec<String> {
         let top = &self.top;
         if self.is_of_queue {
             return top.task_queues.iter().map(queue_details).collect();
@@ -248,7 +248,7 @@ impl Snapshot {
         ];
 
         let shorten = |row: Vec<String>| {
-            row.into_iter().map(|it| shortened(it, cell_chars_max)).collect::<Vec<_>>()
+            row.into_iter().map(|it| shortened(&it, cell_columns_max)).collect::<Vec<_>>()
         };
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
         tables.map(|(headers, rows)| table(&headers, rows.into_iter().map(shorten))).collect()
@@ -256,13 +256,16 @@ impl Snapshot {
 }
 
 /// Cuts out the middle, since ids often differ only at their end.
-fn shortened(cell: String, chars_max: usize) -> String {
-    let length = cell.chars().count();
-    let half = (chars_max - 1) / 2;
-    if length <= chars_max {
+fn shortened(cell: &str, columns_max: usize) -> String {
+    // Control characters have a width only once they are escaped.
+    let cell = printable(cell);
+    if measure_text_width(&cell) <= columns_max {
         return cell;
     }
-    cell.chars().take(half).chain(['…']).chain(cell.chars().skip(length - half)).collect()
+    let half = (columns_max - 1) / 2;
+    let reversed = |text: &str| text.chars().rev().collect::<String>();
+    let end = reversed(&truncate_str(&reversed(&cell), half, ""));
+    format!("{}…{end}", truncate_str(&cell, half, ""))
 }
 
 fn rate(per_second: f64) -> String {
@@ -447,7 +450,14 @@ mod tests {
             ..Default::default()
         };
         let top = GetTopResponse { workflows: vec![workflow], ..Default::default() };
-        let tables = Snapshot { top, histories: Default::default(), is_of_queue: false }.tables(8);
-        assert!(tables.len() == 1 && tables[0].contains("\n\\u{7}aü…üüz "), "{tables:?}");
+        let tables = Snapshot { top, histories: Default::default(), is_of_queue: false }.tables(15);
+        assert!(tables.len() == 1 && tables[0].contains("\n\\u{7}aü…üüüüüüz "), "{tables:?}");
+    }
+
+    #[test]
+    fn a_wide_character_takes_two_columns_of_a_cell() {
+        assert_eq!(shortened("注文番号", 8), "注文番号");
+        assert_eq!(shortened("注文番号-1234", 9), "注文…1234");
+        assert_eq!(shortened("1234-注文番号", 8), "123…号");
     }
 }
