@@ -6,6 +6,7 @@
 //! the OpenAPI documents.
 
 pub mod conventions;
+mod fields;
 mod history;
 #[cfg(feature = "json")]
 pub mod json;
@@ -16,6 +17,7 @@ mod raw;
 mod unknown;
 mod values;
 
+pub use fields::{Field, Fields};
 pub use history::read_history;
 pub use maps::encode_ordered;
 pub use prost;

@@ -5,10 +5,9 @@
 
 use std::ops::Range;
 
-use prost::{
-    Name,
-    encoding::{WireType, decode_key, decode_varint},
-};
+use prost::Name;
+
+use crate::Fields;
 
 include!("../generated/maps.rs");
 
@@ -40,7 +39,10 @@ fn order(message: &Message, bytes: &mut [u8]) {
     let mut entries: Vec<Range<usize>> = Vec::new();
     let mut of = 0;
     let mut at = 0;
-    while let Some((number, body, end)) = next_field(bytes, at) {
+    // The iterator starts again at each field, because the bytes change in between.
+    while let Some(Ok(encoded)) = Fields::of(&bytes[at..]).next() {
+        let (number, end) = (encoded.number, at + encoded.bytes.len());
+        let body = end - encoded.value.len();
         let field = message.fields.iter().find(|field| field.number == number);
         if let Some(inner) = field.and_then(|field| field.message) {
             order(&MESSAGES[inner], &mut bytes[body..end]);
@@ -57,27 +59,6 @@ fn order(message: &Message, bytes: &mut [u8]) {
         at = end;
     }
     sort(bytes, &entries);
-}
-
-/// Parses the field at offset `at`: its number, and the start and end offsets of its body. `None`
-/// at the end.
-pub(crate) fn next_field(bytes: &[u8], at: usize) -> Option<(u32, usize, usize)> {
-    let mut rest = bytes.get(at..).filter(|rest| !rest.is_empty())?;
-    let (number, wire_type) = decode_key(&mut rest).ok()?;
-    let length = match wire_type {
-        WireType::Varint => {
-            decode_varint(&mut rest).ok()?;
-            0
-        }
-        WireType::SixtyFourBit => 8,
-        WireType::ThirtyTwoBit => 4,
-        WireType::LengthDelimited => decode_varint(&mut rest).ok()? as usize,
-        WireType::StartGroup | WireType::EndGroup => return None,
-    };
-
-    let body = bytes.len() - rest.len();
-    let end = body.checked_add(length).filter(|end| *end <= bytes.len())?;
-    Some((number, body, end))
 }
 
 /// Sorts adjacent entries by their bytes.

@@ -10,8 +10,8 @@ use prost::{
 use prost_types::Any;
 
 use crate::{
+    Fields,
     api::{common::v1::Payload, failure::v1::Failure},
-    maps::next_field,
 };
 
 include!("../generated/values.rs");
@@ -74,18 +74,18 @@ fn rewrite<E: From<DecodeError>>(
     }
 
     let mut changed = Vec::with_capacity(bytes.len());
-    let mut at = 0;
-    while let Some((number, body, end)) = next_field(bytes, at) {
-        match message.fields.iter().find(|(known, _)| *known == number) {
-            Some((_, inner)) => {
-                let inner = rewrite(&MESSAGES[*inner], &bytes[body..end], change)?;
-                encode_key(number, WireType::LengthDelimited, &mut changed);
+    for field in Fields::of(bytes) {
+        let field = field?;
+        match message.fields.iter().find(|(known, _)| *known == field.number).zip(field.delimited())
+        {
+            Some(((_, inner), value)) => {
+                let inner = rewrite(&MESSAGES[*inner], value, change)?;
+                encode_key(field.number, WireType::LengthDelimited, &mut changed);
                 encode_varint(inner.len() as u64, &mut changed);
                 changed.extend(inner);
             }
-            None => changed.extend(&bytes[at..end]),
+            None => changed.extend(field.bytes),
         }
-        at = end;
     }
 
     if message.name == Failure::full_name() {

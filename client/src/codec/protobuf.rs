@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use prost::encoding::{WireType, decode_key, decode_varint};
+use everlog_proto::Fields;
+use prost::encoding::WireType;
 use prost::{Message, Name};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -163,18 +164,16 @@ fn open_envelopes(value: &mut Value) {
 
 /// The values of each field, if the bytes parse as a message. Map entries are serialized in
 /// arbitrary order, so repeated fields that resemble them are sorted.
-fn fields(mut bytes: &[u8], levels: u8) -> Option<Value> {
+fn fields(bytes: &[u8], levels: u8) -> Option<Value> {
     let below = levels.checked_sub(1)?;
     let mut all = BTreeMap::<String, Vec<Value>>::new();
-    while !bytes.is_empty() {
-        let (number, kind) = decode_key(&mut bytes).ok()?;
-        let value = match kind {
-            WireType::Varint => decode_varint(&mut bytes).ok()?.into(),
-            WireType::ThirtyTwoBit => bytes.split_off(..4)?.into(),
-            WireType::SixtyFourBit => bytes.split_off(..8)?.into(),
+    for field in Fields::of(bytes) {
+        let field = field.ok()?;
+        let value = match field.wire_type {
+            WireType::Varint => field.varint()?.into(),
+            WireType::ThirtyTwoBit | WireType::SixtyFourBit => field.value.into(),
             WireType::LengthDelimited => {
-                let length = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
-                let inner = bytes.split_off(..length)?;
+                let inner = field.value;
                 match str::from_utf8(inner) {
                     // Text may parse as a message too. The tags of the first three fields are
                     // control characters.
@@ -184,7 +183,7 @@ fn fields(mut bytes: &[u8], levels: u8) -> Option<Value> {
             }
             WireType::StartGroup | WireType::EndGroup => return None,
         };
-        all.entry(number.to_string()).or_default().push(value);
+        all.entry(field.number.to_string()).or_default().push(value);
     }
 
     let is_entry = |value: &Value| {

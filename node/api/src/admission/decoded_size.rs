@@ -7,10 +7,8 @@
 use std::{collections::HashMap, sync::LazyLock};
 
 use everlog_engine::base::nesting::LEVELS_MAX;
-use prost::{
-    Message, Name,
-    encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
-};
+use everlog_proto::Fields;
+use prost::{Message, Name};
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 use crate::proto::POOL;
@@ -86,9 +84,14 @@ impl Layout {
 
         let mut bytes = 0;
         let mut previous = 0;
-        let mut rest = message;
         let mut has_any = false;
-        while let Some((number, value)) = next_field(&mut rest) {
+        for encoded in Fields::of(message) {
+            let Ok(encoded) = encoded else {
+                // The decoder reads all of a field before it notices that the field overruns the
+                // message around it.
+                return if levels + 1 == LEVELS_MAX { bytes } else { UNKNOWN_BYTES };
+            };
+            let (number, value) = (encoded.number, encoded.delimited().unwrap_or_default());
             let Ok(at) = self.fields.binary_search_by_key(&number, |field| field.number) else {
                 continue;
             };
@@ -111,40 +114,14 @@ impl Layout {
             }
             previous = number;
         }
-
-        // The decoder reads all of a field before it notices that the field overruns the message
-        // around it.
-        if rest.is_empty() || levels + 1 == LEVELS_MAX { bytes } else { UNKNOWN_BYTES }
+        bytes
     }
-}
-
-/// Takes the next field unless it is malformed, with its value if that is length-delimited.
-fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u32, &'a [u8])> {
-    if message.is_empty() {
-        return None;
-    }
-
-    // A copy, so that `message` advances only past a well-formed field.
-    let mut field = *message;
-    let (number, wire_type) = decode_key(&mut field).ok()?;
-    let length = match wire_type {
-        WireType::LengthDelimited => decode_varint(&mut field),
-        _ => skip_field(wire_type, number, &mut field, DecodeContext::default()).map(|()| 0),
-    };
-    let (value, rest) = field.split_at_checked(length.ok()?.try_into().ok()?)?;
-    *message = rest;
-    Some((number, value))
 }
 
 /// Returns the last value of a field, which is the one that the decoder keeps.
-fn last(mut message: &[u8], number: u32) -> &[u8] {
-    let mut last: &[u8] = &[];
-    while let Some((found, value)) = next_field(&mut message) {
-        if found == number {
-            last = value;
-        }
-    }
-    last
+fn last(message: &[u8], number: u32) -> &[u8] {
+    let found = Fields::of(message).flatten().filter(|field| field.number == number).last();
+    found.and_then(|field| field.delimited()).unwrap_or_default()
 }
 
 fn text(message: &[u8], number: u32) -> &str {

@@ -7,9 +7,7 @@
 //! its messages. In the other fields, SDKs send names that they derive from a legal id, such as a
 //! sticky queue from an identity. The maximum here is therefore twice the limit.
 
-use everlog_proto::prost::encoding::{
-    DecodeContext, WireType, decode_key, decode_varint, skip_field,
-};
+use everlog_proto::Fields;
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 use tonic::Status;
 
@@ -70,26 +68,21 @@ pub(crate) fn check(path: &str, message: &[u8], id_bytes_max: usize) -> Result<(
 
 /// Returns the first id or name above `bytes_max`, with its length.
 fn too_long(
-    mut message: &[u8],
+    message: &[u8],
     kind: &MessageDescriptor,
     bytes_max: usize,
     in_command: bool,
 ) -> Option<(FieldDescriptor, usize)> {
-    while message.len() > bytes_max {
-        let (number, wire_type) = decode_key(&mut message).ok()?;
-        if wire_type != WireType::LengthDelimited {
-            skip_field(wire_type, number, &mut message, DecodeContext::default()).ok()?;
+    let mut fields = Fields::of(message);
+    while fields.rest().len() > bytes_max {
+        let encoded = fields.next()?.ok()?;
+        let Some(value) = encoded.delimited().filter(|value| value.len() > bytes_max) else {
             continue;
-        }
-        let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
-        let value = message.split_off(..length)?;
-        if length <= bytes_max {
-            continue;
-        }
+        };
 
-        let Some(field) = kind.get_field(number) else { continue };
+        let Some(field) = kind.get_field(encoded.number) else { continue };
         let found = match field.kind() {
-            Kind::String if is_id(&field, in_command) => Some((field, length)),
+            Kind::String if is_id(&field, in_command) => Some((field, value.len())),
             Kind::Message(inner) if !DATA.contains(&inner.name()) => {
                 too_long(value, &inner, bytes_max, in_command || inner.name() == "Command")
             }

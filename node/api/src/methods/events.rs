@@ -8,12 +8,12 @@ use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use everlog_engine::workflow::reply::WorkflowTaskReply;
-use everlog_proto::api::history::v1::HistoryEvent;
+use everlog_proto::{Fields, api::history::v1::HistoryEvent};
 use everlog_state::base::token::{TaskToken, TokenTask};
 use everlog_types::key::RunKey;
 use prost::{
-    Message,
-    encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field},
+    DecodeError, Message,
+    encoding::{WireType, encode_key, encode_varint},
 };
 use tonic::Status;
 
@@ -37,14 +37,6 @@ const POLL_HISTORY: u32 = 8;
 pub(crate) const PAGE_ROWS_MAX: usize = 256;
 /// A page ends after the row that exceeds this size.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
-
-#[derive(Debug, thiserror::Error)]
-enum CorruptRow {
-    #[error("an event is truncated")]
-    Truncated,
-    #[error(transparent)]
-    Wire(#[from] prost::DecodeError),
-}
 
 /// Consecutive events of a run, encoded as a `History` message.
 #[derive(Debug, Default)]
@@ -116,7 +108,7 @@ pub(crate) fn page_of(
     Ok(page)
 }
 
-fn corrupt(run: &RunKey, error: &CorruptRow) -> Status {
+fn corrupt(run: &RunKey, error: &DecodeError) -> Status {
     tracing::error!(?run, %error, "a history row is corrupt");
     Status::data_loss("history is corrupted")
 }
@@ -202,37 +194,27 @@ struct RawEvent<'a> {
 }
 
 impl RawEvent<'_> {
-    fn all(history: &[u8]) -> Result<Vec<RawEvent<'_>>, CorruptRow> {
+    fn all(history: &[u8]) -> Result<Vec<RawEvent<'_>>, DecodeError> {
         let mut events = Vec::new();
-        let mut rest = history;
-        while !rest.is_empty() {
-            let start = rest;
-            let (field, wire_type) = decode_key(&mut rest)?;
-            if field != EVENTS || wire_type != WireType::LengthDelimited {
-                skip_field(wire_type, field, &mut rest, Default::default())?;
-                continue;
+        for field in Fields::of(history) {
+            let field = field?;
+            if let (EVENTS, Some(event)) = (field.number, field.delimited()) {
+                events.push(RawEvent { id: event_id(event)?, bytes: field.bytes });
             }
-
-            let length = usize::try_from(decode_varint(&mut rest)?).unwrap_or(usize::MAX);
-            let Some((event, after)) = rest.split_at_checked(length) else {
-                return Err(CorruptRow::Truncated);
-            };
-            rest = after;
-            let bytes = &start[..start.len() - rest.len()];
-            events.push(RawEvent { id: event_id(event)?, bytes });
         }
         Ok(events)
     }
 }
 
 /// Reads an encoded event's id. We write it first, but protobuf allows any field order.
-fn event_id(mut event: &[u8]) -> Result<i64, CorruptRow> {
-    while !event.is_empty() {
-        let (field, wire_type) = decode_key(&mut event)?;
-        if field == EVENT_ID && wire_type == WireType::Varint {
-            return Ok(decode_varint(&mut event)? as i64);
+fn event_id(event: &[u8]) -> Result<i64, DecodeError> {
+    for field in Fields::of(event) {
+        let field = field?;
+        if field.number == EVENT_ID
+            && let Some(id) = field.varint()
+        {
+            return Ok(id as i64);
         }
-        skip_field(wire_type, field, &mut event, Default::default())?;
     }
     Ok(0)
 }

@@ -4,7 +4,8 @@
 //! SDKs. Encoders have none, so without this check we could write a message that cannot be read
 //! back.
 
-use prost::encoding::{WireType, decode_key, decode_varint};
+use everlog_proto::Fields;
+use prost::encoding::WireType;
 
 /// The recursion limit of protobuf decoders.
 pub const LEVELS_MAX: usize = 100;
@@ -28,7 +29,7 @@ impl Schema for Unknown {
 
 /// Whether `message` nests more than `levels` messages deep. False for malformed input, which the
 /// decoder rejects anyway.
-pub fn is_deeper<S: Schema>(mut message: &[u8], levels: usize, schema: &S) -> bool {
+pub fn is_deeper<S: Schema>(message: &[u8], levels: usize, schema: &S) -> bool {
     // A level takes two bytes at least: a key and a length.
     if message.len() < 2 * (levels + 1) {
         return false;
@@ -37,35 +38,20 @@ pub fn is_deeper<S: Schema>(mut message: &[u8], levels: usize, schema: &S) -> bo
     let fields = schema.fields(message);
     // The API has no groups, but a decoder that skips unknown groups recurses into them.
     let mut groups = 0;
-    while !message.is_empty() {
-        let Ok((field, wire_type)) = decode_key(&mut message) else { return false };
-        let length = match wire_type {
-            WireType::Varint => decode_varint(&mut message).map(|_| 0),
-            WireType::SixtyFourBit => Ok(8),
-            WireType::ThirtyTwoBit => Ok(4),
-            WireType::LengthDelimited => decode_varint(&mut message),
-            WireType::StartGroup => {
-                groups += 1;
-                Ok(0)
-            }
-            WireType::EndGroup => {
-                groups -= usize::from(groups > 0);
-                Ok(0)
-            }
-        };
-
-        let length = length.ok().and_then(|length| usize::try_from(length).ok());
-        let Some((value, rest)) = length.and_then(|length| message.split_at_checked(length)) else {
-            return false;
-        };
-        message = rest;
+    for field in Fields::of(message).entering_groups() {
+        let Ok(field) = field else { return false };
+        match field.wire_type {
+            WireType::StartGroup => groups += 1,
+            WireType::EndGroup => groups -= usize::from(groups > 0),
+            _ => {}
+        }
 
         if groups > levels {
             return true;
         }
-        if wire_type == WireType::LengthDelimited
+        if let Some(value) = field.delimited()
             && groups == 0
-            && let Some(schema) = fields(field)
+            && let Some(schema) = fields(field.number)
             && (levels == 0 || is_deeper(value, levels - 1, &schema))
         {
             return true;

@@ -1,9 +1,12 @@
 //! The rows of a history. Each is an encoded `History` message, under the id of its first event.
 
 use bytes::Bytes;
-use everlog_proto::api::enums::v1::EventType;
+use everlog_proto::{Fields, api::enums::v1::EventType};
 use everlog_types::key::RunKey;
-use prost::Message;
+use prost::{
+    Message,
+    encoding::{WireType, check_wire_type},
+};
 
 use crate::{
     base::{
@@ -70,19 +73,12 @@ pub fn decode_history(
 }
 
 /// Decodes the events of a history row from id `from` on, keeping their original bytes.
-pub fn events_of(mut row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeError> {
+pub fn events_of(row: &[u8], from: i64) -> Result<Vec<Event>, prost::DecodeError> {
     let mut events = Vec::new();
-    while !row.is_empty() {
-        let whole = row;
-        prost::encoding::decode_key(&mut row)?;
-        let length = prost::encoding::decode_varint(&mut row)? as usize;
-        let Some((bytes, rest)) = row.split_at_checked(length) else {
-            // The row is truncated; let the protobuf decoder produce the error.
-            return decode_history(whole).map(|_| events);
-        };
-        row = rest;
-
-        let event = Event::of_bytes(Bytes::copy_from_slice(bytes))?;
+    for field in Fields::of(row) {
+        let field = field?;
+        check_wire_type(WireType::LengthDelimited, field.wire_type)?;
+        let event = Event::of_bytes(Bytes::copy_from_slice(field.value))?;
         if event.event.event_id >= from {
             events.push(event);
         }
