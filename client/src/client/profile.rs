@@ -9,6 +9,7 @@ use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
+use everlog_util::text::{self, ReadError};
 use serde::Deserialize;
 
 const DEFAULT_ADDRESS: &str = "127.0.0.1:7233";
@@ -115,10 +116,10 @@ fn header_name(name: &str) -> String {
 
 impl Profile {
     fn read(path: PathBuf, name: Option<&str>) -> Result<Self, String> {
-        let text = match std::fs::read_to_string(&path) {
+        let text = match text::read(&path) {
             Ok(text) => text,
-            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-            Err(error) => return Err(format!("cannot read {path:?}: {error}")),
+            Err(ReadError { source, .. }) if source.kind() == ErrorKind::NotFound => String::new(),
+            Err(ReadError { source, .. }) => return Err(format!("cannot read {path:?}: {source}")),
         };
         let mut file = toml::from_str::<File>(&text).map_err(|error| {
             // The full error quotes the line, which may hold a secret.
@@ -229,9 +230,9 @@ impl TlsTable {
 fn pem(name: &str, path: String, data: String) -> Result<Option<String>, String> {
     match (given(path), given(data)) {
         (Some(_), Some(_)) => Err(format!("`tls.{name}_path` and `tls.{name}_data` are both set")),
-        (Some(path), None) => std::fs::read_to_string(&path)
+        (Some(path), None) => text::read(&path)
             .map(Some)
-            .map_err(|error| format!("cannot read `tls.{name}_path` {path:?}: {error}")),
+            .map_err(|error| format!("cannot read `tls.{name}_path` {path:?}: {}", error.source)),
         (None, data) => Ok(data),
     }
 }

@@ -167,11 +167,11 @@ impl Replayer {
     #[cfg(feature = "json-history")]
     pub fn check_file(&self, path: impl AsRef<Path>) -> Result<Report, ReplayError> {
         let path = path.as_ref().to_owned();
-        match std::fs::read_to_string(&path) {
+        match everlog_util::text::read(&path) {
             Ok(text) => self
                 .check_json(&text)
                 .map_err(|error| ReplayError::In { path, error: Box::new(error) }),
-            Err(error) => Err(ReplayError::File { path, error }),
+            Err(error) => Err(ReplayError::File { path, error: error.source }),
         }
     }
 

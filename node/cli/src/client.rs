@@ -14,6 +14,7 @@ use everlog_client::client::profile;
 use everlog_common::{config::Config, message_sizes::PEER_MESSAGE_BYTES_MAX};
 use everlog_server::http_client;
 use everlog_util::backoff::Backoff;
+use everlog_util::text;
 use http_body_util::BodyExt as _;
 use prost::Message;
 use tokio::time::{self, Instant, sleep};
@@ -119,9 +120,9 @@ impl Endpoint {
             let sections =
                 node.into_iter().flat_map(|node| [&node.api.tls, &node.peer.tls]).flatten();
             for path in sections.flat_map(|tls| &tls.authority) {
-                let pem = std::fs::read(path)
-                    .with_context(|| format!("cannot read {}", path.display()))?;
-                builder = builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(&pem)?);
+                let pem = text::read(path)?;
+                builder =
+                    builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(pem.as_bytes())?);
             }
         }
 

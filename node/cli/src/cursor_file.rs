@@ -7,6 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
+use everlog_util::text;
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Returns `None` if the file does not exist yet.
@@ -14,7 +15,7 @@ pub(super) fn load<T: DeserializeOwned>(path: Option<&Path>) -> Result<Option<T>
     let Some(path) = path else { return Ok(None) };
     let load = || {
         anyhow::Ok(if path.try_exists()? {
-            Some(serde_json::from_slice(&fs::read(path)?)?)
+            Some(serde_json::from_str(&text::read(path).map_err(|error| error.source)?)?)
         } else {
             None
         })

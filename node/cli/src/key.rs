@@ -3,7 +3,7 @@
 
 use std::{path::Path, time::Duration};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::{Args, Subcommand};
 use everlog_api::auth::api_key;
 use everlog_common::clock::Clock;
@@ -11,6 +11,7 @@ use everlog_proto::cluster::{
     ApiKey, CreateApiKeyRequest, ListApiKeysRequest, RevokeApiKeyRequest,
 };
 use everlog_types::time::Time;
+use everlog_util::text;
 use serde_json::{Value, json};
 
 use super::{
@@ -97,8 +98,7 @@ pub(super) fn run(options: Options) -> Result<()> {
 
 /// The request that registers the key in a file from `everlog init`.
 pub(super) fn administrator_from(path: &Path) -> Result<CreateApiKeyRequest> {
-    let text =
-        std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = text::read(path)?;
     let secret = text.trim();
     ensure!(
         api_key::is_well_formed(secret, ADMINISTRATOR),

@@ -7,12 +7,14 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use everlog_common::config::{Config, Member};
+use everlog_util::text;
 
 /// Reads the file without validating it, since the node may complete it with flags.
 pub(super) fn read(path: Option<&Path>) -> Result<Option<Config>> {
     let Some(path) = path else { return Ok(None) };
-    let read = || anyhow::Ok(Some(toml::from_str(&std::fs::read_to_string(path)?)?));
-    read().with_context(|| format!("cannot read the node configuration {}", path.display()))
+    toml::from_str(&text::read(path)?)
+        .map(Some)
+        .with_context(|| format!("cannot read the node configuration {}", path.display()))
 }
 
 /// The addresses of one port of all configured nodes, beginning with the node itself.

@@ -15,6 +15,7 @@ use std::{
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use everlog_proto::api::history::v1::History;
+use everlog_util::text;
 use serde_json::json;
 use tokio::{net::TcpListener, process::Command};
 
@@ -114,7 +115,7 @@ async fn check_all(
 }
 
 fn read(file: &Path) -> anyhow::Result<History> {
-    message_of_json(&crate::read_text(file)?).map_err(|why| anyhow!("not a history: {why}"))
+    message_of_json(&text::read(file)?).map_err(|why| anyhow!("not a history: {why}"))
 }
 
 /// Runs the worker. Returns an error when it exits.

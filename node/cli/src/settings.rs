@@ -1,6 +1,6 @@
 //! `everlog config get|set|unset|list`: the dynamic configuration of a running cluster.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::{Args, Subcommand};
@@ -9,6 +9,7 @@ use everlog_proto::cluster::{
     ChangeSettingsRequest, ListSettingsRequest, Setting, SettingName,
     change_settings_request::{Assignment, Change},
 };
+use everlog_util::text;
 use serde_json::{Value, json};
 
 use super::{
@@ -122,8 +123,8 @@ pub(super) fn run(command: Command) -> Result<()> {
             }
         }
         Command::Set { file: Some(path), options, .. } => {
-            let document =
-                read_yaml(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            let document = json_of_yaml(&text::read(&path)?)
+                .with_context(|| format!("cannot read {}", path.display()))?;
             change(options, Change::Document(document))?;
         }
         Command::Set { key, value, constraints, options, .. } => {
@@ -137,9 +138,9 @@ pub(super) fn run(command: Command) -> Result<()> {
     Ok(())
 }
 
-/// Converts a YAML file to a JSON object.
-fn read_yaml(path: &Path) -> Result<String> {
-    let mut yaml: yaml_serde::Value = yaml_serde::from_str(&crate::read_text(path)?)?;
+/// Converts a YAML document to a JSON object.
+fn json_of_yaml(yaml: &str) -> Result<String> {
+    let mut yaml: yaml_serde::Value = yaml_serde::from_str(yaml)?;
     if yaml.is_null() {
         return Ok("{}".to_owned());
     }

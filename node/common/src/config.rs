@@ -34,8 +34,8 @@ pub const MEMORY_LIMIT_MIN: u64 = 256 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("cannot read {path}")]
-    Read { path: PathBuf, source: std::io::Error },
+    #[error(transparent)]
+    Read(#[from] everlog_util::text::ReadError),
     #[error("{origin}: {message}")]
     Parse { origin: String, message: String },
     #[error("`{0}` is not of the form key=value")]

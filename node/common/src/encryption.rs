@@ -13,6 +13,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use everlog_raft_store::Key;
+use everlog_util::text;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -37,7 +38,8 @@ impl Encryption {
         let text = match (self.key_file.as_str(), self.key_command.as_str()) {
             ("", "") => return Ok(Zeroizing::default()),
             (file, "") => {
-                let text = fs::read(file)
+                let text = text::read(file)
+                    .map_err(|error| error.source)
                     .with_context(|| format!("the key file {file} cannot be read"))?;
                 // Sync the key file, so that it survives any power cut that its data survives. This
                 // may fail on a read-only mount.
@@ -57,7 +59,7 @@ impl Encryption {
         };
         let text = Zeroizing::new(text);
 
-        let lines = text.split(u8::is_ascii_whitespace).filter(|line| !line.is_empty());
+        let lines = text.split_ascii_whitespace();
         let mut keys = Zeroizing::new(vec![Key([0; 32]); lines.clone().count()]);
         let are_valid = lines
             .zip(keys.iter_mut())
@@ -76,7 +78,7 @@ impl Encryption {
     clippy::disallowed_types,
     reason = "another process runs in real time"
 )]
-fn output_of(command: &str, within: Duration) -> Result<Vec<u8>> {
+fn output_of(command: &str, within: Duration) -> Result<String> {
     use std::time::Instant;
 
     let mut sh = Command::new("sh");
@@ -87,7 +89,11 @@ fn output_of(command: &str, within: Duration) -> Result<Vec<u8>> {
         .context("the key command cannot be run")?;
     let (sender, printed) = mpsc::channel();
     let stdout = child.stdout.take().context("the key command has no output")?;
-    thread::spawn(move || sender.send(io::read_to_string(stdout.take(COMMAND_OUTPUT_BYTES_MAX))));
+    thread::spawn(move || {
+        let mut bytes = Zeroizing::new(Vec::new());
+        let read = stdout.take(COMMAND_OUTPUT_BYTES_MAX).read_to_end(&mut bytes);
+        sender.send(read.and_then(|_| text::decode(&bytes)))
+    });
 
     let deadline = Instant::now() + within;
     while Instant::now() < deadline {
@@ -97,7 +103,7 @@ fn output_of(command: &str, within: Duration) -> Result<Vec<u8>> {
             else {
                 break;
             };
-            return Ok(text?.into_bytes());
+            return text.context("cannot read the output of the key command");
         }
         thread::sleep(COMMAND_POLL_EVERY);
     }
@@ -138,8 +144,22 @@ mod tests {
     }
 
     #[test]
+    fn keys_may_have_a_byte_order_mark_and_crlf() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let [first, second] = [[1; 32], [2; 32]].map(|key| STANDARD.encode(key));
+        fs::write(&file, format!("\u{feff}{first}\r\n{second}\r\n")).unwrap();
+        let path = file.path().display();
+        for (key_file, key_command) in
+            [(path.to_string(), String::new()), (String::new(), format!("cat '{path}'"))]
+        {
+            let keys = Encryption { key_file, key_command }.keys().unwrap();
+            assert_eq!(Vec::from_iter(keys.iter().map(|key| key.0)), [[1; 32], [2; 32]]);
+        }
+    }
+
+    #[test]
     fn a_key_command_prints_fails_or_is_killed() {
-        assert_eq!(output_of("echo key", COMMAND_TIMEOUT).unwrap(), b"key\n");
+        assert_eq!(output_of("echo key", COMMAND_TIMEOUT).unwrap(), "key\n");
         assert!(output_of("echo key; exit 3", COMMAND_TIMEOUT).is_err());
         let late = output_of("exec sleep 600", COMMAND_POLL_EVERY).unwrap_err();
         assert!(late.to_string().contains("did not exit"), "{late}");

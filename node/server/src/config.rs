@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use everlog_common::config::{Config, Error};
+use everlog_util::text;
 use toml::{Table, Value};
 
 /// The prefix of the environment variables that set configuration keys.
@@ -16,11 +17,7 @@ pub fn load(
     assignments: &[String],
 ) -> Result<Config, Error> {
     let mut table = match file {
-        Some(path) => {
-            let text = std::fs::read_to_string(path)
-                .map_err(|source| Error::Read { path: path.to_owned(), source })?;
-            parse(&text, &path.display().to_string())?
-        }
+        Some(path) => parse(&text::read(path)?, &path.display().to_string())?,
         None => Table::new(),
     };
 
@@ -110,6 +107,14 @@ mod tests {
 
     fn environment(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn the_file_may_be_in_utf_16() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let units = "\u{feff}[raft]\r\nshards = 4\r\n".encode_utf16();
+        std::fs::write(&file, Vec::from_iter(units.flat_map(u16::to_le_bytes))).expect("written");
+        assert_eq!(load(Some(file.path()), [], &[]).expect("loads").raft.shards, 4);
     }
 
     #[test]

@@ -5,7 +5,6 @@ mod names;
 use std::{
     io,
     ops::Range,
-    path::Path,
     sync::{
         Arc, Once,
         atomic::{AtomicU64, Ordering},
@@ -21,6 +20,7 @@ use everlog_common::{
 };
 use everlog_runtime::lifecycle::ports::PortsTls;
 use everlog_types::time::Time;
+use everlog_util::text;
 use parking_lot::{Mutex, MutexGuard};
 use rustls::{
     ClientConfig, CommonState, RootCertStore, ServerConfig,
@@ -58,7 +58,7 @@ struct Loaded {
     sides: Arc<Sides>,
     validity: [Option<Range<Time>>; 2],
     /// Certificate, key and certificate authority as last read, and the time of that read.
-    files: [Vec<u8>; 3],
+    files: [String; 3],
     read: Instant,
     reloads: u64,
 }
@@ -182,10 +182,11 @@ impl ReloadingTls {
         let mut loaded = self.loaded.lock();
         let reloads = RELOADS.load(Ordering::Relaxed);
         if loaded.read.elapsed() >= READ_EVERY || loaded.reloads != reloads {
-            let files = read(&self.config).unwrap_or_default();
+            let read = read(&self.config);
+            let files = read.as_ref().cloned().unwrap_or_default();
             let path = self.config.certificate.display();
             if files != loaded.files {
-                match load(&self.config, &files, self.protocol) {
+                match read.and_then(|files| load(&self.config, &files, self.protocol)) {
                     Ok(sides) => {
                         loaded.sides = sides;
                         loaded.validity = validity(&files);
@@ -204,28 +205,24 @@ impl ReloadingTls {
     }
 }
 
-fn read(config: &config::Tls) -> Result<[Vec<u8>; 3]> {
-    let read = |path: &Path| {
-        std::fs::read(path).with_context(|| format!("{} cannot be read", path.display()))
-    };
+fn read(config: &config::Tls) -> Result<[String; 3]> {
     Ok([
-        read(&config.certificate)?,
-        read(&config.key)?,
-        config.authority.as_deref().map_or(Ok(Vec::new()), read)?,
+        text::read(&config.certificate)?,
+        text::read(&config.key)?,
+        config.authority.as_ref().map(text::read).transpose()?.unwrap_or_default(),
     ])
 }
 
-fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Arc<Sides>> {
+fn load(config: &config::Tls, files: &[String; 3], protocol: &str) -> Result<Arc<Sides>> {
     let [certificate, key, authority] = files;
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate).collect::<Result<_, _>>()?;
+    let chain = certificates(certificate)?;
     ensure!(!chain.is_empty(), "there is no certificate");
     chain.iter().try_for_each(check_algorithms)?;
-    let key = PrivateKeyDer::from_pem_slice(key).context("there is no key")?;
+    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).context("there is no key")?;
 
     let mut roots = RootCertStore::empty();
     let mut constrained = Vec::new();
-    for root in CertificateDer::pem_slice_iter(authority) {
-        let root = root?;
+    for root in certificates(authority).context("the file of its authority is malformed")? {
         check_algorithms(&root).context("its authority is not supported")?;
         roots.add(root.clone())?;
         if roots.roots.last().is_some_and(|it| it.name_constraints.is_some()) {
@@ -263,6 +260,19 @@ fn load(config: &config::Tls, files: &[Vec<u8>; 3], protocol: &str) -> Result<Ar
     }))
 }
 
+/// Parses a bundle. The parser would silently skip a certificate that does not begin a line, which
+/// happens when files are joined that have a byte order mark, or no final newline.
+fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
+    for (line, number) in pem.lines().zip(1..) {
+        let before = line.split_once("-----BEGIN CERTIFICATE-----").map_or("", |it| it.0);
+        ensure!(
+            before.is_empty() || before.starts_with('#'),
+            "line {number} has {before:?} before a certificate; the certificate must begin its line"
+        );
+    }
+    Ok(CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>()?)
+}
+
 /// Rejects a certificate with which handshakes would fail, because this build lacks its algorithm.
 fn check_algorithms(certificate: &CertificateDer<'_>) -> Result<()> {
     if cfg!(feature = "p521") {
@@ -284,13 +294,45 @@ fn check_algorithms(certificate: &CertificateDer<'_>) -> Result<()> {
     Ok(())
 }
 
-fn validity([certificate, _, authority]: &[Vec<u8>; 3]) -> [Option<Range<Time>>; 2] {
+fn validity([certificate, _, authority]: &[String; 3]) -> [Option<Range<Time>>; 2] {
     let time = |at: x509_parser::time::ASN1Time| Time(at.timestamp().saturating_mul(1_000_000_000));
     let period = |certificate: CertificateDer<'_>| {
         let (_, certificate) = x509_parser::parse_x509_certificate(&certificate).ok()?;
         Some(time(certificate.validity().not_before)..time(certificate.validity().not_after))
     };
     [certificate, authority].map(|file| {
-        CertificateDer::pem_slice_iter(file).flatten().filter_map(period).min_by_key(|it| it.end)
+        CertificateDer::pem_slice_iter(file.as_bytes())
+            .flatten()
+            .filter_map(period)
+            .min_by_key(|it| it.end)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const PEM: &str = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----";
+
+    #[test]
+    fn no_certificate_of_a_bundle_is_skipped() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let count = |bundle: String| {
+            std::fs::write(&file, bundle).unwrap();
+            let path = || file.path().to_owned();
+            let config = config::Tls {
+                mode: Mode::Required,
+                certificate: path(),
+                key: path(),
+                authority: Some(path()),
+                names: Vec::new(),
+            };
+            let [.., authority] = read(&config).unwrap();
+            certificates(&authority).map(|all| all.len()).map_err(|error| error.to_string())
+        };
+        assert_eq!(count(format!("\u{feff}{PEM}\r\n{PEM}\r\n")), Ok(2));
+        assert_eq!(count(format!("# {}\n{PEM}", PEM.replace('\n', "\n# "))), Ok(1));
+        assert!(count(format!("{PEM}\n\u{feff}{PEM}")).unwrap_err().starts_with("line 4 "));
+        assert!(count(format!("{PEM}{PEM}")).unwrap_err().starts_with("line 3 "));
+    }
 }

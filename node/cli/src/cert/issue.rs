@@ -7,8 +7,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use everlog_common::config::PEER_NAME;
+use everlog_util::text;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose as Purpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
@@ -63,9 +64,8 @@ pub(crate) fn issue(
         save(dir, AUTHORITY, &authority.self_signed(&key)?, &key)?;
     }
 
-    let key = fs::read_to_string(&key).with_context(|| format!("cannot read {}", key.display()))?;
-    let issuer =
-        Issuer::from_ca_cert_pem(&fs::read_to_string(certificate)?, KeyPair::from_pem(&key)?)?;
+    let key = KeyPair::from_pem(&text::read(key)?)?;
+    let issuer = Issuer::from_ca_cert_pem(&text::read(certificate)?, key)?;
 
     if holder == Holder::Node {
         hosts.push(name.to_owned());
@@ -108,4 +108,49 @@ fn save(dir: &Path, name: &str, certificate: &rcgen::Certificate, key: &KeyPair)
         file.persist(&path)?.sync_all()?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use anyhow::Context as _;
+    use everlog_common::config::{ANY_NAME, Mode, Tls};
+    use tokio::io::{BufReader, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_bundle_with_a_byte_order_mark_admits_the_clients_of_both_authorities() -> Result<()>
+    {
+        let root = tempfile::tempdir()?;
+        let dirs @ [old, _] = &["old", "new"].map(|name| root.path().join(name));
+        issue(old, Holder::Node, "node", Vec::new(), 1)?;
+        let mut both = "\u{feff}".to_owned();
+        for dir in dirs {
+            issue(dir, Holder::Client, "app", Vec::new(), 1)?;
+            both += &text::read(dir.join("ca.pem"))?;
+        }
+
+        let bundle = root.path().join("both.pem");
+        let endpoint = |dir: &Path, name: &str| {
+            let [certificate, key] = files(dir, name);
+            let (authority, names) = (Some(bundle.clone()), vec![ANY_NAME.to_owned()]);
+            let config = Tls { mode: Mode::Required, certificate, key, authority, names };
+            everlog_server::tls::endpoint(Some(&config), "h2")?.context("TLS is off")
+        };
+        let windows = both.replace('\n', "\r\n");
+        for bytes in
+            [both.into_bytes(), windows.encode_utf16().flat_map(u16::to_le_bytes).collect()]
+        {
+            fs::write(&bundle, bytes)?;
+            for dir in dirs {
+                let (server, client) = (endpoint(old, "node")?, endpoint(dir, "app")?);
+                let (near, far) = duplex(1 << 16);
+                tokio::try_join!(
+                    server.accept(Box::new(BufReader::new(near))),
+                    client.connect("node", Box::new(BufReader::new(far))),
+                )?;
+            }
+        }
+        Ok(())
+    }
 }

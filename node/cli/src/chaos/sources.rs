@@ -1,7 +1,8 @@
 //! A search of the user's source files for the lines that choose a test's server.
 
-use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path};
+use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 
+use everlog_util::text;
 use walkdir::{DirEntry, WalkDir};
 
 use super::USUAL_PORT;
@@ -63,7 +64,7 @@ impl Sources {
         let mut sources = Sources::default();
         let entries = WalkDir::new(root).sort_by_file_name().into_iter().filter_entry(is_own);
         for entry in entries.flatten().take(ENTRIES_MAX).filter(is_source) {
-            let Ok(text) = fs::read_to_string(entry.path()) else { continue };
+            let Ok(text) = text::read(entry.path()) else { continue };
             let file = entry.path().strip_prefix(root).unwrap_or(entry.path());
             sources.add(file, &text);
         }
@@ -130,6 +131,8 @@ fn is_version(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -26,12 +26,13 @@ use everlog_proto::cluster::SourceRevision;
 use everlog_server::admin::import::{EVENTS_MAX, SCHEDULED_BY};
 use everlog_state::base::event::{event_type, is_close};
 use everlog_types::time::Time;
+use everlog_util::text;
 use prost::Message as _;
 use tonic::{Code, Status};
 
 use crate::{
     client::{Client, TIMEOUT},
-    print_error, read_text,
+    print_error,
     replay::files_in,
 };
 
@@ -478,10 +479,10 @@ fn list_file(file: PathBuf, workflow_id: Option<&str>) -> Listed {
 
 fn read_file(file: &Path, workflow_id: Option<&str>) -> Result<Run> {
     let history: History =
-        message_of_json(&read_text(file)?).map_err(|why| anyhow!("not a history: {why}"))?;
+        message_of_json(&text::read(file)?).map_err(|why| anyhow!("not a history: {why}"))?;
     let beside = file.with_extension(DESCRIPTION_EXTENSION);
     let description: DescribeWorkflowExecutionResponse = if beside.try_exists()? {
-        message_of_json(&read_text(beside)?).map_err(|why| anyhow!("not a description: {why}"))?
+        message_of_json(&text::read(beside)?).map_err(|why| anyhow!("not a description: {why}"))?
     } else {
         Default::default()
     };

@@ -8,6 +8,8 @@ use std::{sync::Arc, time::Duration};
 use anyhow::{Context, Result, ensure};
 use everlog_api::auth::IssuerKeys;
 use everlog_common::config;
+use everlog_raft_store::threads::spawn_blocking;
+use everlog_util::text;
 use parking_lot::RwLock;
 use serde_json::Value;
 use tokio::{
@@ -54,7 +56,7 @@ impl KeySet {
 
         let mut cache = Cache::default();
         if client.is_none() {
-            let keys = entries(&std::fs::read(&source)?)?;
+            let keys = entries(text::read(&source)?.as_bytes())?;
             // Only here. Rejecting a later set would keep the keys in use that its issuer has
             // withdrawn.
             let has_p521 = keys.iter().any(|key| key["crv"] == "P-521" && key["use"] != "enc");
@@ -142,7 +144,10 @@ impl KeySet {
             Some(client) => {
                 body_of(client.get(&self.source).send().await?.error_for_status()?).await
             }
-            None => Ok(tokio::fs::read(&self.source).await?),
+            None => {
+                let path = self.source.clone();
+                Ok(spawn_blocking(|| text::read(path)).await??.into_bytes())
+            }
         }
     }
 }
