@@ -4,6 +4,9 @@
 //! Cargo derives the file name of an artifact from its features and those of its dependencies, so a
 //! file that only one command produces is a second variant of a crate. `scripts/workspace-hack`
 //! exists to prevent that.
+//!
+//! The check does not run `cargo-hakari`, which would first have to be compiled. A stale hack
+//! matters only if it causes a second build.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +42,7 @@ pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
         let rebuilt: Vec<&str> = own.difference(&shared).map(|(name, _)| name.as_str()).collect();
         let (command, rebuilt_names) = (arguments.join(" "), rebuilt.join(", "));
         let failure = format!(
-            "features: `cargo {command}` rebuilds {rebuilt_names}; see scripts/workspace-hack"
+            "features: `cargo {command}` rebuilds {rebuilt_names}; run `cargo hakari generate`"
         );
         tally.check(rebuilt.is_empty(), failure);
     }

@@ -1,5 +1,5 @@
-//! Feature unification for the workspace, in the manner of `cargo-hakari`. The manifest is all
-//! there is to it.
+//! Feature unification for the workspace. The manifest is all there is to it, and
+//! `cargo hakari generate` writes most of that; see `.config/hakari.toml`.
 //!
 //! Cargo resolves the features of a dependency from the packages that a command selects. Without
 //! this crate, `cargo run`, `cargo test` and `cargo test -p NAME` would each compile their own

@@ -101,18 +101,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ),
     ("everlog-launcher", &[]),
     ("everlog-scripts", &["everlog-launcher"]),
-    (
-        "everlog-workspace-hack",
-        &[
-            "everlog-client",
-            "everlog-common",
-            "everlog-engine",
-            "everlog-proto",
-            "everlog-raft-store",
-            "everlog-state",
-            "everlog-types",
-        ],
-    ),
+    // Its table `dependencies` is generated, and has only the crates of others.
+    ("everlog-workspace-hack", &[]),
     (
         "everlog-benches",
         &[
