@@ -1,11 +1,17 @@
 #!/usr/bin/env python3
 """Builds the artifacts of a release for this machine in target/distrib, and the binary as target/packaging/everlog.
 
-The release workflow runs single steps, before and after dist builds the archives:
+Two steps make the same artifacts sooner:
 
-    prepare     writes the licence notices, and prints the path of the Web UI bundle for EVERLOG_WEB_UI
-    train       prints the path of a profile for `-Cprofile-use`, on Linux
-    packages    makes all other artifacts from the archives in target/distrib
+    plain        compiles the server once, without link-time and profile-guided optimization
+    pack BINARY  packs a server that is already built, as if it were for this machine's target
+
+The workflows run single steps, before and after dist builds the archives:
+
+    dist         installs dist, and prints its path
+    prepare      writes the licence notices, and prints the path of the Web UI bundle for EVERLOG_WEB_UI
+    train        prints the path of a profile for `-Cprofile-use`, on Linux
+    packages     makes all other artifacts from the archives in target/distrib
 """
 
 import argparse
@@ -17,7 +23,9 @@ import platform
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
+from collections.abc import Mapping
 from pathlib import Path
 
 import dependencies
@@ -61,8 +69,12 @@ def extract_web_ui() -> Path:
     return bundle
 
 
-def prepare() -> Path:
+def write_notices() -> None:
     repack.write(WORK, {"THIRD-PARTY.txt": dependencies.notices().encode()})
+
+
+def prepare() -> Path:
+    write_notices()
     return Path(os.environ.get("EVERLOG_WEB_UI") or extract_web_ui()).absolute()
 
 
@@ -71,19 +83,24 @@ def with_flag(flag: str) -> dict[str, str]:
     return os.environ | {"RUSTFLAGS": f"{os.environ.get('RUSTFLAGS', '')} {flag}".strip()}
 
 
+def build(profile: str, env: Mapping[str, str]) -> Path:
+    """Builds a server with the features and the target of the packages."""
+    run("rustup", "target", "add", HOST)
+    features = ",".join(DIST["features"])
+    selection = [f"--profile={profile}", "--package=everlog-cli", f"--features={features}", f"--target={HOST}"]
+    command = ["cargo", "build", "--locked", "--message-format=json-render-diagnostics", *selection]
+    messages = map(json.loads, run(*command, env=env).splitlines())
+    [executable] = [message["executable"] for message in messages if message.get("executable")]
+    return Path(executable)
+
+
 def build_instrumented() -> Path:
     """Builds a server that counts its branches.
 
     A profile names functions by their symbols. Those change with the Cargo profile, the features and the target, so all
     three are as in dist's build.
     """
-    run("rustup", "target", "add", HOST)
-    features = ",".join(DIST["features"])
-    selection = ["--profile=dist", "--package=everlog-cli", f"--features={features}", f"--target={HOST}"]
-    build = ["cargo", "build", "--locked", "--message-format=json-render-diagnostics", *selection]
-    messages = map(json.loads, run(*build, env=with_flag("-Cprofile-generate")).splitlines())
-    [executable] = [message["executable"] for message in messages if message.get("executable")]
-    return Path(executable)
+    return build("dist", with_flag("-Cprofile-generate"))
 
 
 def train() -> Path:
@@ -117,12 +134,31 @@ def archive():
     shutil.rmtree(OUT / f"everlog-{HOST}")
 
 
-def packages():
-    repack.write(WORK, {"everlog": repack.read_archive(OUT, HOST).binary})
+def archive_of(binary: Path) -> None:
+    """Writes what `archive` does, for a given binary. dist can only archive a binary that it has compiled."""
+    shutil.rmtree(OUT, ignore_errors=True)
+    OUT.mkdir(parents=True)
+    manifest = json.loads(run(dist(), "manifest", "--artifacts=local", f"--target={HOST}", "--output-format=json"))
+    name = f"everlog-{HOST}.tar.gz"
+    artifact = manifest["artifacts"][name]
+
+    sources = {"everlog": binary} | {Path(path).name: ROOT / path for path in DIST["include"]}
+    with tarfile.open(OUT / name, "w:gz", compresslevel=6, dereference=True) as tar:
+        for file in (asset["path"] for asset in artifact["assets"]):
+            tar.add(sources.get(file, ROOT / file), f"everlog-{HOST}/{file}")
+
+    checksum = hashlib.sha256((OUT / name).read_bytes()).hexdigest()
+    (OUT / artifact["checksum"]).write_text(f"{checksum} *{name}\n")
+    artifact["checksums"] = {"sha256": checksum}
+    (OUT / f"{HOST}-dist-manifest.json").write_text(json.dumps(manifest))
+
+
+def packages(needs_web_ui: bool = True):
+    repack.write(WORK, {"everlog": repack.read_archive(OUT, HOST, needs_web_ui).binary})
     if run(WORK / "everlog", "--version").split()[1] != VERSION:
         sys.exit(f"the archives in {OUT} are not those of version {VERSION}")
     run(dist(), "build", "--artifacts=global", f"--tag=v{VERSION}")
-    repack.pack(OUT, WORK / "everlog")
+    repack.pack(OUT, WORK / "everlog", needs_web_ui)
     (OUT / "everlog.cdx.json").write_text(dependencies.sbom())
     # dist's own checksums cover only the archives.
     artifacts = sorted(path for path in OUT.glob("everlog*") if path.is_file() and path.suffix != ".sha256")
@@ -133,9 +169,25 @@ def packages():
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("step", nargs="?", choices=["prepare", "train", "packages"])
+    steps = parser.add_subparsers(dest="step")
+    for step in "plain", "dist", "prepare", "train", "packages":
+        steps.add_parser(step)
+    pack = steps.add_parser("pack")
+    pack.add_argument("binary", type=Path)
+    pack.add_argument("--without-web-ui", action="store_true", help="accept a binary without the Web UI, for tests")
+    options = parser.parse_args()
+
     os.umask(0o022)
-    match parser.parse_args().step:
+    match options.step:
+        case "plain":
+            archive_of(build("release", os.environ | {"EVERLOG_WEB_UI": str(prepare())}))
+            packages()
+        case "pack":
+            write_notices()
+            archive_of(options.binary)
+            packages(needs_web_ui=not options.without_web_ui)
+        case "dist":
+            print(dist())
         case "prepare":
             print(prepare())
         case "train":

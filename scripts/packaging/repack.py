@@ -58,7 +58,7 @@ class Archive(NamedTuple):
     licenses: Files
 
 
-def read_archive(directory: Path, target: str) -> Archive:
+def read_archive(directory: Path, target: str, needs_web_ui: bool = True) -> Archive:
     """Checks the binary by the strings in it, because it may be for another platform."""
     path = directory / f"everlog-{target}.tar.gz"
     with tarfile.open(path) as archive:
@@ -66,7 +66,7 @@ def read_archive(directory: Path, target: str) -> Archive:
     binary = Executable(files["everlog"])
     if b"built without the Cargo feature" in binary or ("linux" in target and b"<jemalloc>" not in binary):
         sys.exit(f"the binary in {path} lacks optional features; build it with `--features full`")
-    if b" _app/version.json\n{" not in binary:
+    if needs_web_ui and b" _app/version.json\n{" not in binary:
         sys.exit(f"the binary in {path} lacks the Web UI; build it with EVERLOG_WEB_UI")
     return Archive(PLATFORMS[target], binary, {name: files[name] for name in LICENSES})
 
@@ -188,13 +188,13 @@ def npm_package(path: Path, manifest: dict, files: Files):
             package.addfile(entry, io.BytesIO(content))
 
 
-def pack(directory: Path, everlog: Path):
+def pack(directory: Path, everlog: Path, needs_web_ui: bool = True):
     """Packs each archive in `directory`. `everlog` is a binary of the same version that runs on this machine."""
     shared = shared_files(everlog)
     npm_launcher(directory)
     for target, platform in PLATFORMS.items():
         if (directory / f"everlog-{target}.tar.gz").exists():
-            archive = read_archive(directory, target)
+            archive = read_archive(directory, target, needs_web_ui)
             wheel(archive, shared, directory)
             npm_binary(archive, directory)
             if platform.debian:
