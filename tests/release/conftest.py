@@ -3,11 +3,13 @@
 import pathlib
 
 import pytest
+from support.terminal import terminal  # noqa: F401  (a fixture)
 
 
 def pytest_addoption(parser):
     parser.addoption("--everlog", metavar="BINARY", help="the server under test, built with `--features full`")
     parser.addoption("--packages", metavar="DIRECTORY", help="the artifacts of a release, such as target/distrib")
+    parser.addoption("--without-web-ui", action="store_true", help="the binary in the packages has no embedded Web UI")
 
 
 @pytest.fixture(scope="session")

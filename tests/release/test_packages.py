@@ -7,6 +7,7 @@ import pathlib
 import platform
 import re
 import shutil
+import sys
 import tarfile
 import tomllib
 
@@ -15,7 +16,8 @@ import yaml
 from harness.environment import cache_dir
 from support import ROOT, eventually, run, tools
 from support.disposable import DisposableMachine, disposable_machine
-from support.documents import blocks_of
+from support.documents import blocks, blocks_of
+from support.terminal import READY, Terminal
 
 INSTALL = "docs/install.md"
 # The page with the instructions for published packages.
@@ -29,14 +31,29 @@ ARCHIVE = f"{STEM}.tar.gz"
 CURL = "curl --fail --silent --show-error"
 
 
+@pytest.fixture(scope="module")
+def web_ui(request, everlog, tmp_path_factory) -> pathlib.Path | None:
+    """A data directory with the installed Web UI, if the binary is declared to have none."""
+    if not request.config.getoption("--without-web-ui"):
+        return None
+    data = tmp_path_factory.mktemp("data")
+    temporal = pathlib.Path(sys.executable).with_name("temporal")
+    run(everlog, "ui", "install", "--temporal", temporal, env=os.environ | {"XDG_DATA_HOME": str(data)})
+    return data
+
+
 @pytest.fixture
-def machine(packages, tmp_path):
+def machine(packages, web_ui, tmp_path):
     """A machine that serves the artifacts from its directory `mirror`, in place of GitHub and the registries."""
     tools.system("curl", "curl")
     shutil.copytree(packages, tmp_path / "mirror", copy_function=os.symlink)
     with disposable_machine(tmp_path) as machine:
         machine.env |= {"EVERLOG_DOWNLOAD_URL": MIRROR, "npm_config_registry": MIRROR}
         machine.env |= {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": MIRROR}
+        if web_ui:
+            # The user of the Debian package must be able to read it too.
+            machine.env["XDG_DATA_HOME"] = "/var/tmp/data"
+            machine.run(f"cp -R {web_ui} $XDG_DATA_HOME; chmod -R a+rX $XDG_DATA_HOME")
         machine.run("python -m http.server --bind 127.0.0.1 --directory mirror 8000 > mirror.log 2>&1 &")
         eventually(lambda: machine.run(f"{CURL} {MIRROR}"), "the mirror")
         yield machine
@@ -85,6 +102,57 @@ def publish_to_npm(machine: DisposableMachine, directory: str = "."):
     (machine.home / "package.json").write_text("{}")
 
 
+@pytest.fixture(scope="module")
+def git_url() -> str:
+    """A repository with one commit of the working tree. The checkout itself may have changes, or no history.
+
+    Cargo caches sources and builds by URL and commit, so both stay the same as long as the files do.
+    """
+    repository = cache_dir() / "install-repository"
+    env = dict(os.environ)
+    for role in "AUTHOR", "COMMITTER":
+        env |= {f"GIT_{role}_NAME": "Test", f"GIT_{role}_EMAIL": "test@example.com", f"GIT_{role}_DATE": "@0 +0000"}
+
+    def git(*arguments: str) -> str:
+        return run("git", "--git-dir", repository, "--work-tree", ROOT, *arguments, cwd=ROOT, env=env).strip()
+
+    run("git", "init", "--bare", repository)
+    git("read-tree", "--empty")
+    git("add", "--all")
+    git("update-ref", "HEAD", git("commit-tree", "--no-gpg-sign", "-m", "Everlog", git("write-tree")))
+    return repository.as_uri()
+
+
+def check_install_is_complete(terminal: Terminal, git_url: str):
+    """The `everlog` in the terminal's `bin` runs the demo, and a new project runs the README's workflow on it."""
+    assert terminal.run("command -v everlog") == f"{terminal.home}/bin/everlog\n"
+    [program] = [it.text for it in blocks("README.md") if it.language == "rust" and "fn main" in it.text]
+    terminal.run("cargo new hello; cd hello")
+    terminal.run(f"cargo add everlog-client --git {git_url}; cargo add tokio --features macros,rt-multi-thread")
+    terminal.save("src/main.rs", program)
+    terminal.run(f"export CARGO_TARGET_DIR={cache_dir()}/install-target")
+    terminal.run("export CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0; cargo build")
+
+    terminal.isolate()
+    assert "Nothing is missing" in terminal.run("everlog demo --seconds 6 --kills 1")
+    terminal.start("everlog dev", until=READY)
+    assert "Hello, world!" in terminal.run("cargo run")
+
+
+# It compiles an optimized server.
+@pytest.mark.timeout(6600)
+def test_install_from_git(terminal, git_url):
+    terminal.run(f"cargo install --locked --git {git_url} everlog-cli --features full --root {terminal.home}")
+    commit = run("git", "ls-remote", git_url, "HEAD")[:12]
+    assert commit in terminal.run("everlog --version")
+    check_install_is_complete(terminal, git_url)
+
+
+def test_install_from_a_package(terminal, packages, git_url):
+    terminal.run(f"tar -xf {packages / ARCHIVE}; install {STEM}/everlog bin")
+    check_install_is_complete(terminal, git_url)
+
+
 def test_archive(machine):
     with blocks_of(PUBLISHED, "test_archive") as take:
         machine.run(take("tar", {RELEASE: MIRROR, "sudo ": "", "x86_64": platform.machine()}))
@@ -97,6 +165,7 @@ def test_archive(machine):
     check_serves(machine, "everlog dev")
 
 
+@pytest.mark.needs_release_build
 def test_binary_needs_no_other_file(machine):
     machine.run(f"tar -xf mirror/{ARCHIVE} {STEM}/everlog")
     check_serves(machine, f"chroot {STEM} /everlog dev --data-dir /data")
@@ -166,6 +235,7 @@ def test_npm_launcher_forwards_signals_and_the_exit_code(machine):
     assert server.wait() == 0
 
 
+@pytest.mark.needs_release_build
 def test_image(machine, packages):
     tools.system("podman", "podman")
     tools.system("buildah", "buildah")
@@ -240,6 +310,7 @@ def test_checksums_cover_all_artifacts(packages):
     assert set(verified) == {name for name in os.listdir(packages) if not name.endswith(metadata)}
 
 
+@pytest.mark.needs_release_build
 def test_sbom_lists_the_crates_in_the_binary(packages, everlog):
     syft = [tools.conda("syft", "syft=1.44.0"), "convert", packages / "everlog.cdx.json", "--output=json"]
     sbom = json.loads(run(*syft, env=os.environ | {"SYFT_CHECK_FOR_APP_UPDATE": "false"}))["artifacts"]
