@@ -28,9 +28,9 @@ type Run = fn(&Workspace, &[String]) -> Result<Tally>;
 
 /// The name, summary and function of each subcommand.
 const TASKS: &[(&str, &str, Run)] = &[
-    ("ci", "the gate that a change must pass, or every suite [--full] [PART ...]", tasks::ci::run),
+    ("ci", "the gate that a change must pass [--full | --nightly | PART ...]", tasks::ci::run),
     ("fmt", "format the sources [--check]", tasks::fmt::run),
-    ("lint", "rustfmt, clippy, rustdoc and actionlint, with warnings as errors", tasks::lint::run),
+    ("lint", "the linters of all languages, with warnings as errors", tasks::lint::run),
     ("tidy", "repository rules: dead files, file sizes, dependency layers", tasks::tidy::run),
     ("purity", "the engine has no side effects", tasks::purity::run),
     ("features", "all Cargo commands share one build of each dependency", tasks::features::run),
@@ -75,14 +75,10 @@ const TASKS: &[(&str, &str, Run)] = &[
     ),
     (
         "release",
-        "build the packages, and test them, the chart and the documents [--short]",
+        "build the packages, and test them, the chart and the documents [--short | --dist]",
         tasks::release::run,
     ),
-    (
-        "soak",
-        "two hours of load and crashes on the packaged binary [--minutes N]",
-        tasks::soak::run,
-    ),
+    ("soak", "two hours of load and crashes on a release build [--minutes N]", tasks::soak::run),
     ("bench", "end-to-end benchmarks against Temporal and Restate [--help]", tasks::bench::run),
 ];
 

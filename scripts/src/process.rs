@@ -20,14 +20,20 @@ use anyhow::{Context, Result, bail};
 const LAST_LINES: Duration = Duration::from_secs(5);
 
 /// Runs the command, prints its lines indented and passes each to `observe`.
+///
+/// Concurrent parts of CI run on named threads, and their lines begin with that name.
 pub fn stream(
     command: &mut Command,
     timeout: Duration,
     mut observe: impl FnMut(&str),
 ) -> Result<ExitStatus> {
-    println!("    $ {}", shown(command));
+    let prefix = match thread::current().name() {
+        None | Some("main") => String::new(),
+        Some(part) => format!("[{part}] "),
+    };
+    println!("    {prefix}$ {}", shown(command));
     watch(command, timeout, |line| {
-        println!("    {line}");
+        println!("    {prefix}{line}");
         observe(line);
     })
 }

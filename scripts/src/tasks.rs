@@ -2,6 +2,7 @@
 //! and were skipped.
 
 pub mod bench;
+pub mod build;
 pub mod chaos;
 pub mod ci;
 pub mod client;

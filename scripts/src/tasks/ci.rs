@@ -1,133 +1,45 @@
-//! `cargo x ci`: the gate that every change must pass. `--full` adds every other suite.
+//! `cargo x ci`: the three tiers of continuous integration.
 //!
-//! The gate uses only the profile `dev`, and so the libraries that `cargo test` has built. The
-//! other parts test an optimized server with all Cargo features. A part that is named runs alone.
 //! Every part runs even after a failure, so that one run shows all problems, and the output of
 //! failed tests is repeated at the end.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::{
-    Run,
-    tally::Tally,
-    tasks::{
-        chaos, client, cluster, conformance, deny, features, fuzz, fuzz_readers, lint, mutants,
-        node_sim, package, power_cut, protos, purity, release, sim, slow, tidy, upgrade,
-    },
-    workspace::Workspace,
-};
+use self::parts::{PARTS, Part, Tier};
+use crate::{tally::Tally, workspace::Workspace};
 
+mod parts;
+mod schedule;
+
+const USAGE: &str = "usage: cargo x ci [--list] [--serial] [--full | --nightly | PART ...]";
 /// The tests that may be skipped. Any other skip is a failure.
 const ALLOWED_SKIPS: &str = ".config/allowed-skips.txt";
 
-/// The name of a part, its task, and the task's arguments.
-type Part = (&'static str, Run, &'static [&'static str]);
-
-/// At most 15 minutes on two cores after a change to the engine, and 35 on a new machine.
-const GATE: &[Part] = &[
-    ("test", cargo_test, &[]),
-    ("tidy", tidy::run, &[]),
-    ("purity", purity::run, &[]),
-    ("protos", protos::run, &["--check"]),
-    ("features", features::run, &[]),
-    ("processes", cluster::unoptimized, &["chaos::", "dir::"]),
-    ("recorded", conformance::unoptimized, &["selftest", "differential", "idempotency"]),
-    ("local", conformance::unoptimized, &["chaos/test_commands.py"]),
-    ("formats", release::unoptimized, &["-k", "test_stability.py"]),
-    ("engine-seeds", sim::unoptimized, &["--seeds", "20"]),
-    ("node-seeds", node_sim::unoptimized, &["--seeds=1", "--twice=0"]),
-    ("failed-seeds", node_sim::unoptimized, &["--regressions", "--twice=0"]),
-    ("clippy", lint::sources, &[]),
-    ("rustdoc", lint::rustdoc, &[]),
-];
-
-/// Each at most 30 minutes on two cores.
-const FULL: &[Part] = &[
-    ("lint", lint::run, &[]),
-    ("macos", lint::macos, &[]),
-    ("deny", deny::run, &[]),
-    ("slow", slow::run, &[]),
-    ("cluster-1", cluster::run, &["--partition=count:1/2", "--", "--skip", "every_combination"]),
-    ("cluster-2", cluster::run, &["--partition=count:2/2", "--", "--skip", "every_combination"]),
-    ("repair", cluster::run, &["every_combination"]),
-    ("client", client::run, &[]),
-    ("chaos", chaos::run, &[]),
-    ("kit-seeds", chaos::kit, &["--skip", "guide::"]),
-    ("guide-seeds", chaos::kit, &["guide::"]),
-    ("bugs", conformance::run, &["chaos"]),
-    ("fuzz", fuzz::run, &[]),
-    ("fuzz-readers", fuzz_readers::run, &[]),
-    ("upgrade", upgrade::run, &[]),
-    ("power-cut", power_cut::run, &[]),
-    ("sim", sim::run, &[]),
-    ("node-sim-1", node_sim::fresh_quarter, &["0"]),
-    ("node-sim-2", node_sim::fresh_quarter, &["1"]),
-    ("node-sim-3", node_sim::fresh_quarter, &["2"]),
-    ("node-sim-4", node_sim::fresh_quarter, &["3"]),
-    ("regressions", node_sim::all_regressions, &["--regressions=8"]),
-    ("mutants", mutants::run, &[]),
-    ("cli", conformance::run, &["cli"]),
-    ("live", conformance::run, &["--live", "differential", "cli"]),
-    ("sdk", conformance::run, &["sdk"]),
-    ("sdk-cluster", conformance::run, &["--nodes=3", "sdk", "cli"]),
-    ("replay", conformance::run, &["--live", "replay", "examples"]),
-    ("security", conformance::run, &["security"]),
-    ("largest-1", conformance::run, &["--partition=1/3", "largest"]),
-    ("largest-2", conformance::run, &["--partition=2/3", "largest"]),
-    ("largest-3", conformance::run, &["--partition=3/3", "largest"]),
-    ("migration", conformance::run, &["newer", "migration"]),
-    ("ui", conformance::run, &["ui"]),
-    ("operations", conformance::run, &["operations"]),
-    ("flood", conformance::run, &["flood"]),
-    ("fields", conformance::run, &["fields"]),
-    ("package", package::run, &[]),
-    (
-        "documents",
-        release::without_packages,
-        &["-k", "short or test_guides.py or test_operations.py or test_tutorials.py"],
-    ),
-    (
-        "release-deployments",
-        release::run,
-        &["-k", "not short and (test_chart.py or test_compose.py)"],
-    ),
-    (
-        "release-packages",
-        release::run,
-        &[
-            "-k",
-            "not (short or test_guides.py or test_operations.py or test_tutorials.py \
-             or test_chart.py or test_compose.py)",
-        ],
-    ),
-];
-
+/// `--list` only prints the names of the parts. `--serial` runs one part at a time.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let parts = select(arguments)?;
+    let (options, selection): (Vec<&str>, Vec<&str>) =
+        arguments.iter().map(String::as_str).partition(|it| ["--list", "--serial"].contains(it));
+    let parts = select(&selection)?;
+    if options.contains(&"--list") {
+        parts.iter().for_each(|part| println!("part: {}", part.name));
+        return Ok(Tally::default());
+    }
+
     let allowed_skips = workspace.read(ALLOWED_SKIPS)?;
+    let started = Instant::now();
+    let outcomes = schedule::run(&parts, options.contains(&"--serial"), |part| {
+        run_part(workspace, part, &allowed_skips)
+    });
 
     let mut total = Tally::default();
     let mut table = Vec::new();
-    for (name, run, arguments) in parts {
-        println!("=== {name}");
-        let started = Instant::now();
-        let arguments: Vec<String> =
-            arguments.iter().map(|&argument| argument.to_owned()).collect();
-        let mut tally = run(workspace, &arguments)
-            .unwrap_or_else(|error| Tally::failure(format!("{name}: {error:#}")))
-            .not_empty(name);
-        reject_unlisted_skips(name, &mut tally, &allowed_skips);
-
-        let Tally { passed, skipped, .. } = tally;
-        let failed = tally.failed();
-        let seconds = started.elapsed().as_secs();
-        table.push(format!(
-            "{name:20} {passed:6} ok {failed:4} failed {skipped:4} skipped {seconds:5} s"
-        ));
+    for (part, (tally, elapsed)) in parts.iter().zip(outcomes) {
+        table.push(row(part.name, &tally, elapsed));
         total.add(tally);
     }
+    table.push(row("all", &total, started.elapsed()));
 
     for excerpt in &total.excerpts {
         println!("{excerpt}");
@@ -139,25 +51,46 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     Ok(total)
 }
 
-fn select(arguments: &[String]) -> Result<Vec<Part>> {
-    let all = [GATE, FULL].concat();
-    match arguments {
-        [] => return Ok(GATE.to_vec()),
-        [flag] if flag == "--full" => return Ok(all),
-        _ => {}
-    }
+fn run_part(workspace: &Workspace, part: &Part, allowed_skips: &str) -> (Tally, Duration) {
+    let name = part.name;
+    println!("=== {name}");
+    let started = Instant::now();
+    let arguments: Vec<String> = part.arguments.iter().map(|&it| it.to_owned()).collect();
+    let mut tally = (part.task)(workspace, &arguments)
+        .unwrap_or_else(|error| Tally::failure(format!("{name}: {error:#}")))
+        .not_empty(name);
+    reject_unlisted_skips(name, &mut tally, allowed_skips);
 
-    let named = |name: &String| {
-        all.iter().copied().find(|part| part.0 == name).with_context(|| {
-            let [gate, full] = [GATE, FULL].map(|parts| names(parts).join(" "));
-            format!("no part `{name}`; usage: cargo x ci [--full] [PART ...]\n  the gate: {gate}\n  --full adds: {full}")
-        })
-    };
-    arguments.iter().filter(|argument| *argument != "--full").map(named).collect()
+    println!("=== {}", row(name, &tally, started.elapsed()));
+    (tally, started.elapsed())
 }
 
-fn names(parts: &[Part]) -> Vec<&'static str> {
-    parts.iter().map(|part| part.0).collect()
+fn row(name: &str, tally: &Tally, elapsed: Duration) -> String {
+    let (passed, failed, skipped) = (tally.passed, tally.failed(), tally.skipped);
+    let seconds = elapsed.as_secs();
+    format!("{name:20} {passed:6} ok {failed:4} failed {skipped:4} skipped {seconds:5} s")
+}
+
+fn select(selection: &[&str]) -> Result<Vec<&'static Part>> {
+    let named = |name: &&str| {
+        PARTS.iter().find(|part| part.name == *name).with_context(|| {
+            let [gate, full, nightly] = [Tier::Gate, Tier::Full, Tier::Nightly]
+                .map(|tier| Vec::from_iter(of(tier).map(|part| part.name)).join(" "));
+            format!(
+                "no part `{name}`; {USAGE}\n  the gate: {gate}\n  --full adds: {full}\n  --nightly: {nightly}"
+            )
+        })
+    };
+    match selection {
+        [] => Ok(of(Tier::Gate).collect()),
+        ["--full"] => Ok(of(Tier::Gate).chain(of(Tier::Full)).collect()),
+        ["--nightly"] => Ok(of(Tier::Nightly).collect()),
+        names => names.iter().map(named).collect(),
+    }
+}
+
+fn of(tier: Tier) -> impl Iterator<Item = &'static Part> {
+    PARTS.iter().filter(move |part| part.tier == tier)
 }
 
 /// Adds a failure for each skipped test that is not a line of `allowed`.
@@ -178,8 +111,8 @@ fn reject_unlisted_skips(part: &str, tally: &mut Tally, allowed: &str) {
     }
 }
 
-/// Plain `cargo test`. The tests that it ignores are not skipped: the parts `cluster-*` and `slow`
-/// run them.
+/// Plain `cargo test`. The tests that it ignores are not skipped: `cargo x cluster` and
+/// `cargo x slow` run them.
 fn cargo_test(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let tally = Tally::of("test", &mut workspace.cargo(["test", "--no-fail-fast"]))?;
     Ok(Tally { skipped: 0, ..tally })
@@ -187,7 +120,7 @@ fn cargo_test(workspace: &Workspace, _: &[String]) -> Result<Tally> {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
+    use std::{collections::BTreeSet, process::Command};
 
     use super::*;
 
@@ -220,7 +153,7 @@ mod tests {
 
         for suite in suites {
             assert!(
-                GATE.iter().chain(FULL).any(|part| part.2.contains(&suite)),
+                PARTS.iter().any(|part| part.arguments.contains(&suite)),
                 "no part runs {suite}"
             );
         }
@@ -228,12 +161,10 @@ mod tests {
     }
 
     #[test]
-    fn the_workflow_has_a_job_for_every_part() -> Result<()> {
-        let workflow = Workspace::find()?.read(".github/workflows/full.yml")?;
-        let (_, matrix) = workflow.split_once(" part:\n").context("no matrix")?;
-        let jobs: Vec<&str> =
-            matrix.lines().map_while(|line| line.trim().strip_prefix("- ")).collect();
-        assert_eq!(jobs, names(FULL));
+    fn each_part_is_in_exactly_one_run() -> Result<()> {
+        let runs = [select(&["--full"])?, select(&["--nightly"])?].concat();
+        let names = BTreeSet::from_iter(runs.iter().map(|part| part.name));
+        assert_eq!((runs.len(), names.len()), (PARTS.len(), PARTS.len()));
         Ok(())
     }
 }

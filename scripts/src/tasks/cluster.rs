@@ -18,10 +18,35 @@ use crate::{
 const NEED_USER_NAMESPACES: &str = "test(/^(disk|drill)::/)";
 /// The tests that only `cargo x upgrade` can run.
 const NEED_A_RELEASE: &str = "(test(/^upgrade::/) | test(/^next_release::/))";
+/// The tests that the gate runs, against the unoptimized server.
+const IN_THE_GATE: &str = "(test(/^(chaos|commands|dir)::/) | test(the_leader_of_most_shards) \
+    | test(plain_sled_finds_the_events_on_every_member))";
+/// The tests that repeat random faults or run for minutes.
+const LONG: &str = "(test(/^(aged|drill)::/) | test(random_damage_to_sled_files) \
+    | test(shards_leave_nodes_and_come_back) | test(every_disk_is_replaced))";
+/// All 216 combinations of conditions. Another test takes a sample of them.
+const COMBINATIONS: &str = "test(every_combination_of_conditions)";
 
 /// Runs all process tests. Arguments are passed on to nextest; a word selects the tests whose names
 /// contain it.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
+    run_matching(workspace, "all()", arguments)
+}
+
+/// Runs the tests that no other part of CI has.
+pub fn short(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    run_matching(workspace, &format!("not ({IN_THE_GATE} | {LONG} | {COMBINATIONS})"), &[])
+}
+
+pub fn long(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    run_matching(workspace, LONG, &[])
+}
+
+pub fn combinations(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    run_matching(workspace, COMBINATIONS, &[])
+}
+
+fn run_matching(workspace: &Workspace, selection: &str, arguments: &[String]) -> Result<Tally> {
     let nextest = |subcommand: &[&str], filter: &str| {
         let mut command = tools::nextest(workspace)?;
         command.args(subcommand).args(["--cargo-profile=ci", "--test=cluster"]).args(ALL_CODE);
@@ -33,11 +58,11 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     };
 
     let mut tally = Tally::default();
-    let mut filter = format!("not {NEED_A_RELEASE}");
+    let mut filter = format!("{selection} & not {NEED_A_RELEASE}");
     if !can_mount_tmpfs() {
+        let impossible = format!("{filter} & {NEED_USER_NAMESPACES}");
         filter += &format!(" & not {NEED_USER_NAMESPACES}");
-        let tests =
-            output(&mut nextest(&["list", "--message-format=oneline"], NEED_USER_NAMESPACES)?)?;
+        let tests = output(&mut nextest(&["list", "--message-format=oneline"], &impossible)?)?;
         for test in tests.lines() {
             tally.skip(&format!("cluster: {test}"), "this machine allows no user namespaces");
         }
@@ -87,8 +112,8 @@ mod tests {
                 |line: &&str| ["mod ", "fn ", "async fn "].iter().any(|it| line.starts_with(it));
             declarations.extend(workspace.read(file)?.lines().filter(is_declaration));
         }
-        let filters =
-            workspace.read(".config/nextest.toml")? + NEED_USER_NAMESPACES + NEED_A_RELEASE;
+        let ours = [NEED_USER_NAMESPACES, NEED_A_RELEASE, IN_THE_GATE, LONG, COMBINATIONS];
+        let filters = workspace.read(".config/nextest.toml")? + &ours.concat();
         let patterns = filters.split("test(").skip(1).filter_map(|rest| rest.split(')').next());
         let names = patterns
             .flat_map(|pattern| pattern.split(|it: char| !it.is_alphanumeric() && it != '_'));

@@ -14,6 +14,9 @@ use crate::{
 
 /// The suites that run programs of our Rust crate.
 const NEED_CLIENT_PROGRAMS: [&str; 2] = ["examples", "replay"];
+/// The client's examples, and its side of the cross-SDK replay test. The runner finds them beside
+/// the server.
+pub const CLIENT_PROGRAMS: [&str; 2] = ["--examples", "--bin=everlog-cross-replay"];
 
 /// Arguments are passed on; see `tests/conformance/run.py --help`.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
@@ -39,11 +42,9 @@ fn against(workspace: &Workspace, server: &Path, arguments: &[String]) -> Result
     Tally::of("conformance", &mut runner)
 }
 
-/// Builds the client's examples and its side of the cross-SDK replay test. The runner finds them
-/// beside the server.
 fn build_client_programs(workspace: &Workspace) -> Result<()> {
-    let mut build = workspace.cargo(["build", "--examples", "--bin=everlog-cross-replay"]);
-    build.args(CI_BUILD);
+    let mut build = workspace.cargo(["build"]);
+    build.args(CLIENT_PROGRAMS).args(CI_BUILD);
     ensure!(
         stream(&mut build, BUILD_TIMEOUT, |_| {})?.success(),
         "cannot build the client's programs"

@@ -6,9 +6,8 @@ use anyhow::Result;
 
 use crate::{process::stream, tally::Tally, tools, workspace::Workspace};
 
-/// The root workspace, and the packages outside it.
-const MANIFESTS: [&str; 6] = [
-    "Cargo.toml",
+/// The packages outside the root workspace.
+pub const OUTSIDE_MANIFESTS: [&str; 5] = [
     "proto/generator/Cargo.toml",
     "tests/conformance/sdk/rust/Cargo.toml",
     "tests/fuzz/Cargo.toml",
@@ -20,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     tools::component("fmt", "rustfmt")?;
     let mut tally = Tally::default();
-    for manifest in MANIFESTS {
+    for manifest in ["Cargo.toml"].into_iter().chain(OUTSIDE_MANIFESTS) {
         // Not `--all`: it follows path dependencies, and would format the root workspace again.
         let mut command = workspace.cargo(["fmt", "--manifest-path", manifest]);
         if arguments.iter().any(|argument| argument == "--check") {

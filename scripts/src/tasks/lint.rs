@@ -1,4 +1,4 @@
-//! `cargo x lint`: rustfmt, clippy, rustdoc and actionlint, with warnings as errors.
+//! `cargo x lint`: the linters of all languages, with warnings as errors.
 
 use anyhow::Result;
 
@@ -53,23 +53,48 @@ pub fn macos(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     Ok(tally)
 }
 
-pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
-    let mut tally = sources(workspace, &[])?;
-    tally.add(rustdoc(workspace, &[])?);
+/// Runs Clippy on the code that [`sources`] does not cover. Each build has its own dependencies.
+pub fn other_builds(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    tools::component("clippy", "clippy")?;
+    let mut tally = Tally::default();
+    let mut check = |name: &str, selection: &[&str]| {
+        let mut clippy = workspace.cargo(["clippy", "--keep-going", "--target-dir=target"]);
+        clippy.args(selection).args(["--", "-D", "warnings"]);
+        let status = stream(&mut clippy, BUILD_TIMEOUT, |_| {})?;
+        tally.check(status.success(), format!("lint: clippy of {name}"));
+        anyhow::Ok(())
+    };
 
     // Selected alone, so that its dependencies have only the features that a user builds.
-    let mut lean = workspace.cargo(["clippy", "--package=everlog-testing", "--", "-D", "warnings"]);
-    tally.check(
-        stream(&mut lean, BUILD_TIMEOUT, |_| {})?.success(),
-        "lint: clippy of the embedded node",
-    );
+    check("the embedded node", &["--package=everlog-testing"])?;
+    for manifest in fmt::OUTSIDE_MANIFESTS {
+        check(manifest, &["--all-targets", "--manifest-path", manifest])?;
+    }
+    Ok(tally)
+}
 
+/// Runs the linters and type checkers of Python, JavaScript, Go and Java.
+pub fn new_files(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    Tally::of("lint", workspace.command("python3").arg("scripts/lint.py"))
+}
+
+/// Checks the workflows of GitHub Actions.
+pub fn workflows(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    let mut tally = Tally::default();
     match tools::actionlint()? {
         Some(actionlint) => {
             let status = stream(&mut workspace.command(actionlint), BUILD_TIMEOUT, |_| {})?;
             tally.check(status.success(), "lint: actionlint");
         }
         None => tally.skip("lint: actionlint", "neither it nor micromamba is installed"),
+    }
+    Ok(tally)
+}
+
+pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    let mut tally = Tally::default();
+    for check in [sources, rustdoc, new_files, workflows] {
+        tally.add(check(workspace, &[])?);
     }
     Ok(tally)
 }

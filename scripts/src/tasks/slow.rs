@@ -8,17 +8,38 @@ use crate::{
     workspace::Workspace,
 };
 
+/// The targets that need an optional Cargo feature.
+pub const OPTIONAL_TESTS: [&str; 3] = ["--test=scaling", "--test=fuzz_seeds", "--test=examples"];
 /// `worker_process` is only the entry point of a child process.
 const IGNORED: &str = "not binary_id(everlog-cli::cluster) & not test(/::worker_process$/)";
+/// Model checks, and tests of many random inputs or seeds.
+const CAMPAIGNS: &str = "test(/(^|::)(model|property|bugs)::/)";
 
 pub fn run(workspace: &Workspace, _: &[String]) -> Result<Tally> {
-    let mut ignored = tools::nextest(workspace)?;
-    ignored.args(["run", "--run-ignored=only", "--filterset", IGNORED]);
-    let mut tally = Tally::of("slow", &mut ignored)?;
-
-    let mut optional = tools::nextest(workspace)?;
-    optional.args(["run", "--cargo-profile=ci"]).args(ALL_CODE);
-    optional.args(["--test=scaling", "--test=fuzz_seeds", "--test=examples"]);
-    tally.add(Tally::of("slow", &mut optional)?);
+    let mut tally = run_ignored(workspace, "all()")?;
+    tally.add(optional(workspace, &[])?);
     Ok(tally)
+}
+
+/// Runs the ignored tests, except [`CAMPAIGNS`].
+pub fn ignored(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    run_ignored(workspace, &format!("not {CAMPAIGNS}"))
+}
+
+pub fn campaigns(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    run_ignored(workspace, CAMPAIGNS)
+}
+
+/// Runs [`OPTIONAL_TESTS`].
+pub fn optional(workspace: &Workspace, _: &[String]) -> Result<Tally> {
+    let mut nextest = tools::nextest(workspace)?;
+    nextest.args(["run", "--cargo-profile=ci"]).args(ALL_CODE).args(OPTIONAL_TESTS);
+    Tally::of("slow", &mut nextest)
+}
+
+/// Runs ignored tests on the build of `cargo test`.
+fn run_ignored(workspace: &Workspace, filter: &str) -> Result<Tally> {
+    let mut nextest = tools::nextest(workspace)?;
+    nextest.args(["run", "--run-ignored=only", "--filterset", &format!("{IGNORED} & {filter}")]);
+    Tally::of("slow", &mut nextest)
 }

@@ -1,10 +1,10 @@
-//! `cargo x soak`: two hours of the mixed workload on the packaged binary; see
+//! `cargo x soak`: two hours of the mixed workload on a release build; see
 //! `tests/cluster/src/bin/soak`.
 //!
 //! Memory, disk space and descriptors must not grow in the second half. Latency is only reported,
 //! because it depends on what else the machine does.
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{env, fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 
@@ -16,6 +16,8 @@ use crate::{
     workspace::Workspace,
 };
 
+/// Names another server to test, such as that of the packages.
+const SERVER_VARIABLE: &str = "EVERLOG_BIN";
 const MINUTES: u64 = 120;
 /// The maximum ratio of the medians of the last two quarters.
 const GROWTH_MAX: f64 = 1.1;
@@ -39,9 +41,10 @@ pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
     };
     let samples = workspace.path("target/soak.csv");
     let mut soak = Command::new(tools::ci_binary(workspace, "everlog-soak")?);
-    soak.arg(minutes.to_string())
-        .arg(&samples)
-        .env("EVERLOG_BIN", release::build_packages(workspace)?);
+    soak.arg(minutes.to_string()).arg(&samples);
+    if env::var_os(SERVER_VARIABLE).is_none() {
+        soak.env(SERVER_VARIABLE, release::build_plain_packages(workspace)?);
+    }
     let mut tally = Tally::within(Duration::from_mins(minutes) + BUILD_TIMEOUT, "soak", &mut soak)?;
     tally.add(evaluate(&samples)?);
     Ok(tally)
