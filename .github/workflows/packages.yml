@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v6
       - uses: actions/download-artifact@v8
         with:
           name: cargo-dist-cache
@@ -47,9 +47,9 @@ jobs:
   test:
     needs: build
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
       - uses: ./.github/actions/setup-release
       - uses: actions/download-artifact@v8
@@ -57,9 +57,9 @@ jobs:
           name: distrib
           path: target/distrib
       - run: tar -xf target/distrib/everlog-x86_64-unknown-linux-musl.tar.gz -C "$RUNNER_TEMP" --strip-components 1
-      - run: >
-          sudo --preserve-env env "PATH=$PATH" "HOME=$HOME"
-          tests/release/run.py --everlog="$RUNNER_TEMP/everlog" --packages=target/distrib
+      - uses: ./.github/actions/run-as-root
+        with:
+          command: tests/release/run.py --everlog="$RUNNER_TEMP/everlog" --packages=target/distrib
 
   test-platform:
     needs: build
@@ -70,7 +70,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v6
       - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - uses: actions/download-artifact@v8
         with:

@@ -53,7 +53,7 @@ jobs:
       contents: read
       packages: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v6
       - uses: actions/download-artifact@v8
         with:
           name: distrib
@@ -80,7 +80,7 @@ jobs:
       contents: read
       packages: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v6
       - run: |
           helm package scripts/packaging/helm/everlog
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$TOKEN"
@@ -91,7 +91,7 @@ jobs:
   crates:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v6
       - run: rustup toolchain install 1.100 --profile minimal && rustup default 1.100
       - run: |
           missing=()
@@ -110,7 +110,7 @@ jobs:
       id-token: write
       pages: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v6
       - run: cargo install --locked mdbook@0.5.2
       - run: mdbook build
       - uses: actions/upload-pages-artifact@v4

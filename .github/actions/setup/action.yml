@@ -13,14 +13,14 @@ runs:
     - uses: actions/setup-python@v6
       with:
         python-version-file: .python-version
-    - uses: actions/setup-node@v4
+    - uses: actions/setup-node@v6
       with:
         node-version: 26
-    - uses: actions/setup-go@v5
+    - uses: actions/setup-go@v6
       with:
         go-version: "1.27"
         cache-dependency-path: tests/conformance/sdk/go/*.sum
-    - uses: actions/setup-java@v4
+    - uses: actions/setup-java@v5
       with:
         distribution: temurin
         java-version: 25
@@ -31,10 +31,11 @@ runs:
       run: |
         micromamba create --yes --channel conda-forge --prefix ~/gcc gcc=16 gxx=16
         echo ~/gcc/bin >> "$GITHUB_PATH"
-    - uses: actions/cache@v4
+    - uses: actions/cache@v5
       with:
         path: |
           ~/.cache/everlog
           ~/.cargo/registry
-        key: ${{ github.workflow }}-${{ hashFiles('Cargo.lock') }}
+        # Without the workflow's name, so that the others start from the builds of CI and save no cache of their own.
+        key: CI-${{ hashFiles('Cargo.lock') }}
         restore-keys: CI-
