@@ -33,7 +33,8 @@ pub use self::{
     work::{Priority, Work},
 };
 
-/// The longest wait of a call, even if its deadline is later. SDKs give a call 10 s.
+/// The longest wait of a call, even if its deadline is later. SDKs give a call 10 s. A call that
+/// would wait longer gets `RESOURCE_EXHAUSTED`.
 const WAIT_MAX: Duration = Duration::from_secs(8);
 /// The part of its remaining time that a call may wait. The rest is for serving it.
 const WAIT_FRACTION: f64 = 0.8;

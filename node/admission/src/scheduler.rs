@@ -19,6 +19,7 @@ const STARVED_AFTER: Duration = Duration::from_millis(100);
 /// A namespace is light if it wants at most this many seats, or holds none. It may then exceed the
 /// limit. All light ones together may exceed it by [`LIGHT_EXCESS_MAX`].
 const LIGHT_SEATS: usize = 3;
+/// Maximum seats beyond the limit, for all light namespaces together. Further work waits.
 const LIGHT_EXCESS_MAX: usize = 16;
 
 /// The means to tell waiting work of its turn.

@@ -46,8 +46,6 @@
 //!   step 5.
 //! - The sans-IO engine has budgets in `shard::pins`, `queue::map` and `deployment::directory`. It
 //!   has no locks, so it releases amounts explicitly instead of holding permits.
-//!
-//! `docs/internals/limits.md` lists all capacities.
 
 pub mod decoded_size;
 pub mod in_flight;

@@ -18,12 +18,13 @@ impl MemoryBudget {
     }
 
     /// The limit of the stored tasks that all shards together offer to their queues. One node may
-    /// own all those queues.
+    /// own all those queues. Beyond it, the windows over the backlogs shrink.
     pub fn offered_bytes(self) -> usize {
         saturate((self.limit_bytes / 8).min(256 << 20))
     }
 
-    /// The limit of the idle workflows that all shards together cache.
+    /// The limit of the idle workflows that all shards together cache. Beyond it, the least
+    /// recently used is evicted.
     pub fn workflow_cache_bytes(self) -> usize {
         saturate((self.limit_bytes / 32).min(64 << 20))
     }
@@ -40,7 +41,7 @@ impl MemoryBudget {
     }
 
     /// The limit of each of these: outgoing messages, outgoing calls, and Nexus requests that wait
-    /// for workers.
+    /// for workers. Those beyond it are dropped, and their senders repeat them.
     pub fn message_bytes(self) -> usize {
         saturate((self.limit_bytes / 16).clamp(64 << 20, 1 << 30))
     }
@@ -56,13 +57,14 @@ impl MemoryBudget {
         saturate(self.limit_bytes / 32)
     }
 
-    /// The limit of the histories that resets and imports have read.
+    /// The limit of the histories that resets and imports have read. Further ones wait, and a
+    /// larger one runs alone.
     pub fn prefetched_bytes(self) -> usize {
         saturate((self.limit_bytes / 8).min(256 << 20))
     }
 
     /// The limit of the block indexes and Bloom filters of the SSTables, including those of a
-    /// table that is being written.
+    /// table that is being written. Near it, new tables get fewer filters and larger blocks.
     pub fn sstable_meta_bytes(self) -> usize {
         saturate(self.limit_bytes / 4)
     }

@@ -7,9 +7,10 @@ use everlog_raft_store::RECORD_BYTES_MAX;
 pub use everlog_types::sizes::{BESIDE_PAYLOAD_BYTES, ENTRY_BYTES_MAX};
 use everlog_types::sizes::{ENTRY_BYTES_FULL, PAYLOAD_BYTES_MAX, REQUEST_RECORDS_BYTES_MAX};
 
-/// Maximum size of an unauthenticated request, and of any to the health service or to reflection.
+/// Maximum size of an unauthenticated request, and of any to the health service or to reflection. A
+/// larger one is rejected.
 pub const OPEN_REQUEST_BYTES_MAX: usize = 4_096;
-/// Maximum size of a client's message, before and after decompression.
+/// Maximum size of a client's message, before and after decompression. A larger one is rejected.
 pub const REQUEST_BYTES_MAX: usize = 4 << 20;
 /// The same in a namespace with the largest blob size limit.
 pub const LARGE_REQUEST_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + BESIDE_PAYLOAD_BYTES;

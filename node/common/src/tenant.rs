@@ -17,10 +17,12 @@ use crate::status::exhausted;
 
 /// Metadata, a request or a response of up to this size is limited only by the number of calls.
 pub const INCLUDED_BYTES: usize = 4 << 10;
-/// The range of each budget for bytes in flight.
+/// The range of each budget for bytes in flight. A request beyond its share gets
+/// `RESOURCE_EXHAUSTED`. From half of its share of unread responses, so do the reads and new polls
+/// of a tenant. Beyond that share, `UNAVAILABLE` replaces any response.
 const BYTES_MIN: usize = 32 << 20;
 const BYTES_MAX: usize = 256 << 20;
-/// The range of the budget for calls in flight.
+/// The range of the budget for calls in flight. A call beyond its share gets `RESOURCE_EXHAUSTED`.
 const CALLS_MIN: usize = 8_192;
 const CALLS_MAX: usize = 200_000;
 

@@ -70,7 +70,8 @@ pub use everlog_state::cluster::{
 };
 pub use everlog_types::feature_level::{FEATURE_LEVEL, FIRST_FEATURE_LEVEL};
 
-/// Maximum number of namespaces. Each costs memory on every node.
+/// Maximum number of namespaces. Each costs memory on every node. A further one gets
+/// `FAILED_PRECONDITION`.
 pub const NAMESPACES_MAX: usize = 10_000;
 /// `limit.maxIDLength`, for names of namespaces.
 pub const NAMESPACE_NAME_BYTES_MAX: usize = 1_000;
@@ -81,7 +82,7 @@ pub const MEMBERS_MAX: usize = 1_000;
 /// Maximum number of current members. They form a full mesh.
 pub const NODES_MAX: usize = 128;
 /// Maximum combined size of namespaces, endpoints, settings and batches. Every node holds them in
-/// memory.
+/// memory. Beyond it, a new batch evicts closed ones, and then changes get `FAILED_PRECONDITION`.
 pub const CLUSTER_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -64,7 +64,7 @@ pub use self::{
     versioned::{place, polled_queue, ramp, routed},
 };
 
-/// Maximum waiting polls per queue.
+/// Maximum waiting polls per queue. A further one gets `RESOURCE_EXHAUSTED`.
 pub const POLLS_WAITING_MAX: usize = 20_000;
 /// The typical memory of a queue without its names, pollers and tasks. Most of it is the root nodes
 /// of its B-trees.
@@ -82,7 +82,8 @@ pub const QUERY_POLLER_AWAY_MAX: Duration = Duration::from_secs(20);
 const WORKER_RATE_KEPT: Duration = Duration::from_secs(10);
 /// After a match, repeated offers of the same task are ignored for this long.
 pub const MATCH_REMEMBERED: Duration = Duration::from_secs(5);
-/// Maximum recent matches tracked per queue. The oldest are evicted first.
+/// Maximum recent matches tracked per queue. The oldest are evicted first. They do not count
+/// towards the queue's memory.
 pub const MATCHES_REMEMBERED_MAX: usize = 20_000;
 /// A task that is not offered again within this time is dropped. Shards repeat their offers at
 /// least every five minutes.
@@ -91,7 +92,7 @@ pub const TASK_LEASE: Duration = Duration::from_secs(12 * 60);
 pub const QUEUE_IDLE: Duration = Duration::from_secs(5 * 60);
 /// How long after a worker's shutdown its polls return empty immediately.
 pub const SHUTDOWN_REMEMBERED: Duration = Duration::from_secs(30);
-/// Maximum worker shutdowns tracked per node.
+/// Maximum worker shutdowns tracked per node. A further one ends only the polls that already wait.
 pub const SHUTDOWNS_REMEMBERED_MAX: usize = 16 * 1024;
 
 /// Identifies a versioned queue. A user-visible task queue has a separate one for each task kind

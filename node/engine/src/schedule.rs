@@ -44,5 +44,5 @@ pub use self::{error::SpecError, search::Steps, spec::Spec};
 pub use everlog_state::schedule::state::ScheduleKey;
 
 /// Maximum encoded size of a specification. It is limited because every search examines every
-/// calendar.
+/// calendar. A larger one gets `INVALID_ARGUMENT`.
 pub const SPEC_BYTES_MAX: usize = 128 * 1024;

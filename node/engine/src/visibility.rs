@@ -72,15 +72,19 @@ pub(crate) use self::{
 /// A condition that matches every run, including those that lists hide by default.
 pub const ALL_DIVISIONS: &str =
     "TemporalNamespaceDivision IS NULL OR TemporalNamespaceDivision IS NOT NULL";
-/// Maximum number of tokens in a query, which limits the memory for parsing it.
+/// Maximum number of tokens in a query, which limits the memory for parsing it. A longer query gets
+/// `INVALID_ARGUMENT`.
 pub const QUERY_TOKENS_MAX: usize = 1 << 18;
-/// Maximum nesting depth of parentheses and signs. Temporal accepts 199 levels.
+/// Maximum nesting depth of parentheses and signs. Temporal accepts 199 levels. A deeper query gets
+/// `INVALID_ARGUMENT`.
 pub const QUERY_DEPTH_MAX: usize = 200;
-/// Maximum number of comparisons in a query. Temporal accepts a chain of about 1,000.
+/// Maximum number of comparisons in a query. Temporal accepts a chain of about 1,000. A query with
+/// more gets `INVALID_ARGUMENT`.
 pub const QUERY_TERMS_MAX: usize = 1 << 14;
 /// Maximum number of fields in `ORDER BY`.
 pub const QUERY_ORDER_FIELDS_MAX: usize = 4;
-/// Maximum number of groups in a count, and the maximum total size of their names.
+/// Maximum number of groups in a count, and the maximum total size of their names. A larger count
+/// gets `INVALID_ARGUMENT`.
 const GROUPS_MAX: usize = 10_000;
 const GROUPS_BYTES_MAX: usize = 2 << 20;
 

@@ -33,7 +33,8 @@ use crate::base::{
     json::{self, Json},
 };
 
-/// The maximum limit. A semaphore keeps all its holders in memory.
+/// The maximum limit. A semaphore keeps all its holders in memory. A higher limit gets
+/// `INVALID_ARGUMENT` for a task queue, and is clamped for workflows.
 pub const SLOTS_MAX: u32 = 10_000;
 /// The search attribute that names the key of a workflow's limit.
 pub const KEY_ATTRIBUTE: &str = "EverlogConcurrencyKey";

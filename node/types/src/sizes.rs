@@ -4,7 +4,8 @@
 /// many waiting requests of several megabytes never add up to an entry too large for the log or the
 /// network.
 pub const ENTRY_BYTES_FULL: usize = 4 << 20;
-/// Maximum size of the records of one request. The largest is a reset, which copies a history.
+/// Maximum size of the records of one request. The largest is a reset, which copies a history. A
+/// larger request gets `INVALID_ARGUMENT`.
 pub const REQUEST_RECORDS_BYTES_MAX: usize = 104 << 20;
 /// Hard maximum of an entry: an entity's last request can cross the soft limit, and so can the
 /// entry's last entity.

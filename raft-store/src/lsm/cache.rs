@@ -14,6 +14,7 @@ use quick_cache::{Weighter, sync::Cache};
 
 use crate::Error;
 
+/// Capacity of the cache. Beyond it, items are evicted.
 const BYTES_MAX: u64 = 32 << 20;
 const ITEMS_EXPECTED: usize = 8 << 10;
 /// The approximate overhead of an item, in bytes.

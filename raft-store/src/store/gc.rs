@@ -28,7 +28,7 @@ const WASTE_FACTOR: u64 = 4;
 const IDLE_BYTES_MAX: u64 = 1 << 20;
 
 /// The limits of a log that is kept for an absent member. Each segment is an open file that a
-/// restart reads, and each entry takes 24 bytes of memory.
+/// restart reads, and each entry takes 24 bytes of memory. Beyond them, the member gets a snapshot.
 const KEPT_SEGMENTS_MAX: usize = 128;
 const KEPT_ENTRIES_MAX: u64 = 4_000_000;
 /// Such a log must leave this many times its own size free.

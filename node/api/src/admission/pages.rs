@@ -20,10 +20,10 @@ use tokio::task::AbortHandle;
 use super::decoded_size;
 use crate::checks::dynamic_config::ApiLimits;
 
-/// Maximum number of pages of a completion, as in Temporal.
+/// Maximum number of pages of a completion, as in Temporal. A further one gets `INVALID_ARGUMENT`.
 pub(crate) const PAGES_MAX: i32 = 1024;
 /// Maximum size of the buffered commands of a task. With the final page, they must fit into one log
-/// entry.
+/// entry. A task that exceeds this or the next two maximums terminates its workflow.
 const TASK_BYTES_MAX: usize = 56 << 20;
 const _: () = assert!(TASK_BYTES_MAX + (8 << 20) <= REQUEST_RECORDS_BYTES_MAX);
 /// Maximum number of the buffered commands of a task. A decoded command takes a kilobyte, however
@@ -33,7 +33,7 @@ const TASK_COMMANDS_MAX: usize = 1 << 16;
 /// it is decoded.
 const TASK_DECODED_BYTES_MAX: usize = 192 << 20;
 /// The smallest budget of a node. Half of it, the default share of a namespace, holds the largest
-/// completion.
+/// completion. A page beyond the budget gets `ABORTED`, and the worker sends its pages again.
 const NODE_BYTES_MIN: usize = 128 << 20;
 /// The memory that is charged in addition to the encoded commands.
 const PAGE_OVERHEAD_BYTES: usize = 2048;

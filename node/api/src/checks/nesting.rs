@@ -15,7 +15,7 @@ use crate::proto::{POOL, request_type};
 /// of its causes gets details, it becomes the cause of another failure, and that is stored in an
 /// event of a history.
 const ADDED_LEVELS_MAX: usize = 12;
-/// The maximum nesting depth of a request.
+/// The maximum nesting depth of a request. A deeper one gets `INVALID_ARGUMENT`.
 const LEVELS_MAX: usize = nesting::LEVELS_MAX - ADDED_LEVELS_MAX;
 
 /// Rejects a request for the method at `path` if it is nested too deeply.

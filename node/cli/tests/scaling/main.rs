@@ -2,8 +2,7 @@
 //!
 //! For each dimension, two nodes in this process serve the calls of `calls.txt` at the sizes N and
 //! 4N. The test counts the rows and bytes that a node reads and writes, and the allocations and
-//! file reads of the whole process. A call may cost more at 4N only if
-//! `docs/internals/costs.md` says so.
+//! file reads of the whole process. A call may cost more at 4N only if `ARCHITECTURE.md` says so.
 //!
 //! Background work adds to the counts at random, so a cost has grown only if it has in each of
 //! several rounds.

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 pub const UNKNOWN: &str = "_unknown_";
 /// The label value that stands for all names beyond the limit.
 pub const OTHER: &str = "_other_";
-/// Maximum series with names, for each metric of a node.
+/// Maximum series with names, for each metric of a node. Further names are counted under [`OTHER`].
 const SERIES_MAX: usize = 4_000;
 /// The same for a histogram, of which Prometheus stores 25 values.
 const HISTOGRAMS_MAX: usize = 1_000;

@@ -25,7 +25,8 @@ const USABLE_FOR: Duration = Duration::from_secs(30);
 const SLOW_AFTER: Duration = Duration::from_millis(200);
 /// Another lookup of a name begins if the latest has not ended within this time.
 const REPEAT_AFTER: Duration = Duration::from_secs(3);
-/// Maximum number of concurrent lookups. Each has a thread.
+/// Maximum number of concurrent lookups. Each has a thread. Further lookups wait. Namespaces have
+/// no shares, so one that may name this many slow hosts delays the others.
 const LOOKUPS_MAX: usize = 64;
 /// Above this many names, those that nobody waits for are dropped.
 const NAMES_MAX: usize = 1_024;

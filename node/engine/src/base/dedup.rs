@@ -11,7 +11,7 @@ pub use everlog_state::base::dedup::{CommandId, RecentCommands};
 /// sooner.
 pub const CLIENT_RETRY_MAX: Duration = Duration::from_secs(5 * 60);
 /// Maximum earlier runs that are checked for a client request, not counting those since its
-/// [`creation_time`].
+/// [`creation_time`]. A request that only older runs know counts as new.
 pub const RUNS_CHECKED_MAX: usize = 16;
 /// The clock skew between nodes that deduplication tolerates.
 pub const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);

@@ -6,6 +6,7 @@ use everlog_types::access::Permission;
 use super::{Cluster, Record, Reply};
 pub use everlog_state::cluster::api_keys::ApiKey;
 
+/// Maximum number of API keys. A further one gets `FAILED_PRECONDITION`.
 const KEYS_MAX: usize = 10_000;
 const KEY_BYTES_MAX: usize = 4 << 10;
 

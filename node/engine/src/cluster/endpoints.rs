@@ -9,7 +9,8 @@ use super::{Cluster, Record, Reply};
 use crate::base::context::DecisionContext;
 pub use everlog_state::cluster::endpoints::{Endpoint, EndpointSpec, EndpointTarget};
 
-/// Maximum number of endpoints. Each costs memory on every node.
+/// Maximum number of endpoints. Each costs memory on every node. A further one gets
+/// `FAILED_PRECONDITION`.
 pub const ENDPOINTS_MAX: usize = 10_000;
 
 pub(super) fn create(cluster: &Cluster, spec: &EndpointSpec, ctx: &DecisionContext) -> Decided {

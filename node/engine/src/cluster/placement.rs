@@ -158,7 +158,6 @@ mod tests {
         (copied.sum(), zones.keys().map(load).collect())
     }
 
-    /// `docs/internals/costs.md` quotes these numbers.
     #[test]
     fn a_cluster_in_three_zones_grows_to_a_hundred_nodes() {
         let (mut shards, mut zones, mut output) =

@@ -18,7 +18,7 @@ use super::{Cluster, Record, Reply};
 
 pub use everlog_state::cluster::settings::{SettingName, SettingValues, StoredSettings};
 
-/// Maximum encoded size of one layer.
+/// Maximum encoded size of one layer. A change beyond it gets `FAILED_PRECONDITION`.
 pub const SETTINGS_BYTES_MAX: usize = 1 << 20;
 
 /// An operator's change.

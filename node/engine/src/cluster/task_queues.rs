@@ -19,7 +19,8 @@ use crate::base::context::DecisionContext;
 
 pub use everlog_state::cluster::task_queues::{RateSetting, TaskQueueId, TaskQueueSettings};
 
-/// Maximum task queues with custom settings per namespace.
+/// Maximum task queues with custom settings per namespace. A further one gets
+/// `FAILED_PRECONDITION`.
 pub const TASK_QUEUES_SET_MAX: usize = 10_000;
 /// Maximum length of a reason or an identity.
 const TEXT_BYTES_MAX: usize = 1_000;

@@ -25,6 +25,7 @@ use super::request::{
 use crate::base::{context::DecisionContext, limits::Limits};
 
 /// Maximum combined size of the metadata of a deployment's versions. Every node holds it in memory.
+/// A change beyond it gets `RESOURCE_EXHAUSTED`.
 pub const METADATA_BYTES_MAX: usize = 16 << 20;
 
 type Decided = Result<DeploymentReply, Reject>;

@@ -13,7 +13,8 @@ use everlog_types::{budget::Budget, id::NamespaceId, time::Time};
 
 pub use everlog_state::deployment::routing::{Placement, Target};
 
-/// Maximum memory of all deployments, which every node holds, and of those of one namespace.
+/// Maximum memory of all deployments, which every node holds, and of those of one namespace. Beyond
+/// it, changes get `RESOURCE_EXHAUSTED`, except those of the routing.
 const DEPLOYMENTS_BYTES_MAX: usize = 128 << 20;
 const NAMESPACE_BYTES_MAX: usize = 32 << 20;
 

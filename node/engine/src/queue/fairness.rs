@@ -17,7 +17,8 @@ const PASS_PER_TASK: f64 = 1e6;
 /// Weights are clamped to this range, as in Temporal.
 const WEIGHT_MIN: f64 = 0.001;
 const WEIGHT_MAX: f64 = 1_000.0;
-/// Maximum per-key token buckets per queue. Beyond it some are evicted, full ones first.
+/// Maximum per-key token buckets per queue. Beyond it some are evicted, full ones first. They do
+/// not count towards the queue's memory.
 const RATED_KEYS_MAX: usize = 10_000;
 
 /// The tasks of one key at one rank.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{LONG_POLL, LONG_POLL_MARGIN};
 
-/// Maximum pollers listed per queue.
+/// Maximum pollers listed per queue. Further ones are served, but not listed.
 const POLLERS_LISTED_MAX: usize = 1_000;
 /// The rate shown for a poller that has set none: Temporal's default.
 pub const RATE_PER_SECOND_DEFAULT: f64 = 100_000.0;

@@ -25,7 +25,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_hours(1);
 /// Maximum number of action times per transaction. The next transaction handles the rest.
 const TIMES_PER_TXN_MAX: usize = 10_000;
 /// The search budget of a transaction, about a millisecond. The next transaction continues the
-/// search.
+/// search. A schedule whose search keeps finding nothing is paused.
 pub const STEPS_PER_TX_MAX: usize = 400_000;
 /// Delay before an unfinished search continues, which limits its share of the shard.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);

@@ -45,9 +45,10 @@ use crate::base::context::DecisionContext;
 pub(super) use self::batch::Batch;
 use self::due::Due;
 
-/// Maximum waiting requests and long polls per actor.
+/// Maximum waiting requests and long polls per actor. A further one gets `RESOURCE_EXHAUSTED`, with
+/// the cause "busy workflow".
 pub const ACTOR_WAITING_MAX: usize = 20_000;
-/// Maximum due entities of a kind that are woken per tick.
+/// Maximum due entities of a kind that are woken per tick. The others wait for the next tick.
 pub const WAKES_PER_TICK_MAX: usize = 512;
 /// An actor sends its offers and checks its timers when its mailbox is empty, and at least this
 /// often under steady load.

@@ -50,7 +50,7 @@ use crate::deployment::directory::percentile;
 pub(super) const OFFERED_BYTES_DEFAULT: usize = 16 << 20;
 /// The memory of a backlog and its queue, without tasks.
 const BACKLOG_BYTES: usize = 2 << 10;
-/// Maximum capacity of a window, in tasks.
+/// Maximum capacity of a window, in tasks. The others stay in the store.
 const WINDOW_TASKS_MAX: usize = 4096;
 /// A backlog is draining until this long after a worker has started one of its tasks.
 const STALLED_AFTER: Duration = Duration::from_secs(60);

@@ -10,7 +10,9 @@ use everlog_types::{budget::Budget, id::NamespaceId};
 
 use super::StateReader;
 
-/// A namespace may always pin this much, which saves looking up the limit.
+/// A namespace may always pin this much, which saves looking up the limit. Beyond its limit, its
+/// workflow tasks wait, and its queries, updates, eager starts and long polls get
+/// `RESOURCE_EXHAUSTED`.
 const PINNED_BYTES_MIN: usize = 4 << 20;
 
 /// The event that a request would make its actor wait for.

@@ -43,7 +43,7 @@ use crate::{
 /// The page size for reading waiters. At most two pages are in memory.
 const PAGE_TICKETS: usize = if cfg!(test) { 8 } else { 128 };
 /// Maximum memory of the idle semaphores, with or without waiters. One that is reloaded with
-/// waiters contacts all its holders.
+/// waiters contacts all its holders. Beyond it, the least recently used is evicted.
 const SEMAPHORES_IDLE_BYTES_MAX: usize = if cfg!(test) { 8 << 10 } else { 4 << 20 };
 /// The range of the exponential backoff between `Grant` retries.
 const GRANT_INTERVAL_MIN: Duration = Duration::from_millis(250);

@@ -35,7 +35,8 @@ use super::{
     value::{Value, words},
 };
 
-/// Maximum number of list items and words of one run that get an entry.
+/// Maximum number of list items and words of one run that get an entry. Beyond it, its longest
+/// lists and texts get one entry each, which every query on that attribute reads.
 pub(super) const INDEXED_TEXTS_MAX: usize = 256;
 
 /// The run has a namespace division, so lists hide it by default.

@@ -24,7 +24,8 @@ const STATUS: &str = "ExecutionStatus";
 /// The fields that every entry of the index has.
 const IN_EVERY_ENTRY: [&str; 3] = [STATUS, "StartTime", "CloseTime"];
 
-/// Maximum number of scans that a plan keeps open in one block.
+/// Maximum number of scans that a plan keeps open in one block. Further conditions are checked on
+/// the rows.
 const SCANS_MAX: usize = 256;
 
 /// The assumed maximum clock skew between two leaders.

@@ -43,7 +43,7 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Longer, so that a backup of an hour does not fail because the node stalls for a few seconds.
 const OPERATOR_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The HTTP/2 flow-control window of a stream. It allows the default rate of a snapshot, 100 MiB/s,
-/// up to a round trip of 160 ms.
+/// up to a round trip of 160 ms. The sender waits while it is full.
 pub const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The window of a connection, which the three streams of a link cannot exhaust.
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;

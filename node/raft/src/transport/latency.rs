@@ -18,7 +18,7 @@ pub(crate) const BATCH_DELAY: Duration = Duration::from_millis(10);
 const SAMPLES: usize = 5;
 /// TCP needs about this many round trips to deliver a segment that was lost twice.
 const GRACE_ROUND_TRIPS: u32 = 8;
-/// A longer round trip is a fault, and not a distance.
+/// Maximum round trip to which timeouts adapt. A longer one is a fault, and not a distance.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(400);
 /// The latency of a peer that lags. It is worse than any that is measured, and better than being
 /// unreachable.

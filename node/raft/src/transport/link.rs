@@ -43,7 +43,8 @@ use everlog_common::message_sizes::FRAME_BYTES_FULL;
 use everlog_common::metrics::KindLabel;
 use everlog_common::random;
 
-/// Maximum number of queued requests per stream. More means that the peer does not read.
+/// Maximum number of queued requests per stream. More means that the peer does not read. A further
+/// request fails, and Raft retries it.
 const QUEUE_MAX: usize = 4_096;
 /// Maximum number of messages in a frame. [`FRAME_BYTES_FULL`] limits its size.
 const FRAME_MESSAGES_MAX: usize = 128;

@@ -44,7 +44,7 @@ use super::{
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const DEFAULT_RETENTION_HOURS: i64 = 24;
 /// Timeout of a change, including its wait for earlier ones. A change that times out may still be
-/// committed.
+/// committed. Its caller gets `UNAVAILABLE`.
 const DECIDE_TIMEOUT: Duration = Duration::from_secs(8);
 /// Timeout for applying up to the leader's commit index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -73,9 +73,10 @@ pub use self::queue_rpc::QueueName;
 
 /// The number of drivers on a node.
 const PARTITIONS: usize = 8;
-/// Capacity of a driver's mailbox, in messages.
+/// Capacity of a driver's mailbox, in messages. Beyond their share, the polls of a namespace are
+/// rejected, and its offers are retried.
 const MAILBOX_CAPACITY: usize = 80 * 1024;
-/// Maximum number of offers in flight to other nodes.
+/// Maximum number of offers in flight to other nodes. Further tasks are offered again later.
 const REMOTE_OFFERS_MAX: usize = 6144;
 /// Interval at which the backlog metrics are updated.
 const REPORT_EVERY: Duration = Duration::from_secs(5);

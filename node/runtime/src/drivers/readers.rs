@@ -13,7 +13,7 @@ use everlog_types::id::NamespaceId;
 use super::permits::PermitPool;
 
 /// The maximum concurrent reads of each class. A read of history holds at most one sled database
-/// open.
+/// open. Further reads wait, until their callers leave.
 const URGENT_READS_MAX: usize = 16;
 const BULK_READS_MAX: usize = 8;
 const SCANS_MAX: usize = 128;

@@ -61,7 +61,7 @@ use everlog_state::{entity::entry::Part, workflow::execution::Execution};
 pub use prefetcher::Prefetcher;
 pub use world::NodeWorld;
 
-/// Maximum number of messages handled before the shard proposes.
+/// Maximum number of messages handled before the shard proposes. The others wait for the next tick.
 const BATCH_MESSAGES_MAX: usize = 4096;
 /// Delay before a failed barrier is proposed again, and before the shard resumes after a panic.
 const RECOVERY_PAUSE: Duration = Duration::from_millis(100);

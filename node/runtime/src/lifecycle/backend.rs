@@ -90,7 +90,7 @@ pub struct NodeBackend {
 }
 
 /// Maximum size of the deployment name and build id that are shown for an unversioned poller, which
-/// are not validated.
+/// are not validated. A poller with longer ones is listed without them.
 const UNVERSIONED_NAMES_BYTES_MAX: usize = 1_000;
 
 impl NodeBackend {

@@ -52,7 +52,7 @@ use everlog_common::wait_until_set;
 use everlog_common::{remote::Remote, tls::Tls};
 use everlog_raft::transport::take_heartbeat_prefix;
 
-/// Maximum time until a new connection has sent its preamble.
+/// Maximum time until a new connection has sent its preamble. A slower one is closed.
 const PREAMBLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Grace period for requests in flight after a graceful close has begun. Longer than any long poll.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(300);

@@ -31,13 +31,14 @@ use everlog_common::{tenant::too_many, wait_until_set};
 const POLL_GRACE_PERIOD: Duration = Duration::from_millis(200);
 const CALL_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Maximum metadata size of one call.
+/// Maximum metadata size of one call. A call with more gets `RESOURCE_EXHAUSTED`.
 const METADATA_BYTES_MAX: usize = 4 << 20;
 /// Per-field overhead in addition to name and value (RFC 9113, 6.5.2), since empty fields use
 /// memory too.
 const FIELD_OVERHEAD_BYTES: usize = 32;
 
-/// Maximum number of health watches on a connection. They need no credential and never end.
+/// Maximum number of health watches on a connection. They need no credential and never end. A
+/// further one is rejected.
 const WATCHES_MAX: usize = 200;
 const WATCH: &str = "/grpc.health.v1.Health/Watch";
 

@@ -10,7 +10,8 @@ use rustix::process::{Resource, getrlimit};
 use everlog_common::{config::Config, metrics::Metrics};
 use everlog_raft_store::platform;
 
-/// Maximum number of descriptors to request and to budget, since connections also cost memory.
+/// Maximum number of descriptors to request and to budget, since connections also cost memory. A
+/// port that is at its limit closes its longest-silent connection, or else answers `UNAVAILABLE`.
 const FILES_MAX: u64 = 65_536;
 /// A lower limit causes a warning, since clients will be rejected early.
 const FILES_RECOMMENDED: u64 = 10_000;

@@ -43,6 +43,7 @@ pub(crate) use self::{memory::EvictablePermit, metered::Metered};
 /// Maximum number of unauthenticated connections per port. Also capped at half of the budget that
 /// the others leave.
 const CONNECTIONS_MAX: usize = 1_024;
+/// Maximum number of read permits. Further connections wait for one.
 const PERMITS_MAX: usize = 16;
 /// While others wait for a permit, a connection that has held one for this long is closed.
 const PERMIT_TIME: Duration = Duration::from_secs(2);

@@ -34,6 +34,7 @@ use crate::drivers::{
 };
 
 /// Maximum number of operations of one batch in flight. A client call waits for no more than these.
+/// The others wait.
 pub(super) const CONCURRENCY_MAX: usize = 16;
 /// The same for resets. Long ones wait for memory one after the other, and more of them would time
 /// out meanwhile.

@@ -52,7 +52,9 @@ use crate::drivers::{
     scan::CountingReader,
 };
 
-/// Maximum number of rows that a shard reads in one round.
+/// Maximum number of rows that a shard reads in one round. The scan continues if the caller still
+/// waits. Among the ties of an `ORDER BY` with several fields, the call gets `INVALID_ARGUMENT`
+/// instead.
 const READS_MAX: usize = 16 * 1024;
 /// Matches that a shard reads beyond its share of a page, so that one round nearly always fills it.
 const SHARD_SLACK_ROWS: usize = 8;

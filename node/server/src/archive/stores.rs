@@ -27,7 +27,7 @@ use super::{
 /// hangs must have few, and none that another store needs.
 const READS_MAX: usize = 8;
 const BATCHES_MAX: usize = 2;
-/// The time for which a read waits for those in flight.
+/// The time for which a read waits for those in flight. It then gets `UNAVAILABLE`.
 const READ_WAIT_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Archives {

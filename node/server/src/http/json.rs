@@ -20,7 +20,8 @@ pub(super) use write::{indent, write};
 /// The maximum nesting depth, equal to the recursion limit of the binary encoding.
 const DEPTH_MAX: usize = 100;
 /// The maximum number of values in a request, not counting those within payloads. A value can take
-/// two bytes as text, and a kilobyte while it is parsed.
+/// two bytes as text, and a kilobyte while it is parsed. A request with more gets
+/// `INVALID_ARGUMENT`.
 const VALUES_MAX: usize = 100_000;
 
 fn check_values(count: usize) -> Result<(), String> {

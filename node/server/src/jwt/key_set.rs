@@ -21,7 +21,8 @@ use tonic::Status;
 use super::jws::{Key, Token};
 use crate::{http_client, tls::WITHOUT_P521};
 
-/// The pause between two fetches, however many tokens name an unknown key.
+/// The pause between two fetches, however many tokens name an unknown key. Such tokens wait for the
+/// next fetch.
 pub(crate) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const REVERIFY_INTERVAL_MAX: Duration = Duration::from_secs(15);

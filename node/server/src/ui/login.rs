@@ -48,7 +48,7 @@ const USER_SECONDS: i64 = 60;
 const LOGIN_SECONDS: i64 = 3_600;
 const REFRESH_SECONDS: i64 = 7 * 86_400;
 /// Requests that reach the provider: of one address or session, and of all addresses or all
-/// sessions.
+/// sessions. Further ones get HTTP 429.
 const CALLER_RATE: Rate = Rate { calls_per_second: 2.0, burst_seconds: 15.0 };
 const TOTAL_RATE: Rate = Rate { calls_per_second: 20.0, burst_seconds: 15.0 };
 

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of operator commands that a run keeps for deduplication; the oldest are dropped.
+/// A retry of a dropped one would take effect again.
 const COMMANDS_REMEMBERED_MAX: usize = 64;
 
 /// The hash of the kind and the request id of an operator command: a pause, an unpause, or a reset

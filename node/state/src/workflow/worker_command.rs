@@ -14,7 +14,8 @@ use crate::{
     workflow::execution::{Activity, Execution},
 };
 
-/// Maximum number of commands in a message: it covers a range of this many scheduled event ids.
+/// Maximum number of commands in a message: it covers a range of this many scheduled event ids. The
+/// others go into further messages.
 const COMMANDS_MAX: u64 = 1024;
 
 /// The commands to cancel attempts on one worker.

@@ -23,7 +23,8 @@ use tonic::Status;
 
 use crate::{backend::ListKind, call::Scope, route::RouteError};
 
-/// Maximum number of versions that a request names. The reachability of each costs a list query.
+/// Maximum number of versions that a request names. The reachability of each costs a list query. A
+/// request with more gets `INVALID_ARGUMENT`.
 const SELECTED_VERSIONS_MAX: usize = 10_000;
 
 pub(super) async fn describe(

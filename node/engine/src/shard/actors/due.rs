@@ -13,7 +13,9 @@ use everlog_types::{
     time::Time,
 };
 
-/// Maximum number of rows that are read ahead, for each kind of entity in a shard.
+/// Maximum number of rows that are read ahead, for each kind of entity in a shard. The others stay
+/// in the store. One namespace can take all, and the timers of others then wait until their rows
+/// are reached.
 pub(super) const DUE_ROWS_MAX: usize = 8_192;
 /// Rows that are due within the same interval of this length are handled slot by slot, since the
 /// rows and states of a slot share storage blocks.

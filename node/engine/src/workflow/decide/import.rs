@@ -49,7 +49,8 @@ use crate::{
 
 pub use crate::workflow::request::Import;
 
-/// Maximum size of an event: the start of a cron run, with its input and the previous result.
+/// Maximum size of an event: the start of a cron run, with its input and the previous result. A
+/// larger one gets `INVALID_ARGUMENT`.
 pub const EVENT_BYTES_MAX: usize = 2 * PAYLOAD_BYTES_MAX + BESIDE_PAYLOAD_BYTES;
 /// Valid attempt numbers, far from overflow.
 const ATTEMPTS: std::ops::RangeInclusive<i32> = 0..=i32::MAX / 2;

@@ -44,7 +44,8 @@ pub struct OperationRef {
     pub request_id: String,
 }
 
-/// Maximum number of concurrent deliveries per run. Each one has a copy of the result.
+/// Maximum number of concurrent deliveries per run. Each one has a copy of the result. The others
+/// wait.
 const IN_FLIGHT_MAX: usize = 16;
 
 const TOKEN_KIND: u8 = b'B';

@@ -24,7 +24,8 @@ use crate::groups::rejection::Rejection;
 use crate::groups::trust::Trust;
 use crate::groups::{C, Group, Groups, wire};
 
-/// Maximum number of snapshots that a node receives concurrently.
+/// Maximum number of snapshots that a node receives concurrently. Other senders wait, without
+/// pinning a view.
 const RECEIVING_MAX: usize = 2;
 /// Maximum wait of a complete snapshot for its group to have a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);

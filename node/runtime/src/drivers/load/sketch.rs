@@ -17,7 +17,7 @@ use everlog_common::random;
 use everlog_types::{budget::interleave, id::NamespaceId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Maximum items of one period.
+/// Maximum items of one period. Beyond it, the lighter half is evicted.
 const ITEMS_MAX: usize = 256;
 /// The window is the current period and the one before it.
 const PERIOD_SECONDS: u64 = 10;

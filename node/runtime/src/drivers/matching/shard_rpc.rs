@@ -34,7 +34,8 @@ use crate::drivers::{
     rpc::{Handlers, rpcs},
 };
 
-/// Maximum size of the history that the reply to a start carries, in rows and in bytes.
+/// Maximum size of the history that the reply to a start carries, in rows and in bytes. The
+/// poller's node reads a longer one.
 const CARRIED_ROWS_MAX: usize = 16;
 const CARRIED_BYTES_MAX: usize = 64 << 10;
 

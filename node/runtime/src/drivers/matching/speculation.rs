@@ -13,7 +13,7 @@ use everlog_types::mutant::{self, Mutant};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// For all shards of a node together.
+/// Maximum unconfirmed starts of all shards of a node. A further one waits for a read index.
 const UNCONFIRMED_MAX: usize = 16;
 
 /// The starts that no quorum was known to have followed. Cheap to clone.

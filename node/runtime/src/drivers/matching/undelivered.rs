@@ -25,7 +25,8 @@ const RETRY: Retry = Retry::within(Duration::from_secs(20))
     .including_overload();
 /// Maximum number of returns that are retried at a time, besides one batch.
 const IN_FLIGHT_MAX: usize = 4_096;
-/// Maximum number of deliveries that wait to be reported to one node. The oldest are dropped.
+/// Maximum number of deliveries that wait to be reported to one node. The oldest are dropped. If
+/// only that node knows of the task of a dropped one, the task times out.
 const UNREPORTED_MAX: usize = 32_768;
 /// The pause between batches, in which the polls of a stopping worker collect.
 const BATCH_PAUSE: Duration = Duration::from_millis(5);

@@ -20,6 +20,7 @@ const OPERATION: &str = "ExecuteCommands";
 const COMMANDS: u32 = 1;
 
 /// Maximum number of requests in flight from one node. A namespace may have a quarter of them.
+/// Further ones wait, and are repeated later if they time out.
 const IN_FLIGHT_MAX: usize = 4096;
 /// The timeout for a permit, and then for the worker. One that does not respond is presumed to have
 /// exited.

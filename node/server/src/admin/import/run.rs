@@ -24,7 +24,7 @@ use everlog_state::{
 use super::input::{attribute_types, check_attributes, message};
 
 /// Maximum number of events of a run. A decoded event takes 2 KB of memory, however small its
-/// encoding.
+/// encoding. A longer run gets `INVALID_ARGUMENT`.
 pub const EVENTS_MAX: usize = 1 << 17;
 /// The search attribute of the workflows that a schedule has started.
 pub const SCHEDULED_BY: &str = "TemporalScheduledById";
