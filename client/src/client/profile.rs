@@ -230,7 +230,7 @@ impl TlsTable {
 fn pem(name: &str, path: String, data: String) -> Result<Option<String>, String> {
     match (given(path), given(data)) {
         (Some(_), Some(_)) => Err(format!("`tls.{name}_path` and `tls.{name}_data` are both set")),
-        (Some(path), None) => text::read(&path)
+        (Some(path), None) => text::read_pem(&path)
             .map(Some)
             .map_err(|error| format!("cannot read `tls.{name}_path` {path:?}: {}", error.source)),
         (None, data) => Ok(data),

@@ -120,7 +120,7 @@ impl Endpoint {
             let sections =
                 node.into_iter().flat_map(|node| [&node.api.tls, &node.peer.tls]).flatten();
             for path in sections.flat_map(|tls| &tls.authority) {
-                let pem = text::read(path)?;
+                let pem = text::read_pem(path)?;
                 builder =
                     builder.tls_certs_merge(reqwest::Certificate::from_pem_bundle(pem.as_bytes())?);
             }

@@ -207,9 +207,9 @@ impl ReloadingTls {
 
 fn read(config: &config::Tls) -> Result<[String; 3]> {
     Ok([
-        text::read(&config.certificate)?,
+        text::read_pem(&config.certificate)?,
         text::read(&config.key)?,
-        config.authority.as_ref().map(text::read).transpose()?.unwrap_or_default(),
+        config.authority.as_ref().map(text::read_pem).transpose()?.unwrap_or_default(),
     ])
 }
 
@@ -260,16 +260,7 @@ fn load(config: &config::Tls, files: &[String; 3], protocol: &str) -> Result<Arc
     }))
 }
 
-/// Parses a bundle. The parser would silently skip a certificate that does not begin a line, which
-/// happens when files are joined that have a byte order mark, or no final newline.
 fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>> {
-    for (line, number) in pem.lines().zip(1..) {
-        let before = line.split_once("-----BEGIN CERTIFICATE-----").map_or("", |it| it.0);
-        ensure!(
-            before.is_empty() || before.starts_with('#'),
-            "line {number} has {before:?} before a certificate; the certificate must begin its line"
-        );
-    }
     Ok(CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>()?)
 }
 
@@ -327,12 +318,11 @@ mod tests {
                 authority: Some(path()),
                 names: Vec::new(),
             };
-            let [.., authority] = read(&config).unwrap();
-            certificates(&authority).map(|all| all.len()).map_err(|error| error.to_string())
+            let [.., authority] = read(&config).ok()?;
+            Some(certificates(&authority).unwrap().len())
         };
-        assert_eq!(count(format!("\u{feff}{PEM}\r\n{PEM}\r\n")), Ok(2));
-        assert_eq!(count(format!("# {}\n{PEM}", PEM.replace('\n', "\n# "))), Ok(1));
-        assert!(count(format!("{PEM}\n\u{feff}{PEM}")).unwrap_err().starts_with("line 4 "));
-        assert!(count(format!("{PEM}{PEM}")).unwrap_err().starts_with("line 3 "));
+        assert_eq!(count(format!("\u{feff}{PEM}\r\n{PEM}\r\n")), Some(2));
+        assert_eq!(count(format!("# {}\n{PEM}", PEM.replace('\n', "\n# "))), Some(1));
+        assert_eq!(count(format!("{PEM}\n\u{feff}{PEM}")), None);
     }
 }

@@ -15,8 +15,8 @@ const LONG_REGRESSIONS: &str = "tests/node-sim/regressions/long";
 /// The number of seeds that are new for each version of the sources.
 const FRESH_SEEDS: u64 = 1_000;
 /// The directories of the code that the simulation runs. `Cargo.lock` stands for the dependencies.
-const SOURCES: [&str; 6] =
-    ["client/", "node/", "proto/", "raft-store/", "tests/cluster/src/", "tests/node-sim/"];
+const SOURCES: [&str; 7] =
+    ["client/", "node/", "proto/", "raft-store/", "tests/cluster/src/", "tests/node-sim/", "util/"];
 
 /// Arguments are passed on; see `--help`. Without any, it runs the fresh seeds.
 pub fn run(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {

@@ -30,10 +30,11 @@ pub fn campaigns(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     run_ignored(workspace, CAMPAIGNS)
 }
 
-/// Runs [`OPTIONAL_TESTS`].
+/// Runs [`OPTIONAL_TESTS`], and the unit tests of the commands that need an optional feature.
 pub fn optional(workspace: &Workspace, _: &[String]) -> Result<Tally> {
     let mut nextest = tools::nextest(workspace)?;
     nextest.args(["run", "--cargo-profile=ci"]).args(ALL_CODE).args(OPTIONAL_TESTS);
+    nextest.args(["--bin=everlog", "--filterset", "kind(test) | test(/^(cert|init)::/)"]);
     Tally::of("slow", &mut nextest)
 }
 

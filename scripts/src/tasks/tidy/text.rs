@@ -42,7 +42,7 @@ const NOT_PORTABLE: &[&str] = &[
 
 pub fn linux_only(texts: &[Text]) -> Findings {
     let is_shipped = |path: &str| {
-        ["client/", "node/", "raft-store/"].iter().any(|dir| path.starts_with(dir))
+        ["client/", "node/", "raft-store/", "util/"].iter().any(|dir| path.starts_with(dir))
             && path.contains("/src/")
             && path.ends_with(".rs")
     };
