@@ -376,12 +376,6 @@ impl Worker {
         self
     }
 
-    #[doc(hidden)]
-    #[deprecated = "renamed to `on_error`"]
-    pub fn on_trouble(self, callback: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        self.on_error(callback)
-    }
-
     /// For `everlog-testing`: installs its hooks, and shortens the retry backoff of local
     /// activities.
     #[doc(hidden)]

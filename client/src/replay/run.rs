@@ -241,6 +241,12 @@ impl Run {
     }
 
     fn apply_steps(&mut self, mut steps: VecDeque<Step>) -> Result<(), TaskError> {
+        for step in &steps {
+            if let Step::Closing(closing) = step {
+                self.state.preview_draws(closing);
+            }
+        }
+
         while let Some(step) = steps.pop_front() {
             match step {
                 Step::Opening(opening) => {

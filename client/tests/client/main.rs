@@ -2,5 +2,6 @@
 //! `node/cli/tests/node/client`.
 
 mod compile_fail;
+mod draws;
 mod readme;
 mod replayer;

@@ -21,6 +21,17 @@ pub(super) enum Sequence {
     Items,
 }
 
+impl Sequence {
+    /// Finds the digest of this sequence among the flags of a task.
+    pub(super) fn flag_in(self, flags: &[u32]) -> Option<u32> {
+        flags.iter().copied().find(|flag| flag >> DIGEST_BITS == self.prefix() >> DIGEST_BITS)
+    }
+
+    fn prefix(self) -> u32 {
+        FLAG_BIT | (self as u32) << DIGEST_BITS
+    }
+}
+
 #[derive(Clone, Copy, Default)]
 pub(super) struct Digest {
     value: u64,
@@ -40,17 +51,13 @@ impl Digest {
 
     /// Returns false if the flags of a completed task have another digest.
     pub(super) fn check(&mut self, sequence: Sequence, flags: &[u32]) -> bool {
-        let own = self.flag(sequence);
-        let Some(flag) = flags.iter().find(|flag| *flag >> DIGEST_BITS == own >> DIGEST_BITS)
-        else {
-            return true;
-        };
+        let Some(flag) = sequence.flag_in(flags) else { return true };
         self.recorded = self.value;
-        *flag == own
+        flag == self.flag(sequence)
     }
 
     fn flag(&self, sequence: Sequence) -> u32 {
         let digest = (self.value >> (u64::BITS - DIGEST_BITS)) as u32;
-        FLAG_BIT | (sequence as u32) << DIGEST_BITS | digest
+        sequence.prefix() | digest
     }
 }

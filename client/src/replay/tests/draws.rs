@@ -78,6 +78,28 @@ fn a_draw_in_a_side_effect_shifts_nothing() {
     assert_eq!(change("vk-", "vk-"), "ok");
 }
 
+/// A history without digests, like that of a run whose methods have always shared a generator.
+#[test]
+fn a_shared_generator_is_kept_once_the_run_has_digests() {
+    PLAN.set("--");
+    let mut sim = Sim::new(planned, ());
+    sim.task();
+
+    PLAN.set("r-bk-");
+    sim.evict();
+    sim.fire(1);
+    sim.task();
+    let key = sim.query("state");
+
+    sim.evict();
+    sim.fire(2);
+    sim.task();
+    assert_eq!(sim.query("state"), key);
+
+    PLAN.set("r-k-");
+    assert!(sim.replay_with(planned).contains("other results of `cx.uuid`"));
+}
+
 #[test]
 fn a_draw_that_was_added_to_the_past_is_protected_from_the_next_task_on() {
     PLAN.set("-");
