@@ -126,6 +126,7 @@ def git_url() -> str:
 def check_install_is_complete(terminal: Terminal, git_url: str):
     """The `everlog` in the terminal's `bin` runs the demo, and a new project runs the README's workflow on it."""
     assert terminal.run("command -v everlog") == f"{terminal.home}/bin/everlog\n"
+    assert "Set conf value: narenas:2" in terminal.run("_RJEM_MALLOC_CONF=confirm_conf:true everlog --version 2>&1")
     [program] = [it.text for it in blocks("README.md") if it.language == "rust" and "fn main" in it.text]
     terminal.run("cargo new hello; cd hello")
     terminal.run(f"cargo add everlog-client --git {git_url}; cargo add tokio --features macros,rt-multi-thread")
@@ -142,7 +143,8 @@ def check_install_is_complete(terminal: Terminal, git_url: str):
 # It compiles an optimized server.
 @pytest.mark.timeout(6600)
 def test_install_from_git(terminal, git_url):
-    terminal.run(f"cargo install --locked --git {git_url} everlog-cli --features full --root {terminal.home}")
+    with blocks_of(INSTALL, "test_install_from_git") as take:
+        terminal.run(take("cargo install", {"URL": f"{git_url} --root {terminal.home}"}))
     commit = run("git", "ls-remote", git_url, "HEAD")[:12]
     assert commit in terminal.run("everlog --version")
     check_install_is_complete(terminal, git_url)

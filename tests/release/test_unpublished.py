@@ -17,7 +17,7 @@ INSTALLS = {
     rf"\b(npm|pnpm|yarn|bun) (install|add|i){NAME}": "npm install --save-dev everlog",
     rf"\b(npx|uvx|pipx run){NAME}": "npx everlog dev",
     rf"\b(brew|apt|apt-get|dnf) install{NAME}": "brew install everlog",
-    rf"\bcargo (add|b?install)(?![^`\n]*--path){NAME}": "cargo add everlog-client",
+    rf"\bcargo (add|b?install)(?![^`\n]*--(path|git)){NAME}": "cargo add everlog-client",
     r'\beverlog(-\w+)+ *= *("[\d^~=*]|\{(?![^}]*\b(path|workspace)\b))': 'everlog-client = { version = "0.1" }',
     rf"\b(docker|podman) (pull|run)(?!.*localhost/everlog){NAME}": "docker run --rm everlog:0.1.0",
     r"\b(image|repository): everlog\b": "image: everlog:0.1.0",

@@ -58,7 +58,7 @@ pub(crate) use log::start_log;
 pub(crate) use server::{run_node, runtime, signalled, stopped};
 
 /// With the system allocator, allocation took an eighth of a busy node's CPU time. jemalloc is
-/// configured in `.cargo/config.toml`; the environment variable `_RJEM_MALLOC_CONF` overrides that.
+/// configured in `build.rs`; the environment variable `_RJEM_MALLOC_CONF` overrides that.
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -249,15 +249,6 @@ pub(crate) fn describe(error: &anyhow::Error) -> String {
     causes.fold(error.to_string(), |text, cause| {
         if text.contains(&cause) { text } else { format!("{text}: {cause}") }
     })
-}
-
-/// Reads a file that a user has written. Editors on Windows begin it with a byte order mark.
-pub(crate) fn read_text(path: impl AsRef<std::path::Path>) -> std::io::Result<String> {
-    let mut text = std::fs::read_to_string(path)?;
-    if text.starts_with('\u{feff}') {
-        text.remove(0);
-    }
-    Ok(text)
 }
 
 pub(crate) fn print_error(what: &str) {
