@@ -333,9 +333,12 @@ pub struct SnapshotOffer {
     /// The sender cannot send now, and only requests the receiver's position.
     #[prost(bool, tag = "3")]
     pub is_probe: bool,
-    /// It is to replace the damaged rows of a member that is caught up.
+    /// It is to replace the rows of a member that is caught up.
     #[prost(bool, tag = "4")]
     pub is_refill: bool,
+    /// See `GroupStatus.migrated_at`.
+    #[prost(uint64, tag = "5")]
+    pub migrated_at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotHeader {
@@ -409,6 +412,9 @@ pub struct GroupSpans {
     pub spans: ::prost::alloc::vec::Vec<u64>,
     #[prost(fixed64, repeated, tag = "2")]
     pub hashes: ::prost::alloc::vec::Vec<u64>,
+    /// See `GroupStatus.migrated_at`.
+    #[prost(uint64, tag = "3")]
+    pub migrated_at: u64,
 }
 /// The condition of a replica's rows. Later values are worse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -523,6 +529,9 @@ pub struct StatusReply {
     /// Half of its disk's reserve is used up.
     #[prost(bool, tag = "35")]
     pub critical_disk_space: bool,
+    /// The format version that the node writes. 0 for those before 22.
+    #[prost(uint32, tag = "36")]
+    pub format_version: u32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Problem {
@@ -580,6 +589,10 @@ pub struct GroupStatus {
     pub forks: ::prost::alloc::vec::Vec<LogId>,
     #[prost(enumeration = "RowCondition", tag = "26")]
     pub rows: i32,
+    /// The last entry whose rows a build with an earlier format has written. Replicas that differ in this may differ in
+    /// their derived rows, until the leader has sent them its own.
+    #[prost(uint64, tag = "27")]
+    pub migrated_at: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Configuration {
@@ -861,6 +874,9 @@ pub struct JoinRequest {
     /// The highest feature level that the node's build supports.
     #[prost(uint32, tag = "5")]
     pub feature_level: u32,
+    /// The format version that the node writes.
+    #[prost(uint32, tag = "6")]
+    pub format_version: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinReply {

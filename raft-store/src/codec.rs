@@ -34,13 +34,21 @@ impl From<CodecError> for std::io::Error {
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    let mut out = vec![VERSION];
+    encode_as(VERSION, value)
+}
+
+pub(crate) fn encode_as<T: Serialize>(version: u8, value: &T) -> Result<Vec<u8>, CodecError> {
+    let mut out = vec![version];
     options().serialize_into(&mut out, value).map_err(CodecError::Malformed)?;
     Ok(out)
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    options().deserialize(versioned(bytes)?).map_err(CodecError::Malformed)
+    decode_as(VERSION, bytes)
+}
+
+pub(crate) fn decode_as<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T, CodecError> {
+    options().deserialize(versioned(version, bytes)?).map_err(CodecError::Malformed)
 }
 
 /// Encodes the fields of an entry that the record header lacks: version, kind, the leader's node id
@@ -81,7 +89,7 @@ pub(crate) fn decode_entry(
     body: &[u8],
     key: Option<Key>,
 ) -> Result<EntryOf<Types>, CodecError> {
-    let (&kind, rest) = versioned(body)?.split_first().ok_or(CodecError::Short)?;
+    let (&kind, rest) = versioned(VERSION, body)?.split_first().ok_or(CodecError::Short)?;
     let (node_id, rest) = rest.split_first_chunk().ok_or(CodecError::Short)?;
     let leader_id = openraft::impls::leader_id_adv::LeaderId {
         term: head.term,
@@ -110,9 +118,9 @@ fn associated_data(head: &Head) -> Vec<u8> {
     [head.group, head.term, head.index].map(u64::to_le_bytes).concat()
 }
 
-fn versioned(bytes: &[u8]) -> Result<&[u8], CodecError> {
+fn versioned(version: u8, bytes: &[u8]) -> Result<&[u8], CodecError> {
     match bytes.split_first() {
-        Some((&VERSION, rest)) => Ok(rest),
+        Some((&found, rest)) if found == version => Ok(rest),
         Some((&other, _)) => Err(CodecError::Version(other)),
         None => Err(CodecError::Short),
     }

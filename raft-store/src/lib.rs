@@ -67,7 +67,7 @@ pub use lsm::{
 };
 pub use machine::Machine;
 pub use restore::Restore;
-pub use running_hash::{RunningHash, SpanHash};
+pub use running_hash::{RunningHash, SpanHash, SpanHashes};
 pub use snapshot::{SnapshotData, SnapshotWriter};
 pub use state::{SnapshotBuilder, StateMachine};
 pub use store::{ErasedTables, Options, Salvaged, Store, StoreMetrics};

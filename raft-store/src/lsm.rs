@@ -17,7 +17,7 @@
 //! - The writes of an entry and the group's watermark become visible together, and durable
 //!   together.
 //! - Each put gets the next *sequence number* of its group. A row has the same number on every
-//!   member.
+//!   member that was [migrated at](crate::Store::migrated_at) the same index.
 //! - No lock is held during disk I/O, so neither applies nor readers wait for another thread's I/O.
 //! - Everything on disk is immutable. A reader takes the memtables and the current [`Version`]
 //!   under one lock, which makes a read across all layers consistent.
@@ -239,7 +239,13 @@ pub(crate) struct Watermark {
     pub(crate) sequence: u64,
     /// See [`Lineage::forks`].
     pub(crate) forks: Arc<Vec<LogIdOf<Types>>>,
+    /// See [`Store::migrated_at`](crate::Store::migrated_at).
+    pub(crate) migrated_at: u64,
 }
+
+/// Raise this when the same entries write other rows than before. Each replica then notes where it
+/// has changed over.
+const WATERMARK_VERSION: u8 = 2;
 
 impl Watermark {
     /// Moves to the next entry.
@@ -270,11 +276,14 @@ impl Watermark {
             sequence: self.sequence,
             forks: self.forks.iter().copied().map(LogId::from).collect(),
         };
-        codec::encode(&stored).map(Bytes::from)
+        codec::encode_as(WATERMARK_VERSION, &(stored, self.migrated_at)).map(Bytes::from)
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Watermark, CodecError> {
-        let stored: StoredWatermark = codec::decode(bytes)?;
+        let (stored, migrated_at): (StoredWatermark, _) = match bytes.first() {
+            Some(1) => (codec::decode_as(1, bytes)?, None),
+            _ => codec::decode_as(WATERMARK_VERSION, bytes).map(|(it, at)| (it, Some(at)))?,
+        };
         let meta =
             SnapshotMetaOf::<Types>::try_from(stored.position).map_err(CodecError::Membership)?;
         Ok(Watermark {
@@ -284,6 +293,7 @@ impl Watermark {
             is_metadata_only: stored.is_metadata_only,
             sequence: stored.sequence,
             forks: Arc::new(stored.forks.into_iter().map(Into::into).collect()),
+            migrated_at: migrated_at.or(meta.last_log_id.map(|it| it.index)).unwrap_or(0),
         })
     }
 }

@@ -24,6 +24,16 @@ pub struct SpanHash {
     pub hash: u64,
 }
 
+/// Some of the complete spans of a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SpanHashes {
+    /// The hashes of two replicas are comparable only if [this](crate::Store::migrated_at) is the
+    /// same.
+    pub migrated_at: u64,
+    /// Oldest first.
+    pub spans: Vec<SpanHash>,
+}
+
 /// The most recent span hashes of a group. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct RunningHash {
@@ -32,6 +42,7 @@ pub struct RunningHash {
 
 #[derive(Debug, Default)]
 struct Spans {
+    migrated_at: u64,
     /// The incomplete span, if it was observed from its first entry.
     current: Option<SpanHash>,
     /// Oldest first.
@@ -65,20 +76,21 @@ impl RunningHash {
         }
     }
 
-    /// Discards the incomplete span, because the next entry will not follow the previous one.
-    pub(crate) fn interrupt(&self) {
-        self.state.lock().current = None;
+    /// Continues on other rows. Discards the incomplete span, because the next entry will not follow
+    /// the previous one, and all spans that are not comparable with the following ones.
+    pub(crate) fn restart(&self, migrated_at: u64) {
+        let mut state = self.state.lock();
+        state.current = None;
+        if state.migrated_at != migrated_at {
+            *state = Spans { migrated_at, ..Spans::default() };
+        }
     }
 
-    /// The hashes from a span on, oldest first.
-    pub fn since(&self, span: u64) -> Vec<SpanHash> {
-        self.state
-            .lock()
-            .complete
-            .iter()
-            .filter(|complete| complete.span >= span)
-            .copied()
-            .collect()
+    /// The hashes from a span on.
+    pub fn since(&self, span: u64) -> SpanHashes {
+        let state = self.state.lock();
+        let spans = state.complete.iter().filter(|complete| complete.span >= span);
+        SpanHashes { migrated_at: state.migrated_at, spans: spans.copied().collect() }
     }
 }
 
@@ -89,7 +101,7 @@ mod tests {
     fn followed(entries: impl Iterator<Item = u64>, written: impl Fn(u64) -> u64) -> Vec<SpanHash> {
         let running = RunningHash::default();
         entries.for_each(|index| running.take(index, || written(index)));
-        running.since(0)
+        running.since(0).spans
     }
 
     #[test]
@@ -106,12 +118,17 @@ mod tests {
     fn a_snapshot_interrupts_a_span_and_old_ones_are_dropped() {
         let running = RunningHash::default();
         (0..10).for_each(|index| running.take(index, || index));
-        running.interrupt();
+        running.restart(0);
         (10..64).for_each(|index| running.take(index, || index));
-        assert_eq!(running.since(0), []);
+        assert_eq!(running.since(0).spans, []);
         let spans = SPANS_KEPT as u64 + 5;
         (64..spans * SPAN_ENTRIES).for_each(|index| running.take(index, || index));
-        assert_eq!(running.since(0).len(), SPANS_KEPT);
-        assert_eq!(running.since(spans - 1).len(), 1);
+        assert_eq!(running.since(0).spans.len(), SPANS_KEPT);
+        assert_eq!(running.since(spans - 1).spans.len(), 1);
+
+        running.restart(0);
+        assert_eq!(running.since(0).spans.len(), SPANS_KEPT);
+        running.restart(7);
+        assert_eq!(running.since(0), SpanHashes { migrated_at: 7, spans: Vec::new() });
     }
 }

@@ -183,7 +183,8 @@ impl Installation<'_> {
     pub(crate) fn run(mut self, snapshot: &SnapshotData) -> Result<Watermark, Error> {
         let failed = Error::io("a snapshot");
         let received = self.local_files(snapshot).map_err(failed)?;
-        let Received { file, values, sequence, forks } = &*received;
+        let Received { file, values, sequence, forks, migrated_at } = &*received;
+        self.watermark.migrated_at = *migrated_at;
         self.watermark.sequence = *sequence;
         self.watermark.forks = Arc::new(forks.clone());
         check(self.ranges.clone(), &file.open()?)?;

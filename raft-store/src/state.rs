@@ -87,7 +87,7 @@ impl StateMachine {
         self.snapshot.store(installed.index().unwrap_or_default(), Ordering::Relaxed);
         self.watermark = installed;
         self.skipped = None;
-        self.running_hash.interrupt();
+        self.running_hash.restart(self.watermark.migrated_at);
         self.machine.restored(self.group);
         Ok(())
     }

@@ -42,7 +42,7 @@ use crate::{
         value_log::{Databases, ValueLog, ValueLogOptions, sled::SledDatabases},
     },
     machine::Machine,
-    running_hash::{RunningHash, SpanHash},
+    running_hash::{RunningHash, SpanHashes},
     scrub::{Scrub, ScrubMetrics},
     snapshot::{SnapshotMetrics, SnapshotWriter},
     state::StateMachine,
@@ -388,6 +388,8 @@ impl Store {
             inner.tables.suspend(group, ranges);
         }
 
+        let running_hash = inner.running_hashes.lock().entry(group).or_default().clone();
+        running_hash.restart(watermark.migrated_at);
         let state = StateMachine {
             skipped: is_unusable.then(|| watermark.meta()),
             group,
@@ -398,7 +400,7 @@ impl Store {
             metrics: inner.snapshots.clone(),
             snapshot: Arc::new(AtomicU64::new(watermark.index().unwrap_or_default())),
             watermark,
-            running_hash: inner.running_hashes.lock().entry(group).or_default().clone(),
+            running_hash,
         };
         Ok((log, state))
     }
@@ -448,8 +450,18 @@ impl Store {
         Lineage { applied: watermark.applied, forks: watermark.forks.to_vec() }
     }
 
+    /// The last entry whose rows an earlier build has written, which may have written others than
+    /// this one does. 0 if there is none.
+    ///
+    /// Each replica applies the rest of the log with the new build, from its own last checkpoint. So
+    /// two replicas have the same rows and sequence numbers only if this index is the same. Either
+    /// is valid, and a snapshot makes its receiver a copy of its sender, also in this index.
+    pub fn migrated_at(&self, group: u64) -> u64 {
+        self.inner.tables.watermark(group).map_or(0, |watermark| watermark.migrated_at)
+    }
+
     /// The hashes of a group's writes from span `since` on, for comparison with other members.
-    pub fn span_hashes(&self, group: u64, since: u64) -> Vec<SpanHash> {
+    pub fn span_hashes(&self, group: u64, since: u64) -> SpanHashes {
         self.inner
             .running_hashes
             .lock()

@@ -1,11 +1,12 @@
-"""The promise of docs/stability.md: every build reads the data of each release, and keeps its stable names.
+"""The promises of docs/stability.md: every build opens what earlier ones have stored, and keeps their stable names.
 
-`testdata/MAJOR.MINOR` has the fixtures of a release. `UPDATE_EXPECT=1` writes them for a new one, and never changes
-those that exist. Before the first tagged release they may be recorded again; see docs/internals/formats.md.
+`testdata/format-N/cluster` has three killed nodes, their backups and their archive. `UPDATE_EXPECT=1` records them for
+a new format, and never changes those that exist. Formats 20 and 21 also have the fixtures of a single `node`.
 """
 
 import asyncio
 import collections
+import hashlib
 import json
 import os
 import re
@@ -14,62 +15,132 @@ import tomllib
 
 import pytest
 from harness.cluster import Cluster
-from support import ROOT, run, stored_work
+from support import ROOT, eventually, run, stored_entities, stored_work
 
 pytestmark = pytest.mark.short
 TESTDATA = ROOT / "tests/release/testdata"
-RELEASES = sorted(path.name for path in TESTDATA.glob("*.*"))
+FIXTURES = sorted(str(path.parent.relative_to(TESTDATA)) for path in TESTDATA.glob("*/*/responses.json"))
 # Two copies of the work: one in sled, the SSTables and the full backup, and one in the log and the incremental backup.
 COPIES = ("flushed", "logged")
+# All that a released build has written for tests. A line is only ever added.
+RELEASED = {
+    "client/tests/histories/format-20": "c86ea31ebaf5cd1f",
+    "client/tests/histories/format-21": "f3349ab775639233",
+    "node/engine/golden/format-20": "88f00d8579cf1a2f",
+    "node/engine/golden/format-21": "5c0723964bf67dc1",
+    "node/state/golden/format-20": "d1fa566acf7f3ddb",
+    "node/state/golden/format-21": "6589d8b57728dae5",
+    "tests/release/testdata/format-20": "1825eeeeb6e88e8c",
+    "tests/release/testdata/format-21": "7c803be7fcdcc983",
+    "tests/release/testdata/format-22": "0b30dcc30f6afd12",
+}
 
 
 @pytest.fixture
-def node(everlog):
+def cluster(everlog):
     with Cluster(everlog) as cluster:
-        yield cluster.nodes[0]
+        yield cluster
         print(cluster.tails())
 
 
-def test_this_version_has_fixtures(node):
-    fixtures = TESTDATA / re.search(r"\d+\.\d+", node.cluster.everlog("--version"))[0]
+def digest(directory):
+    files = sorted(path for path in directory.rglob("*") if path.is_file())
+    listing = "".join(f"{hashlib.sha256(it.read_bytes()).hexdigest()} {it.relative_to(directory)}\n" for it in files)
+    return hashlib.sha256(listing.encode()).hexdigest()[:16]
+
+
+def test_no_released_fixture_has_changed():
+    parents = ("tests/release/testdata", "node/*/golden", "client/tests/histories")
+    directories = sorted(it for parent in parents for it in ROOT.glob(f"{parent}/format-*"))
+    assert {str(it.relative_to(ROOT)): digest(it) for it in directories} == RELEASED
+
+
+def test_this_format_has_fixtures(cluster):
+    node = cluster.nodes[0]
+    node.start()
+    version = eventually(lambda: json.loads((node.data / "identity.json").read_text())["version"], "an identity")
+    node.kill()
+    shutil.rmtree(node.data)
+
+    fixtures = TESTDATA / f"format-{version}/cluster"
     if os.environ.get("UPDATE_EXPECT") and not fixtures.exists():
-        shutil.copytree(record(node), fixtures)
+        shutil.copytree(record(cluster, version), fixtures)
     assert fixtures.exists(), "run this test with UPDATE_EXPECT=1"
 
 
-def record(node):
-    out = node.cluster.directory / "fixtures"
-    node.settings.append("bootstrap_expect=1")
-    for name, stop in zip(COPIES, ("terminate", "kill")):
-        node.start()
-        node.until_ready()
+def record(cluster, version):
+    """Stops each node at another checkpoint, so that the same work is in the rows of one, and in the log of another."""
+    out = cluster.directory / "fixtures"
+    nodes = cluster.bootstrap("store.ballast_bytes=0", "store.checkpoint_seconds=3600", *stored_entities.SETTINGS)
+    node = nodes[2]
+    stored_entities.prepare(node)
+    if version >= stored_entities.FIRST_FORMAT_WITH_ARCHIVAL:
+        stored_entities.create_archive(node)
+        shutil.copytree(cluster.directory / "archive", out / "archive")
+
+    for name, flushed in zip(COPIES, nodes):
         asyncio.run(stored_work.create(node, name))
-        node.cluster.everlog("backup", "create", out / "backups", "--incremental")
-        responses = stored_work.read(node, COPIES[: COPIES.index(name) + 1])
-        getattr(node.process, stop)()
-        node.process.wait()
-    run("tar", "-cJf", out / "data.tar.xz", "-C", node.data.parent, node.data.name)
+        stored_entities.create(node, name)
+        cluster.everlog("backup", "create", out / "backups", "--incremental")
+        cluster.terminate(flushed.process)
+        flushed.start()
+        eventually(lambda: cluster.everlog("cluster", "status"), "the restart")
+
+    responses = stored_work.read(node, COPIES) | stored_entities.read(node, COPIES, version)
+    for node in nodes:
+        node.kill()
+    run("tar", "-cJf", out / "data.tar.xz", "-C", cluster.directory, *(f"{node.name}/data" for node in nodes))
     (out / "responses.json").write_text(json.dumps(responses, sort_keys=True) + "\n")
     (out / "names.txt").write_text("".join(f"{name}\n" for name in sorted(names())))
     return out
 
 
 @pytest.mark.parametrize("source", ["data directory", "backup"])
-@pytest.mark.parametrize("release", RELEASES)
-def test_stored_work_continues(node, release, source):
-    fixtures = TESTDATA / release
-    if source == "backup":
-        node.cluster.everlog("restore", fixtures / "backups", *node.options())
+@pytest.mark.parametrize("fixture", FIXTURES)
+def test_stored_work_continues(cluster, fixture, source):
+    fixtures = TESTDATA / fixture
+    version = int(re.search(r"\d+", fixture)[0])
+    has_entities = fixtures.name == "cluster"
+    if (fixtures / "archive").exists():
+        shutil.copytree(fixtures / "archive", cluster.directory / "archive")
+
+    for node in cluster.nodes:
+        node.settings.remove("raft.shards=2")
+        node.settings += stored_entities.SETTINGS if has_entities else ()
+    node = cluster.nodes[0]
+    is_replicated = has_entities and source == "data directory"
+    if is_replicated:
+        start_stored_cluster(cluster, fixtures)
     else:
-        shutil.unpack_archive(fixtures / "data.tar.xz", node.data.parent)
-    node.start()
-    node.until_ready()
-    expected, found = json.loads((fixtures / "responses.json").read_text()), stored_work.read(node, COPIES)
-    changed = set(leaves(expected)) - set(leaves(found))
+        if source == "backup":
+            cluster.everlog("restore", fixtures / "backups", *node.options(), "--set=raft.shards=3")
+        else:
+            shutil.unpack_archive(fixtures / "data.tar.xz", node.data.parent)
+        node.start()
+        node.until_ready()
+
+    found = stored_work.read(node, COPIES) | (stored_entities.read(node, COPIES, version) if has_entities else {})
+    changed = set(leaves(json.loads((fixtures / "responses.json").read_text()))) - set(leaves(found))
     # It is a transition when an activity or an update becomes long-running.
     assert not {(path, value) for path, value in changed if not path.endswith("stateTransitionCount")}
     for name in COPIES:
         asyncio.run(stored_work.finish(node, name))
+    if has_entities:
+        stored_entities.finish(node, COPIES)
+
+    assert json.loads(cluster.everlog("cluster", "quarantine", "list", "--json"))["entities"] == []
+    if is_replicated:
+        eventually(lambda: cluster.everlog("cluster", "hashes"), "equal replicas")
+        assert not any("ERROR" in log.read_text() for log in cluster.directory.glob("node-*.log"))
+
+
+def start_stored_cluster(cluster, fixtures):
+    shutil.unpack_archive(fixtures / "data.tar.xz", cluster.directory)
+    for node in cluster.nodes:
+        # An upgrade keeps the directories in place, so the nodes must not take them for copies.
+        identity = node.data / "identity.json"
+        identity.write_text(json.dumps(json.loads(identity.read_text()) | {"fingerprint": None}))
+    cluster.bootstrap("raft.consistency_check_ms=1000")
 
 
 def leaves(value, path=""):
@@ -83,9 +154,13 @@ def leaves(value, path=""):
         yield path, value
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_no_name_is_removed(release):
-    assert not set((TESTDATA / release / "names.txt").read_text().splitlines()) - names()
+def test_no_name_is_removed_without_an_upgrade_step():
+    # Format 20 also lists the names that the changelog declares unstable.
+    lists = [path for path in TESTDATA.glob("*/*/names.txt") if "format-20" not in path.parts]
+    assert lists
+    removed = {name for path in lists for name in path.read_text().splitlines()} - names()
+    changelog = (ROOT / "CHANGELOG.md").read_text()
+    assert not {name for name in removed if f"`{name.split()[-1 if name.startswith('command') else 1]}`" not in changelog}
 
 
 def test_alerts_use_only_stable_metrics():

@@ -7,7 +7,7 @@
 //!
 //! The number of seats follows the latency of the work that holds them ([`controller`]), so that
 //! the queues inside the cluster stay short. A free seat goes to the namespace that holds fewest,
-//! and there to the highest [`Priority`] ([`scheduler`]). `docs/overload.md` describes the effects.
+//! and there to the highest [`Priority`] ([`scheduler`]). `docs/sizing.md` describes the effects.
 //!
 //! [API Priority and Fairness]: https://kubernetes.io/docs/concepts/cluster-administration/flow-control/
 

@@ -243,6 +243,11 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
         }
     }
 
+    let formats = reports.iter().flat_map(|report| &report.status).map(|it| it.format_version);
+    if formats.clone().min() != formats.clone().max() {
+        formats.clone().try_for_each(everlog_raft::data_dir::MixedFormats::check)?;
+    }
+
     let unreachable = reports.iter().filter(|report| report.status.is_err()).count();
     anyhow::ensure!(unreachable == 0, "{unreachable} of {} nodes did not respond", reports.len());
     let not_ready =

@@ -151,7 +151,8 @@ pub struct Ui {
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
-    /// The number of Raft groups, 1 to 64. Fixed at bootstrap.
+    /// The number of Raft groups, 1 to 64. Fixed at bootstrap: an existing data directory keeps its
+    /// own number.
     pub shards: u64,
     /// The replication factor of a new cluster, 3 or 5. `everlog cluster replicas` changes it
     /// later.

@@ -92,6 +92,20 @@ fn records_of_the_cluster() {
 }
 
 #[test]
+fn entries_of_earlier_formats() {
+    use everlog_state::{entity::Part, testing::read_golden};
+
+    let entries = read_golden(path!("format-20/entry-1.bin"), Entry::decode);
+    assert!(entries.iter().flat_map(|it| &it.parts).any(|it| matches!(it, Part::Deployment(_))));
+
+    for path in [path!("format-20/cluster-records-1.bin"), path!("format-21/cluster-records-1.bin")]
+    {
+        let records = read_golden(path, decode_records);
+        assert!(records.iter().flatten().any(|it| matches!(it, cluster::Record::Batch(_))));
+    }
+}
+
+#[test]
 fn states_of_runs() {
     let make = |sampler: &mut Sampler| Execution {
         start: Proto(WorkflowExecutionStartedEventAttributes { attempt: 1, ..Default::default() })

@@ -25,9 +25,11 @@ use everlog_types::{feature_level::FEATURE_LEVEL, id::NodeId};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
+mod format_version;
 mod incarnation;
 mod loss;
 
+pub use format_version::{FORMAT_VERSION, MixedFormats, UnreadableFormat};
 pub use incarnation::Incarnation;
 pub use loss::{Loss, LossKind, Timeline, Waiver, position};
 
@@ -41,10 +43,6 @@ const ERASED_FILE: &str = "erased";
 pub const CLOCK_FILE: &str = "clock";
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = "node.lock";
-/// The format version of everything in the directory. Until the first tagged release, each new
-/// layout of an entry, row or file raises it. After that, a new layout gets a feature level
-/// instead; see `docs/internals/formats.md`.
-pub const FORMAT_VERSION: u32 = 21;
 /// The subdirectories of the store, which are moved aside when it is damaged.
 const STORE_DIRS: [&str; 3] = ["log", "sstables", "history"];
 /// The directory of a damaged store while it is being moved aside.
@@ -58,11 +56,8 @@ pub enum Error {
     InUse(PathBuf),
     #[error("{path} cannot be read: {error}")]
     Unreadable { path: PathBuf, error: serde_json::Error },
-    #[error(
-        "the data directory {path} has format version {found}, but this version of Everlog needs \
-         {FORMAT_VERSION}. Nothing was changed; run the version that wrote it"
-    )]
-    OtherFormatVersion { path: PathBuf, found: u32 },
+    #[error("the data directory {path} {format}")]
+    OtherFormatVersion { path: PathBuf, format: UnreadableFormat },
     #[error(
         "{path} is missing or empty, but the directory has a log. Restore the file. On a member of a cluster you \
          can instead move the whole data directory away: the node then starts empty, and the others resync it. On \
@@ -134,6 +129,10 @@ struct Identity {
 }
 
 impl Identity {
+    fn has_cluster(&self) -> bool {
+        self.cluster_id.is_some() || self.initialized || self.is_forcing_new_cluster
+    }
+
     /// Records a loss. Combined with an earlier one it has the worse kind, and a new id, so no
     /// earlier waiver applies.
     fn record_loss(&mut self, kind: LossKind, why: &str) {
@@ -183,7 +182,7 @@ pub struct DataDir {
 
 impl DataDir {
     /// Creates the directory if necessary, locks it, and checks that it belongs to node `me`.
-    /// Records a loss if it is a copy. `shards` applies only to a new directory.
+    /// Records a loss if it is a copy. `shards` applies until it belongs to a cluster.
     pub fn open(path: &Path, me: NodeId, shards: u64) -> Result<Self, Error> {
         let disk = disk::at(path);
         disk.create_private().map_err(|source| Error::Io { path: path.to_owned(), source })?;
@@ -224,6 +223,10 @@ impl DataDir {
             return Err(Error::OtherNode { path: path.to_owned(), owner: identity.node_id, me });
         }
 
+        if !identity.has_cluster() {
+            identity.shards = shards;
+        }
+
         if identity.fingerprint != fingerprint {
             let is_copy = identity.fingerprint.is_some() && identity.initialized;
             identity.fingerprint = fingerprint;
@@ -252,11 +255,22 @@ impl DataDir {
             Some(Identity { joined: true, node_id, shards, .. }) => {
                 Origin::Joined { node_id, shards }
             }
-            Some(it) if it.cluster_id.is_some() || it.initialized || it.is_forcing_new_cluster => {
-                Origin::Configured
-            }
+            Some(it) if it.has_cluster() => Origin::Configured,
             _ => Origin::None,
         })
+    }
+
+    /// The shard count of a directory that belongs to a cluster, without locking it.
+    pub fn shards_of(path: &Path) -> Result<Option<u64>, Error> {
+        Ok(read(&*disk::at(path), path)?.filter(Identity::has_cluster).map(|it| it.shards))
+    }
+
+    /// Keeps earlier builds out of the directory. It must precede any write to the store.
+    ///
+    /// This is the only step of a migration. Older layouts stay, and are converted when they are
+    /// read, so a power cut has nothing to interrupt.
+    pub fn raise_format_version(&self) -> Result<(), Error> {
+        self.change(|it| it.version = FORMAT_VERSION)
     }
 
     /// Records the identity that a cluster has assigned to this node on admitting it.
@@ -397,7 +411,7 @@ impl DataDir {
         self.identity().initialized
     }
 
-    /// Returns the cluster's shard count, which is fixed when the directory is created.
+    /// Returns the cluster's shard count, which is fixed once the directory belongs to one.
     pub fn shards(&self) -> u64 {
         self.identity().shards
     }
@@ -674,9 +688,8 @@ fn read(disk: &dyn DataDisk, path: &Path) -> Result<Option<Identity>, Error> {
 
     let unreadable = |error| Error::Unreadable { path: file.clone(), error };
     let Header { version } = serde_json::from_slice(&text).map_err(unreadable)?;
-    if version != FORMAT_VERSION {
-        return Err(Error::OtherFormatVersion { path: path.to_owned(), found: version });
-    }
+    UnreadableFormat::check(version)
+        .map_err(|format| Error::OtherFormatVersion { path: path.to_owned(), format })?;
 
     let identity = serde_json::from_slice(&text).map_err(unreadable)?;
     Ok(Some(identity))
@@ -799,7 +812,7 @@ mod tests {
         fs::write(temporary.path().join(IDENTITY_FILE), old).expect("written");
         assert!(matches!(
             DataDir::open(temporary.path(), NodeId::new(1), 16),
-            Err(Error::OtherFormatVersion { found: 1, .. })
+            Err(Error::OtherFormatVersion { format: UnreadableFormat::Older(1), .. })
         ));
         assert_eq!(fs::read_to_string(temporary.path().join(IDENTITY_FILE)).expect("read"), old);
     }
@@ -818,7 +831,7 @@ mod tests {
         );
     }
 
-    /// Every build of this format version reads this file, and rejects unknown fields in it.
+    /// Every later build reads this file.
     #[test]
     fn the_identity_file_matches_its_golden_file() {
         const GOLDEN: &str = include_str!("../golden/identity-21.json");
@@ -831,7 +844,7 @@ mod tests {
             feature_level: 1,
             key_hash: None,
             restricted: false,
-            version: FORMAT_VERSION,
+            version: 21,
             node_id: NodeId::new(2),
             cluster_id: Some("cluster".to_owned()),
             initialized: true,

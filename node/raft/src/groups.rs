@@ -106,6 +106,11 @@ pub enum Error {
          writes"
     )]
     LogLost { group: ShardId, path: PathBuf },
+    #[error(
+        "the cluster has {theirs} shards, and this empty node would start with {ours}; set \
+         `raft.shards = {theirs}`"
+    )]
+    OtherShardCount { theirs: u64, ours: u64 },
     /// Most of the other nodes belong to another cluster.
     #[error(
         "the data directory {path} belongs to cluster {ours}, and node {node} at {address} to \

@@ -29,7 +29,7 @@ use tokio::{
 };
 use tonic::{Code, Request, Status};
 
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, FORMAT_VERSION, MixedFormats};
 use connection::Connection;
 use fencing::Fencing;
 
@@ -52,8 +52,9 @@ pub use server::{Inbox, PeerService, routes};
 
 pub use everlog_common::message_sizes::PEER_MESSAGE_BYTES_MAX as MESSAGE_BYTES_MAX;
 
-/// The metadata key for the target's cluster id.
+/// The metadata key for the target's cluster; see [`cluster_address`].
 const CLUSTER_ID: &str = "everlog-cluster-id";
+const IN_FORMAT: &str = " in format ";
 /// The metadata key for the target's node id.
 const TARGET: &str = "everlog-target";
 /// The metadata key for the caller's node id.
@@ -68,6 +69,12 @@ pub const INTERNAL_TIMEOUT: Duration = Duration::from_secs(5);
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a time request. The reply can be off by half of it.
 const TIME_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// Names a cluster in a call between nodes. The format version is part of the name, so that even a
+/// build that knows of no such check rejects the call.
+pub fn cluster_address(cluster_id: &str) -> String {
+    format!("{cluster_id}{IN_FORMAT}{FORMAT_VERSION}")
+}
 
 /// The handler of internal requests from other nodes.
 #[tonic::async_trait]
@@ -551,6 +558,8 @@ impl Peers {
                 peer.address, reply.node_id
             )));
         }
+        MixedFormats::check(reply.format_version)
+            .map_err(|mixed| Status::failed_precondition(mixed.to_string()))?;
         Ok(reply)
     }
 

@@ -84,7 +84,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 pub enum ExitError {
     #[error(
         "the data directory {path} was created with {stored} shards, but the configuration has \
-         {configured}"
+         {configured}. Remove `raft.shards` to keep them; only a restore changes their number"
     )]
     ShardCount { path: PathBuf, stored: u64, configured: u64 },
     #[error("an embedded node has no {feature}; use `everlog server`")]

@@ -13,7 +13,7 @@ use std::{
 
 use everlog_common::clock;
 use everlog_common::{config::Config, random};
-use everlog_raft::data_dir::DataDir;
+use everlog_raft::data_dir::{self, DataDir};
 use everlog_raft_store::{
     Error as StoreError, KeyRange, Options, Store, StoreFault, threads::spawn_blocking,
 };
@@ -33,6 +33,8 @@ pub enum Error {
     Unlock { path: PathBuf, source: data_key::KeyError },
     #[error("cannot open the data directory {path}")]
     Open { path: PathBuf, source: StoreError },
+    #[error(transparent)]
+    Identity(#[from] data_dir::Error),
     #[error("cannot close the store")]
     Close(#[source] StoreError),
     #[error(
@@ -51,10 +53,11 @@ pub enum Error {
     Task(#[from] JoinError),
 }
 
-/// The options of the store of a data directory.
-pub async fn options(config: &Config, dir: &DataDir) -> Result<Options, Error> {
+/// Unlocks the store of a data directory for this build, and returns its options.
+pub async fn prepare(config: &Config, dir: &DataDir) -> Result<Options, Error> {
     let key = data_key::of_dir(config, dir).await;
     let key = key.map_err(|source| Error::Unlock { path: config.data_dir.clone(), source })?;
+    dir.raise_format_version()?;
     Ok(Options {
         key,
         is_separated: rows::is_history,

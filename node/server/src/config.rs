@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use everlog_common::config::{Config, Error};
+use everlog_raft::data_dir::DataDir;
 use everlog_util::text;
 use toml::{Table, Value};
 
@@ -10,7 +11,7 @@ use toml::{Table, Value};
 const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
 
 /// Reads the file if there is one, overrides it with the environment and then with the assignments
-/// `a.b=value`, and validates the result.
+/// `a.b=value`, and validates the result. The shard count defaults to that of the data directory.
 pub fn load(
     file: Option<&Path>,
     environment: impl IntoIterator<Item = (String, String)>,
@@ -40,10 +41,10 @@ pub fn load(
         set(&mut table, key.trim(), scalar(value.trim()), "the command line")?;
     }
 
-    let has_port =
-        |section: &str| table.get(section).is_some_and(|section| section.get("listen").is_some());
-    let has_api = has_port("api");
-    let has_peer = has_port("peer");
+    let has = |section: &str, key: &str| table.get(section).is_some_and(|it| it.get(key).is_some());
+    let has_api = has("api", "listen");
+    let has_peer = has("peer", "listen");
+    let has_shards = has("raft", "shards");
     let mut config: Config = Value::Table(table).try_into().map_err(|error| Error::Parse {
         origin: "configuration".to_owned(),
         message: error.to_string(),
@@ -57,6 +58,11 @@ pub fn load(
         if !has_peer && let Ok(address) = me.peer.parse() {
             config.peer.listen = address;
         }
+    }
+
+    // Whoever opens a directory that cannot be read reports that.
+    if !has_shards && let Ok(Some(shards)) = DataDir::shards_of(&config.data_dir) {
+        config.raft.shards = shards;
     }
 
     config.validate()?;
@@ -104,6 +110,24 @@ fn scalar(text: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_shard_count_defaults_to_that_of_the_data_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let data_dir = format!("data_dir='{}'", root.path().display());
+        let shards = |more: &[String]| {
+            let assignments = [std::slice::from_ref(&data_dir), more].concat();
+            load(None, [], &assignments).unwrap().raft.shards
+        };
+        assert_eq!(shards(&[]), 16);
+
+        DataDir::open(root.path(), Config::default().node_id, 2)
+            .unwrap()
+            .mark_initialized()
+            .unwrap();
+        assert_eq!(shards(&[]), 2);
+        assert_eq!(shards(&["raft.shards=16".to_owned()]), 16, "which the node then rejects");
+    }
 
     fn environment(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
         pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()

@@ -8,7 +8,7 @@ use everlog_common::{config::Config, net::Network};
 use everlog_engine::cluster::NodeInfo;
 use everlog_proto::cluster::{JoinRequest, StatusReply, StatusRequest};
 use everlog_raft::{
-    data_dir::{DataDir, Origin, Timeline},
+    data_dir::{DataDir, FORMAT_VERSION, MixedFormats, Origin, Timeline},
     groups,
     transport::{Dialer, STATUS_TIMEOUT},
 };
@@ -100,12 +100,19 @@ async fn join_through(
     dir: &DataDir,
 ) -> anyhow::Result<()> {
     let status = fetch_status(dialer, address).await?;
+    MixedFormats::check(status.format_version)?;
     ensure!(status.initialized, "the cluster is not bootstrapped yet");
 
     let NodeInfo { name, zone, peer_address, public_address, feature_level, .. } =
         membership::describe(config);
-    let request =
-        JoinRequest { name, zone, peer_address, api_address: public_address, feature_level };
+    let request = JoinRequest {
+        name,
+        zone,
+        peer_address,
+        api_address: public_address,
+        feature_level,
+        format_version: FORMAT_VERSION,
+    };
     let joining = async { dialer.operator_client(address).await?.join(request).await };
     let node = NodeId::new(reply_within(JOIN_TIMEOUT, joining).await?.node_id);
 

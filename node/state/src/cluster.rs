@@ -6,6 +6,7 @@
 pub mod api_keys;
 pub mod batches;
 pub mod endpoints;
+mod format_20;
 pub mod members;
 pub mod namespace;
 pub mod placement;
@@ -267,5 +268,15 @@ pub fn record_frames(bytes: &[u8]) -> Result<Vec<&[u8]>, CodecError> {
 }
 
 pub fn decode_records(bytes: &[u8]) -> Result<Vec<Record>, CodecError> {
-    record_frames(bytes)?.into_iter().map(codec::decode_body).collect()
+    record_frames(bytes)?.into_iter().map(Record::decode).collect()
+}
+
+impl Record {
+    /// Decodes one of the [`record_frames`].
+    pub fn decode(frame: &[u8]) -> Result<Record, CodecError> {
+        codec::decode_body(frame).or_else(|error| {
+            let batch = format_20::batch(format_20::IN_RECORD, frame).ok_or(error)?;
+            Ok(Record::Batch(Box::new(batch)))
+        })
+    }
 }

@@ -1,5 +1,6 @@
 //! Worker Deployments: their state, records and rows.
 
+pub(crate) mod format_20;
 pub mod name;
 pub mod record;
 pub mod routing;

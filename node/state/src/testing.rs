@@ -4,6 +4,6 @@ mod golden;
 mod sample;
 
 pub use self::{
-    golden::{check_golden, check_golden_keys, golden_file},
+    golden::{check_golden, check_golden_keys, golden_file, read_golden},
     sample::Sampler,
 };

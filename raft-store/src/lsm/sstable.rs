@@ -872,7 +872,8 @@ mod tests {
         let written = disk.content(NAME);
         let goldens = [
             // The same format has other bytes with another release of the compressor.
-            golden::check("sstable-5-lz4_flex-1.bin", &written),
+            golden::check("sstable-5-watermark-2.bin", &written),
+            golden::read("sstable-5-lz4_flex-1.bin", &written),
             golden::read("sstable-5-prefixes.bin", &written),
             golden::read("sstable-5.bin", &written),
         ];

@@ -76,6 +76,11 @@ impl View {
         self.watermarks.get(&group).map_or(&[], |watermark| &watermark.forks)
     }
 
+    /// See [`Store::migrated_at`](crate::Store::migrated_at).
+    pub(crate) fn migrated_at(&self, group: u64) -> u64 {
+        self.watermarks.get(&group).map_or(0, |watermark| watermark.migrated_at)
+    }
+
     /// The size of a range on disk, roughly.
     pub(crate) fn disk_bytes(&self, range: &KeyRange) -> u64 {
         disk_bytes(&self.version, range)

@@ -8,7 +8,7 @@ use openraft::{
 };
 
 use super::support::{Group, Model, World, entry, expected_rows, log_id, rows, run};
-use crate::{Error, Gaps, SnapshotData, Store, Types, disk::Disk};
+use crate::{Error, Gaps, SnapshotData, Store, Types, disk::Disk, lsm::Watermark};
 
 type Snapshot = SnapshotOf<Types, SnapshotData>;
 
@@ -24,8 +24,14 @@ fn model(payloads: &[Vec<u8>]) -> Model {
 
 /// A store whose group 3 has applied these entries.
 async fn applied(world: &World, payloads: &[Vec<u8>]) -> (Store, Group) {
+    migrated(world, payloads, 0).await
+}
+
+/// Like [`applied`], as if an earlier build had applied the entries up to an index.
+async fn migrated(world: &World, payloads: &[Vec<u8>], index: u64) -> (Store, Group) {
     let store = world.open().expect("it opens");
     let mut group = Group::open(&store, 3).expect("a group");
+    group.state.watermark.migrated_at = index;
     for (index, payload) in payloads.iter().enumerate() {
         group.append_durably(index as u64, payload).await;
     }
@@ -51,6 +57,20 @@ fn transfer(snapshot: &Snapshot, to: &Store) -> std::io::Result<SnapshotData> {
     let mut writer = to.receive_snapshot(3, snapshot.snapshot.estimated_bytes())?;
     snapshot.snapshot.stream(Gaps::Lost, |chunk| writer.write(&chunk))?;
     writer.finish()
+}
+
+/// Until a checkpoint has stored the index, every start derives the same one.
+#[test]
+fn a_watermark_of_an_earlier_build_is_migrated_at_its_own_index() {
+    let mut watermark = Watermark { applied: Some(log_id(1, 17)), ..Watermark::default() };
+    let mut earlier = watermark.encode().expect("it encodes").to_vec();
+    earlier[0] = 1;
+    earlier.truncate(earlier.len() - size_of::<u64>());
+
+    watermark = Watermark::decode(&earlier).expect("it decodes");
+    watermark.advance(log_id(1, 18));
+    let later = Watermark::decode(&watermark.encode().expect("it encodes")).expect("it decodes");
+    assert_eq!((later.index(), later.migrated_at), (Some(18), 17));
 }
 
 #[test]
@@ -230,7 +250,7 @@ fn rows_of_another_group_are_rejected() {
 }
 
 /// After a power cut at any point of an installation, the rows are all old or all new, and match
-/// the applied index.
+/// the applied index and the index of their migration.
 #[test]
 fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
     let (new, old) = (payloads("new", 60), payloads("old", 30));
@@ -240,10 +260,10 @@ fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
     for seed in SEEDS_PER_CUT.. {
         let operations = seed / SEEDS_PER_CUT;
         let is_done = run(async {
-            let (_leader, mut from) = applied(&World::new(1), &new).await;
+            let (_leader, mut from) = migrated(&World::new(1), &new, 40).await;
             let world = World::new(seed);
             {
-                let (store, mut to) = applied(&world, &old).await;
+                let (store, mut to) = migrated(&world, &old, 20).await;
                 store.tables().checkpoint().expect("a checkpoint");
                 let sent = snapshot(&mut from).await;
                 let data = transfer(&sent, &store).expect("it arrives");
@@ -258,12 +278,13 @@ fn a_power_cut_anywhere_in_an_installation_leaves_the_old_rows_or_the_new() {
             store.check_invariants();
             let count = to.applied().await.expect("something was applied") + 1;
             let expected = match count {
-                30 => model(&old),
-                60 => model(&new),
+                30 => (model(&old), 20),
+                60 => (model(&new), 40),
                 other => panic!("{other} entries are applied"),
             };
             *(if count == 30 { &mut olds } else { &mut news }) += 1;
-            assert_eq!(rows(&store, 3), expected, "cut at operation {operations}");
+            let found = (rows(&store, 3), store.migrated_at(3));
+            assert_eq!(found, expected, "cut at operation {operations}");
             false
         });
         if is_done {

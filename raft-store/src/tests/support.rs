@@ -304,8 +304,7 @@ pub(crate) fn back_up(
     };
     view.back_up(&[Export { group, ranges, base }], send).expect("a backup");
 
-    let index = view.applied(group).unwrap_or_default();
-    (chunks, BackupEnd { index, sequence: view.sequence(group) })
+    (chunks, BackupEnd::of(view, group).unwrap_or_default())
 }
 
 /// Verifies a chain of backups, given oldest first, and restores it.

@@ -58,6 +58,8 @@ pub(super) enum Record<'a> {
     Floor { group: u64, sequence: u64 },
     /// A key that has no row. It is in key order with the rows.
     Tombstone(#[serde(with = "serde_bytes")] &'a [u8]),
+    /// The index that a snapshot's group was [migrated at](crate::Store::migrated_at).
+    MigratedAt(u64),
 }
 
 pub(super) struct ChunkWriter<'a> {

@@ -33,10 +33,29 @@ pub struct Export {
 
 /// The last log entry and the last [sequence number](View::sequence) of a group that a backup
 /// includes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupEnd {
     pub index: u64,
     pub sequence: u64,
+    /// Sequence numbers are comparable only if [this](crate::Store::migrated_at) is the same.
+    #[serde(rename = "+migrated_at", default, skip_serializing_if = "is_zero")]
+    pub migrated_at: u64,
+}
+
+impl BackupEnd {
+    /// The end of a backup of this view. `None` if it has no rows of the group.
+    pub fn of(view: &View, group: u64) -> Option<BackupEnd> {
+        let index = view.applied(group)?;
+        Some(BackupEnd {
+            index,
+            sequence: view.sequence(group),
+            migrated_at: view.migrated_at(group),
+        })
+    }
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// An export, with the layers that it has to read.
@@ -89,6 +108,10 @@ pub(crate) fn export(
         let forks = view.forks(export.group);
         if !has_inventory && !forks.is_empty() {
             out.put(&Record::Forks(forks.iter().copied().map(Into::into).collect()))?;
+        }
+        let migrated_at = view.migrated_at(export.group);
+        if !has_inventory && migrated_at > 0 {
+            out.put(&Record::MigratedAt(migrated_at))?;
         }
 
         let mut live = has_inventory.then(|| LiveRows::above(*floor));

@@ -36,6 +36,7 @@ pub(crate) struct Importer {
     gaps: Addresses,
     sequence: u64,
     forks: Vec<LogIdOf<Types>>,
+    migrated_at: u64,
 }
 
 /// The files of a complete stream. They are deleted on drop, unless they were installed.
@@ -45,6 +46,7 @@ pub(crate) struct Received {
     /// The last sequence number of the stream's last group.
     pub(crate) sequence: u64,
     pub(crate) forks: Vec<LogIdOf<Types>>,
+    pub(crate) migrated_at: u64,
 }
 
 impl Importer {
@@ -67,6 +69,7 @@ impl Importer {
             gaps: Addresses::new(),
             sequence: 0,
             forks: Vec::new(),
+            migrated_at: 0,
         })
     }
 
@@ -88,6 +91,10 @@ impl Importer {
             Record::Gap(bytes) => self.append(Extent::Gap(bytes)),
             Record::Forks(forks) => {
                 self.forks = forks.into_iter().map(Into::into).collect();
+                Ok(())
+            }
+            Record::MigratedAt(index) => {
+                self.migrated_at = index;
                 Ok(())
             }
             Record::Group { sequence, .. } => {
@@ -185,6 +192,12 @@ impl Importer {
     /// Completes the files with the rows that have arrived so far.
     pub(crate) fn into_files(self) -> io::Result<Received> {
         let (_, values) = self.table.finish(Properties::default())?;
-        Ok(Received { file: self.file, values, sequence: self.sequence, forks: self.forks })
+        Ok(Received {
+            file: self.file,
+            values,
+            sequence: self.sequence,
+            forks: self.forks,
+            migrated_at: self.migrated_at,
+        })
     }
 }

@@ -94,7 +94,8 @@ async fn run() -> Addresses {
     while !node.health.ready().0 {
         sleep(Duration::from_millis(20)).await;
     }
-    CLUSTER_ID.get_or_init(|| node.dir.cluster_id().expect("a cluster"));
+    let cluster_id = node.dir.cluster_id().expect("a cluster");
+    CLUSTER_ID.get_or_init(|| everlog_raft::transport::cluster_address(&cluster_id));
     addresses
 }
 

@@ -1,16 +1,18 @@
 //! The configurations of the nodes of a local cluster, and the options that set them.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, path::PathBuf};
 
 use clap::Args;
 use everlog_api::backend::DEFAULT_NAMESPACE;
 use everlog_common::config::{self, Config, LogFormat, Member};
 use everlog_launcher::Addresses;
 use everlog_proto::api::enums::v1::IndexedValueType;
+use everlog_raft::data_dir::DataDir as NodeDir;
 use everlog_runtime::drivers::cluster::Bootstrap;
 use everlog_types::id::NodeId;
 
 use super::DataDir;
+use crate::server::quoted;
 
 /// The namespaces and search attributes that exist from the start.
 #[derive(Debug, Default, Args)]
@@ -73,7 +75,12 @@ impl Setup {
         listen: impl FnMut(u16, &mut Config) -> anyhow::Result<()>,
     ) -> anyhow::Result<Vec<Config>> {
         let dynamic = self.dynamic_config_value.iter().map(|value| format!("dynamic.{value}"));
-        let assignments: Vec<String> = dynamic.chain(self.set.iter().cloned()).collect();
+        // The shard count is that of any node that still has its directory.
+        let has_shards = |path: &PathBuf| matches!(NodeDir::shards_of(path), Ok(Some(_)));
+        let existing = (1..=nodes).map(|node| dir.of_node(node, nodes)).find(has_shards);
+        let existing = existing.unwrap_or_else(|| dir.of_node(1, nodes));
+        let first = format!("data_dir={}", quoted(&existing.to_string_lossy()));
+        let assignments: Vec<String> = dynamic.chain(self.set.clone()).chain([first]).collect();
         let format = if self.log_format == "json" { LogFormat::Json } else { LogFormat::Text };
 
         let mut base = everlog_server::config::load(None, std::env::vars(), &assignments)?;

@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const RECORDS_FROM: u64 = 4096;
 
 const REPAIRED: &str = "everlog_store_history_repaired_bytes_total";
-const REFILLED: &str = "the damaged rows of a shard are replaced";
+const REFILLED: &str = "the rows of a shard are replaced";
 const RESTARTS: &str = "the node restarts";
 
 type Damage = fn(&Path) -> Result<()>;

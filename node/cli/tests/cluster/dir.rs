@@ -24,7 +24,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn a_second_process_is_rejected() -> Result<()> {
     let cluster = Cluster::start_with(&[]).await?;
     // Other ports, so that the directory is all they would share.
-    let second = rejected(&cluster, 1, &["api", "peer", "metrics"])?;
+    let ports = ["api.listen=127.0.0.1:0", "peer.listen=127.0.0.1:0", "metrics.listen=127.0.0.1:0"];
+    let second = rejected(&cluster, 1, &ports)?;
     ensure!(
         stderr_of(&second).contains("in use"),
         "the rejection does not give the reason: {}",
@@ -53,6 +54,20 @@ async fn the_dir_of_another_node_is_rejected() -> Result<()> {
     fs::rename(cluster.node(3).data_dir(), cluster.node(2).data_dir())?;
     fs::rename(aside, cluster.node(3).data_dir())?;
     cluster.node(2).start()?;
+    cluster.node(3).start()?;
+    cluster.wait_ready().await?;
+    accepts_writes(&cluster).await?;
+    cluster.passed()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_empty_node_with_another_shard_count_is_told_the_right_one() -> Result<()> {
+    let mut cluster = Cluster::start_with(&[]).await?;
+    cluster.node(3).kill();
+    fs::remove_dir_all(cluster.node(3).data_dir())?;
+    let stderr = stderr_of(&rejected(&cluster, 3, &["raft.shards=7"])?);
+    ensure!(stderr.contains("would start with 7; set `raft.shards = "), "{stderr}");
+
     cluster.node(3).start()?;
     cluster.wait_ready().await?;
     accepts_writes(&cluster).await?;
@@ -145,12 +160,12 @@ fn bound_by_permissions() -> Result<Command> {
 }
 
 /// Runs a node with free ports for the named sections, and expects it to exit with a failure.
-fn rejected(cluster: &Cluster, id: usize, other_ports: &[&str]) -> Result<Output> {
+fn rejected(cluster: &Cluster, id: usize, settings: &[&str]) -> Result<Output> {
     let node = &cluster.nodes[id - 1];
     let mut command = bound_by_permissions()?;
     command.arg("server").arg("--config").arg(node.config_file());
-    for section in other_ports {
-        command.args(["--set", &format!("{section}.listen=\"127.0.0.1:0\"")]);
+    for setting in settings {
+        command.args(["--set", setting]);
     }
     let mut child = command
         .stdout(std::process::Stdio::piped())

@@ -30,7 +30,7 @@ static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// The allocator counts for the whole process.
 static ALONE: Mutex<()> = Mutex::const_new(());
 static DOCUMENT: LazyLock<String> =
-    LazyLock::new(|| fs::read_to_string("../../docs/internals/costs.md").expect("the document"));
+    LazyLock::new(|| fs::read_to_string("../../ARCHITECTURE.md").expect("the document"));
 
 const N: u64 = 60;
 const ROUNDS_MAX: usize = 8;
@@ -175,7 +175,7 @@ async fn check(dimension: &str, unit: Unit) {
     grown.retain(|name, _| !declared.contains(name));
     assert!(
         grown.is_empty(),
-        "docs/internals/costs.md does not declare these linear in {dimension}: {grown:#?}"
+        "ARCHITECTURE.md does not declare these linear in {dimension}: {grown:#?}"
     );
 }
 

@@ -86,6 +86,7 @@ pub(super) fn start(
         cursor: Vec::new(),
         page: None,
         keep_until: None,
+        is_cursor_a_count: false,
     };
 
     // Closed batches make way for the new one, the oldest first.

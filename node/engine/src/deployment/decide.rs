@@ -12,7 +12,7 @@ use everlog_state::{
     deployment::{
         name::dotted_or_unversioned,
         record::{DeploymentRecord, apply},
-        state::{DeploymentState, Drainage, Head, PolledQueue, Ramp, Version},
+        state::{DeploymentState, Drainage, Head, Metadata, PolledQueue, Ramp, Version},
     },
     schedule::state::Encoded,
 };
@@ -141,13 +141,6 @@ fn replace(tx: &mut DeploymentTransaction<'_>, head: Head, versions: &BTreeMap<S
 
 /// The metadata of a version after an update.
 fn merged(metadata: &[u8], upsert: &VersionMetadata, remove: &[String]) -> Result<Encoded, Reject> {
-    /// A `VersionMetadata` with ordered keys, whose payloads need not be decoded.
-    #[derive(Message)]
-    struct Metadata {
-        #[prost(btree_map = "string, bytes", tag = "1")]
-        entries: BTreeMap<String, Vec<u8>>,
-    }
-
     let mut metadata = Metadata::decode(metadata)
         .map_err(|error| Reject::Internal(format!("the stored metadata is invalid: {error}")))?;
     for (key, payload) in &upsert.entries {

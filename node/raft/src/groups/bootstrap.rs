@@ -293,6 +293,11 @@ impl Bootstrap {
                 if !status.members.iter().any(|known| known.node_id == self.me.get()) {
                     return Err(Error::NotAMember { cluster: status.cluster_id, node: self.me });
                 }
+                // A node that is repairing its store reports no groups.
+                let (theirs, ours) = (status.groups.len() as u64, self.dir.shards());
+                if theirs > 0 && theirs != ours {
+                    return Err(Error::OtherShardCount { theirs, ours });
+                }
                 self.dir.rejoin(&status.cluster_id, "its data directory was empty")?;
                 self.groups.distrust();
                 // Last, because this node accepts Raft messages as soon as it has the id.

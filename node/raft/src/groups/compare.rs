@@ -27,8 +27,9 @@ pub(super) fn span_hashes(groups: &Groups, request: &SpanHashesRequest) -> SpanH
     let spans = groups.iter().zip(since).map(|(group, since)| {
         let found = groups.store().span_hashes(group.id().group(), since);
         GroupSpans {
-            spans: found.iter().map(|found| found.span).collect(),
-            hashes: found.iter().map(|found| found.hash).collect(),
+            spans: found.spans.iter().map(|found| found.span).collect(),
+            hashes: found.spans.iter().map(|found| found.hash).collect(),
+            migrated_at: found.migrated_at,
         }
     });
     SpanHashesReply { groups: spans.collect(), release: RELEASE.to_owned() }
@@ -58,10 +59,10 @@ pub async fn check_consistency(groups: Groups, peers: Peers, every: Duration, me
             .collect();
 
         for (at, group) in groups.iter().enumerate() {
-            let theirs: Vec<BTreeMap<u64, u64>> =
-                answers.iter().filter_map(|answer| spans(answer, at)).collect();
             let ours = groups.store().span_hashes(group.id().group(), since[at]);
-            let comparison = compare(group, &ours, &theirs);
+            let theirs: Vec<BTreeMap<u64, u64>> =
+                answers.iter().filter_map(|answer| spans(answer, at, ours.migrated_at)).collect();
+            let comparison = compare(group, &ours.spans, &theirs);
 
             since[at] = comparison.since.unwrap_or(since[at]);
             if let Some((span, verdict)) = comparison.difference {
@@ -72,8 +73,9 @@ pub async fn check_consistency(groups: Groups, peers: Peers, every: Duration, me
     }
 }
 
-fn spans(answer: &SpanHashesReply, at: usize) -> Option<BTreeMap<u64, u64>> {
-    let group = answer.groups.get(at)?;
+/// The hashes of one group by span, if they are comparable with this node's.
+fn spans(answer: &SpanHashesReply, at: usize, migrated_at: u64) -> Option<BTreeMap<u64, u64>> {
+    let group = answer.groups.get(at).filter(|group| group.migrated_at == migrated_at)?;
     Some(group.spans.iter().copied().zip(group.hashes.iter().copied()).collect())
 }
 

@@ -280,6 +280,7 @@ impl Groups {
 
         StatusReply {
             node_id: identity.node_id.get(),
+            format_version: crate::data_dir::FORMAT_VERSION,
             cluster_id: identity.cluster_id().unwrap_or_default().to_owned(),
             initialized: dir.initialized(),
             unhealthy: node_health.grade() != Grade::Healthy,
@@ -311,7 +312,17 @@ impl Groups {
             let applied = lineage.applied.as_ref().map(wire::log_id);
             let forks = lineage.forks.iter().map(wire::log_id).collect();
             let rows = self.row_condition(group).into();
-            proto::GroupStatus { intact, vote, last_log_id, applied, forks, rows, ..group.status() }
+            let migrated_at = self.store().migrated_at(group.id().group());
+            proto::GroupStatus {
+                intact,
+                vote,
+                last_log_id,
+                applied,
+                forks,
+                rows,
+                migrated_at,
+                ..group.status()
+            }
         };
         self.iter().map(status).collect()
     }

@@ -3,6 +3,9 @@
 //! The replica's vote and log are intact, so it stays a full member of its group. It gives up the
 //! leadership, and reports its condition in its status. A leader whose own rows are intact then
 //! sends it a [snapshot], which replaces only its rows.
+//!
+//! A replica that was [migrated at](Store::migrated_at) another index than its leader's is refilled
+//! too. Any leader's rows will do, so the replicas converge once one leader has reached them all.
 
 use std::collections::BTreeMap;
 use std::sync::Weak;
@@ -14,7 +17,8 @@ use everlog_raft_store::Store;
 use everlog_types::id::NodeId;
 
 use super::group::Sampled;
-use super::{Group, Groups, snapshot};
+use super::snapshot::{self, Refill};
+use super::{Group, Groups};
 use crate::transport::Peers;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(250);
@@ -59,21 +63,25 @@ pub(super) async fn keep_sampling_rows(store: Weak<Store>, groups: Weak<Vec<Grou
     }
 }
 
-/// Starts to refill the damaged replicas of the shards that this node leads, given the statuses of
-/// the other nodes.
+/// Starts to refill the replicas that need it, of the shards that this node leads, given the statuses
+/// of the other nodes.
 pub fn refill_damaged(groups: &Groups, peers: &Peers, others: &BTreeMap<NodeId, StatusReply>) {
     let mut wanted = Vec::new();
     for group in groups.iter().filter(|group| group.current_leadership().is_me) {
+        let migrated_at = groups.store().migrated_at(group.id().group());
         for (node, status) in others {
-            let is_damaged = status
-                .groups
-                .get(group.id().index())
-                .is_some_and(|it| it.rows() != RowCondition::Intact);
-            if is_damaged
+            let Some(theirs) = status.groups.get(group.id().index()) else { continue };
+            let is_damaged = theirs.rows() != RowCondition::Intact;
+            if (is_damaged || theirs.migrated_at != migrated_at)
                 && groups.row_condition(group) == RowCondition::Intact
                 && group.caught_up(LAG_MAX, SILENCE_MAX).contains(node)
             {
-                wanted.push((group.clone(), *node));
+                wanted.push(Refill {
+                    group: group.clone(),
+                    target: *node,
+                    is_damaged,
+                    migrated_at,
+                });
             }
         }
     }

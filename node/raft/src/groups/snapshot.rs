@@ -35,7 +35,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 pub(super) use receive::receive;
-pub(super) use send::{catch_up, refill};
+pub(super) use send::{Refill, catch_up, refill};
 
 use super::Group;
 

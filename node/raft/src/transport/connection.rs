@@ -243,7 +243,7 @@ pub(super) fn address<T>(
 ) -> Result<(), Status> {
     let cluster_id =
         me.cluster_id().ok_or_else(|| not_applied("this node does not belong to a cluster yet"))?;
-    let cluster_id = cluster_id
+    let cluster_id = super::cluster_address(cluster_id)
         .parse()
         .map_err(|_| Status::internal("the cluster id cannot be sent as metadata"))?;
     if !me.has_claimed() {

@@ -137,7 +137,11 @@ impl Peers {
     /// Returns the target of a call, if this node reaches it.
     fn next(&self, headers: &http::HeaderMap) -> Result<Arc<Peer>, Status> {
         let text = |key| headers.get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        if self.identity().cluster_id() != Some(text(CLUSTER_ID)) {
+        if self
+            .identity()
+            .cluster_id()
+            .is_none_or(|id| super::cluster_address(id) != text(CLUSTER_ID))
+        {
             return Err(no_route("another cluster"));
         }
 

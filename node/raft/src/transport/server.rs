@@ -24,9 +24,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming, metadata::MetadataMap, service::Routes};
 
 use super::{
-    CLUSTER_ID, FROM, INTERNAL_TIMEOUT, Identity, LEVEL, MESSAGE_BYTES_MAX, Peers, TARGET, VERSION,
-    connection, forward::Calls, link, route,
+    CLUSTER_ID, FROM, IN_FORMAT, INTERNAL_TIMEOUT, Identity, LEVEL, MESSAGE_BYTES_MAX, Peers,
+    TARGET, VERSION, connection, forward::Calls, link, route,
 };
+use crate::data_dir::MixedFormats;
 
 /// Maximum number of requests in flight on one stream. Beyond it the stream is not read.
 const HANDLING_MAX: usize = 4_096;
@@ -82,20 +83,22 @@ async fn relay_if_addressed(
     peers.relay(request.map(tonic::body::Body::new)).await.map(axum::body::Body::new)
 }
 
-/// Rejects a call for another cluster or node, or from a fenced incarnation. Returns the caller's
-/// node id.
+/// Rejects a call for another cluster or node, in another format, or from a fenced incarnation.
+/// Returns the caller's node id.
 fn check(me: &Identity, metadata: &MetadataMap) -> Result<NodeId, Status> {
     let text = |key| metadata.get(key).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let Some(cluster_id) = me.cluster_id() else {
         return Err(not_applied(format!("node {} does not belong to a cluster yet", me.node_id)));
     };
-    if text(CLUSTER_ID) != cluster_id {
+    let (meant, format) = text(CLUSTER_ID).split_once(IN_FORMAT).unwrap_or((text(CLUSTER_ID), ""));
+    if meant != cluster_id {
         return Err(misdirected(format!(
-            "node {} belongs to cluster {cluster_id}, and the call is meant for cluster {}",
+            "node {} belongs to cluster {cluster_id}, and the call is meant for cluster {meant}",
             me.node_id,
-            text(CLUSTER_ID)
         )));
     }
+    MixedFormats::check(format.parse().unwrap_or(0))
+        .map_err(|mixed| misdirected(mixed.to_string()))?;
 
     if text(TARGET).parse() != Ok(me.node_id) {
         return Err(misdirected(format!(

@@ -21,7 +21,7 @@ fn is_not_applied(status: &Status) -> bool {
 }
 
 #[test]
-fn calls_for_another_cluster_or_node_are_rejected() {
+fn calls_for_another_cluster_node_or_format_are_rejected() {
     let cluster = Cluster::start(1, |_| {});
     let (address, peers) = (cluster.configs[&1].peer.listen.to_string(), cluster.peers(1));
     let ours = peers.identity().cluster_id().expect("bootstrapped");
@@ -41,12 +41,19 @@ fn calls_for_another_cluster_or_node_are_rejected() {
             proto::peer_client::PeerClient::new(channel).time(request).await
         })
     };
-    call(ours, "1").expect("the right cluster and node");
+    let addressed = everlog_raft::transport::cluster_address(ours);
+    call(&addressed, "1").expect("the right cluster and node");
+
+    let later = format!("{ours} in format 1000");
+    for (name, format) in [(ours, "version 21 or older"), (&later, "version 1000")] {
+        let mixed = call(name, "1").expect_err("another format");
+        assert!(mixed.message().contains(format) && is_not_applied(&mixed), "{mixed}");
+    }
 
     let rejected = call("another", "1").expect_err("another cluster");
     assert_eq!(rejected.code(), Code::FailedPrecondition);
     assert!(rejected.message().contains(ours) && is_not_applied(&rejected), "{rejected}");
-    assert_eq!(call(ours, "7").expect_err("another node").code(), Code::FailedPrecondition);
+    assert_eq!(call(&addressed, "7").expect_err("another node").code(), Code::FailedPrecondition);
 }
 
 /// Forwards a call from node 1.

@@ -29,7 +29,7 @@ use everlog_state::{
     base::{
         audit::{ENVELOPE_KIND, Envelope},
         backup_mark::{self, BackupMark},
-        codec::{self, CodecError},
+        codec::CodecError,
         overflow,
         rows::{self, Rows, StoredState},
     },
@@ -319,7 +319,7 @@ impl StateMachine {
             // On a copy, so that a record that fails halfway changes nothing.
             let mut cluster = (*known).clone();
             let applied = quarantine::catch_panic(|| {
-                codec::decode_body(frame).map(|record| {
+                cluster::Record::decode(frame).map(|record| {
                     let is_expiry = matches!(record, cluster::Record::BatchDeleted { .. });
                     (cluster::rows::apply(&mut cluster, &record), is_expiry)
                 })

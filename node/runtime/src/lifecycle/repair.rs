@@ -135,7 +135,7 @@ impl Opening<'_> {
         let options = Options {
             allow_tail_loss,
             has_replicas: !others.is_empty(),
-            ..storage::options(config, self.dir).await?
+            ..storage::prepare(config, self.dir).await?
         };
         let store = Arc::new(open_store(&config.data_dir, options).await?);
 
@@ -219,6 +219,7 @@ impl Opening<'_> {
             cluster_id: self.dir.cluster_id().unwrap_or_default(),
             initialized: self.dir.initialized(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            format_version: everlog_raft::data_dir::FORMAT_VERSION,
             process_id: u64::from(threads::process_id()),
             members: members.collect(),
             removed: self.dir.removed().into_iter().map(NodeId::get).collect(),

@@ -13,14 +13,16 @@ use crate::drivers::{context::NodeContext, readers::Class, scan::CountingReader}
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
 pub async fn run(context: NodeContext) {
-    // The version that each shard is known to have reached. A version never decreases.
+    // The version that each shard is known to have reached. A version never decreases, but the rows
+    // of a replica that was migrated at another index may still have unindexed runs.
     let mut reached = BTreeMap::new();
     loop {
         sleep(CHECK_EVERY).await;
         let wanted = Version::at_feature_level(context.cluster.borrow().feature_level);
 
         for shard in context.router.shards() {
-            if reached.get(&shard) >= Some(&wanted) || !context.router.is_leader(shard) {
+            let goal = (wanted, context.groups.store().migrated_at(shard.group()));
+            if reached.get(&shard) == Some(&goal) || !context.router.is_leader(shard) {
                 continue;
             }
             match rebuild_shard(&context, shard, wanted).await {
@@ -29,7 +31,7 @@ pub async fn run(context: NodeContext) {
                         let (shard, version) = (shard.get(), wanted.0);
                         tracing::info!(shard, version, "derived rows are up to date");
                     }
-                    reached.insert(shard, wanted);
+                    reached.insert(shard, goal);
                 }
                 Err(reject) => {
                     tracing::warn!(

@@ -341,6 +341,10 @@ fn check_base<'a>(
         "{name} is of another cluster"
     );
     ensure!(base.format_version == next.format_version, "{name} has another format version");
+    ensure!(
+        base.ends.iter().zip(&next.ends).all(|(base, next)| base.migrated_at == next.migrated_at),
+        "{name} was taken while the replicas still differed after an upgrade"
+    );
     ensure!(base.time < next.time, "{name} has a time in the future");
     if let Some(shard) = unmarked {
         bail!(

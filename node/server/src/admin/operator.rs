@@ -94,8 +94,17 @@ impl operator_server::Operator for Operator {
     }
 
     async fn join(&self, request: Request<proto::JoinRequest>) -> Replied<proto::JoinReply> {
-        let proto::JoinRequest { name, zone, peer_address, api_address, feature_level } =
-            request.get_ref().clone();
+        let proto::JoinRequest {
+            name,
+            zone,
+            peer_address,
+            api_address,
+            feature_level,
+            format_version,
+        } = request.get_ref().clone();
+        everlog_raft::data_dir::MixedFormats::check(format_version)
+            .map_err(|mixed| Status::failed_precondition(mixed.to_string()))?;
+
         // The cluster assigns the id.
         let node = NodeInfo {
             id: NodeId::default(),

@@ -141,6 +141,12 @@ pub fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, CodecError> {
     Ok(decoder::read(body)?)
 }
 
+/// Decodes the content of an enum, if it is the variant at this position. For earlier layouts of one
+/// variant.
+pub(crate) fn decode_variant<T: DeserializeOwned>(position: u32, body: &[u8]) -> Option<T> {
+    decode_body(body.strip_prefix(&position.to_le_bytes())?).ok()
+}
+
 /// Checks kind and version of a record that has only one version, and returns its body.
 pub fn body(kind: u8, version: u8, bytes: &[u8]) -> Result<&[u8], CodecError> {
     match open(kind, bytes)? {

@@ -56,6 +56,10 @@ pub struct Batch {
     pub page: Option<Page>,
     /// The time after which a closed batch may be deleted.
     pub keep_until: Option<Time>,
+    /// A position in [`Batch::targets`] is a number of targets, and not of bytes. Only a batch of
+    /// format 20 has this, because the log may still have updates with such positions.
+    #[serde(rename = "+is_cursor_a_count", default, skip_serializing_if = "codec::is_default")]
+    pub is_cursor_a_count: bool,
 }
 
 /// The executions that a request names, as length-delimited messages. There can be 100,000, so they
@@ -87,7 +91,7 @@ impl Targets {
 
     /// Up to `limit` targets from a position on, and the position after them. The first is at 0.
     /// Returns `None` if the position is beyond the end, or if the bytes there cannot be decoded.
-    pub fn read(&self, position: usize, limit: usize) -> Option<(Vec<Execution>, usize)> {
+    fn read(&self, position: usize, limit: usize) -> Option<(Vec<Execution>, usize)> {
         let mut rest = self.0.get(position..)?;
         let mut targets = Vec::new();
         while !rest.is_empty() && targets.len() < limit {
@@ -288,6 +292,25 @@ impl Batch {
 
     pub fn kind(&self) -> Kind {
         kind(&self.request)
+    }
+
+    /// Up to `limit` of the named targets after the cursor, and the cursor after them. Returns `None`
+    /// if the cursor is not at a target.
+    pub fn next_targets(&self, limit: usize) -> Option<(Vec<Execution>, Vec<u8>)> {
+        let position = match self.cursor.as_slice() {
+            [] => 0,
+            cursor => u64::from_be_bytes(cursor.try_into().ok()?) as usize,
+        };
+
+        let (targets, after) = if self.is_cursor_a_count {
+            let (_, offset) = self.targets.read(0, position)?;
+            let (targets, _) = self.targets.read(offset, limit)?;
+            let after = position + targets.len();
+            (targets, after)
+        } else {
+            self.targets.read(position, limit)?
+        };
+        Some((targets, (after as u64).to_be_bytes().to_vec()))
     }
 
     /// The filter that selects the targets. Only resets and deletions apply to closed executions.

@@ -13,6 +13,7 @@ use super::{
     ApiKey, Cluster, Endpoint, Member, Namespace, Record, ShardPlacement, SigningKey, SlotMap,
     StoredSettings, TaskQueueId, TaskQueueSettings,
     batches::{self, Batch},
+    format_20,
 };
 use crate::base::{
     codec::{self, CodecError},
@@ -139,6 +140,14 @@ impl Object<'_> {
     fn encode(&self) -> Vec<u8> {
         codec::encode(OBJECT_KIND, OBJECT_VERSION, self)
     }
+
+    fn decode(row: &[u8]) -> Result<Object<'static>, CodecError> {
+        let body = codec::body(OBJECT_KIND, OBJECT_VERSION, row)?;
+        codec::decode_body(body).or_else(|error| {
+            let batch = format_20::batch(format_20::IN_ROW, body).ok_or(error)?;
+            Ok(Object::Batch(Cow::Owned(batch)))
+        })
+    }
 }
 
 impl Cluster {
@@ -177,7 +186,7 @@ impl Cluster {
     ) -> Result<Cluster, CodecError> {
         let mut cluster = Cluster::initial(shards);
         for row in rows {
-            match codec::decode::<Object<'static>>(OBJECT_KIND, OBJECT_VERSION, row.as_ref())? {
+            match Object::decode(row.as_ref())? {
                 Object::Head { id, version, feature_level, slots } => {
                     cluster.id = id.into_owned();
                     cluster.version = version;
@@ -227,9 +236,18 @@ mod tests {
     #[test]
     fn rows_match_the_golden_file() {
         let make = crate::testing::Sampler::make::<Object<'static>>;
-        let decode = |bytes: &[u8]| codec::decode(OBJECT_KIND, OBJECT_VERSION, bytes);
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/cluster-1.bin");
-        crate::testing::check_golden(path, make, Object::encode, decode);
+        crate::testing::check_golden(path, make, Object::encode, Object::decode);
+    }
+
+    #[test]
+    fn rows_of_earlier_formats_are_read() {
+        for format in [20, 21] {
+            let root = env!("CARGO_MANIFEST_DIR");
+            let path = format!("{root}/golden/format-{format}/cluster-1.bin");
+            let rows = crate::testing::read_golden(&path, Object::decode);
+            assert!(rows.iter().any(|row| matches!(row, Object::Batch(_))));
+        }
     }
 
     #[test]

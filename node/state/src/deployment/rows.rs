@@ -7,6 +7,7 @@ use everlog_types::id::{NamespaceId, SlotId};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    format_20,
     record::{DeploymentChange, DeploymentRecord, apply_change},
     state::{DeploymentKey, DeploymentState, Head, Version},
 };
@@ -24,6 +25,16 @@ const ROW_VERSION: u8 = 1;
 enum Stored {
     Head { key: DeploymentKey, version: u64, head: Head },
     Version { build_id: String, version: Version },
+}
+
+impl Stored {
+    fn decode(row: &[u8]) -> Result<Stored, CodecError> {
+        let body = codec::body(ROW_KIND, ROW_VERSION, row)?;
+        match format_20::version(body) {
+            Some((build_id, version)) => Ok(Stored::Version { build_id, version }),
+            None => codec::decode_body(body),
+        }
+    }
 }
 
 /// Applies a committed change and returns the new state.
@@ -82,7 +93,7 @@ pub fn states<V: AsRef<[u8]>>(
 ) -> Result<Vec<DeploymentState>, CodecError> {
     let mut states: Vec<DeploymentState> = Vec::new();
     for row in rows {
-        match codec::decode(ROW_KIND, ROW_VERSION, row.as_ref())? {
+        match Stored::decode(row.as_ref())? {
             Stored::Head { key, version, head } => {
                 states.push(DeploymentState { version, head, ..DeploymentState::fresh(key) });
             }
@@ -158,9 +169,50 @@ mod tests {
     #[test]
     fn rows_match_the_golden_file() {
         let encode = |row: &Stored| codec::encode(ROW_KIND, ROW_VERSION, row);
-        let decode = |bytes: &[u8]| codec::decode(ROW_KIND, ROW_VERSION, bytes);
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/deployment-1.bin");
-        crate::testing::check_golden(path, crate::testing::Sampler::make::<Stored>, encode, decode);
+        let make = crate::testing::Sampler::make::<Stored>;
+        crate::testing::check_golden(path, make, encode, Stored::decode);
+    }
+
+    #[test]
+    fn rows_of_format_20_are_read() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/format-20/deployment-1.bin");
+        let has_metadata = |row: &Stored| matches!(row, Stored::Version { version, .. } if version.metadata_bytes() > 0);
+        assert!(crate::testing::read_golden(path, Stored::decode).iter().any(has_metadata));
+    }
+
+    #[test]
+    fn metadata_is_never_read_in_the_other_layout() {
+        use prost::Message as _;
+
+        use crate::deployment::state::Metadata;
+
+        for (keys, payload_bytes) in (0..12).flat_map(|keys| (0..300).map(move |it| (keys, it))) {
+            let entry = |key| (char::from(b'a' + key).to_string(), vec![b'y'; payload_bytes]);
+            let mut metadata = Metadata { entries: (0..keys).map(entry).collect() };
+            metadata.entries.values_mut().take(1).for_each(|payload| payload.truncate(3));
+            let encoded = serde_bytes::ByteBuf::from(metadata.encode_to_vec());
+            let mut old = Vec::new();
+            codec::append(&mut old, &metadata.entries);
+
+            let field_bytes = codec::size(&encoded);
+            let version = Version {
+                metadata: encoded.into(),
+                last_modifier: "x".into(),
+                ..Version::default()
+            };
+            let current = version_row("build", &version);
+            // The modifier and the ends of two structs follow the metadata.
+            let end = current.len() - codec::size(&version.last_modifier) - 2;
+            let old = [&current[..end - field_bytes], &old, &current[end..]].concat();
+
+            for row in [current, old] {
+                let Ok(Stored::Version { version: read, .. }) = Stored::decode(&row) else {
+                    panic!("{keys} keys with {payload_bytes} bytes");
+                };
+                assert_eq!(read, version);
+            }
+        }
     }
 
     #[test]

@@ -115,6 +115,13 @@ pub struct Version {
     pub last_modifier: String,
 }
 
+/// A `VersionMetadata` with ordered keys, whose payloads need not be decoded.
+#[derive(prost::Message)]
+pub struct Metadata {
+    #[prost(btree_map = "string, bytes", tag = "1")]
+    pub entries: BTreeMap<String, Vec<u8>>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PolledQueue {
     pub name: String,

@@ -14,6 +14,7 @@ use crate::{
         rows::Row,
         token::{TaskToken, TokenTask},
     },
+    deployment::format_20,
     entity::Entity,
     standalone::record::StandaloneRecord,
     workflow::{
@@ -106,7 +107,10 @@ pub fn derive_history(payload: &[u8]) -> Vec<Row> {
 
 impl Part {
     pub fn decode(body: &[u8]) -> Result<Part, CodecError> {
-        codec::decode_body(body)
+        match format_20::change(body) {
+            Some(change) => Ok(Part::Deployment(change)),
+            None => codec::decode_body(body),
+        }
     }
 
     /// An estimate of the encoded size that is cheap to compute, so that large events are copied

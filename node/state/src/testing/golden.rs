@@ -79,6 +79,19 @@ pub fn check_golden<T: Debug, E: Debug>(
     }
 }
 
+/// Decodes the samples of a golden file in a layout that is no longer written.
+///
+/// # Panics
+/// If one cannot be decoded.
+pub fn read_golden<T, E: Debug>(path: &str, decode: impl Fn(&[u8]) -> Result<T, E>) -> Vec<T> {
+    let file = fs::read(path).expect("the file is read");
+    let golden: Golden = codec::decode(KIND, VERSION, &file).expect("a golden file");
+    let read = |bytes: &ByteBuf| {
+        decode(bytes).unwrap_or_else(|error| panic!("{path}: {CHANGED}\n{error:?}"))
+    };
+    golden.samples.iter().map(read).collect()
+}
+
 /// Compares row keys with the file, which has one key per line.
 ///
 /// # Panics

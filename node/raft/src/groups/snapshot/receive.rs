@@ -186,7 +186,10 @@ async fn accept(
         return Err(Declined::Probe);
     }
 
-    if offer.is_refill && groups.row_condition(group) == RowCondition::Intact {
+    if offer.is_refill
+        && groups.row_condition(group) == RowCondition::Intact
+        && groups.store().migrated_at(offer.group) == offer.migrated_at
+    {
         return Err(Declined::Intact);
     }
 
@@ -309,7 +312,7 @@ async fn refill(group: &Group, snapshot: SnapshotOf<C, SnapshotData>) -> Result<
     if !group.refill(snapshot).await {
         return Err(Status::aborted("the snapshot does not fit the log"));
     }
-    tracing::info!(group = group.id().get(), "the damaged rows of a shard are replaced");
+    tracing::info!(group = group.id().get(), "the rows of a shard are replaced with the leader's");
     Ok(())
 }
 

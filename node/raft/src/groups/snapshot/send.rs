@@ -125,13 +125,17 @@ pub(in crate::groups) async fn catch_up(
     }
 }
 
-/// Sends snapshots to members with damaged rows, one after another, unless this node is already
-/// sending one.
-pub(in crate::groups) fn refill(
-    transfers: &Arc<Transfers>,
-    peers: &Peers,
-    wanted: Vec<(Group, NodeId)>,
-) {
+/// A member whose rows of a group are to be replaced.
+pub(in crate::groups) struct Refill {
+    pub(in crate::groups) group: Group,
+    pub(in crate::groups) target: NodeId,
+    pub(in crate::groups) is_damaged: bool,
+    /// That of this node's replica.
+    pub(in crate::groups) migrated_at: u64,
+}
+
+/// Sends the snapshots one after another, unless this node is already sending one.
+pub(in crate::groups) fn refill(transfers: &Arc<Transfers>, peers: &Peers, wanted: Vec<Refill>) {
     if wanted.is_empty() {
         return;
     }
@@ -140,12 +144,12 @@ pub(in crate::groups) fn refill(
     let (transfers, peers) = (transfers.clone(), peers.clone());
     tokio::spawn(async move {
         let _permit = permit;
-        for (group, target) in wanted {
-            if let Err(error) = send_refill(&transfers, &peers, &group, target).await {
+        for refill in wanted {
+            if let Err(error) = send_refill(&transfers, &peers, &refill).await {
                 let why = error.to_string();
                 tracing::warn!(
-                    group = group.id().get(),
-                    target = target.get(),
+                    group = refill.group.id().get(),
+                    target = refill.target.get(),
                     why,
                     "cannot refill a replica yet"
                 );
@@ -157,14 +161,20 @@ pub(in crate::groups) fn refill(
 async fn send_refill(
     transfers: &Arc<Transfers>,
     peers: &Peers,
-    group: &Group,
-    target: NodeId,
+    refill: &Refill,
 ) -> Result<(), SendError> {
+    let &Refill { ref group, target, is_damaged, migrated_at } = refill;
+    // The leadership may have moved while earlier ones were sent.
+    if !group.current_leadership().is_me {
+        return Ok(());
+    }
+
     let offer = SnapshotOffer {
         group: group.id().group(),
         bytes: group.estimated_bytes(),
         is_probe: false,
         is_refill: true,
+        migrated_at,
     };
     let (mut transfer, reply) =
         timeout(OFFER_TIMEOUT, Transfer::offer(group.id(), target, peers, transfers, offer))
@@ -172,7 +182,9 @@ async fn send_refill(
     if !reply.rejection.is_empty() {
         return Err(SendError::Declined { reason: reply.rejection });
     }
-    transfer.run(group.vote()).await.map(drop)
+    // An intact replica may have the only good copy of a history that waits for its repair here.
+    let gaps = if is_damaged { allowed_gaps(group, target) } else { Gaps::Lost };
+    transfer.run(group.vote(), gaps).await.map(drop)
 }
 
 /// The quorum may need a voter, also to remove the absent replica for which a repair waits. A
@@ -218,7 +230,7 @@ impl CatchUp<'_> {
             group: group.group(),
             bytes: self.bytes,
             is_probe: permit.is_none(),
-            is_refill: false,
+            ..SnapshotOffer::default()
         };
         let (mut transfer, reply) = timeout(
             OFFER_TIMEOUT,
@@ -240,9 +252,10 @@ impl CatchUp<'_> {
 
         // A separate task is not cancelled when the leadership is lost.
         let vote = self.vote;
+        let gaps = allowed_gaps(&transfers.group(group).ok_or(SendError::Stopped)?, target);
         let sending = tokio::spawn(async move {
             let _permit = permit;
-            (transfer.run(vote).await, transfer.bytes)
+            (transfer.run(vote, gaps).await, transfer.bytes)
         });
         let (outcome, bytes) = sending.await?;
         // With the real size, a member whose disk is too small rejects the next offer.
@@ -355,11 +368,10 @@ impl Transfer {
     }
 
     /// Streams the group's current rows, and waits until they are installed.
-    async fn run(&mut self, vote: VoteOf<C>) -> Result<SnapshotReply, SendError> {
+    async fn run(&mut self, vote: VoteOf<C>, gaps: Gaps) -> Result<SnapshotReply, SendError> {
         let group = self.transfers.group(self.group).ok_or(SendError::Stopped)?;
         let snapshot = group.raft().get_snapshot().await?.ok_or(SendError::NoRows)?;
         let index = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-        let gaps = allowed_gaps(&group, self.target);
 
         tokio::select! {
             biased;

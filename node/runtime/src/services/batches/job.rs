@@ -236,16 +236,11 @@ fn query(batch: &Batch) -> ListQuery {
 
 /// The next of the targets that the request names, or `None` if they cannot be read at the cursor.
 fn explicit_page(batch: &Batch) -> Option<Page> {
-    let position = match batch.cursor.as_slice() {
-        [] => 0,
-        cursor => u64::from_be_bytes(cursor.try_into().ok()?),
-    };
-    let (targets, after) = batch.targets.read(position as usize, PAGE_TARGETS_MAX)?;
-
+    let (targets, to) = batch.next_targets(PAGE_TARGETS_MAX)?;
     Some(Page {
         ends: targets.len() < PAGE_TARGETS_MAX,
         targets: targets.into_iter().map(|target| (target.business_id, target.run_id)).collect(),
-        to: (after as u64).to_be_bytes().to_vec(),
+        to,
         ..Page::default()
     })
 }
@@ -309,6 +304,7 @@ mod tests {
             cursor: Vec::new(),
             page: None,
             keep_until: None,
+            is_cursor_a_count: false,
         };
         let mut cluster = Cluster::initial(1);
         everlog_state::cluster::rows::apply(&mut cluster, &cluster::Record::Batch(Box::new(batch)));
@@ -378,6 +374,21 @@ mod tests {
             assert_eq!(outcome(&cluster), (State::Completed, count as i64 - 1, 1));
             assert_eq!(operated.len(), count);
         }
+    }
+
+    #[test]
+    fn a_batch_of_format_20_continues_after_its_count_of_targets() {
+        let mut cluster = cluster_with_batch(0..350);
+        let mut batch = Batch::clone(cluster.batches.values().next().unwrap());
+        batch.is_cursor_a_count = true;
+        batch.cursor = 100_u64.to_be_bytes().to_vec();
+        batch.completed = 100;
+        batches::put(&mut cluster, batch);
+
+        let mut operated = HashSet::new();
+        run(&mut cluster, usize::MAX, &mut operated);
+        assert_eq!(outcome(&cluster), (State::Completed, 350, 0));
+        assert_eq!(operated, (100..350).map(|number| format!("w{number}")).collect());
     }
 
     #[test]

@@ -14,8 +14,8 @@ use std::{
     io::{self, Read, Write},
 };
 
-use anyhow::{Context, Result, ensure};
-use everlog_raft::data_dir::FORMAT_VERSION;
+use anyhow::{Context, Result, anyhow, ensure};
+use everlog_raft::data_dir::UnreadableFormat;
 use everlog_raft_store::{BackupEnd, ChunkReader, Verifier};
 use everlog_state::base::backup_mark::BackupMark;
 use everlog_types::{feature_level::FEATURE_LEVEL, time::Time};
@@ -64,11 +64,12 @@ impl Header {
     /// Fails unless this build can restore the backup.
     pub(super) fn check_readable(&self) -> Result<()> {
         let Header { format_version, feature_level, release, .. } = self;
+        UnreadableFormat::check(*format_version)
+            .map_err(|format| anyhow!("the backup {format}"))?;
         ensure!(
-            *format_version == FORMAT_VERSION && *feature_level <= FEATURE_LEVEL,
-            "the backup has format version {format_version} and feature level {feature_level}, but this build reads \
-             format version {FORMAT_VERSION} up to feature level {FEATURE_LEVEL}; use the build of Everlog {release} \
-             that wrote it"
+            *feature_level <= FEATURE_LEVEL,
+            "the backup has feature level {feature_level}, and this build reads up to \
+             {FEATURE_LEVEL}; use Everlog {release}, which wrote it, or a later version"
         );
         Ok(())
     }
@@ -137,10 +138,13 @@ impl<R: Read> Reader<R> {
     pub(super) fn new(from: R) -> Result<(Header, Self)> {
         let mut reader = Reader { from, checksum: 0, content: Vec::new() };
         ensure!(reader.array().context(FOREIGN)? == *MAGIC, FOREIGN);
+        let [version] = reader.array().context(DAMAGED)?;
         ensure!(
-            reader.array().context(DAMAGED)? == [VERSION],
-            "the backup has another format version than this build reads; use the build of Everlog that wrote it"
+            version >= VERSION,
+            "the backup is older than format 20. {}",
+            UnreadableFormat::IMPORT_ADVICE
         );
+        ensure!(version == VERSION, "the backup has a later format; use the build that wrote it");
 
         reader.frame().context(DAMAGED)?;
         Ok((serde_json::from_slice(&reader.content).context(DAMAGED)?, reader))
@@ -203,7 +207,7 @@ mod tests {
             release: "1.2.3".into(),
             cluster_id: "id".into(),
             feature_level: 1,
-            ends: vec![BackupEnd { index: 3, sequence: 9 }],
+            ends: vec![BackupEnd { index: 3, sequence: 9, migrated_at: 0 }],
             base: None,
             full_because: None,
             id: 4,
@@ -245,7 +249,7 @@ mod tests {
         let (older, _) = content();
         let error = older.check_readable().unwrap_err().to_string();
         assert!(error.contains("has format version 5"), "{error}");
-        assert!(Header { format_version: FORMAT_VERSION, ..older }.check_readable().is_ok());
+        assert!(Header { format_version: 20, ..older }.check_readable().is_ok());
     }
 
     #[test]

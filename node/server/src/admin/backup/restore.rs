@@ -43,11 +43,6 @@ pub fn restore(
     let (summaries, inventory) = target.verify(name)?;
 
     let dir = DataDir::open(data, config.node_id, config.raft.shards)?;
-    ensure!(
-        dir.shards() == config.raft.shards,
-        "the data directory {} is not empty",
-        data.display()
-    );
     let mut opened = block_on(Opened::new(config, &dir, dir.path(), false))?;
     dir.begin_force_new_cluster()?;
 
@@ -203,7 +198,7 @@ impl Opened {
 
         // After the salvage, its rows may differ from those of the other replicas.
         dir.begin_force_new_cluster()?;
-        let options = storage::options(config, dir).await?;
+        let options = storage::prepare(config, dir).await?;
         let directory = path.to_owned();
         let salvaged = spawn_blocking(move || Store::salvage(&directory, options)).await?;
         let salvaged = salvaged
@@ -226,7 +221,7 @@ impl Opened {
         allow_tail_loss: bool,
     ) -> Result<Opened> {
         let config = Config { data_dir: dir.path().to_owned(), ..config.clone() };
-        let options = Options { allow_tail_loss, ..storage::options(&config, dir).await? };
+        let options = Options { allow_tail_loss, ..storage::prepare(&config, dir).await? };
         let store = Arc::new(storage::open_store(path, options).await?);
         let machine = Arc::new(StateMachine::new(dir.shards() as u16, None));
         let groups = (0..dir.shards()).map(|shard| Ok(store.group(shard, machine.clone())?.1));

@@ -144,14 +144,14 @@ fn pin(context: &NodeContext, pins: Pins, id: u64, base: Option<BackupMark>) -> 
     let view = context.tables.pin();
     let mut shards = BTreeMap::new();
     for shard in context.router.shards() {
-        let Some(index) = view.applied(shard.group()) else { continue };
+        let Some(end) = BackupEnd::of(&view, shard.group()) else { continue };
         if context.groups.store().is_damaged(shard.group()) {
             continue;
         }
 
         let slot = context.slots().of(shard).first().copied().unwrap_or_default();
         let pinned = PinnedShard {
-            end: BackupEnd { index, sequence: view.sequence(shard.group()) },
+            end,
             continues_base: base.is_some_and(|mark| context.tables.get(&mark.key(slot)).is_some()),
             stored_bytes: context.tables.estimated_bytes(&context.slots().ranges(shard)),
         };
