@@ -177,7 +177,10 @@ mod tests {
     #[test]
     fn rows_of_format_20_are_read() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/format-20/deployment-1.bin");
-        let has_metadata = |row: &Stored| matches!(row, Stored::Version { version, .. } if version.metadata_bytes() > 0);
+        let has_metadata = |row: &Stored| match row {
+            Stored::Version { version, .. } => version.metadata_bytes() > 0,
+            Stored::Head { .. } => false,
+        };
         assert!(crate::testing::read_golden(path, Stored::decode).iter().any(has_metadata));
     }
 

@@ -146,7 +146,10 @@ const EDGES: &[(&str, &[&str])] = &[
             "everlog-server",
         ],
     ),
-    ("everlog-fuzz-harness", &["everlog-common", "everlog-runtime", "everlog-server"]),
+    (
+        "everlog-fuzz-harness",
+        &["everlog-common", "everlog-raft", "everlog-runtime", "everlog-server"],
+    ),
 ];
 
 const WITH_OWN_LINTS: &[&str] = &[
