@@ -18,8 +18,8 @@ use crate::{
 const NEED_USER_NAMESPACES: &str = "test(/^(disk|drill)::/)";
 /// The tests that only `cargo x upgrade` can run.
 const NEED_A_RELEASE: &str = "(test(/^upgrade::/) | test(/^next_release::/))";
-/// The tests that the gate runs, against the unoptimized server.
-const IN_THE_GATE: &str = "(test(/^(chaos|commands|dir)::/) | test(the_leader_of_most_shards) \
+/// The tests that `cargo test` runs, against the unoptimized server.
+const IN_THE_GATE: &str = "(test(/^commands::/) | test(the_leader_of_most_shards) \
     | test(plain_sled_finds_the_events_on_every_member))";
 /// The tests that repeat random faults or run for minutes.
 const LONG: &str = "(test(/^(aged|drill)::/) | test(random_damage_to_sled_files) \
@@ -70,14 +70,6 @@ fn run_matching(workspace: &Workspace, selection: &str, arguments: &[String]) ->
 
     tally.add(Tally::of("cluster", &mut nextest(&["run"], &filter)?)?);
     Ok(tally)
-}
-
-/// Runs the process tests that `cargo test` builds and ignores. One at a time, because their
-/// servers are unoptimized.
-pub fn unoptimized(workspace: &Workspace, arguments: &[String]) -> Result<Tally> {
-    let mut command =
-        workspace.cargo(["test", "--test=cluster", "--", "--ignored", "--test-threads=1"]);
-    Tally::of("cluster", command.args(arguments))
 }
 
 /// The command for a single process test without a timeout, for campaigns of any length.
