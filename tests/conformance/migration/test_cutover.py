@@ -223,7 +223,10 @@ class Move:
         async with permits:
             await self.old.start_workflow("Aged", id=f"aged-{number}", task_queue="aged", task_timeout=60 * SECOND)
             poll = v1.PollWorkflowTaskQueueRequest(identity="generator", **queue)
-            task = await self.old.workflow_service.poll_workflow_task_queue(poll, timeout=60 * SECOND)
+            # A poll may end without a task, even while one waits in another partition.
+            task = v1.PollWorkflowTaskQueueResponse()
+            while not task.task_token:
+                task = await self.old.workflow_service.poll_workflow_task_queue(poll, timeout=60 * SECOND)
             done = v1.RespondWorkflowTaskCompletedRequest(task_token=task.task_token, commands=markers, **NAMESPACE)
             await self.old.workflow_service.respond_workflow_task_completed(done, retry=True)
 

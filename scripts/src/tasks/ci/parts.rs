@@ -78,15 +78,15 @@ pub const PARTS: &[Part] = &[
     part(Full, Alone, "engine-seeds", sim::unoptimized, &["--seeds", "20"]),
     part(Full, Alone, "node-seeds", node_sim::unoptimized, &["--seeds=1", "--twice=0"]),
     part(Full, Busy, "sdk", conformance::run, &["sdk"]),
-    part(Full, Light, "operations", conformance::run, &["operations"]),
+    part(Full, Light, "operations", conformance::run, &["operations", "-k", NO_CAMPAIGNS]),
     part(Full, Busy, "tutorials", release::without_packages, TUTORIALS),
     part(Full, Busy, "replay", conformance::run, &["--live", "replay", "examples"]),
     part(Full, Busy, "optional", slow::optional, &[]),
     part(Full, Light, "guides", release::without_packages, GUIDES),
-    part(Full, Light, "migration", conformance::run, &["migration"]),
-    part(Full, Light, "security", conformance::run, &["security"]),
+    part(Full, Busy, "migration", conformance::run, &["migration", "-k", NO_CAMPAIGNS]),
+    part(Full, Light, "security", conformance::run, &["security", "-k", NO_CAMPAIGNS]),
     part(Full, Light, "packages", release::repacked, PACKAGES),
-    part(Full, Light, "newer", conformance::run, &["newer"]),
+    part(Full, Light, "newer", conformance::run, &["newer", "-k", NO_CAMPAIGNS]),
     part(Full, Light, "ui", conformance::run, &["ui"]),
     // The skipped test starts its own cluster, as it does in `slow`.
     part(Full, Light, "client", client::run, &["--skip=releases::"]),
@@ -113,6 +113,7 @@ pub const PARTS: &[Part] = &[
     part(Nightly, Alone, "mutants", mutants::run, &[]),
     part(Nightly, Alone, "live", conformance::run, &["--live", "differential", "cli"]),
     part(Nightly, Alone, "sdk-cluster", conformance::run, &["--nodes=3", "sdk", "cli"]),
+    part(Nightly, Alone, "loads", conformance::run, LOADS),
     part(Nightly, Alone, "largest-1", conformance::run, &["--partition=1/3", "largest"]),
     part(Nightly, Alone, "largest-2", conformance::run, &["--partition=2/3", "largest"]),
     part(Nightly, Alone, "largest-3", conformance::run, &["--partition=3/3", "largest"]),
@@ -131,6 +132,17 @@ pub const PARTS: &[Part] = &[
 ];
 
 const RECORDED: &[&str] = &["selftest", "differential", "idempotency"];
+
+/// The conformance tests that each keep the machine busy for minutes: thousands of runs, very long
+/// histories, or every value of every setting.
+macro_rules! campaigns {
+    () => {
+        "(test_agents.py or test_settings.py or test_leftovers.py or test_dynamic_config.py \
+         or test_switch.py or while_servers_are_killed or test_nothing_is_lost_early_or_stuck)"
+    };
+}
+const NO_CAMPAIGNS: &str = concat!("not ", campaigns!());
+const LOADS: &[&str] = &["migration", "newer", "operations", "security", "-k", campaigns!()];
 
 // Selections of `tests/release`. `PACKAGES` has every test that no other has, and so any new file.
 const FORMATS: &[&str] = &["-k", "test_stability.py"];
