@@ -17,7 +17,10 @@ impl ::prost::Name for UpdateEventLogRequest {
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct UpdateEventLogResponse {}
+pub struct UpdateEventLogResponse {
+    #[prost(message, optional, tag = "1")]
+    pub retention: ::core::option::Option<::prost_types::Duration>,
+}
 impl ::prost::Name for UpdateEventLogResponse {
     const NAME: &'static str = "UpdateEventLogResponse";
     const PACKAGE: &'static str = "everlog.events.v1";

@@ -19,13 +19,13 @@ use everlog_proto::{
     },
 };
 use everlog_server::http::json_of_event;
-use everlog_types::time::proto_duration;
+use everlog_types::time::{self, proto_duration};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::{
     client::{Client, Server, TIMEOUT},
-    cursor_file,
+    cursor_file, format,
     output::Output,
     runtime,
 };
@@ -69,9 +69,10 @@ pub(super) struct Options {
 enum Switch {
     /// Enable the namespace's event log, or change its retention.
     Enable {
-        /// Retention period of events.
-        #[arg(long, default_value = "7d", value_parser = duration)]
-        retention: Duration,
+        /// Retention period of events. An enabled log keeps its own by default, and a new one gets
+        /// 7d.
+        #[arg(long, value_parser = nonzero_duration)]
+        retention: Option<Duration>,
     },
     /// Disable the namespace's event log, and delete its events.
     Disable,
@@ -108,7 +109,7 @@ struct Stdout;
 #[tonic::async_trait]
 impl Sink for Stdout {
     async fn deliver(&mut self, events: &[Event], _: &mut Checkpoint) -> Result<()> {
-        Ok(io::stdout().write_all(lines(events)?.as_bytes())?)
+        Ok(io::stdout().write_all(format::printable_lines(&lines(events)?).as_bytes())?)
     }
 }
 
@@ -121,19 +122,25 @@ pub(super) fn run(options: Options) -> Result<()> {
         let retention = match options.switch {
             None => return follow(options).await,
             Some(Switch::Enable { retention }) => retention,
-            Some(Switch::Disable) => Duration::ZERO,
+            Some(Switch::Disable) => Some(Duration::ZERO),
         };
 
         let client = options.server.client()?;
         let request = UpdateEventLogRequest {
             namespace: client.namespace.clone(),
-            retention: Some(proto_duration(retention)),
+            retention: retention.map(proto_duration),
         };
-        let UpdateEventLogResponse {} = call(&client, "UpdateEventLog", &request, TIMEOUT).await?;
+        let updated: UpdateEventLogResponse =
+            call(&client, "UpdateEventLog", &request, TIMEOUT).await?;
+        let retention = time::duration(updated.retention.as_ref());
 
         let namespace = client.namespace;
         let is_enabled = !retention.is_zero();
-        let state = if is_enabled { "enabled" } else { "disabled" };
+        let state = if is_enabled {
+            format!("enabled, and keeps events for {}", format::duration(retention))
+        } else {
+            "disabled".to_owned()
+        };
         let seconds = retention.as_secs();
         let json =
             json!({ "namespace": namespace, "enabled": is_enabled, "retention_seconds": seconds });
@@ -206,6 +213,12 @@ async fn call<Response: prost::Message + Default + 'static>(
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     let read = dynamic_config::duration(&text.into());
     read.map_err(|expected| format!("expected {expected}"))
+}
+
+/// Rejects zero, with which `enable` would delete all events.
+fn nonzero_duration(text: &str) -> Result<Duration, String> {
+    let retention = Some(duration(text)?).filter(|retention| !retention.is_zero());
+    retention.ok_or_else(|| "expected more than zero; see `everlog events disable`".to_owned())
 }
 
 /// Parses an event type by its protobuf name, or as the `temporal` CLI prints it.

@@ -87,7 +87,7 @@ pub(super) fn run(options: Options) -> Result<()> {
             let rows = keys.iter().map(|key| {
                 vec![key.name.clone(), format!("{:.19}", expiry(key)), key.roles.join(" ")]
             });
-            options.output.result(
+            options.output.result_lines(
                 keys.iter().map(to_json).collect(),
                 table(&["NAME", "EXPIRES (UTC)", "ROLES"], rows),
             );

@@ -7,6 +7,7 @@ mod cutover;
 mod destination;
 mod dry_run;
 mod late_writes;
+mod left_behind;
 mod settings;
 mod source;
 mod standby;
@@ -24,6 +25,7 @@ use everlog_proto::{
     api::enums::v1::WorkflowExecutionStatus,
     cluster::{PrepareImportRequest, imported_entity::Kind},
 };
+use everlog_raft_store::disk::private;
 use everlog_server::http::json_line;
 use futures::{StreamExt as _, stream};
 use prost::Message as _;
@@ -38,6 +40,7 @@ use self::{
 use super::{
     client::{Client, Connection, Server},
     cursor_file,
+    format::printable,
     operator::AnyNode,
     output::Output,
     print_error,
@@ -106,9 +109,9 @@ pub(super) fn import(options: Import) -> Result<()> {
             let text = format!(
                 "discarded: runs {runs}, schedules {schedules}, deployments {deployments}\n\
                  namespace {} is empty and active",
-                destination.namespace
+                printable(&destination.namespace)
             );
-            output.result(
+            output.result_lines(
                 json!({ "runs": runs, "schedules": schedules, "deployments": deployments }),
                 text,
             );
@@ -227,7 +230,8 @@ async fn check(source: &Source, destination: Destination, output: Output) -> Res
 
     let mut differences = differences.into_inner();
     if let Source::Server(client, _) = source {
-        differences.extend(dry_run::of_namespace(client, &queues.into_inner()).await?);
+        let left = left_behind::find(client, &queues.into_inner()).await?;
+        differences.extend(left.iter().map(ToString::to_string));
     }
     if let Some(client) = whole {
         for rejection in dry_run::rejections(client, &destination, output).await? {
@@ -245,7 +249,7 @@ async fn check(source: &Source, destination: Destination, output: Output) -> Res
 
 pub(super) fn export(options: Export) -> Result<()> {
     let dir: &Path = &options.dir;
-    std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
+    private::create_dir_all(dir).with_context(|| dir.display().to_string())?;
 
     runtime()?.block_on(async {
         let source = Source::Server(options.source.client()?, options.selection.query());

@@ -4,6 +4,7 @@ pub mod event_log;
 pub mod invariants;
 pub mod open;
 pub mod quarantine;
+pub mod remains;
 
 use everlog_state::semaphore::{Holder, SemaphoreKey, Ticket, TicketMessage};
 use everlog_types::key::WorkflowKey;

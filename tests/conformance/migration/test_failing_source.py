@@ -46,17 +46,19 @@ def failing(address, text, code):
 
 def test_a_dry_run_fails_unless_the_feature_is_absent(cluster, temporal):
     for status, code in (grpc.StatusCode.UNIMPLEMENTED, 0), (grpc.StatusCode.DATA_LOSS, 1):
-        with failing(temporal, "CountActivityExecutions", status) as source:
+        with failing(temporal, "ListActivityExecutions", status) as source:
             output = cluster.everlog("import", "--address", source, "--dry-run", code=code)
         assert ("injected" in output) == (code == 1)
 
 
 def test_a_dry_run_says_what_it_may_not_check(cluster, temporal):
-    with failing(temporal, "CountActivityExecutions", grpc.StatusCode.PERMISSION_DENIED) as source:
+    with failing(temporal, "ListActivityExecutions", grpc.StatusCode.PERMISSION_DENIED) as source:
         assert "not checked" in cluster.everlog("import", "--address", source, "--dry-run")
 
 
-def test_a_denied_list_is_reported_once(cluster, temporal):
+def test_a_denied_list_holds_up_the_cutover(cluster, temporal):
     with failing(temporal, "TemporalNamespaceDivision IS", grpc.StatusCode.PERMISSION_DENIED) as source:
-        output = cluster.everlog("import", "--address", source, "--cutover")
+        cutover = ("import", "--address", source, "--cutover")
+        assert "--leave-behind hidden-workflows" in cluster.everlog(*cutover, code=1)
+        output = cluster.everlog(*cutover, "--leave-behind=hidden-workflows")
     assert output.count("may be left out") == 1

@@ -114,3 +114,40 @@ def test_a_run_that_was_imported_late_is_named(source, cluster):
 
     source.move("--workflow-id", "late")
     assert "imported after the cutover" in source.move("--verify", code=1)
+
+
+def test_what_is_not_copied_must_be_accepted_by_kind(source):
+    source.start("order")
+    activity = {"activity_type": {"name": "Refund"}, "start_to_close_timeout": {"seconds": 3_600}, **QUEUE}
+    source.call("StartActivityExecution", activity_id="refund-7", request_id="refund-7", **activity)
+    until(lambda: source.call("CountActivityExecutions").count, 1, "the source's list")
+    endpoint = {"spec": {"name": "payments", "target": {"worker": {"namespace": "default", "task_queue": "pay"}}}}
+    request = wire.METHODS.request("CreateNexusEndpoint", endpoint)
+    wire.finish(source.connection.start("CreateNexusEndpoint", request, timeout=60, metadata=wire.SDK_METADATA))
+
+    for flags, code in (["--dry-run"], 0), ([], 0), (["--cutover"], 1):
+        output = source.move(*flags, code=code)
+        assert '"refund-7"' in output and '"payments"' in output
+    assert "--leave-behind standalone-activities,nexus-endpoints" in output
+
+    output = source.move("--cutover", "--leave-behind=nexus-endpoints", code=1)
+    assert '"refund-7"' in output and "still in standby" in output
+    assert "has not been cut over" in source.move("--verify", code=1)
+
+    accepted = "--leave-behind=standalone-activities,nexus-endpoints"
+    assert "is active" in source.move("--cutover", accepted)
+    assert "no later write" in source.move("--verify", accepted)
+    assert '"refund-7"' in source.move("--verify", "--leave-behind=nexus-endpoints", code=1)
+
+
+def test_the_limit_of_a_task_queue_holds_up_the_cutover(source):
+    source.start("order")
+    task = source.call("PollWorkflowTaskQueue", **QUEUE)
+    source.call("RespondWorkflowTaskCompleted", task_token=task.task_token, commands=[PAYMENT])
+    limit = {"update_queue_rate_limit": {"rate_limit": {"requests_per_second": 5}}}
+    source.call("UpdateTaskQueueConfig", task_queue="orders", task_queue_type="TASK_QUEUE_TYPE_ACTIVITY", **limit)
+
+    cutover = ("--cutover", "--ignore-pollers")
+    assert "--leave-behind task-queue-settings" in source.move(*cutover, code=1)
+    source.move(*cutover, "--leave-behind=task-queue-settings")
+    assert "--leave-behind task-queue-settings" in source.move("--verify", code=1)

@@ -17,9 +17,10 @@ use everlog_proto::{
         UpdateEventLogResponse,
     },
 };
+use everlog_state::base::reject::Reject;
 use everlog_types::{
     id::{BlockId, NamespaceId},
-    time::{duration, fault},
+    time::{duration, fault, proto_duration},
 };
 use prost::{
     Message as _,
@@ -28,8 +29,12 @@ use prost::{
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use crate::call::{CallResult, Scope, encode};
+use crate::{
+    backend::CallError,
+    call::{CallResult, Scope, encode},
+};
 
+const DEFAULT_RETENTION: Duration = Duration::from_hours(7 * 24);
 const WAIT_MAX: Duration = Duration::from_secs(20);
 /// Maximum length of a filter. Every shard parses it for each read.
 const FILTER_BYTES_MAX: usize = 64 << 10;
@@ -38,22 +43,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CURSOR_PREFIX: [u8; 2] = [b'c', 1];
 
 pub(crate) async fn update(scope: Scope, request: UpdateEventLogRequest) -> CallResult {
-    let retention = request.retention.as_ref();
-    if retention.is_none() {
-        return Err(Status::invalid_argument("invalid retention: it is not set"));
-    }
-    if let Some(fault) = fault(retention) {
+    let given = request.retention.as_ref();
+    if let Some(fault) = fault(given) {
         return Err(Status::invalid_argument(format!("invalid retention: {fault}")));
     }
+    let retention = match given {
+        Some(_) => duration(given),
+        None => current_retention(&scope).await?.unwrap_or(DEFAULT_RETENTION),
+    };
 
-    scope
-        .call
-        .shared
-        .backend
-        .event_log
-        .set_retention(scope.namespace_id(), duration(retention))
-        .await?;
-    Ok(encode(&UpdateEventLogResponse {}))
+    scope.call.shared.backend.event_log.set_retention(scope.namespace_id(), retention).await?;
+    Ok(encode(&UpdateEventLogResponse { retention: Some(proto_duration(retention)) }))
+}
+
+/// `None` if the log is disabled.
+async fn current_retention(scope: &Scope) -> Result<Option<Duration>, CallError> {
+    let query = Query {
+        namespace_id: scope.namespace_id().clone(),
+        start: Start::Latest,
+        filter: String::new(),
+        event_types: Vec::new(),
+        events_max: 1,
+    };
+    match scope.call.shared.backend.event_log.read(&query).await {
+        Err(CallError::Reject(Reject::FailedPrecondition(_))) => Ok(None),
+        page => Ok(Some(page?.retention)),
+    }
 }
 
 pub(crate) async fn read(scope: Scope, request: ReadEventsRequest) -> CallResult {

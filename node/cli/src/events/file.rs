@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use everlog_proto::events::v1::Event;
+use everlog_raft_store::disk::private;
 
 use super::{Checkpoint, Sink, lines};
 
@@ -21,7 +22,7 @@ struct Line {
 
 impl FileSink {
     pub(super) fn open(path: &Path) -> Result<FileSink> {
-        let file = File::options().read(true).append(true).create(true).open(path);
+        let file = private::options().read(true).append(true).create(true).open(path);
         let file = file.with_context(|| format!("cannot open {}", path.display()))?;
         file.try_lock()
             .with_context(|| format!("another consumer writes to {}", path.display()))?;

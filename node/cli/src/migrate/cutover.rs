@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Args;
 use everlog_proto::cluster::PrepareImportRequest;
 use serde_json::json;
@@ -11,11 +11,12 @@ use tokio::time::sleep;
 use super::{
     destination::Destination,
     late_writes::{self, Check},
+    left_behind::{self, Kind},
     settings,
     standby::{Pass, Standby},
     workers::Queues,
 };
-use crate::{client::Client, events::duration, output::Output, print_error};
+use crate::{client::Client, events::duration, format::printable, output::Output, print_error};
 
 /// The time after which a source's lists are expected to show a run.
 const LIST_DELAY: Duration = Duration::from_secs(2);
@@ -48,6 +49,11 @@ pub(super) struct Cutover {
     /// runs again after its timeout.
     #[arg(long, conflicts_with_all = ["files", "query", "workflow_id", "dry_run", "discard"])]
     accept_started_activities: bool,
+    /// Accept that these are not copied. Otherwise --cutover and --verify fail if the source has
+    /// any.
+    #[arg(long, value_name = "KIND,..", value_delimiter = ',')]
+    #[arg(conflicts_with_all = ["files", "query", "workflow_id", "dry_run", "discard"])]
+    leave_behind: Vec<Kind>,
 }
 
 pub(super) async fn run(
@@ -57,7 +63,11 @@ pub(super) async fn run(
     output: Output,
 ) -> Result<()> {
     let namespace = &destination.namespace;
-    let check = Check { accepts_activities: options.accept_started_activities, ..Check::default() };
+    let check = Check {
+        accepts_activities: options.accept_started_activities,
+        leaves: options.leave_behind.clone(),
+        ..Check::default()
+    };
     let preparation = settings::preparation(source, namespace).await?;
     let preparation = PrepareImportRequest { dry_run: options.verify, ..preparation };
     if !destination.prepare(&preparation).await? {
@@ -85,19 +95,30 @@ pub(super) async fn run(
     for (entity, why) in &pass.rejected {
         print_error(&format!("{entity}: {why}"));
     }
+    let left = left_behind::find(source, &pass.queues).await?;
+    let leaves_nothing = if options.is_wanted {
+        left_behind::check(&left, &options.leave_behind).context("the copy is still in standby")
+    } else {
+        // The cutover will fail for these, which is best known before the downtime.
+        for finding in &left {
+            output.note(finding);
+        }
+        Ok(())
+    };
     let is_complete = pass.rejected.is_empty() || options.skip_rejected;
-    let is_active = options.is_wanted && is_complete;
+    let is_active = options.is_wanted && is_complete && leaves_nothing.is_ok();
     if is_active {
         destination.end(standby.contents()).await?;
     }
     report(&standby, &pass, history_bytes, namespace, is_active.then(|| began.elapsed()), output);
 
+    leaves_nothing?;
     ensure!(
         is_complete,
         "some entities were rejected; resolve that at the source, or cut over with --skip-rejected"
     );
     if is_active {
-        output.note(fencing_advice(&source.namespace));
+        output.note_lines(fencing_advice(&source.namespace));
         for activity in &pass.started_activities {
             print_error(&format!(
                 "{activity}; complete it by its id, or it runs again after its timeout"
@@ -144,6 +165,7 @@ async fn until_quiet(standby: &Standby<'_>, source: &Client, options: &Cutover) 
         last.copied += copied;
         last.discarded += discarded;
         last.started_activities.extend(pass.started_activities);
+        last.queues.extend(pass.queues);
         rounds += 1;
 
         reasons.splice(..0, started.iter().cloned());
@@ -220,14 +242,15 @@ fn report(
     };
     let text = format!(
         "runs: {} imported{others}\ncopy: open runs {}, closed runs {}, schedules {}, deployments {}\n\
-         namespace {namespace} {state}",
+         namespace {} {state}",
         pass.copied,
         contents.open_runs,
         contents.closed_runs,
         contents.schedules,
-        contents.deployments
+        contents.deployments,
+        printable(namespace)
     );
-    output.result(json, text);
+    output.result_lines(json, text);
 }
 
 fn fencing_advice(namespace: &str) -> String {

@@ -24,8 +24,10 @@ use everlog_types::time::Time;
 
 use super::{
     destination::{Destination, Outcome},
+    left_behind,
     source::{self, Described, Listed},
     standby::{RunIds, for_each},
+    workers::Queues,
 };
 use crate::{client::Client, print_error};
 
@@ -45,16 +47,23 @@ pub(super) struct Check {
     pub imports_new: bool,
     /// The runs that were left at the source on purpose.
     pub skipped: RunIds,
+    /// The other things that were left there on purpose.
+    pub leaves: Vec<left_behind::Kind>,
 }
 
-/// Prints each write at the source that this cluster lacks, and fails if there is one.
+/// Prints all that the source has and this cluster lacks, and fails if there is anything.
 pub(super) async fn check(source: &Client, destination: &Destination, check: Check) -> Result<()> {
     let namespace = &destination.namespace;
-    let found = find(source, destination, &check).await.with_context(|| {
+    let compare = async {
+        let (found, queues) = find(source, destination, &check).await?;
+        anyhow::Ok((found, left_behind::find(source, &queues).await?))
+    };
+    let (found, left) = compare.await.with_context(|| {
         format!("namespace {namespace} is active, but needs a --verify that can read the source")
     })?;
+    let leaves_nothing = left_behind::check(&left, &check.leaves);
     if found.is_empty() {
-        return Ok(());
+        return leaves_nothing.with_context(|| format!("namespace {namespace} is active"));
     }
 
     for write in &found {
@@ -67,11 +76,12 @@ pub(super) async fn check(source: &Client, destination: &Destination, check: Che
     )
 }
 
+/// The late writes, and the task queues of the runs that are open at the source.
 async fn find(
     source: &Client,
     destination: &Destination,
     check: &Check,
-) -> Result<BTreeSet<String>> {
+) -> Result<(BTreeSet<String>, Queues)> {
     let (own, _) = destination.list(Kind::Run, "").await?;
     let own_ids: BTreeSet<&str> = own.iter().map(|run| run.id.as_str()).collect();
     let mut listed: BTreeMap<_, _> = (source::list_all(source, "").await?.into_iter())
@@ -79,6 +89,7 @@ async fn find(
         .collect();
 
     let found = RefCell::new(BTreeSet::new());
+    let queues = RefCell::new(Queues::default());
     let mut copies = Vec::new();
     for run in &own {
         let at_source = listed.remove(&(run.id.clone(), run.run_id.clone()));
@@ -96,7 +107,10 @@ async fn find(
 
     for_each(copies, async |(run, revision)| {
         let write = match source::describe(source, &run.id, &run.run_id).await? {
-            Some(described) => late_write(source, described, revision, check).await?,
+            Some(described) => {
+                queues.borrow_mut().add(&described.response);
+                late_write(source, described, revision, check).await?
+            }
             None => Some("it was deleted at the source".into()),
         };
         found
@@ -113,7 +127,7 @@ async fn find(
         Ok(())
     })
     .await?;
-    Ok(found.into_inner())
+    Ok((found.into_inner(), queues.into_inner()))
 }
 
 /// Describes the first thing that a client or a worker has done to a run after its `known` revision.

@@ -15,9 +15,9 @@ use everlog_proto::{
     encode_ordered,
 };
 use prost::Message as _;
-use tonic::Code;
+use tonic::{Code, Status};
 
-use super::source::{call, describe, find, history_page, successor, try_call, unreadable};
+use super::source::{call, describe, find, history_page, is_disabled, successor, try_call, unreadable};
 use crate::{
     client::{Client, TIMEOUT},
     print_error,
@@ -37,11 +37,7 @@ pub(super) async fn describe_namespace(client: &Client) -> Result<DescribeNamesp
 pub(super) async fn preparation(client: &Client, namespace: &str) -> Result<PrepareImportRequest> {
     let source = describe_namespace(client).await?.encode_to_vec().into();
 
-    let request = ListSearchAttributesRequest { namespace: client.namespace.clone() };
-    let listed: ListSearchAttributesResponse = match client
-        .call(OPERATOR_SERVICE, "ListSearchAttributes", &request, TIMEOUT)
-        .await
-    {
+    let listed = match search_attributes(client).await {
         Err(status) if matches!(status.code(), Code::PermissionDenied | Code::Unimplemented) => {
             print_error(
                 "the source does not list its search attributes; add them to the destination yourself",
@@ -58,6 +54,13 @@ pub(super) async fn preparation(client: &Client, namespace: &str) -> Result<Prep
         search_attributes,
         dry_run: false,
     })
+}
+
+pub(super) async fn search_attributes(
+    client: &Client,
+) -> Result<ListSearchAttributesResponse, Status> {
+    let request = ListSearchAttributesRequest { namespace: client.namespace.clone() };
+    client.call(OPERATOR_SERVICE, "ListSearchAttributes", &request, TIMEOUT).await
 }
 
 pub(super) async fn schedule_ids(client: &Client) -> Result<Vec<String>> {
@@ -169,12 +172,7 @@ pub(super) async fn deployment_names(client: &Client) -> Result<Vec<String>> {
     loop {
         let page: ListWorkerDeploymentsResponse =
             match try_call(client, "ListWorkerDeployments", &request).await {
-                Err(status)
-                    if status.code() == Code::Unimplemented
-                        || status.message().contains("disabled") =>
-                {
-                    return Ok(names);
-                }
+                Err(status) if is_disabled(&status) => return Ok(names),
                 page => page.map_err(unreadable)?,
             };
         names.extend(page.worker_deployments.into_iter().map(|it| it.name));

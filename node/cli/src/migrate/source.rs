@@ -1,7 +1,7 @@
 //! The source of an import or export: a Temporal-compatible server, or files.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fmt,
     path::{Path, PathBuf},
     sync::Once,
@@ -38,6 +38,8 @@ use crate::{
 
 /// Not `json`, because replay tools treat all such files in a directory as histories.
 pub(super) const DESCRIPTION_EXTENSION: &str = "description";
+/// The query for the runs that the default list omits.
+pub(super) const DIVIDED: &str = "TemporalNamespaceDivision IS NOT NULL";
 /// The maximum workflow task timeout, plus a margin.
 const TASK_TIMEOUT: Duration = Duration::from_secs(130);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -133,14 +135,12 @@ impl Source {
 /// Lists the user's runs that match a condition, which may be empty. The list may lag behind the
 /// runs.
 pub(super) async fn list_all(client: &Client, condition: &str) -> Result<Vec<Listed>> {
-    const DIVIDED: &str = "TemporalNamespaceDivision IS NOT NULL";
     // A cutover lists several times.
     static WARNING: Once = Once::new();
 
     let mut infos = list_pages(client, condition).await.map_err(unreadable)?;
 
-    // The default list omits these. Most are the server's own, and some servers do not allow the
-    // query.
+    // Most of these are the server's own, and some servers do not allow the query.
     let query = if condition.is_empty() {
         DIVIDED.to_owned()
     } else {
@@ -417,31 +417,14 @@ pub(super) async fn find<R: Response>(
     }
 }
 
-/// Like [`call`], with an empty response if the source does not have the feature. If it rejects the
-/// call for another reason, that is added to `unchecked`.
-pub(super) async fn call_optional<R: Response>(
-    client: &Client,
-    method: &str,
-    request: &impl Request,
-    unchecked: &mut BTreeSet<String>,
-) -> Result<R> {
-    let status = match try_call(client, method, request).await {
-        Err(status) if is_unsupported(&status) => status,
-        answer => return answer.map_err(unreadable),
-    };
-
-    if status.code() != Code::Unimplemented && !status.message().contains("disabled") {
-        unchecked.insert(format!(
-            "not checked, since the source rejects {method}: {}",
-            status.message()
-        ));
-    }
-    Ok(R::default())
+/// Whether the source does not have the feature of a call, and so no data of it.
+pub(super) fn is_disabled(status: &Status) -> bool {
+    status.code() == Code::Unimplemented || status.message().contains("disabled")
 }
 
 /// Whether the source rejects a kind of call, instead of having failed this one. Temporal denies
 /// disabled features.
-fn is_unsupported(status: &Status) -> bool {
+pub(super) fn is_unsupported(status: &Status) -> bool {
     use Code::{FailedPrecondition, InvalidArgument, PermissionDenied, Unimplemented};
     matches!(status.code(), Unimplemented | PermissionDenied | InvalidArgument | FailedPrecondition)
 }

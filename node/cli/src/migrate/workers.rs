@@ -21,9 +21,9 @@ use everlog_proto::api::{
     },
 };
 use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream};
-use tonic::Code;
+use tonic::{Code, Status};
 
-use super::source::{call, try_call};
+use super::source::{try_call, unreadable};
 use crate::client::Client;
 
 /// Temporal's long poll, plus a margin.
@@ -68,6 +68,11 @@ impl Queues {
                 activity.activity_options.as_ref().and_then(|options| options.task_queue.as_ref());
             self.activities.insert(own.unwrap_or(queue).name.clone());
         }
+    }
+
+    pub(super) fn extend(&mut self, other: Queues) {
+        self.workflows.extend(other.workflows);
+        self.activities.extend(other.activities);
     }
 
     pub(super) fn all(&self) -> impl Iterator<Item = (&str, TaskQueueType)> {
@@ -149,7 +154,8 @@ impl Queues {
             };
             anyhow::Ok(
                 describe_queue(client, queue, kind)
-                    .await?
+                    .await
+                    .map_err(unreadable)?
                     .pollers
                     .into_iter()
                     .filter_map(recent)
@@ -198,7 +204,7 @@ pub(super) async fn describe_queue(
     client: &Client,
     name: &str,
     kind: TaskQueueType,
-) -> Result<DescribeTaskQueueResponse> {
+) -> Result<DescribeTaskQueueResponse, Status> {
     let request = DescribeTaskQueueRequest {
         namespace: client.namespace.clone(),
         task_queue: Some(TaskQueue { name: name.to_owned(), ..Default::default() }),
@@ -206,5 +212,5 @@ pub(super) async fn describe_queue(
         report_config: true,
         ..Default::default()
     };
-    call(client, "DescribeTaskQueue", &request).await
+    try_call(client, "DescribeTaskQueue", &request).await
 }

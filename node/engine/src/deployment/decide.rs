@@ -116,7 +116,7 @@ pub fn decide(
             replace(tx, (**head).clone(), versions);
             Ok(DeploymentReply::Done)
         }
-        DeploymentRequest::Discard => {
+        DeploymentRequest::Discard | DeploymentRequest::Purge => {
             if exists {
                 replace(tx, fresh_head(tx.ctx), &BTreeMap::new());
                 tx.record(DeploymentRecord::Deleted);

@@ -70,6 +70,8 @@ pub enum DeploymentRequest {
     },
     /// Removes that copy.
     Discard,
+    /// Removes a deployment of a deleted namespace, with its versions.
+    Purge,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -158,6 +160,7 @@ impl DeploymentRequest {
             DeploymentRequest::Counted { .. } => "deployment_drainage",
             DeploymentRequest::Import { .. } => "import",
             DeploymentRequest::Discard => "discard",
+            DeploymentRequest::Purge => "delete_deployment",
         }
     }
 }

@@ -119,6 +119,8 @@ pub enum EventLogCommand {
     Retain { namespace_id: NamespaceId, retention: Duration },
     /// Deletes the oldest rows of a block.
     Expire { namespace_id: NamespaceId, block: BlockId, numbers: Vec<u64> },
+    /// Deletes the head of a deleted namespace's log, which is disabled and empty.
+    Purge { namespace_id: NamespaceId, block: BlockId },
 }
 
 macro_rules! stored {
@@ -181,6 +183,12 @@ impl EventLogCommand {
             }
             EventLogCommand::Expire { namespace_id, block, numbers } => {
                 let mut head = Head::load(rows, *block, namespace_id)?;
+                // The events of a disabled log were deleted on request. The mark of the oldest
+                // covers the later ones.
+                if let Some(oldest) = numbers.first().filter(|oldest| **oldest < head.first) {
+                    rows.erase(record_key(*block, namespace_id, *oldest));
+                }
+
                 for number in numbers {
                     let key = record_key(*block, namespace_id, *number);
                     // A repeated command finds no row, and subtracts nothing.
@@ -211,6 +219,11 @@ impl EventLogCommand {
 
                 head.first = head.first.max(head.removed);
                 rows.put(head_key(*block, namespace_id), head.encode());
+            }
+            EventLogCommand::Purge { namespace_id, block } => {
+                if !Head::load(rows, *block, namespace_id)?.is_on() {
+                    rows.delete(head_key(*block, namespace_id));
+                }
             }
         }
         Ok(())

@@ -52,6 +52,10 @@ pub fn decide(
     match command {
         // Matching times can be listed even for a closed schedule.
         ScheduleRequest::MatchingTimes { after, until } => matching_times(tx, *after, *until),
+        ScheduleRequest::Purge => {
+            tx.purge();
+            Ok(ScheduleReply::Done)
+        }
         ScheduleRequest::Describe | ScheduleRequest::Read if !tx.state.is_open() => {
             Err(request::not_open())
         }
@@ -62,9 +66,8 @@ pub fn decide(
         ScheduleRequest::Update(update) => self::update(tx, update),
         ScheduleRequest::Patch(patch) => Ok(self::patch(tx, patch)),
         ScheduleRequest::Delete => {
-            let keep_until = tx.ctx.now + tx.ctx.limits.retention;
             tx.record(ScheduleRecord::DeletionRequested);
-            tx.record(ScheduleRecord::Ended { keep_until });
+            tx.end();
             Ok(ScheduleReply::Done)
         }
         ScheduleRequest::Create(_) => Err(request::exists(&id)),

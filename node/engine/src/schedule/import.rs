@@ -68,13 +68,6 @@ pub fn import(tx: &mut ScheduleTransaction<'_>, import: &ScheduleImport) -> Resu
     Ok(())
 }
 
-/// Removes the schedule without a retention period.
-pub fn discard(tx: &mut ScheduleTransaction<'_>) {
-    tx.record(ScheduleRecord::DeletionRequested);
-    tx.record(ScheduleRecord::Ended { keep_until: tx.ctx.now });
-    tx.record(ScheduleRecord::Purged);
-}
-
 fn past_time(time: Option<prost_types::Timestamp>, now: Time) -> Option<Time> {
     time.as_ref().map(Time::from_proto).filter(|time| time.0 > 0).map(|time| time.min(now))
 }

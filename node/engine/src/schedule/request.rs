@@ -31,6 +31,8 @@ pub enum ScheduleRequest {
     Import(Box<ScheduleImport>),
     /// Removes that copy.
     Discard,
+    /// Removes a schedule of a deleted namespace at once, even if it is closed.
+    Purge,
 }
 
 /// A schedule as another server has described it.
@@ -118,7 +120,7 @@ impl ScheduleRequest {
             ScheduleRequest::Create(_) => "create_schedule",
             ScheduleRequest::Update(_) => "update_schedule",
             ScheduleRequest::Patch(_) => "patch_schedule",
-            ScheduleRequest::Delete => "delete_schedule",
+            ScheduleRequest::Delete | ScheduleRequest::Purge => "delete_schedule",
             ScheduleRequest::Describe
             | ScheduleRequest::Read
             | ScheduleRequest::MatchingTimes { .. } => "read_schedule",

@@ -499,6 +499,23 @@ fn requests_are_repeated_and_rejected() {
 }
 
 #[test]
+fn a_deleted_schedule_keeps_its_times_but_no_payload() {
+    let mut scenario = Scenario::new(Limits::default());
+    let has = |scenario: &Scenario, text: &str| {
+        let mut values = scenario.tables.rows().values();
+        values.any(|value| value.windows(text.len()).any(|it| it == text.as_bytes()))
+    };
+    scenario.step("schedule job every=60s memo=secret request=c");
+    assert!(has(&scenario, "secret"));
+
+    for line in ["unschedule job", "schedule job every=1s request=c", "matching-times job"] {
+        scenario.step(line);
+    }
+    assert!(!has(&scenario, "secret"));
+    assert_eq!(scenario.output().trim_end(), "job matches +20s");
+}
+
+#[test]
 fn an_idle_schedule_expires() {
     check_output(
         "schedule job paused

@@ -14,6 +14,7 @@ use everlog_state::schedule::{
     state::{Backfill, BufferedStart, Flags, Launch, ScheduleState},
 };
 use everlog_types::time::{Time, proto_duration, set_duration};
+use prost::Message as _;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::{Spec, SpecError, Steps, overlap, spec::Times, start::seconds_text};
@@ -141,7 +142,12 @@ impl<'a> ScheduleTransaction<'a> {
 
     pub fn record(&mut self, record: ScheduleRecord) {
         apply(&mut self.state, &record);
-        if matches!(record, ScheduleRecord::Created(_) | ScheduleRecord::Updated { .. }) {
+        if matches!(
+            record,
+            ScheduleRecord::Created(_)
+                | ScheduleRecord::Updated { .. }
+                | ScheduleRecord::Cleared { .. }
+        ) {
             self.compiled = Compiled::new(&self.state);
         }
         self.records.push(record);
@@ -151,6 +157,22 @@ impl<'a> ScheduleTransaction<'a> {
         let mut flags = self.state.flags.clone();
         change(&mut flags);
         self.record(ScheduleRecord::Flagged(flags));
+    }
+
+    /// Closes the schedule. For a retention period it still recognizes the request that created it,
+    /// and lists matching times, as in Temporal. Neither needs a payload.
+    pub fn end(&mut self) {
+        let keep_until = self.ctx.now + self.ctx.limits.retention;
+        let kept = Schedule { spec: self.compiled.schedule.spec.clone(), ..Schedule::default() };
+        self.record(ScheduleRecord::Ended { keep_until });
+        self.record(ScheduleRecord::Cleared { definition: kept.encode_to_vec().into() });
+    }
+
+    /// Removes an open or closed schedule without a retention period.
+    pub fn purge(&mut self) {
+        self.record(ScheduleRecord::DeletionRequested);
+        self.record(ScheduleRecord::Ended { keep_until: self.ctx.now });
+        self.record(ScheduleRecord::Purged);
     }
 
     /// Searches for action times within the remaining budget.
@@ -393,9 +415,7 @@ impl<'a> ScheduleTransaction<'a> {
         let more = !self.state.backfills.is_empty() && self.backfill_capacity() > 0;
         let expiry = self.idle_expiry(next);
         if expiry.is_some_and(|end| end <= self.ctx.now) {
-            let keep_until = self.ctx.now + self.ctx.limits.retention;
-            self.record(ScheduleRecord::Ended { keep_until });
-            return;
+            return self.end();
         }
 
         let backfill = more.then(|| self.ctx.now + BACKFILL_PAUSE);

@@ -307,7 +307,7 @@ impl Schedule {
         let mut tx = self.transaction(ctx);
         match request {
             ScheduleRequest::Import(schedule) => import::import(&mut tx, schedule)?,
-            _ if self.state.is_some() => import::discard(&mut tx),
+            _ if self.state.is_some() => tx.purge(),
             _ => {}
         }
 

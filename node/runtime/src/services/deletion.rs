@@ -1,8 +1,8 @@
 //! Bulk deletion of the contents of deleted namespaces.
 //!
-//! The leader of shard 0 lists what a deleted namespace still contains and deletes it, page by
-//! page. Once all lists are empty it purges the namespace. No progress is stored, because deleted
-//! entities no longer appear in the lists.
+//! The leader of shard 0 has each shard delete the namespace's [`remains`], page by page. Once no
+//! shard has any, it purges the namespace. No progress is stored, because what is deleted is not
+//! found again.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -11,92 +11,65 @@ use everlog_api::backend::ListKind;
 use everlog_common::metrics::Metrics;
 use everlog_engine::{
     cluster::{Request, work::Work},
-    entity::EntityRequest,
-    schedule::{self, ScheduleKey, request::ScheduleRequest},
-    standalone::{self, Kind, StandaloneKey, request::StandaloneRequest},
-    visibility::{ALL_DIVISIONS, Part, Row},
+    deployment::request::DeploymentRequest,
+    entity::{
+        EntityRequest,
+        quarantine::QuarantineCommand,
+        remains::{self, Remains},
+    },
+    schedule::request::ScheduleRequest,
+    standalone::request::StandaloneRequest,
 };
-use everlog_state::base::reject::Reject;
-use everlog_types::{
-    id::{NamespaceId, ShardId},
-    key::{RunKey, WorkflowKey},
-};
+use everlog_raft_store::Tables;
+use everlog_state::{base::reject::Reject, semaphore::TicketMessage};
+use everlog_types::id::{NamespaceId, ShardId};
 use futures::{StreamExt as _, stream};
 use prometheus_client::metrics::gauge::Gauge;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{
-    batches::{self, CONCURRENCY_MAX, OPERATION_TIMEOUT},
+    batches::{self, CONCURRENCY_MAX},
+    event_log,
     visibility::{self, ListQuery},
 };
 use crate::drivers::{
     cluster::{self},
     context::NodeContext,
+    lookup,
     rpc::{Handlers, rpcs},
+    scan::CountingReader,
 };
 
 /// A purge that is noticed within this time has become due in the ordinary way.
 const JUST_DUE: Duration = Duration::from_secs(60);
 const PAGE_ENTITIES: usize = 500;
-/// Schedules go first, because they start workflows.
-const LISTS: [ListKind; 4] =
-    [ListKind::Schedules, ListKind::Activities, ListKind::Operations, ListKind::Workflows];
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause while there is nothing that can be deleted.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 const REPORT_EVERY: Duration = Duration::from_secs(10);
 
-/// Deletes an entity other than a workflow. Succeeds if it does not exist.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-enum DeleteEntity {
-    Schedule(ScheduleKey),
-    Standalone { key: StandaloneKey, run_id: String },
+/// Deletes the next page of a namespace's remains in a shard.
+#[derive(Debug, Serialize, Deserialize)]
+struct PurgePage {
+    shard: ShardId,
+    namespace_id: NamespaceId,
+    /// The row key after which the page begins.
+    after: Vec<u8>,
 }
 
-rpcs! { DeleteEntity => (); }
-
-impl DeleteEntity {
-    fn of_row(list: ListKind, namespace_id: &NamespaceId, row: &Row) -> Option<DeleteEntity> {
-        let standalone = |kind, id: &str, run_id| {
-            Some(DeleteEntity::Standalone {
-                key: StandaloneKey::new(kind, namespace_id, id),
-                run_id,
-            })
-        };
-        match list {
-            ListKind::Workflows => None,
-            ListKind::Schedules => Some(DeleteEntity::Schedule(ScheduleKey::new(
-                namespace_id,
-                &schedule::list::entry(row).schedule_id,
-            ))),
-            ListKind::Activities => {
-                let entry = standalone::list::activity_entry(row);
-                standalone(Kind::Activity, &entry.activity_id, entry.run_id)
-            }
-            ListKind::Operations => {
-                let entry = standalone::list::operation_entry(row);
-                standalone(Kind::Operation, &entry.operation_id, entry.run_id)
-            }
-        }
-    }
+#[derive(Debug, Serialize, Deserialize)]
+struct PurgedPage {
+    /// Includes what could not be deleted.
+    found: u64,
+    /// The key after which the next page begins, unless this was the last.
+    next: Option<Vec<u8>>,
 }
 
-impl From<DeleteEntity> for EntityRequest {
-    fn from(delete: DeleteEntity) -> EntityRequest {
-        match delete {
-            DeleteEntity::Schedule(key) => (key, ScheduleRequest::Delete).into(),
-            DeleteEntity::Standalone { key, run_id } => {
-                (key, StandaloneRequest::Delete { run_id }).into()
-            }
-        }
-    }
-}
+rpcs! { PurgePage => PurgedPage; }
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(context, async |context, delete: DeleteEntity| match context.call(delete).await {
-        Ok(_) | Err(Reject::NotFound(_)) => Ok(()),
-        Err(reject) => Err(reject),
-    });
+    handlers.add(context, purge_page);
 }
 
 /// Empties and purges deleted namespaces, a page of each in turn, while this node is the leader of
@@ -151,23 +124,23 @@ pub async fn purge_namespaces(context: NodeContext, metrics: Metrics) {
     }
 }
 
-/// The progress of emptying one namespace, in passes over its lists.
+/// The progress of emptying one namespace, in passes over the shards.
 #[derive(Default)]
 struct Purge {
-    /// The index in [`LISTS`], and the sort key after which it continues.
-    list: usize,
+    /// The number of shards that this pass has finished, and its position in the next.
+    shards_done: usize,
     after: Vec<u8>,
     /// The entities that this pass has found, and that the previous one found.
-    found: usize,
-    found_before: usize,
+    found: u64,
+    found_before: Option<u64>,
     paused_until: Option<Instant>,
     runs_left: i64,
     reported_at: Option<Instant>,
 }
 
 impl Purge {
-    /// Deletes one page, or the namespace itself after an empty pass. Returns whether to continue
-    /// at once.
+    /// Deletes one page, or the namespace itself once it is empty. Returns whether to continue at
+    /// once.
     async fn step(
         &mut self,
         context: &NodeContext,
@@ -176,7 +149,7 @@ impl Purge {
         if self.paused_until.is_some_and(|until| Instant::now() < until) {
             return Ok(false);
         }
-        let Some(&list) = LISTS.get(self.list) else {
+        let Some(shard) = context.router.shards().nth(self.shards_done) else {
             return self.end_pass(context, namespace_id).await;
         };
 
@@ -193,39 +166,14 @@ impl Purge {
             );
         }
 
-        // By default a list omits the workflows that have a namespace division.
-        let query = ListQuery::new(
-            list,
-            namespace_id,
-            if list == ListKind::Workflows { ALL_DIVISIONS } else { "" },
-        );
-        let page = visibility::list(context, &query, self.after.clone(), PAGE_ENTITIES).await?;
+        let namespace_id = namespace_id.clone();
+        let request = PurgePage { shard, namespace_id, after: self.after.clone() };
+        let page = context.rpc.call_leader_within(shard, request, PAGE_TIMEOUT).await?;
 
-        // The next pass finds what cannot be deleted now.
-        self.found += page.rows.len();
-        if page.read_to.is_none() {
-            self.list += 1;
-        }
-        self.after = page.read_to.clone().unwrap_or_default();
-
-        let deleted = if list == ListKind::Workflows {
-            delete_runs(context, namespace_id, &page).await
-        } else {
-            let entities = rows(&page)
-                .into_iter()
-                .filter_map(|row| DeleteEntity::of_row(list, namespace_id, &row));
-            let in_turn = |entity| {
-                context.admission.run(namespace_id, Priority::Background, delete(context, entity))
-            };
-            attempt_all(entities.map(in_turn).collect()).await
-        };
-        if let Err(reject) = deleted {
-            tracing::warn!(
-                namespace_id = namespace_id.as_str(),
-                ?reject,
-                "cannot delete an entity of a deleted namespace; will retry"
-            );
-        }
+        // The next pass finds what could not be deleted now.
+        self.found += page.found;
+        self.shards_done += usize::from(page.next.is_none());
+        self.after = page.next.unwrap_or_default();
         Ok(true)
     }
 
@@ -235,8 +183,12 @@ impl Purge {
         namespace_id: &NamespaceId,
     ) -> Result<bool, Reject> {
         let found = std::mem::take(&mut self.found);
-        self.list = 0;
-        if found == 0 {
+        let is_unchanged = self.found_before.replace(found) == Some(found);
+        self.shards_done = 0;
+
+        // One empty pass proves nothing: a deleted run may have started a child in a shard that the
+        // pass had left.
+        if is_unchanged && found == 0 {
             cluster::decide_as_leader(
                 context,
                 Request::PurgeNamespace { id: namespace_id.clone() },
@@ -246,28 +198,70 @@ impl Purge {
             return Ok(false);
         }
 
-        // A run stays listed until its messages are delivered, which another pass does not speed
-        // up.
-        let is_stuck = std::mem::replace(&mut self.found_before, found) == found;
-        self.paused_until = is_stuck.then(|| Instant::now() + CHECK_EVERY);
-        Ok(!is_stuck)
+        // A run stays until its messages are delivered, which another pass does not speed up.
+        self.paused_until = is_unchanged.then(|| Instant::now() + CHECK_EVERY);
+        Ok(!is_unchanged)
     }
 }
 
-/// The workflow runs of a page.
-pub(super) fn runs(namespace_id: &NamespaceId, page: &Part) -> impl Iterator<Item = RunKey> {
-    let key = |row: Row| WorkflowKey::new(namespace_id, &row.workflow_id).run(&row.run_id);
-    rows(page).into_iter().map(key)
+async fn purge_page(
+    context: NodeContext,
+    PurgePage { shard, namespace_id, after }: PurgePage,
+) -> Result<PurgedPage, Reject> {
+    let blocks = Vec::from_iter(context.slots().blocks(shard));
+    let own = namespace_id.clone();
+    let find = move |tables: &Tables| {
+        remains::find(&CountingReader::new(tables), &blocks, &own, &after, PAGE_ENTITIES)
+    };
+    let page = lookup::on_leader(&context, shard, &namespace_id, find).await?;
+    let next = page.get(PAGE_ENTITIES - 1).map(|(key, _)| key.clone());
+    let mut found = page.len() as u64;
+
+    // These reject every request, and may have no other row than that of their quarantine.
+    for quarantine in context.machine.quarantine().list(shard) {
+        if *quarantine.entity.namespace_id() == namespace_id {
+            context.propose(shard, QuarantineCommand::Remove(quarantine.entity).encode()).await?;
+            found += 1;
+        }
+    }
+
+    let deletions = page.into_iter().map(|(_, it)| delete(&context, shard, &namespace_id, it));
+    if let Err(reject) = attempt_all(deletions.collect()).await {
+        tracing::warn!(
+            namespace_id = namespace_id.as_str(),
+            ?reject,
+            "cannot delete an entity of a deleted namespace; will retry"
+        );
+    }
+    Ok(PurgedPage { found, next })
 }
 
-async fn delete_runs(
+/// Succeeds if there is nothing to delete any more.
+async fn delete(
     context: &NodeContext,
+    shard: ShardId,
     namespace_id: &NamespaceId,
-    page: &Part,
+    remains: Remains,
 ) -> Result<(), Reject> {
-    let deletions = runs(namespace_id, page).map(Work::deletion);
-    let delete = |work| async move { batches::operate(context, &work).await };
-    attempt_all(deletions.map(delete).collect()).await
+    let request: EntityRequest = match remains {
+        Remains::Run(run) => return batches::operate(context, &Work::deletion(run)).await,
+        Remains::EventLog(block) => return event_log::expire_in(context, shard, block).await,
+        // Its reset adopts it, or the leader's sweep discards it.
+        Remains::Draft => return Ok(()),
+        Remains::Schedule(key) => (key, ScheduleRequest::Purge).into(),
+        Remains::Deployment(key) => (key, DeploymentRequest::Purge).into(),
+        Remains::Standalone(run) => {
+            (run.key(), StandaloneRequest::Delete { run_id: run.run.run_id.to_string() }).into()
+        }
+        Remains::Ticket(ticket) => {
+            (ticket.semaphore.clone(), (TicketMessage::Release, ticket)).into()
+        }
+    };
+
+    match context.admission.run(namespace_id, Priority::Background, context.call(request)).await {
+        Ok(_) | Err(Reject::NotFound(_)) => Ok(()),
+        Err(reject) => Err(reject),
+    }
 }
 
 /// Runs all deletions, even if one fails, as that of a quarantined entity does. Returns the first
@@ -281,14 +275,4 @@ pub(super) async fn attempt_all(
         .await
         .into_iter()
         .collect()
-}
-
-async fn delete(context: &NodeContext, entity: DeleteEntity) -> Result<(), Reject> {
-    let shard = context.router.shard_of_slot(EntityRequest::from(entity.clone()).entity().slot());
-    let deleted = timeout(OPERATION_TIMEOUT, context.rpc.call_leader(shard, entity)).await;
-    deleted.unwrap_or_else(|_| Err(batches::timed_out()))
-}
-
-fn rows(page: &Part) -> Vec<Row> {
-    page.rows.iter().filter_map(|found| Row::decode(&found.row).ok()).collect()
 }

@@ -8,13 +8,14 @@
 //! Such a routine erasure removes only what was deleted on request. Expired data is everywhere, so
 //! it waits for ordinary compaction, or for a full erasure, which comes once in thirty periods.
 
+mod pending;
+
 use std::{sync::Arc, time::Duration};
 
 use everlog_common::metrics::Metrics;
-use everlog_engine::cluster::Cluster;
-use everlog_proto::api::workflowservice::v1::start_batch_operation_request::Operation;
 use everlog_raft::data_dir::DataDir;
 use everlog_raft_store::{ErasedTables, Scope, threads::spawn_blocking};
+use everlog_state::base::reject::Reject;
 use everlog_types::{
     id::{NodeId, ShardId},
     time::Time,
@@ -30,14 +31,19 @@ const FULL_ERASURE_PERIODS: i64 = 29;
 const LOG_GRACE_MIN: Duration = Duration::from_secs(2);
 /// The longest sleep, after which the clock is read again. Also the delay after a failure.
 const CHECK_EVERY: Duration = Duration::from_secs(60);
+/// The time for which an erasure on request waits for deletions that are still running.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(60);
+const DELETION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The reason why an erasure is incomplete. It can be repeated.
 #[derive(Debug, thiserror::Error)]
 pub enum EraseError {
-    #[error("a deleted namespace or a batch is still deleting workflows")]
-    StillDeleting,
+    #[error("deletions are not finished: {0}")]
+    StillDeleting(String),
+    #[error("cannot look for unfinished deletions: {0:?}")]
+    Unreadable(Reject),
     #[error("shard {0} has no leader")]
     NoLeader(ShardId),
     #[error("the node lags in shard {0}")]
@@ -118,20 +124,45 @@ impl Eraser {
         Ok(interval.saturating_sub(elapsed))
     }
 
-    /// Erases everything whose deletion was acknowledged before this call, by any node. Fails if
-    /// such a deletion is still running.
+    /// Erases everything whose deletion was acknowledged before this call, by any node. Waits
+    /// for the deletions that are still running, and fails with their names if they take too long.
     pub async fn erase_now(&self) -> Result<(), EraseError> {
-        self.catch_up(ShardId::METADATA).await?;
-        let is_deleting = is_deleting(&self.context.cluster.borrow(), self.context.clock.time());
-        if is_deleting {
-            return Err(EraseError::StillDeleting);
-        }
+        self.wait_for_deletions().await?;
 
         let erased = self.erase_tables(Scope::All, Duration::ZERO).await?;
         if let Some(voter) = self.wait_for_voters(&erased.1, CATCH_UP_TIMEOUT).await {
             return Err(EraseError::VoterBehind(voter));
         }
         self.erase_log(erased).await
+    }
+
+    async fn wait_for_deletions(&self) -> Result<(), EraseError> {
+        let began = Instant::now();
+        loop {
+            // The shards are read after the metadata, so they have all that a finished batch did.
+            self.catch_up(ShardId::METADATA).await?;
+            let cluster = self.context.cluster.borrow().clone();
+            self.catch_up_all().await?;
+            let pending = pending::deletions(&self.context, cluster.clone()).await;
+            let pending = pending.map_err(EraseError::Unreadable)?;
+            if pending.is_empty() {
+                return Ok(());
+            }
+
+            let deadline = self.context.clock.time() + DELETION_TIMEOUT;
+            let is_postponed = cluster.purges.values().any(|at| *at > deadline);
+            if is_postponed || began.elapsed() >= DELETION_TIMEOUT {
+                return Err(EraseError::StillDeleting(pending::summary(pending)));
+            }
+            sleep(DELETION_POLL_INTERVAL).await;
+        }
+    }
+
+    async fn catch_up_all(&self) -> Result<(), EraseError> {
+        for shard in self.context.router.shards() {
+            self.catch_up(shard).await?;
+        }
+        Ok(())
     }
 
     async fn catch_up(&self, shard: ShardId) -> Result<(), EraseError> {
@@ -159,9 +190,7 @@ impl Eraser {
         log_grace: Duration,
     ) -> Result<(Time, ErasedTables), EraseError> {
         let began = self.context.clock.time();
-        for shard in self.context.router.shards() {
-            self.catch_up(shard).await?;
-        }
+        self.catch_up_all().await?;
 
         let grace = sleep(log_grace.max(LOG_GRACE_MIN));
         let tables = self.context.groups.store().erase_tables(scope).await?;
@@ -204,25 +233,6 @@ fn scope(last: i64, now: i64, period: Duration, node: NodeId) -> Scope {
     let offset = period * 3 * (node.get() % 8) as i64;
     let cycle = |seconds: i64| (seconds + offset).div_euclid(period * FULL_ERASURE_PERIODS);
     if cycle(last) == cycle(now) { Scope::Marked } else { Scope::All }
-}
-
-/// Whether a deletion was acknowledged, and continues in the background.
-fn is_deleting(cluster: &Cluster, now: Time) -> bool {
-    use Operation::{DeleteActivitiesOperation, DeleteNexusOperationsOperation, DeletionOperation};
-
-    let is_purging = cluster.purges.values().any(|due| *due <= now);
-    let mut running = cluster.batches.values().filter(|batch| batch.is_running());
-    is_purging
-        || running.any(|batch| {
-            matches!(
-                batch.request.operation,
-                Some(
-                    DeletionOperation(_)
-                        | DeleteActivitiesOperation(_)
-                        | DeleteNexusOperationsOperation(_)
-                )
-            )
-        })
 }
 
 #[cfg(test)]

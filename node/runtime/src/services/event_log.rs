@@ -134,7 +134,12 @@ pub async fn expire(context: NodeContext) {
     }
 }
 
-async fn expire_in(context: &NodeContext, shard: ShardId, block: BlockId) -> Result<(), Reject> {
+/// Deletes the expired events of a block, and the whole logs of deleted namespaces.
+pub(super) async fn expire_in(
+    context: &NodeContext,
+    shard: ShardId,
+    block: BlockId,
+) -> Result<(), Reject> {
     let mut has_more = true;
     while has_more && context.router.is_leader(shard) {
         has_more = false;
@@ -146,21 +151,20 @@ async fn expire_in(context: &NodeContext, shard: ShardId, block: BlockId) -> Res
             }
 
             let now = context.clock.certain_time();
-            let command = if head.is_on() && is_deleted(context, &head.namespace_id).await? {
-                Some(EventLogCommand::Retain {
-                    namespace_id: head.namespace_id,
-                    retention: Duration::ZERO,
-                })
+            let namespace_id = head.namespace_id.clone();
+            let is_deleted = is_deleted(context, &namespace_id).await?;
+            let command = if is_deleted && head.is_on() {
+                Some(EventLogCommand::Retain { namespace_id, retention: Duration::ZERO })
             } else {
-                in_tables(context, move |tables| head.expired(tables, block, now))
-                    .await?
-                    .map_err(internal)?
+                let expired = in_tables(context, move |tables| head.expired(tables, block, now));
+                let purge = is_deleted.then_some(EventLogCommand::Purge { namespace_id, block });
+                expired.await?.map_err(internal)?.or(purge)
             };
 
             if let Some(command) = command {
-                // Continue only after a full page. Under load rows keep expiring, which would
-                // starve the next block.
-                has_more |= command.is_full();
+                // A log in use continues only after a full page. Under load its rows keep expiring,
+                // which would starve the next block.
+                has_more |= is_deleted || command.is_full();
                 context.propose(shard, command.encode()).await?;
             }
         }

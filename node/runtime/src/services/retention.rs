@@ -4,9 +4,12 @@
 mod sweeper;
 
 use everlog_admission::Priority;
-use everlog_engine::workflow::request::Request;
+use everlog_engine::{visibility::Row, workflow::request::Request};
 use everlog_state::base::reject::Reject;
-use everlog_types::{id::ShardId, key::RunKey};
+use everlog_types::{
+    id::ShardId,
+    key::{RunKey, WorkflowKey},
+};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -64,8 +67,11 @@ pub async fn enforce(context: NodeContext) {
             }
             Action::Expire { namespace_id, page } => {
                 let expire = |run| expire(&context, run);
-                let runs = deletion::runs(&namespace_id, &page);
-                deletion::attempt_all(runs.map(expire).collect()).await.map(|()| Input::Done)
+                let rows = page.rows.iter().filter_map(|found| Row::decode(&found.row).ok());
+                let runs = rows
+                    .map(|row| WorkflowKey::new(&namespace_id, &row.workflow_id).run(&row.run_id));
+                let expiries = runs.map(expire).collect();
+                deletion::attempt_all(expiries).await.map(|()| Input::Done)
             }
         };
         input = result.unwrap_or_else(Input::Failed);

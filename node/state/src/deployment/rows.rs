@@ -58,6 +58,7 @@ pub fn apply(
     };
 
     if after.deleted {
+        rows.erase(from.clone());
         rows.delete_range(from, to);
         return Ok(after);
     }

@@ -77,6 +77,10 @@ pub enum ScheduleRecord {
     Imported(Box<Past>),
     /// Precedes an `Ended` that is not an expiry.
     DeletionRequested,
+    /// Follows `Ended`, and drops every payload. The definition has only the specification.
+    Cleared {
+        definition: Encoded,
+    },
 }
 
 /// The actions and counts of a schedule on another server.
@@ -239,6 +243,16 @@ pub fn apply(state: &mut ScheduleState, record: &ScheduleRecord) {
             state.wake = None;
         }
         ScheduleRecord::DeletionRequested => state.is_deletion_requested = true,
+        ScheduleRecord::Cleared { definition } => {
+            state.definition = definition.clone();
+            state.flags.notes.clear();
+            state.memo.clear();
+            state.search_attributes.clear();
+            state.last_result = None;
+            state.last_failure = None;
+            // The reply to a watch in flight would bring another result.
+            state.running.clear();
+        }
         ScheduleRecord::Purged => state.purged = true,
         ScheduleRecord::Imported(past) => {
             let Past { update_time, counts, recent, running, last_result, last_failure } =

@@ -37,7 +37,7 @@ pub fn apply(
 
     let wake = |state: &ScheduleState| Some((wake_row(state)?, Vec::new()));
     rows::replace(rows, before.and_then(wake), wake(&after));
-    if after.purged && after.is_deletion_requested {
+    if after.is_deletion_requested {
         rows.erase(key.clone());
     }
     overflow::replace(rows, key, before, (!after.purged).then_some(&after));

@@ -117,7 +117,7 @@ pub struct ScheduleState {
     /// The next action times, for list entries.
     pub future: Vec<Time>,
     /// Set when the schedule is deleted or expires. The state is kept until then for retried
-    /// requests.
+    /// requests, without its payloads.
     pub closed_until: Option<Time>,
     /// The retention period is over, and the state is deleted.
     pub purged: bool,

@@ -1,6 +1,6 @@
 //! Reading event logs: each shard's part of a page, the merge of those parts, and expiry.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use everlog_state::base::{
@@ -109,6 +109,8 @@ pub struct Page {
     pub events: Vec<Found>,
     /// Whether `to` was the end of the log.
     pub is_caught_up: bool,
+    /// The longest retention of any block. They differ only after a change that has failed.
+    pub retention: Duration,
 }
 
 impl Query {
@@ -128,6 +130,7 @@ impl Query {
             let head = tables.get(&head_key(block, &self.namespace_id));
             let head = head.map(|bytes| Head::decode(&bytes)).transpose().map_err(unreadable)?;
             let head = head.filter(Head::is_on).ok_or_else(is_off)?;
+            page.retention = page.retention.max(head.retention);
 
             let position = match &self.start {
                 Start::Earliest => head.first,
@@ -243,6 +246,7 @@ impl Query {
             page.to.extend(part.to);
             page.events.extend(part.events);
             page.is_caught_up &= part.is_caught_up;
+            page.retention = page.retention.max(part.retention);
         }
 
         if matches!(&self.start, Start::At(cursor) if *cursor != Cursor::of(&page.from)) {
@@ -302,6 +306,11 @@ pub fn heads(tables: &impl Stored, block: BlockId) -> Result<Vec<Head>, CodecErr
 }
 
 impl Head {
+    /// Whether rows are left of the events that disabling the log has discarded.
+    pub fn has_discarded_rows(&self, tables: &impl Stored, block: BlockId) -> bool {
+        records(tables, block, &self.namespace_id, self.removed..self.first).next().is_some()
+    }
+
     /// The command that deletes the next expired or discarded rows, if there are any.
     pub fn expired(
         &self,

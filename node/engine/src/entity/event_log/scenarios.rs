@@ -267,3 +267,36 @@ fn after_a_rollback_only_cursors_that_have_passed_lost_events_are_rejected() {
     assert!(copy.page(at_end, "", 1).is_ok(), "an epoch outlives its events");
     assert!(matches!(copy.page(lost_end, "", 1), Err(Reject::FailedPrecondition(_))));
 }
+
+#[test]
+fn a_log_is_purged_only_once_it_is_disabled() {
+    let mut replica = Replica::new();
+    replica.apply(usize::MAX);
+    let all_heads = |replica: &Replica| {
+        let of_block =
+            |block| heads(&replica.tables, block).unwrap().into_iter().map(move |it| (block, it));
+        Vec::from_iter(blocks().into_iter().flat_map(of_block))
+    };
+    let has_discarded_rows = |replica: &Replica| {
+        let all = all_heads(replica);
+        all.iter().any(|(block, head)| head.has_discarded_rows(&replica.tables, *block))
+    };
+    let purge = |replica: &mut Replica| {
+        for block in blocks() {
+            let command = EventLogCommand::Purge { namespace_id: "ns".into(), block };
+            command.apply(&mut replica.tables, &blocks()).unwrap();
+        }
+    };
+
+    purge(&mut replica);
+    assert_eq!(replica.page(Start::Latest, "", 1).unwrap().retention, HOUR);
+    assert!(!has_discarded_rows(&replica));
+
+    replica.retain("ns", Duration::ZERO);
+    assert!(has_discarded_rows(&replica));
+    replica.expire(replica.now);
+    assert!(!has_discarded_rows(&replica));
+
+    purge(&mut replica);
+    assert_eq!(all_heads(&replica), []);
+}
