@@ -532,6 +532,9 @@ pub struct StatusReply {
     /// The format version that the node writes. 0 for those before 22.
     #[prost(uint32, tag = "36")]
     pub format_version: u32,
+    /// Its data directory is encrypted.
+    #[prost(bool, tag = "37")]
+    pub encrypted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Problem {
@@ -1567,6 +1570,24 @@ pub struct BackupStatusReply {
     /// The error of the last attempt, if it failed.
     #[prost(string, optional, tag = "4")]
     pub error: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PromoteRequest {
+    /// Only lists what it would do.
+    #[prost(bool, tag = "1")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PromoteReply {
+    /// False if the cluster is not a restored copy.
+    #[prost(bool, tag = "1")]
+    pub was_copy: bool,
+    /// The API keys that become valid again.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: ::prost::alloc::vec::Vec<ApiKey>,
+    /// The archives and backup targets that it takes over.
+    #[prost(string, repeated, tag = "3")]
+    pub stores: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Generated client implementations.
 pub mod peer_client {
@@ -3636,6 +3657,28 @@ pub mod operator_client {
                 .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "BackupStatus"));
             self.inner.unary(req, path, codec).await
         }
+        /// Lets a restored cluster act as its original: see `everlog cluster promote`. Idempotent.
+        pub async fn promote(
+            &mut self,
+            request: impl tonic::IntoRequest<super::PromoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::PromoteReply>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/everlog.cluster.v1.Operator/Promote",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("everlog.cluster.v1.Operator", "Promote"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -3810,6 +3853,11 @@ pub mod operator_server {
             tonic::Response<super::BackupStatusReply>,
             tonic::Status,
         >;
+        /// Lets a restored cluster act as its original: see `everlog cluster promote`. Idempotent.
+        async fn promote(
+            &self,
+            request: tonic::Request<super::PromoteRequest>,
+        ) -> std::result::Result<tonic::Response<super::PromoteReply>, tonic::Status>;
     }
     /// Commands on the whole cluster. Any node accepts them; most need a quorum, and fail with UNAVAILABLE without one.
     #[derive(Debug)]
@@ -5028,6 +5076,49 @@ pub mod operator_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = BackupStatusSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/everlog.cluster.v1.Operator/Promote" => {
+                    #[allow(non_camel_case_types)]
+                    struct PromoteSvc<T: Operator>(pub Arc<T>);
+                    impl<T: Operator> tonic::server::UnaryService<super::PromoteRequest>
+                    for PromoteSvc<T> {
+                        type Response = super::PromoteReply;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::PromoteRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Operator>::promote(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = PromoteSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

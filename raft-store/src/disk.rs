@@ -9,7 +9,7 @@
 
 use std::{
     any::Any,
-    fs::{self, File, OpenOptions, TryLockError},
+    fs::{self, File, TryLockError},
     io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
@@ -18,6 +18,7 @@ use std::{
 
 mod data;
 pub(crate) mod encrypted;
+pub mod private;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim;
 pub(crate) mod watched;
@@ -108,7 +109,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// A directory of the operating system's file system.
+/// A directory of the operating system's file system. All that is created in it is [private].
 #[derive(Debug)]
 pub struct OsDisk {
     root: PathBuf,
@@ -117,7 +118,7 @@ pub struct OsDisk {
 impl OsDisk {
     /// Opens the directory `root`, creating it durably if necessary.
     pub fn open(root: &Path) -> io::Result<OsDisk> {
-        fs::create_dir_all(root)?;
+        private::create_dir_all(root)?;
         if let Some(parent) = root.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
             match File::open(parent).and_then(|parent| parent.sync_all()) {
@@ -144,14 +145,17 @@ impl Disk for OsDisk {
     }
 
     fn create_dir(&self, dir: &str) -> io::Result<()> {
-        fs::create_dir_all(self.root.join(dir))?;
+        let path = self.root.join(dir);
+        private::create_dir_all(&path)?;
+        // Neither sled's files nor those of earlier builds are private themselves.
+        private::restrict_dir(&path)?;
         File::open(&self.root)?.sync_all()
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>> {
         let path = self.root.join(name);
         let file =
-            OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+            private::options().read(true).write(true).create(true).truncate(false).open(path)?;
         Ok(Arc::new(OsFile(file)))
     }
 
@@ -181,7 +185,7 @@ impl Disk for OsDisk {
 
     fn lock(&self, name: &str) -> io::Result<Lock> {
         let path = self.root.join(name);
-        let file = OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+        let file = private::options().write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(OsLock(file))),
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),

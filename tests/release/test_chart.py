@@ -46,7 +46,7 @@ VALUES = {
         tls: {apiSecret: own-api, peerSecret: own-peer}
         service: {type: LoadBalancer, annotations: {internal: "true"}}
         backup: {target: "gs://bucket/everlog"}
-        monitoring: {serviceMonitor: true, alerts: true, dashboard: true, labels: {team: a}}
+        monitoring: {serviceMonitor: true, alerts: true, dashboard: true, tokenSecret: own-token, labels: {team: a}}
         config: encryption.key_file = "/keys/keys"
         env: {EVERLOG__API__LISTEN: "0.0.0.0:7233"}
         envFrom: [{secretRef: {name: login}}]
@@ -114,7 +114,8 @@ def test_each_port_has_its_own_ca():
 def test_own_secrets_replace_the_generated_ones():
     objects = render(VALUES["everything"])
     volumes = objects["StatefulSet/orders-everlog"]["spec"]["template"]["spec"]["volumes"]
-    assert [it["secret"]["secretName"] for it in volumes if "secret" in it] == ["own-api", "own-peer", "keys"]
+    mounted = [it["secret"]["secretName"] for it in volumes if "secret" in it]
+    assert mounted == ["own-api", "own-peer", "own-token", "keys"]
     assert not [name for name in objects if name.startswith("Secret/")]
 
 
@@ -135,6 +136,8 @@ def test_monitoring_matches_the_alerts():
     selector = monitor["selector"]["matchLabels"].items()
     (service,) = (it for it in objects.values() if selector <= it["metadata"]["labels"].items())
     assert monitor["endpoints"][0]["port"] in [it["name"] for it in service["spec"]["ports"]]
+    token = monitor["endpoints"][0]["authorization"]["credentials"]
+    assert objects[f"Secret/{token['name']}"]["data"][token["key"]]
     assert set(re.findall(r'job="(.*?)"', alerts)) == {service["metadata"]["labels"][monitor["jobLabel"]]}
 
 

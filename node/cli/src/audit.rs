@@ -96,7 +96,7 @@ pub(super) fn run(options: Options) -> Result<()> {
                     format!("<{SYSLOG_PRIORITY}>1 - - everlog - audit - {}\n", line(record))
                         .as_bytes(),
                 )?,
-                None => writeln!(io::stdout(), "{}", line(record))?,
+                None => writeln!(io::stdout(), "{}", crate::format::printable(&line(record)))?,
             }
         }
 

@@ -147,7 +147,7 @@ async fn run_all(options: &Options, kinds: &[Kind], runs: &mut Vec<Run>) -> Resu
         if run.outcome == Outcome::NothingInjected {
             run.obstacles = [harness.cache.obstacles(), sources.obstacles(address)].concat();
         }
-        options.output.note(run.text().trim_end());
+        options.output.note_lines(run.text().trim_end());
 
         let has_passed = run.outcome == Outcome::Passed;
         runs.push(run);

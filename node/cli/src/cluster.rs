@@ -6,6 +6,7 @@
 mod erase;
 mod members;
 mod metadata;
+mod promote;
 mod quarantine;
 mod recover;
 mod transfers;
@@ -122,6 +123,8 @@ enum Command {
     /// Force a new cluster from one stopped node, which may lose writes. Use it after quorum is
     /// permanently lost or data is damaged.
     Recover(recover::Options),
+    /// Let a restored cluster replace its original.
+    Promote(promote::Promote),
 }
 
 /// A node's status, or the error from requesting it.
@@ -167,6 +170,7 @@ pub(super) fn run(Options { node, output, command }: Options) -> anyhow::Result<
             Command::TransferLeader { shard, to } => transfer(address, output, shard, to).await,
             Command::Hashes => hashes(address, output.json).await,
             Command::Erase => erase::run(address, output).await,
+            Command::Promote(command) => promote::run(address, output, command).await,
             Command::Metadata(command) => metadata::run(address, output, command).await,
             Command::Quarantine(command) => quarantine::run(address, output.json, command).await,
         }
@@ -229,8 +233,7 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
         print_nodes(&reports);
         print_reasons(&reports);
         for ((check, message), nodes) in &problems {
-            // Further lines are a list, which operators copy from.
-            let (summary, listed) = message.split_at(message.find('\n').unwrap_or(message.len()));
+            let (summary, listed) = split_problem(message);
             outln!("cluster: {check} failed: {summary} (reported by node {}){listed}", list(nodes));
         }
         print_shards(&reports);
@@ -241,6 +244,10 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
         for warning in listed.warnings {
             output.note(format!("warning: {warning}"));
         }
+    }
+
+    if let Some(warning) = mixed_encryption(&reports) {
+        output.note(format!("warning: {warning}"));
     }
 
     let formats = reports.iter().flat_map(|report| &report.status).map(|it| it.format_version);
@@ -263,6 +270,24 @@ async fn status(address: &str, output: Output, ignored: &[String]) -> anyhow::Re
         failed.join(", ")
     );
     Ok(())
+}
+
+/// Describes a cluster in which only some nodes are encrypted.
+fn mixed_encryption(reports: &[NodeReport]) -> Option<String> {
+    let statuses = reports.iter().flat_map(|report| &report.status);
+    let plain: Vec<u64> = statuses.clone().filter(|it| !it.encrypted).map(|it| it.node_id).collect();
+    (1..statuses.count()).contains(&plain.len()).then(|| {
+        format!(
+            "the cluster is only partly encrypted; replace these nodes with ones that have the key: {}",
+            list(&plain)
+        )
+    })
+}
+
+/// Splits the message of a problem into its summary and its further lines, which are a list that
+/// operators copy from.
+pub(super) fn split_problem(message: &str) -> (&str, &str) {
+    message.split_at(message.find('\n').unwrap_or(message.len()))
 }
 
 /// The nodes that report each problem, by check and message.

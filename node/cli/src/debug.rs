@@ -15,6 +15,7 @@ use clap::{Args, Subcommand};
 use everlog_api::proto::{INSPECT_SERVICE, complete_json};
 use everlog_common::{clock::Clock, config::Config};
 use everlog_proto::{cluster::ReportRequest, inspect::v1 as inspect};
+use everlog_raft_store::disk::private;
 use everlog_server::admin::diagnostics::redacted_config;
 use flate2::{Compression, write::GzEncoder};
 use prost::{Message, Name};
@@ -105,7 +106,12 @@ struct Bundle {
 impl Bundle {
     /// Fails only if no node responds.
     async fn collect(&self, address: &str, api: Connection, config: Option<&Config>) -> Result<()> {
-        let reports = cluster::fetch_statuses(address).await?;
+        let mut reports = cluster::fetch_statuses(address).await?;
+        // The lines after the summary of a problem list workflows.
+        let statuses = reports.iter_mut().flat_map(|report| &mut report.status);
+        for problem in statuses.flat_map(|status| &mut status.problems) {
+            problem.message.truncate(cluster::split_problem(&problem.message).0.len());
+        }
         self.add("status.json", &cluster::to_json(&reports));
 
         let mut running: Vec<_> = reports.iter().flat_map(|report| &report.status).collect();
@@ -187,7 +193,7 @@ impl Bundle {
         }
 
         let bytes = archive.into_inner()?.finish()?;
-        std::fs::write(path, &bytes)?;
+        private::write(path, &bytes)?;
         Ok(bytes.len() as u64)
     }
 }

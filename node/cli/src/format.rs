@@ -1,7 +1,7 @@
 //! Text for people: tables, sizes, counts and durations.
 
 use console::{Alignment, measure_text_width, pad_str};
-pub(super) use everlog_engine::base::text::{count, duration};
+pub(super) use everlog_engine::base::text::{count, duration, printable};
 
 /// Aligns rows under their headers. Every line ends with a newline.
 pub(super) fn table(headers: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
@@ -24,15 +24,13 @@ pub(super) fn table(headers: &[&str], rows: impl IntoIterator<Item = Vec<String>
     text
 }
 
-/// Escapes control characters, so that a name that a tenant chose cannot control the operator's
-/// terminal.
-pub(super) fn printable(text: &str) -> String {
-    // Those that change the direction of the text could make it read as another.
-    let is_control =
-        |c: char| c.is_control() || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    text.chars()
-        .map(|c| if is_control(c) { c.escape_default().to_string() } else { c.into() })
-        .collect()
+/// Like [`printable`], for a text whose line breaks and tabs are its layout.
+pub(super) fn printable_lines(text: &str) -> String {
+    let piece = |piece: &str| {
+        let content = piece.trim_end_matches(['\n', '\t']);
+        printable(content) + &piece[content.len()..]
+    };
+    text.split_inclusive(['\n', '\t']).map(piece).collect()
 }
 
 /// A size in decimal units, such as `1.5 GB`.
@@ -55,8 +53,18 @@ mod tests {
         let rows = [vec!["ü\n".into(), bytes(999)], vec!["\x1b[2J".into(), bytes(1_500_000)]];
         assert_eq!(
             table(&["ID", "SIZE"], rows),
-            "ID         SIZE\nü\\n        999 B\n\\u{1b}[2J  1.5 MB\n"
+            "ID         SIZE\nü\\n        999 B\n\\u001b[2J  1.5 MB\n"
         );
+    }
+
+    #[test]
+    fn escaped_lines_keep_their_layout_and_their_json_value() {
+        assert_eq!(printable_lines("a\x1b\r\n\tb\n"), "a\\u001b\\r\n\tb\n");
+
+        let value = serde_json::json!({ "id": "\\\u{9b}\x1b\n\x7f\u{202e}ü" });
+        let text = printable_lines(&format!("{value:#}"));
+        assert!(!text.contains(['\u{9b}', '\x7f', '\u{202e}']), "{text}");
+        assert_eq!(serde_json::from_str::<serde_json::Value>(&text).unwrap(), value);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use std::{
     collections::HashMap,
-    fmt::Write as _,
+    fmt::{self, Write as _},
     sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
@@ -14,8 +14,14 @@ use tracing::{Event, Level, Subscriber, callsite::Identifier, field::Field};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
     EnvFilter, Layer, Registry,
+    field::RecordFields,
     filter::LevelFilter,
+    fmt::{
+        FmtContext, FormatEvent, FormatFields, MakeWriter,
+        format::{DefaultFields, Writer},
+    },
     layer::{Context, SubscriberExt as _},
+    registry::LookupSpan,
     reload,
     util::SubscriberInitExt as _,
 };
@@ -25,6 +31,8 @@ use everlog_common::{
     config::{self, LogFormat},
     metrics::Metrics,
 };
+
+use super::format::{printable, printable_lines};
 
 /// A line is logged again once it has not occurred for this long.
 const DEDUP_WINDOW: Duration = Duration::from_secs(10);
@@ -77,12 +85,7 @@ pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
         .finish(std::io::stderr());
     let dropped = writer.error_counter();
 
-    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
-    let lines = lines.with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()));
-    let lines = match log.format {
-        LogFormat::Text => lines.with_target(false).boxed(),
-        LogFormat::Json => lines.json().boxed(),
-    };
+    let lines = lines(log.format, writer, std::io::IsTerminal::is_terminal(&std::io::stderr()));
 
     let subscriber = tracing_subscriber::registry()
         .with(filter)
@@ -95,6 +98,50 @@ pub(crate) fn start_log(log: &config::Log) -> anyhow::Result<()> {
         LEVELS.lock().of_node.clone_from(&log.level);
     }
     Ok(())
+}
+
+/// The layer that writes each event as one line.
+fn lines<S, W>(format: LogFormat, writer: W, has_colors: bool) -> Box<dyn Layer<S> + Send + Sync>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+{
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(has_colors);
+    match format {
+        LogFormat::Text => {
+            lines.with_target(false).fmt_fields(Escaped(DefaultFields::new())).boxed()
+        }
+        LogFormat::Json => lines.json().map_event_format(Escaped).boxed(),
+    }
+}
+
+/// A formatter whose output has no control characters, whatever users' text it is given.
+struct Escaped<Formatter>(Formatter);
+
+impl<'writer> FormatFields<'writer> for Escaped<DefaultFields> {
+    fn format_fields<R: RecordFields>(&self, mut to: Writer<'writer>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        self.0.format_fields(Writer::new(&mut text), fields)?;
+        to.write_str(&printable(&text))
+    }
+}
+
+impl<S, N, Formatter> FormatEvent<S, N> for Escaped<Formatter>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    Formatter: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut to: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let mut line = String::new();
+        self.0.format_event(context, Writer::new(&mut line), event)?;
+        to.write_str(&printable_lines(&line))
+    }
 }
 
 /// Writes the remaining lines, for at most a second. Nothing is logged afterwards.
@@ -206,6 +253,28 @@ mod tests {
             ["warn", "warning", "info,h2=debug"].map(|level| filter(level).is_ok()),
             [true, false, true]
         );
+    }
+
+    #[test]
+    fn a_name_neither_controls_the_terminal_nor_forges_a_line() {
+        let name = "a\x1b[2J\u{9b}\u{202e}\nFORGED";
+        for format in [LogFormat::Text, LogFormat::Json] {
+            let mut file = tempfile::tempfile().unwrap();
+            let log = tracing_subscriber::registry();
+            let log = log.with(lines(format, file.try_clone().unwrap(), false));
+            tracing::subscriber::with_default(log, || {
+                tracing::info_span!("call", %name).in_scope(|| tracing::warn!(%name, "in {name}"));
+            });
+
+            let mut text = String::new();
+            file.rewind().and_then(|()| file.read_to_string(&mut text)).unwrap();
+            let line = text.strip_suffix('\n').unwrap();
+            assert!(line.contains("FORGED") && printable(line) == line, "{line:?}");
+            if format == LogFormat::Json {
+                let json: serde_json::Value = serde_json::from_str(line).unwrap();
+                assert_eq!(json["fields"]["name"], name);
+            }
+        }
     }
 
     #[test]

@@ -189,7 +189,7 @@ pub(crate) struct Layers {
 impl Layers {
     fn load(&self, more: &[String]) -> Result<Config, config::Error> {
         let assignments: Vec<String> = self.set.iter().chain(more).cloned().collect();
-        everlog_server::config::load(self.config.as_deref(), std::env::vars(), &assignments)
+        everlog_server::config::load(self.config.as_deref(), std::env::vars_os(), &assignments)
     }
 }
 
@@ -251,13 +251,16 @@ pub(crate) fn describe(error: &anyhow::Error) -> String {
     })
 }
 
+/// Further lines are indented, so that none passes for a message of its own.
 pub(crate) fn print_error(what: &str) {
-    progress::print_above(format_args!("everlog: {what}"));
+    progress::print_above(format_args!("everlog: {}", what.trim_end().replace('\n', "\n  ")));
 }
 
+/// Writes to standard output, with control characters escaped.
 pub(crate) fn print(text: std::fmt::Arguments<'_>) {
+    let text = format::printable_lines(&text.to_string());
     let mut output = std::io::stdout().lock();
-    let _ = output.write_fmt(text).and_then(|()| output.flush());
+    let _ = output.write_all(text.as_bytes()).and_then(|()| output.flush());
 }
 
 fn show(command: ConfigCommand) -> anyhow::Result<()> {
@@ -265,7 +268,7 @@ fn show(command: ConfigCommand) -> anyhow::Result<()> {
         ConfigCommand::Settings(command) => settings::run(command)?,
         ConfigCommand::Show { layers, output } => {
             let config = layers.load(&[])?;
-            output.result(serde_json::to_value(&config)?, config.to_toml()?);
+            output.result_lines(serde_json::to_value(&config)?, config.to_toml()?);
         }
         ConfigCommand::Validate { layers, output } => {
             let warnings = everlog_server::application().check(&layers.load(&[])?)?;

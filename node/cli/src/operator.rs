@@ -161,7 +161,7 @@ pub(super) async fn select(address: &str) -> anyhow::Result<&str> {
     else {
         let errors: Vec<String> =
             replies.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
-        anyhow::bail!("no node responded:\n  {}", errors.join("\n  "));
+        anyhow::bail!("no node responded:\n{}", errors.join("\n"));
     };
     *selected() = best.to_owned();
     Ok(best)

@@ -17,8 +17,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
 
-/// Prints a line to standard error without garbling a bar.
+/// Prints a line to standard error without garbling a bar, with control characters escaped.
 pub(super) fn print_above(line: impl Display) {
+    let line = format::printable_lines(&line.to_string());
     let _ = BARS.suspend(|| writeln!(std::io::stderr(), "{line}"));
 }
 
@@ -66,10 +67,10 @@ impl Progress {
     }
 
     fn line(&self, elapsed: Duration) -> String {
-        let action = &self.action;
+        let action = format::printable(&self.action);
         let done = format::bytes(self.bytes);
         let amount = match self.total_bytes {
-            0 if self.bytes == 0 => return action.clone(),
+            0 if self.bytes == 0 => return action,
             total if total <= self.bytes => done,
             total => format!("{done} of {} ({}%)", format::bytes(total), self.bytes * 100 / total),
         };

@@ -67,7 +67,7 @@ pub(crate) struct NodeOptions {
     /// them are reachable.
     #[arg(long)]
     bootstrap_expect: Option<usize>,
-    /// Allow listening on non-loopback addresses without TLS.
+    /// Allow listening on non-loopback addresses without TLS, and ports that bypass authentication.
     #[arg(long)]
     insecure: bool,
     /// Log level (off, error, warn, info, debug, trace), or filter directives as in RUST_LOG.
@@ -103,7 +103,8 @@ impl NodeOptions {
 }
 
 pub(super) fn run(options: Options) -> anyhow::Result<()> {
-    serve(options.node, everlog_server::application(), stopped(options.stop_on_stdin_end))
+    let application = everlog_server::application().with_bootstrap_delay();
+    serve(options.node, application, stopped(options.stop_on_stdin_end))
 }
 
 /// Runs a node as this process, until `stop` resolves.

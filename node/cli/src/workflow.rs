@@ -144,7 +144,7 @@ async fn list(client: &Client, query: String, limit: usize, output: Output) -> R
     } else {
         table(&["STATUS", "WORKFLOW ID", "TYPE", "STARTED", "RUN ID"], runs.iter().map(run_row))
     };
-    output.result(runs.iter().map(json_of_message).collect(), text);
+    output.result_lines(runs.iter().map(json_of_message).collect(), text);
     if has_more {
         output.note("There are more; see --limit and --query.");
     }

@@ -20,7 +20,7 @@ use crate::{encryption::Encryption, memory::MemoryBudget, message_sizes::APPEND_
 mod security;
 mod unstable;
 
-pub use security::{ANY_NAME, Auth, Jwt, Mode, PEER_NAME, Tls};
+pub use security::{ANY_NAME, Auth, Jwt, MetricsAccess, Mode, PEER_NAME, Tls};
 
 /// Maximum number of shards: every node pays for every idle group.
 pub const SHARDS_MAX: u64 = 64;
@@ -38,6 +38,8 @@ pub enum Error {
     Read(#[from] everlog_util::text::ReadError),
     #[error("{origin}: {message}")]
     Parse { origin: String, message: String },
+    #[error("the value of the variable {0} is not UTF-8")]
+    NotUnicode(String),
     #[error("`{0}` is not of the form key=value")]
     NotAnAssignment(String),
     #[error("`{key}` from {origin} is invalid: `{part}` is a value, not a section")]
@@ -66,7 +68,7 @@ pub struct Config {
     /// Bootstrap the cluster as soon as all configured peers, of which there must be this many, are
     /// reachable. 0 waits for `everlog cluster init`.
     pub bootstrap_expect: usize,
-    /// Allow listening on non-loopback addresses without TLS.
+    /// Allow listening on non-loopback addresses without TLS, and ports that bypass authentication.
     pub insecure: bool,
     /// The feature level is raised when all nodes have run a newer version for this long. 0 means
     /// only by command.
@@ -132,6 +134,8 @@ pub struct MetricsPort {
     #[serde(deserialize_with = "resolved")]
     pub listen: SocketAddr,
     pub connections_max: usize,
+    /// A file with the bearer token that a caller needs to read the metrics.
+    pub token_file: PathBuf,
     pub tls: Option<Tls>,
 }
 
@@ -308,7 +312,8 @@ impl Default for Peer {
 
 impl Default for MetricsPort {
     fn default() -> Self {
-        Self { listen: SocketAddr::from(([127, 0, 0, 1], 7433)), connections_max: 0, tls: None }
+        let listen = SocketAddr::from(([127, 0, 0, 1], 7433));
+        Self { listen, connections_max: 0, token_file: PathBuf::new(), tls: None }
     }
 }
 
@@ -605,6 +610,39 @@ mod tests {
         assert!(matches!(config.validate(), Err(Error::Invalid { key: "peer.listen", .. })));
         config.insecure = true;
         config.validate().expect("the operator insisted");
+    }
+
+    #[test]
+    fn no_port_bypasses_authentication() {
+        const PEER_TLS: &str = "peer.tls = { certificate = 'a', key = 'b', authority = 'c' }";
+        let parse = |text: &str| toml::from_str::<Config>(text).expect("parses");
+        for api in [
+            "auth = {}",
+            "api.tls = { certificate = 'a', key = 'b', authority = 'c', names = ['*'] }",
+        ] {
+            let rejected = parse(api).validate();
+            assert!(matches!(rejected, Err(Error::Invalid { key: "peer.tls", .. })), "{api}");
+
+            let secure = parse(&format!("{api}\n{PEER_TLS}"));
+            secure.validate().expect("the peer port is closed");
+            assert!(matches!(secure.metrics_access(), Ok(MetricsAccess::Nobody)), "{api}");
+
+            let insecure = parse(&format!("{api}\ninsecure = true"));
+            insecure.validate().expect("the operator insisted");
+            assert!(matches!(insecure.metrics_access(), Ok(MetricsAccess::Everybody)), "{api}");
+        }
+        parse("auth.mode = 'permissive'").validate().expect("it denies no call");
+    }
+
+    #[test]
+    fn a_key_set_needs_an_issuer() {
+        let validate = |issuer: &str| {
+            let text =
+                format!("insecure = true\nauth.jwt = {{ keys = 'k', audience = 'a'{issuer} }}");
+            toml::from_str::<Config>(&text).expect("parses").validate()
+        };
+        assert!(matches!(validate(""), Err(Error::Invalid { key: "auth.jwt", .. })));
+        validate(", issuer = 'i'").expect("it is complete");
     }
 
     #[test]

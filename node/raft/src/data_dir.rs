@@ -17,6 +17,7 @@ use std::{
 };
 
 use everlog_common::config::Config;
+use everlog_proto::cluster::StatusReply;
 use everlog_raft_store::{
     disk::{self, DataDisk, Disk, Lock},
     threads,
@@ -83,6 +84,12 @@ pub enum Error {
          downgrade is not possible: start the node with the newer version"
     )]
     TooOld(u32),
+    #[error(
+        "the cluster is encrypted (see node {node}), and this node has no key, so it would store \
+         plain text. Empty {path}, and start with the cluster's `encryption.key_file` or \
+         `encryption.key_command`"
+    )]
+    NoKey { path: PathBuf, node: NodeId },
 }
 
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -338,6 +345,19 @@ impl DataDir {
 
     pub fn is_encrypted(&self) -> bool {
         self.identity().key_hash.is_some()
+    }
+
+    /// Fails if this directory would weaken the encryption of the cluster that `member` is in. Every
+    /// way into a cluster checks that. Plain members may stay, so that they can be replaced one at a
+    /// time.
+    pub fn check_may_enter(&self, member: &StatusReply) -> Result<(), Error> {
+        if member.encrypted && !self.is_encrypted() {
+            return Err(Error::NoKey {
+                path: self.path.clone(),
+                node: NodeId::new(member.node_id),
+            });
+        }
+        Ok(())
     }
 
     /// Whether `hash` is the hash of the directory's data key. The first hash is recorded, and

@@ -60,7 +60,8 @@ mod trust;
 mod wire;
 
 pub use bootstrap::{
-    Bootstrap, BootstrapObstacle, Obstacles, activate_groups, bootstrap, is_superseded,
+    BOOTSTRAP_DELAY, Bootstrap, BootstrapObstacle, Obstacles, activate_groups, bootstrap,
+    is_superseded,
 };
 pub use compare::check_consistency;
 pub use group::{Group, GroupStopped, Leadership};
@@ -127,6 +128,12 @@ pub enum Error {
          you do not want to keep"
     )]
     TwoClusters { ours: String, node: NodeId, theirs: String },
+    #[error(
+        "{call}, so the cluster that this node has just bootstrapped is a second one, and it \
+         stops for good. Empty {path}, and start with `--join ADDRESS`. To keep the new cluster \
+         instead, stop the other one, and see `everlog cluster recover --help`"
+    )]
+    SecondCluster { call: crate::transport::ForeignCall, path: PathBuf },
     #[error(
         "cluster {cluster} is already bootstrapped, and node {node} is not a member of it; start \
          it with `--join ADDRESS`"

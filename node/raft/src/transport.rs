@@ -35,6 +35,7 @@ use fencing::Fencing;
 
 mod connection;
 mod fencing;
+mod foreign;
 mod forward;
 mod latency;
 mod link;
@@ -45,9 +46,10 @@ pub use connection::{
     CONNECTION_WINDOW_BYTES, Dialer, HEADERS_BYTES_MAX, HEARTBEAT_PREFIX, STREAM_WINDOW_BYTES,
     endpoint, take_heartbeat_prefix,
 };
+pub use foreign::ForeignCall;
 pub use forward::ForwardHandler;
 pub(crate) use latency::BATCH_DELAY;
-pub use link::{Disconnect, Link, LinkError, Priority};
+pub use link::{Disconnect, Link, LinkError, Priority, REDIAL_EVERY};
 pub use server::{Inbox, PeerService, routes};
 
 pub use everlog_common::message_sizes::PEER_MESSAGE_BYTES_MAX as MESSAGE_BYTES_MAX;
@@ -193,6 +195,7 @@ struct Inner {
     /// The voters of each group. While this is empty, all nodes count.
     voters: Mutex<BTreeSet<Vec<NodeId>>>,
     leader_zones: Mutex<LeaderZones>,
+    foreign_call: watch::Sender<Option<ForeignCall>>,
 }
 
 /// The handlers of requests from other nodes.
@@ -281,6 +284,7 @@ impl Peers {
             report: watch::Sender::default(),
             voters: Mutex::default(),
             leader_zones: Mutex::default(),
+            foreign_call: watch::Sender::default(),
         });
         tokio::spawn(Self::watch_quorum(Arc::downgrade(&inner)));
         Self { inner }

@@ -150,6 +150,12 @@ pub trait Application: Send + Sync + 'static {
         false
     }
 
+    /// How long the node listens for an existing cluster before it bootstraps one. Zero if its
+    /// cluster never grows.
+    fn bootstrap_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// The network on which the node listens and dials its peers.
     fn network(&self) -> Arc<dyn Network> {
         Arc::new(OsNetwork::default())
@@ -235,7 +241,7 @@ async fn lifecycle(
     let ports = Ports::bind(config, &network)?;
     let addresses = ports.addresses();
     let mut servers = Servers::new(config.clone(), protocols, &startup.metrics)?;
-    servers.serve_metrics(ports.metrics, startup.monitoring_routes())?;
+    servers.serve_metrics(ports.metrics, startup.monitoring_routes()?)?;
 
     // Open the store. If it is damaged, this waits for the other members.
     let (peers, others) = startup.connect_peers(network, &servers)?;
@@ -249,7 +255,8 @@ async fn lifecycle(
     };
 
     // Start Raft and the application.
-    let (node, bootstrap) = startup.assemble(store, groups, peers, &servers);
+    let delay = application.bootstrap_delay();
+    let (node, bootstrap) = startup.assemble(store, groups, peers, &servers, delay);
     let recovery = startup::activate(&node, others).await?;
     let services = startup::start_application(&*application, &node)?;
 

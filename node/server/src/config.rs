@@ -1,6 +1,6 @@
 //! Merges the layers of the configuration: file, environment, command line.
 
-use std::path::Path;
+use std::{ffi::OsString, path::Path};
 
 use everlog_common::config::{Config, Error};
 use everlog_raft::data_dir::DataDir;
@@ -10,11 +10,22 @@ use toml::{Table, Value};
 /// The prefix of the environment variables that set configuration keys.
 const ENVIRONMENT_PREFIX: &str = "EVERLOG__";
 
-/// Reads the file if there is one, overrides it with the environment and then with the assignments
-/// `a.b=value`, and validates the result. The shard count defaults to that of the data directory.
+/// [Merges](merge) the layers, and validates the result.
 pub fn load(
     file: Option<&Path>,
-    environment: impl IntoIterator<Item = (String, String)>,
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
+    assignments: &[String],
+) -> Result<Config, Error> {
+    let config = merge(file, environment, assignments)?;
+    config.validate()?;
+    Ok(config)
+}
+
+/// Reads the file if there is one, and overrides it with the environment and then with the
+/// assignments `a.b=value`. The shard count defaults to that of the data directory.
+pub fn merge(
+    file: Option<&Path>,
+    environment: impl IntoIterator<Item = (OsString, OsString)>,
     assignments: &[String],
 ) -> Result<Config, Error> {
     let mut table = match file {
@@ -23,7 +34,9 @@ pub fn load(
     };
 
     for (name, value) in environment {
+        let name = name.to_string_lossy();
         if let Some(rest) = name.strip_prefix(ENVIRONMENT_PREFIX) {
+            let value = value.to_str().ok_or_else(|| Error::NotUnicode(name.to_string()))?;
             // Only the keys under `dynamic` contain capitals.
             let key = match rest.split_once("__") {
                 Some((section, name)) if section.eq_ignore_ascii_case("dynamic") => {
@@ -31,7 +44,7 @@ pub fn load(
                 }
                 _ => rest.to_lowercase().replace("__", "."),
             };
-            set(&mut table, &key, scalar(&value), "the environment")?;
+            set(&mut table, &key, scalar(value), "the environment")?;
         }
     }
 
@@ -64,8 +77,6 @@ pub fn load(
     if !has_shards && let Ok(Some(shards)) = DataDir::shards_of(&config.data_dir) {
         config.raft.shards = shards;
     }
-
-    config.validate()?;
     Ok(config)
 }
 
@@ -129,8 +140,16 @@ mod tests {
         assert_eq!(shards(&["raft.shards=16".to_owned()]), 16, "which the node then rejects");
     }
 
-    fn environment(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
-        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    fn environment(pairs: &[(&str, &str)]) -> Vec<(OsString, OsString)> {
+        pairs.iter().map(|(name, value)| (name.into(), value.into())).collect()
+    }
+
+    #[test]
+    fn only_a_variable_of_everlog_must_be_utf_8() {
+        let latin_1 = || std::os::unix::ffi::OsStringExt::from_vec(b"andr\xe9".to_vec());
+        load(None, [("AUTHOR".into(), latin_1()), (latin_1(), "1".into())], &[]).expect("loads");
+        let own = load(None, [("EVERLOG__NAME".into(), latin_1())], &[]);
+        assert!(matches!(own, Err(Error::NotUnicode(name)) if name == "EVERLOG__NAME"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use everlog_raft::{
     groups,
     transport::{Dialer, STATUS_TIMEOUT},
 };
-use everlog_runtime::{admin::membership, lifecycle::check_ports};
+use everlog_runtime::{admin::membership, lifecycle::check_ports, storage};
 use everlog_types::id::NodeId;
 use futures::future::join_all;
 use tokio::time::timeout;
@@ -46,6 +46,8 @@ pub async fn join(config: &Config, network: Arc<dyn Network>) -> anyhow::Result<
 
     // A node that cannot start should not become a member.
     check_ports(config, &*network)?;
+    // From here on the directory needs its key, if it has one.
+    storage::prepare(config, &dir).await?;
     let dialer = &Dialer::new(network, tls::mutual(config.peer.tls.as_ref())?);
 
     let mut logged = vec![String::new(); addresses.len()];
@@ -102,6 +104,7 @@ async fn join_through(
     let status = fetch_status(dialer, address).await?;
     MixedFormats::check(status.format_version)?;
     ensure!(status.initialized, "the cluster is not bootstrapped yet");
+    dir.check_may_enter(&status)?;
 
     let NodeInfo { name, zone, peer_address, public_address, feature_level, .. } =
         membership::describe(config);

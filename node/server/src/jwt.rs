@@ -20,7 +20,8 @@ const LEEWAY_SECONDS: f64 = 5.0;
 /// The only claims that are parsed before the signature is verified.
 #[derive(Deserialize)]
 struct Validity {
-    iss: Option<String>,
+    #[serde(default)]
+    iss: String,
     exp: f64,
     #[serde(default)]
     nbf: f64,
@@ -57,10 +58,7 @@ impl TokenVerifier for Verifier {
         let Validity { iss, exp, nbf } = serde_json::from_slice(&token.payload)
             .map_err(|_| invalid("has no valid `exp`, `nbf` or `iss`"))?;
 
-        let issuer = self
-            .issuers
-            .iter()
-            .find(|(it, _)| it.issuer.is_empty() || iss.as_ref() == Some(&it.issuer));
+        let issuer = self.issuers.iter().find(|(it, _)| it.issuer == iss);
         let (config, keys) = issuer.ok_or_else(|| invalid("has an unknown issuer"))?;
 
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();

@@ -3,12 +3,12 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::MetadataExt as _,
     path::Path,
     sync::Arc,
 };
 
-use super::{Disk, OsDisk};
+use super::{Disk, OsDisk, private};
 
 /// The data directory at a path, which need not exist.
 pub fn at(path: &Path) -> Arc<dyn DataDisk> {
@@ -30,7 +30,8 @@ pub struct Space {
 /// A [`Disk`] whose root is a data directory.
 pub trait DataDisk: Disk {
     /// Creates the root durably, so that only its owner can access it. An existing one is
-    /// restricted only if it is empty, since the mode of one in use may be deliberate.
+    /// restricted only if it is empty, since others may need its other files. The node's own
+    /// files are private in any case.
     fn create_private(&self) -> io::Result<()>;
     /// The space of the file system. Blocks on a hung disk.
     fn space(&self) -> io::Result<Space>;
@@ -65,14 +66,11 @@ fn bytes_below(dir: &Path) -> u64 {
 
 impl DataDisk for OsDisk {
     fn create_private(&self) -> io::Result<()> {
-        const MODE: u32 = 0o700;
-        fs::DirBuilder::new().recursive(true).mode(MODE).create(&self.root)?;
+        OsDisk::open(&self.root)?;
         if fs::read_dir(&self.root)?.flatten().all(|entry| entry.file_name() == "lost+found") {
-            // This fails on a mount point that another user owns. The node then warns about the
-            // mode.
-            let _ = fs::set_permissions(&self.root, fs::Permissions::from_mode(MODE));
+            private::restrict_dir(&self.root)?;
         }
-        OsDisk::open(&self.root).map(drop)
+        Ok(())
     }
 
     fn space(&self) -> io::Result<Space> {

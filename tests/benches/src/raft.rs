@@ -155,6 +155,7 @@ fn propose(bencher: Bencher) {
         groups: node.groups.clone(),
         peers: node.peers.clone(),
         requested: watch::channel(true).1,
+        delay: std::time::Duration::ZERO,
         obstacles: watch::Sender::default(),
     }));
     let group = node.groups.get(ShardId::new(0)).expect("a group");

@@ -49,7 +49,9 @@ class Node(Cluster):
             "bootstrap_expect=1",
             f"memory_limit={MEMORY_LIMIT_BYTES}",
             f"auth.jwt.keys={issuer.url}/keys",
+            f"auth.jwt.issuer={issuer.url}",
             "auth.jwt.audience=everlog",
+            "insecure=true",
             *(f'dynamic."{key}"={json.dumps(value)}' for key, value in DYNAMIC.items()),
         ]
         self.administrator = Caller(self, "administrator", "default", "temporal-system:admin")

@@ -22,7 +22,8 @@ def test_any_certificate_of_the_authority(everlog):
         files = {"certificate": server.pem, "key": private_key(server), "authority": authority.pem}
         for name, content in files.items():
             (cluster.directory / name).write_bytes(content)
-        node = cluster.bootstrap('api.tls.names=["*"]', *(f"api.tls.{name}={name}" for name in files))[0]
+        tls = ('api.tls.names=["*"]', *(f"api.tls.{name}={name}" for name in files))
+        node = cluster.bootstrap("insecure=true", *tls)[0]
 
         def is_admitted(client):
             identity = (private_key(client), client.pem) if client else ()

@@ -25,7 +25,10 @@ certificate = "certs/{name}.pem"
 key = "certs/{name}.key"
 authority = "certs/ca.pem"
 """
+SCRAPER = {"authorization": "Bearer for-prometheus"}
 AUTH = """
+[metrics]
+token_file = "metrics.token"
 [auth]
 {mode}
 groups = {{ support = ["default:read"] }}
@@ -47,6 +50,7 @@ class Site(Cluster):
         super().__init__(binary)
         self.issuer = self.enter_context(Issuer())
         self.repeated = 0
+        (self.directory / "metrics.token").write_text("for-prometheus\n")
         self.token = self.issuer.token
         self.nodes = [SecureNode(self, number) for number in (1, 2, 3)]
         self.env["EVERLOG_PEER"] = self.nodes[0].peer

@@ -28,12 +28,13 @@ def test_certificate_is_not_an_operators(site):
 
 
 def test_ways_around_authentication(site):
-    def validate(*options):
-        return site.run(site.binary, "config", "validate", *options)
+    def validate(*options, code=0):
+        return site.run(site.binary, "config", "validate", *options, code=code)
 
     node = site.nodes[0]
     equal(validate("--config", node.config, f"--set=data_dir={node.data}"), "the configuration is valid\n")
-    assert "require `[peer.tls]`" in validate("--set=auth.mode=required")
+    assert "peer.tls must be required" in validate("--set=auth.mode=required", code=1)
+    assert "require `[peer.tls]`" in validate("--set=auth.mode=required", "--set=insecure=true")
     (site.directory / "open").mkdir()
-    (site.directory / "open").chmod(0o750)
+    (site.directory / "open").chmod(0o770)
     assert "chmod 700" in validate("--set=data_dir=open")

@@ -10,7 +10,7 @@ from harness.cluster import WAIT_SECONDS_MAX
 
 from . import equal
 from .load import Load
-from .site import DENIED
+from .site import DENIED, SCRAPER
 
 SIGNAL = "SignalWorkflowExecution"
 # The header in which a node passes the caller's identity when it forwards a call.
@@ -42,7 +42,7 @@ def test_audit_equals_history(site):
             answered.append(names[number % len(names)])
 
     def leads(node):
-        lines = wire.over_http(node.metrics, "GET", "/metrics")[2].decode().splitlines()
+        lines = wire.over_http(node.metrics, "GET", "/metrics", headers=SCRAPER)[2].decode().splitlines()
         return sum(float(it.split()[-1]) for it in lines if it.startswith("everlog_raft_is_leader"))
 
     with Load(callers, step) as load:

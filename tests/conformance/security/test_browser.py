@@ -13,7 +13,7 @@ from harness.cluster import Node, free_address
 from harness.servers import temporal_cli
 
 from . import equal
-from .site import AS_A_PAGE
+from .site import AS_A_PAGE, SCRAPER
 
 WORKFLOW = "/api/v1/namespaces/default/workflows/missing"
 # Serves a page of its own on the port of `--ui-port`.
@@ -54,7 +54,7 @@ def test_pages_of_other_sites(site):
         ):
             equal(root.https(address, "POST", path, AS_A_PAGE | headers)[0] == 403, is_rejected, (path, headers))
     for host, status in (("localhost", 200), ("rebound.test", 403)):
-        equal(wire.over_http(node.metrics, "GET", "/metrics", headers={"host": host})[0], status, host)
+        equal(wire.over_http(node.metrics, "GET", "/metrics", headers=SCRAPER | {"host": host})[0], status, host)
 
 
 def test_response_headers(site):

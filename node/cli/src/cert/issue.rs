@@ -33,7 +33,7 @@ pub(crate) fn run(Options { holder, name, hosts, dir, days, output }: Options) -
     let paths = |name: &str| files(&dir, name).map(|path| path.display().to_string());
     let [certificate, key] = paths(&name);
     let [authority, _] = paths(AUTHORITY);
-    output.result(
+    output.result_lines(
         serde_json::json!({ "certificate": certificate, "key": key, "authority": authority }),
         format!("wrote {certificate}\nwrote {key}"),
     );

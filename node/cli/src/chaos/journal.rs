@@ -77,7 +77,7 @@ impl Journal {
             Event::Observed(symptom) if entries.has(&symptom) => {}
             Event::Observed(symptom) => {
                 if let Some(output) = self.output.filter(|_| symptom.sign.is_failure()) {
-                    output.note(format!("\nchaos: {}", describe(&symptom)));
+                    output.note_lines(format!("\nchaos: {}", describe(&symptom)));
                 }
                 let faults = entries.faults.len();
                 entries.symptoms.push((symptom, faults));

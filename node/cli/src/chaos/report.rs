@@ -10,6 +10,7 @@ use std::{
 
 use everlog_chaos::{Fault, Injected, Kind, Sign};
 use everlog_engine::base::text::shell_word;
+use everlog_raft_store::disk::private;
 use serde_json::{Value, json};
 use walkdir::WalkDir;
 
@@ -414,17 +415,19 @@ fn fault_json(fault: &Fault) -> Value {
     })
 }
 
-/// Copies a directory, in place of an earlier report.
+/// Copies a directory, in place of an earlier report. It has payloads, so the copy is private.
 fn copy(from: &Path, to: &Path) -> io::Result<()> {
     if to.join(REPORT_FILE).exists() {
         fs::remove_dir_all(to)?;
     }
+    // Only the report is private: another user may keep reports beside it.
+    to.parent().map(fs::create_dir_all).transpose()?;
 
     for entry in WalkDir::new(from) {
         let entry = entry?;
         let target = to.join(entry.path().strip_prefix(from).expect("it is below the root"));
         if entry.file_type().is_dir() {
-            fs::create_dir_all(target)?;
+            private::create_dir_all(&target)?;
         } else {
             fs::copy(entry.path(), target)?;
         }

@@ -30,7 +30,7 @@ const STALL_MARGIN: Duration = Duration::from_secs(5);
 /// Decides the outcome of a run that has failed, and adds its findings. The logs go to `evidence`.
 pub(super) async fn explain(harness: &Harness<'_>, run: &mut Run, evidence: &Path) -> Result<()> {
     let options = harness.options;
-    options.output.note("\nchaos: the run has failed; running it once without faults");
+    options.output.note_lines("\nchaos: the run has failed; running it once without faults");
     let trial = Trial::new(Plan::default(), options.stall_timeout());
     let calm = harness.run(Trial { log: Some(evidence.join(CALM_LOG)), ..trial }).await?;
     if matches!(calm.exit, Exit::Stopped) {

@@ -185,7 +185,7 @@ pub(super) async fn list(address: &str, output: Output, is_watching: bool) -> Re
             if output.json && is_watching {
                 outln!("{object}");
             } else {
-                output.result(object, &text);
+                output.result_lines(object, &text);
             }
             shown = text;
         }

@@ -57,7 +57,7 @@ pub(super) async fn run(address: &str, output: Output, options: Options) -> anyh
             call(address, async |mut it| it.delete_metadata(request).await).await?;
             output.result(
                 json!({ "kind": label(kind), "name": name }),
-                format!("deleted the metadata of {} {}", label(kind), format::printable(&name)),
+                format!("deleted the metadata of {} {name}", label(kind)),
             );
             Ok(())
         }
@@ -74,7 +74,7 @@ async fn list(address: &str, output: Output, namespace: String) -> anyhow::Resul
     let rows = objects
         .iter()
         .map(|it| vec![label(it.kind()).to_owned(), format::bytes(it.bytes), it.name.clone()]);
-    output.result(json.collect(), format::table(&["KIND", "SIZE", "NAME"], rows));
+    output.result_lines(json.collect(), format::table(&["KIND", "SIZE", "NAME"], rows));
     Ok(())
 }
 

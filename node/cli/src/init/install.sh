@@ -10,7 +10,7 @@ getent passwd everlog > /dev/null ||
     useradd --system --user-group --home-dir /var/lib/everlog --shell /bin/false everlog
 install -d -o everlog -g everlog -m 0700 /var/lib/everlog
 install -d -g everlog -m 0750 /etc/everlog /etc/everlog/api /etc/everlog/peer
-for file in everlog.toml api/* peer/*; do
+for file in everlog.toml metrics.token api/* peer/*; do
     install -g everlog -m 0640 "$file" "/etc/everlog/$file"
 done
 # The Debian package has the same unit, and keeps it up to date.

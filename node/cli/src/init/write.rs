@@ -57,7 +57,7 @@ pub(crate) fn run(options: Options) -> Result<()> {
     } else {
         ""
     };
-    output.result(
+    output.result_lines(
         serde_json::json!({ "dir": dir.to_string_lossy(), "nodes": nodes, "address": address }),
         format!(
             "wrote {}\n\n{}{warning}",
@@ -74,7 +74,9 @@ fn write_all(Options { hosts, balancer, backup, dir, .. }: &Options) -> Result<(
 
     let absolute = dir.canonicalize()?;
     let absolute = absolute.to_str().context("its path is not UTF-8")?;
+    let token = api_key::generate("metrics");
     let mut values = vec![
+        ("token", token.clone()),
         ("dir", format!("'{}'", absolute.replace('\'', r"'\''"))),
         ("backup", quoted(backup.as_deref().unwrap_or_default())),
         ("balancer", balancer[0].bracketed()),
@@ -97,6 +99,7 @@ fn write_all(Options { hosts, balancer, backup, dir, .. }: &Options) -> Result<(
 
         let values = [&values[..], &[("id", id.to_string()), ("listen", host.listen())]].concat();
         write(&node.join("everlog.toml"), &fill(include_str!("everlog.toml.in"), &values), PUBLIC)?;
+        write(&node.join("metrics.token"), &format!("{token}\n"), SECRET)?;
         write(&node.join("everlog.service"), include_str!("everlog.service"), PUBLIC)?;
         write(&node.join("install.sh"), include_str!("install.sh"), EXECUTABLE)?;
     }

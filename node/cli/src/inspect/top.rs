@@ -137,7 +137,7 @@ fn frame(snapshot: &Result<Snapshot>, width: usize) -> Vec<String> {
     let title =
         format!("everlog top: refreshed every {}; Ctrl-C quits", duration(REFRESH_INTERVAL));
     let mut lines = vec![style(title).dim().to_string()];
-    lines.extend(notices.iter().map(|notice| style(notice).yellow().to_string()));
+    lines.extend(notices.iter().map(|notice| style(printable(notice)).yellow().to_string()));
     for table in &tables {
         let mut rows = table.lines();
         let header = pad_str(rows.next().unwrap_or_default(), width, Alignment::Left, None);
@@ -451,7 +451,7 @@ mod tests {
         };
         let top = GetTopResponse { workflows: vec![workflow], ..Default::default() };
         let tables = Snapshot { top, histories: Default::default(), is_of_queue: false }.tables(15);
-        assert!(tables.len() == 1 && tables[0].contains("\n\\u{7}aü…üüüüüüz "), "{tables:?}");
+        assert!(tables.len() == 1 && tables[0].contains("\n\\u0007a…üüüüüüz "), "{tables:?}");
     }
 
     #[test]

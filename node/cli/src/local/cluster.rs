@@ -2,7 +2,6 @@
 
 use std::{
     ffi::OsString,
-    fs::{self, File},
     net::SocketAddr,
     os::unix::process::ExitStatusExt as _,
     path::PathBuf,
@@ -123,7 +122,7 @@ impl LocalCluster {
             let text = config.to_toml()?;
             disk::at(&config.data_dir)
                 .create_private()
-                .and_then(|()| fs::write(config.data_dir.join(CONFIG_FILE), text))
+                .and_then(|()| disk::private::write(&config.data_dir.join(CONFIG_FILE), text.as_bytes()))
                 .with_context(|| format!("cannot prepare {}", config.data_dir.display()))?;
         }
 
@@ -258,7 +257,7 @@ impl LocalCluster {
             .arg(config.data_dir.join(CONFIG_FILE))
             .args(&self.flags);
         if self.supervision.is_quiet() {
-            let log = File::options().create(true).append(true).open(node.log())?;
+            let log = disk::private::options().create(true).append(true).open(node.log())?;
             command.stdout(log.try_clone()?).stderr(log);
         }
 

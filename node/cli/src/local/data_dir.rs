@@ -3,12 +3,12 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
 
 use anyhow::{Context as _, ensure};
 use everlog_raft::data_dir::IDENTITY_FILE;
+use everlog_raft_store::disk::private;
 
 use crate::cursor_file;
 
@@ -44,7 +44,7 @@ impl DataDir {
             fs::remove_dir_all(&path)?;
         }
 
-        fs::DirBuilder::new().mode(0o700).create(&path).map_err(|error| {
+        private::create_dir(&path).map_err(|error| {
             let why = format!(
                 "cannot create {}: {error}; set TMPDIR, or pass --data-dir",
                 path.display()
@@ -94,7 +94,7 @@ impl DataDir {
     pub(crate) fn remember(&self, nodes: u16) -> anyhow::Result<()> {
         let file = self.path.join(NODES_FILE);
         if nodes > 1 && !file.exists() {
-            fs::create_dir_all(&self.path)?;
+            private::create_dir_all(&self.path)?;
             cursor_file::replace(&file, format!("{nodes}\n").as_bytes())?;
         }
         Ok(())

@@ -83,7 +83,7 @@ impl Setup {
         let assignments: Vec<String> = dynamic.chain(self.set.clone()).chain([first]).collect();
         let format = if self.log_format == "json" { LogFormat::Json } else { LogFormat::Text };
 
-        let mut base = everlog_server::config::load(None, std::env::vars(), &assignments)?;
+        let mut base = everlog_server::config::merge(None, std::env::vars_os(), &assignments)?;
         base.log = config::Log { format, level: self.log_level.clone() };
         node_configs(&base, dir, nodes, listen)
     }
@@ -106,6 +106,10 @@ pub(crate) fn node_configs(
         // A developer has other ways to free space.
         config.store.ballast_bytes = 0;
         listen(node, &mut config)?;
+        // A developer tries out authentication without certificates. The node warns of that.
+        let is_local = [config.api.listen, config.peer.listen].iter().all(|it| it.ip().is_loopback());
+        config.insecure |=
+            is_local && config.requires_authentication() && !config.is_peer_port_protected();
         configs.push(config);
     }
 

@@ -73,7 +73,9 @@ async fn a_certificate_with_that_curve_needs_p521() {
 async fn a_key_set_with_that_curve_needs_p521() {
     assert_needs(
         "p521",
-        &format!("{SERVER} --set auth.jwt.keys=keys.json --set auth.jwt.audience=everlog"),
+        &format!(
+            "{SERVER} --insecure --set auth.jwt={{keys='keys.json',issuer='a',audience='everlog'}}"
+        ),
         &[],
     )
     .await;

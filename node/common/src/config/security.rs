@@ -10,7 +10,7 @@ use std::{
 use everlog_types::access::Permission;
 use serde::{Deserialize, Serialize};
 
-use super::{Config, Error, require};
+use super::{Config, Error, MetricsPort, require};
 
 /// The name in the certificates that `everlog cert` issues to nodes and operators.
 pub const PEER_NAME: &str = "everlog-peer";
@@ -118,14 +118,57 @@ mod one_or_many {
     }
 }
 
+/// The callers who may read the metrics and the reasons of failed cluster checks, which have the
+/// names that users chose.
+#[derive(Clone)]
+pub enum MetricsAccess {
+    Everybody,
+    /// Those who present this token.
+    Bearer(String),
+    Nobody,
+}
+
+fn is_required(tls: Option<&Tls>) -> bool {
+    tls.is_some_and(|tls| tls.mode == Mode::Required)
+}
+
+/// Whether a port for clients admits only those with a certificate.
+fn is_mutual(tls: Option<&Tls>) -> bool {
+    is_required(tls.filter(|tls| !tls.names.is_empty()))
+}
+
 impl Config {
+    /// Whether the API rejects callers without a credential.
+    pub fn requires_authentication(&self) -> bool {
+        self.auth.iter().any(|auth| auth.mode == Mode::Required) || is_mutual(self.api.tls.as_ref())
+    }
+
     /// Whether the API requires both TLS and authentication.
     pub fn is_api_protected(&self) -> bool {
-        let has_roles = self.auth.as_ref().is_some_and(|auth| auth.mode == Mode::Required);
-        self.api
-            .tls
-            .as_ref()
-            .is_some_and(|tls| tls.mode == Mode::Required && (has_roles || !tls.names.is_empty()))
+        is_required(self.api.tls.as_ref()) && self.requires_authentication()
+    }
+
+    /// Whether the peer port rejects callers without a certificate.
+    pub fn is_peer_port_protected(&self) -> bool {
+        is_required(self.peer.tls.as_ref())
+    }
+
+    /// Reads `metrics.token_file`, if that is set.
+    pub fn metrics_access(&self) -> Result<MetricsAccess, Error> {
+        let MetricsPort { token_file, tls, .. } = &self.metrics;
+        if token_file.as_os_str().is_empty() {
+            let is_open =
+                self.insecure || !self.requires_authentication() || is_mutual(tls.as_ref());
+            return Ok(if is_open { MetricsAccess::Everybody } else { MetricsAccess::Nobody });
+        }
+
+        let token = everlog_util::text::read(token_file)?.trim().to_owned();
+        require(
+            !token.is_empty() && token.bytes().all(|byte| byte.is_ascii_graphic()),
+            "metrics.token_file",
+            "must contain one word of ASCII characters",
+        )?;
+        Ok(MetricsAccess::Bearer(token))
     }
 
     /// Whether the API authenticates its callers.
@@ -136,9 +179,7 @@ impl Config {
     /// Returns the ways around authentication that are legal, but probably not intended.
     pub fn security_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.is_api_restricted()
-            && self.peer.tls.as_ref().is_none_or(|tls| tls.mode != Mode::Required)
-        {
+        if self.is_api_restricted() && !self.is_peer_port_protected() {
             warnings.push(format!(
                 "the peer port {} does not require TLS, so any process that reaches it can create an \
                  administrator's API key; require `[peer.tls]`",
@@ -158,9 +199,9 @@ impl Config {
 
         let dir = self.data_dir.display();
         let mode = self.data_dir.metadata().map_or(0, |it| it.mode() & 0o777);
-        if mode & 0o077 != 0 {
+        if mode & 0o022 != 0 {
             warnings.push(format!(
-                "the data directory is open to other users (mode {mode:o}); run `chmod 700 {dir}`"
+                "other users can replace the files of the data directory (mode {mode:o}); run `chmod 700 {dir}`"
             ));
         }
         warnings
@@ -197,25 +238,28 @@ impl Config {
 
             let is_filled = |all: &[String]| !all.is_empty() && !all.iter().any(String::is_empty);
             let is_complete = |jwt: &Jwt| {
-                !jwt.keys.is_empty() && is_filled(&jwt.audience) && jwt.refresh_seconds > 0
+                // A provider may sign the tokens of all its tenants with the same keys.
+                !jwt.keys.is_empty()
+                    && !jwt.issuer.is_empty()
+                    && is_filled(&jwt.audience)
+                    && jwt.refresh_seconds > 0
             };
             require(
                 auth.jwt.iter().all(is_complete),
                 "auth.jwt",
-                "needs `keys`, an `audience`, and `refresh_seconds` above 0",
+                "needs `keys`, an `issuer`, an `audience`, and `refresh_seconds` above 0",
             )?;
 
-            let issuers: BTreeSet<_> =
-                auth.jwt.iter().map(|jwt| &jwt.issuer).filter(|it| !it.is_empty()).collect();
+            let issuers: BTreeSet<_> = auth.jwt.iter().map(|jwt| &jwt.issuer).collect();
             require(
-                auth.jwt.len() == 1 || issuers.len() == auth.jwt.len(),
+                issuers.len() == auth.jwt.len(),
                 "auth.jwt",
                 "needs a different `issuer` in each of its sections",
             )?;
         }
 
         let is_trusted = |listen: SocketAddr| self.insecure || listen.ip().is_loopback();
-        let peer = self.peer.tls.as_ref().is_some_and(|tls| tls.mode == Mode::Required);
+        let peer = self.is_peer_port_protected();
         let api = self.is_api_protected();
         for (key, listen, is_protected) in [
             ("peer.listen", Some(self.peer.listen), peer),
@@ -231,6 +275,12 @@ impl Config {
                  certificate of the `authority`)",
             )?;
         }
-        Ok(())
+
+        require(
+            peer || self.insecure || !self.requires_authentication(),
+            "peer.tls",
+            "must be required when the API requires authentication, or any process of this machine can create an \
+             administrator's API key; see `everlog cert --help`, or set `insecure = true` if you trust them all",
+        )
     }
 }

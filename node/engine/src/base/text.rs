@@ -33,12 +33,43 @@ pub fn truncated(text: &str, bytes_max: usize) -> String {
     format!("{}...", &text[..text.floor_char_boundary(bytes_max.saturating_sub(3))])
 }
 
+/// Whether a character controls a terminal, ends a line, or changes the direction of the text,
+/// which could make it read as another.
+fn is_control(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes control characters, so that a text that a user chose stays on its line, and cannot
+/// control a terminal. The escapes are those of JSON, so serialized JSON keeps its value.
+pub fn printable(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        match c {
+            '\n' | '\r' | '\t' => escaped.extend(c.escape_default()),
+            _ if is_control(c) => escaped += &format!("\\u{:04x}", u32::from(c)),
+            _ => escaped.push(c),
+        }
+    }
+    escaped
+}
+
 /// Quotes an argument for a POSIX shell if it needs that, so that a suggested command is safe to
-/// paste.
+/// paste. The result has no control characters.
 pub fn shell_word(text: &str) -> String {
-    let is_plain = !text.is_empty()
-        && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.:/@".contains(&it));
-    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.:/@".contains(&byte);
+    if !text.is_empty() && text.bytes().all(is_plain) {
+        return text.to_owned();
+    }
+    if !text.contains(is_control) {
+        return format!("'{}'", text.replace('\'', r"'\''"));
+    }
+
+    // Quotes are in octal too, so that the word stays inert in a shell that lacks `$'...'`.
+    let escape =
+        |byte| if is_plain(byte) { char::from(byte).into() } else { format!("\\{byte:03o}") };
+    format!("$'{}'", text.bytes().map(escape).collect::<String>())
 }
 
 #[cfg(test)]
@@ -52,5 +83,13 @@ mod tests {
         assert_eq!(durations.map(duration), ["250ms", "1s", "2m5s", "1h", "3d4h"]);
         assert_eq!([truncated("üüü", 6), truncated("üüüü", 6)], ["üüü", "ü..."]);
         assert_eq!(["a-1", "", "$(it's)"].map(shell_word), ["a-1", "''", r"'$(it'\''s)'"]);
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        let text = "ü\n\x1b[2J\x7f\u{9b}\u{202e}";
+        assert_eq!(printable(text), r"ü\n\u001b[2J\u007f\u009b\u202e");
+        assert_eq!(printable(&printable(text)), printable(text));
+        assert_eq!(shell_word("a\n';b"), r"$'a\012\047\073b'");
     }
 }

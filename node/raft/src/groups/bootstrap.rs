@@ -8,6 +8,10 @@
 //! Every node has the id before any group exists. So a node without an id that finds its cluster
 //! bootstrapped has lost its data, and must recover before it votes.
 //!
+//! A cluster may have grown beyond the configured members. If those have all lost their data, only
+//! the calls of the later members show that the cluster exists. So a node that receives one never
+//! bootstraps, and one that has just bootstrapped stops.
+//!
 //! A node of an existing cluster also checks its peers. If most of them are in another cluster, it
 //! has the wrong data directory or the wrong addresses.
 
@@ -18,13 +22,13 @@ use std::time::Duration;
 use everlog_proto::cluster as proto;
 use everlog_raft_store::Member;
 use everlog_types::id::NodeId;
-use tokio::sync::watch;
+use tokio::{sync::watch, time::Instant};
 use tonic::Status;
 
 use super::control::Command;
 use super::{Error, Groups};
 use crate::data_dir::{DataDir, LossKind};
-use crate::transport::{self, Peers};
+use crate::transport::{self, ForeignCall, Peers};
 use everlog_common::config;
 use everlog_common::random;
 
@@ -35,6 +39,11 @@ const FIND_EVERY: Duration = Duration::from_secs(1);
 /// Maximum wait for the peer connections before the groups are initialized without them.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECT_POLL_EVERY: Duration = Duration::from_millis(10);
+/// The time in which the members of an existing cluster call a port that has opened.
+pub const BOOTSTRAP_DELAY: Duration = transport::REDIAL_EVERY.saturating_mul(2);
+/// A new cluster yields to an existing one for this long: its members may be slow to find a machine
+/// that was down. Later, the caller is more likely the remnant of a cluster that was given up.
+const PROBATION: Duration = Duration::from_secs(60);
 
 /// The inputs of [`bootstrap`].
 pub struct Bootstrap {
@@ -46,6 +55,8 @@ pub struct Bootstrap {
     pub peers: Peers,
     /// Becomes true when this node is to bootstrap the cluster.
     pub requested: watch::Receiver<bool>,
+    /// How long this node listens for an existing cluster before it bootstraps one.
+    pub delay: Duration,
     pub obstacles: watch::Sender<Obstacles>,
 }
 
@@ -70,6 +81,11 @@ pub enum BootstrapObstacle {
     Reported { node: NodeId, report: String },
     #[error("node {node} lists the peers {theirs:?}, and node {me} {ours:?}")]
     OtherPeers { node: NodeId, theirs: BTreeSet<NodeId>, me: NodeId, ours: BTreeSet<NodeId> },
+    #[error(
+        "{0}, so a bootstrap would start a second cluster. Restart this node with `--join ADDRESS`; \
+         for a new cluster, stop all nodes of that one first"
+    )]
+    AddressTaken(ForeignCall),
 }
 
 impl Default for Obstacles {
@@ -81,19 +97,32 @@ impl Default for Obstacles {
 
 /// Returns when the cluster is bootstrapped and this node is part of it. Fails if it never can be.
 pub async fn bootstrap(task: Bootstrap) -> Result<(), Error> {
-    let mut is_logged = false;
+    let not_before = Instant::now() + task.delay;
+    let mut is_founder = task.dir.cluster_id().is_none();
+    let (mut is_logged, mut is_warned) = (false, false);
     loop {
         if task.is_bootstrapped() {
             task.dir.mark_initialized()?;
-            return task.find_own_cluster().await;
+            let probation = async { if is_founder { task.probation().await } else { Ok(()) } };
+            return futures::future::try_join(task.find_own_cluster(), probation).await.map(drop);
         }
 
         // A joining node knows more peers than are configured, and waits for the leaders to contact
         // it.
         let requested = *task.requested.borrow() && task.peers.known().len() < task.members.len();
-        match task.poll_peers().await? {
+        let found = task.poll_peers().await?;
+        is_founder &= task.dir.recovering().is_none();
+        match found {
+            Found::AllWaiting if requested && Instant::now() < not_before => {
+                tokio::time::sleep_until(not_before).await;
+                continue;
+            }
             Found::AllWaiting if requested => task.initialize().await?,
             Found::AllWaiting => {}
+            Found::Missing(why @ BootstrapObstacle::AddressTaken(_)) if !is_warned => {
+                is_warned = true;
+                tracing::error!("cannot bootstrap: {why}");
+            }
             Found::Missing(why) => {
                 if !is_logged {
                     is_logged = true;
@@ -178,6 +207,24 @@ async fn status_at(peers: &Peers, address: &str) -> Result<proto::StatusReply, S
 }
 
 impl Bootstrap {
+    /// Fails if an existing cluster calls for this node during the [`PROBATION`]. The node then
+    /// counts as removed, so that a supervisor cannot start it again. A call for another id is no
+    /// reason for that: it may come from an outdated DNS entry.
+    async fn probation(&self) -> Result<(), Error> {
+        let is_claim = |call: &ForeignCall| call.target == self.me && self.is_foreign(call);
+        let mut calls = self.peers.foreign_call();
+        let claim = async { calls.wait_for(|it| it.iter().any(is_claim)).await.ok()?.clone() };
+        let Ok(Some(call)) = tokio::time::timeout(PROBATION, claim).await else { return Ok(()) };
+
+        self.dir.remember_members(BTreeMap::new(), [self.me].into())?;
+        Err(Error::SecondCluster { call, path: self.dir.path().to_owned() })
+    }
+
+    /// False if this node has entered the caller's cluster since the call.
+    fn is_foreign(&self, call: &ForeignCall) -> bool {
+        self.peers.identity().cluster_id() != Some(&call.cluster)
+    }
+
     /// Returns when another node of this cluster answers. Fails if most of the others belong to
     /// another cluster. A single such node is tolerated: it is the misconfigured one.
     async fn find_own_cluster(&self) -> Result<(), Error> {
@@ -264,6 +311,11 @@ impl Bootstrap {
         // Read after the answers: this node may have received its id just before another one
         // reported the cluster as bootstrapped.
         let ours = self.dir.cluster_id().unwrap_or_default();
+        if ours.is_empty() {
+            let mut statuses = answers.iter().flat_map(|(_, answer)| answer);
+            statuses.try_for_each(|status| self.dir.check_may_enter(status))?;
+        }
+
         let mut missing = None;
         let mut missed_elsewhere = None;
         let mut is_bootstrapped = false;
@@ -309,6 +361,8 @@ impl Bootstrap {
             missed_elsewhere = missed_elsewhere.or_else(|| self.obstacle_of(&status));
         }
 
+        let call = self.peers.foreign_call().borrow().clone().filter(|it| self.is_foreign(it));
+        let missing = missing.or(call.map(BootstrapObstacle::AddressTaken));
         let own = missing.clone();
         let missing = missing.or(missed_elsewhere);
         self.obstacles.send_replace(Obstacles { own, any: missing.clone() });
@@ -357,10 +411,10 @@ impl Bootstrap {
         }
 
         // The first elections should reach their voters.
-        let deadline = tokio::time::Instant::now() + CONNECT_TIMEOUT;
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
         let connected =
             || self.members.iter().all(|member| self.peers.up_for(member.id, Duration::ZERO));
-        while !connected() && tokio::time::Instant::now() < deadline {
+        while !connected() && Instant::now() < deadline {
             tokio::time::sleep(CONNECT_POLL_EVERY).await;
         }
 

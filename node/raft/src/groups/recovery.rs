@@ -283,6 +283,7 @@ impl Groups {
             format_version: crate::data_dir::FORMAT_VERSION,
             cluster_id: identity.cluster_id().unwrap_or_default().to_owned(),
             initialized: dir.initialized(),
+            encrypted: dir.is_encrypted(),
             unhealthy: node_health.grade() != Grade::Healthy,
             groups,
             recovering: loss.is_some(),

@@ -62,6 +62,10 @@ const PROBE_AFTER: Duration = Duration::from_millis(500);
 const SWEEP_ABOVE: usize = 1_024;
 /// Exponential backoff between attempts to connect.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+/// The longest delay of the control stream while the node's port is closed. Such an attempt costs
+/// little, and a node that starts there with an empty directory must learn of its cluster before it
+/// bootstraps another.
+pub const REDIAL_EVERY: Duration = Duration::from_millis(200);
 /// Interval between checks whether a stream that is blocked may be opened.
 const BLOCKED_POLL_EVERY: Duration = Duration::from_millis(50);
 /// The timeout for opening a stream.
@@ -499,7 +503,11 @@ impl Task {
                 is_port_closed: self.is_port_closed,
             });
 
-            let delay = random::jitter(backoff.next_delay());
+            let mut delay = backoff.next_delay();
+            if self.is_port_closed && self.priority == Priority::Control {
+                delay = delay.min(REDIAL_EVERY);
+            }
+            let delay = random::jitter(delay);
             if !self.reject_until(tokio::time::sleep(delay), &why).await {
                 return;
             }

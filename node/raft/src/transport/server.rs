@@ -144,9 +144,12 @@ impl proto::peer_server::Peer for PeerService {
         request: Request<Streaming<proto::LinkFrame>>,
     ) -> Result<Response<Self::LinkStream>, Status> {
         // The check may wait for the disk, and this may be the heartbeat thread.
-        let identity = self.peers.inner.identity.clone();
+        let peers = self.peers.clone();
         let metadata = request.metadata().clone();
-        let checked = self.peers.runtimes().main.spawn(async move { check(&identity, &metadata) });
+        let checked = self.peers.runtimes().main.spawn(async move {
+            peers.observe_call(&metadata);
+            check(peers.identity(), &metadata)
+        });
         let from = checked.await.map_err(|_| not_applied("this node is stopping"))??;
 
         let (answers, outbound) = mpsc::channel(ANSWERS_MAX);

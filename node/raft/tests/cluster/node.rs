@@ -124,6 +124,7 @@ async fn run(config: Config, dir: Arc<DataDir>, groups: Groups, peers: Peers, me
         groups: groups.clone(),
         peers: peers.clone(),
         requested: watch::channel(me == NodeId::new(1)).1,
+        delay: Duration::ZERO,
         obstacles: watch::Sender::default(),
     };
     let remembered = dir.others(&config).into_keys().collect();

@@ -3,7 +3,7 @@
 use std::{fmt, time::Duration};
 
 use everlog_raft::{
-    groups::{Group, Groups},
+    groups::{BootstrapObstacle, Group, Groups},
     health::Condition,
     transport::Peers,
 };
@@ -32,6 +32,8 @@ pub enum NotReady {
          cluster recover --help`"
     )]
     NotBootstrapped,
+    #[error(transparent)]
+    Bootstrap(BootstrapObstacle),
     #[error("the node is not a member yet")]
     NotAMember,
     #[error("this node is still receiving its shards")]

@@ -259,6 +259,7 @@ pub fn status_json(status: &proto::StatusReply) -> serde_json::Value {
         "api": status.api_address, "peer": status.peer_address, "pid": status.process_id,
         "uptime_seconds": status.uptime_seconds,
         "feature_level": status.feature_level, "disk_free_bytes": status.disk_free_bytes,
-        "disk_size_bytes": status.disk_size_bytes, "damage": status.damage, "shards": shards,
+        "disk_size_bytes": status.disk_size_bytes, "damage": status.damage,
+        "encrypted": status.encrypted, "shards": shards,
     })
 }

@@ -82,6 +82,7 @@ pub struct Everlog {
     network: Option<Arc<dyn Network>>,
     has_only_own_workers: bool,
     is_restarted: bool,
+    bootstrap_delay: Duration,
     /// Set in a simulation.
     clock: Option<Clock>,
     /// Set in a simulation, whose nodes share a process.
@@ -116,6 +117,11 @@ impl Everlog {
     /// Declares that the caller starts the node again when the clocks go back.
     pub fn with_restarts(self) -> Everlog {
         Everlog { is_restarted: true, ..self }
+    }
+
+    /// Declares that the node may be the member of a cluster that its configuration does not list.
+    pub fn with_bootstrap_delay(self) -> Everlog {
+        Everlog { bootstrap_delay: everlog_raft::groups::BOOTSTRAP_DELAY, ..self }
     }
 
     /// Replaces the system clock.
@@ -221,6 +227,7 @@ impl Application for Everlog {
             None => extension::check_not_needed(config)?,
         }
         config.encryption.keys()?;
+        config.metrics_access()?;
         Ok([dynamic_config(config)?.warnings, config.security_warnings()].concat())
     }
 
@@ -235,6 +242,10 @@ impl Application for Everlog {
 
     fn is_restarted(&self) -> bool {
         self.is_restarted
+    }
+
+    fn bootstrap_delay(&self) -> Duration {
+        self.bootstrap_delay
     }
 
     fn resident_bytes(&self) -> u64 {

@@ -15,7 +15,7 @@ use std::{
 use everlog_common::clock;
 use everlog_proto::cluster::StatusReply;
 use everlog_raft::{
-    groups::{Group, Groups},
+    groups::{BootstrapObstacle, Group, Groups},
     health::{Cause, Condition},
     transport::Peers,
 };
@@ -72,8 +72,11 @@ pub(super) fn check_readiness(node: &Node, coverage: Coverage, draining: Arc<Ato
     });
 
     let dir = dir.clone();
-    health.check("bootstrapped", move || {
-        if dir.initialized() { Ok(()) } else { Err(NotReady::NotBootstrapped) }
+    let obstacles = node.admin.obstacles.clone();
+    health.check("bootstrapped", move || match &obstacles.borrow().own {
+        _ if dir.initialized() => Ok(()),
+        Some(taken @ BootstrapObstacle::AddressTaken(_)) => Err(NotReady::Bootstrap(taken.clone())),
+        _ => Err(NotReady::NotBootstrapped),
     });
 
     let checked = groups.clone();

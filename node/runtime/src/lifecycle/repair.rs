@@ -218,6 +218,7 @@ impl Opening<'_> {
             node_id: me.id.get(),
             cluster_id: self.dir.cluster_id().unwrap_or_default(),
             initialized: self.dir.initialized(),
+            encrypted: self.dir.is_encrypted(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             format_version: everlog_raft::data_dir::FORMAT_VERSION,
             process_id: u64::from(threads::process_id()),

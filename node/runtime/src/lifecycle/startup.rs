@@ -6,6 +6,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use everlog_admission::{AdmissionQueue, Priority};
@@ -92,8 +93,10 @@ impl Startup {
         })
     }
 
-    pub(super) fn monitoring_routes(&self) -> axum::Router {
-        metrics::routes(self.metrics.clone(), self.health.clone(), self.cluster_health.clone())
+    pub(super) fn monitoring_routes(&self) -> anyhow::Result<axum::Router> {
+        let Startup { config, metrics, health, cluster_health, .. } = self;
+        let access = config.metrics_access()?;
+        Ok(metrics::routes(metrics.clone(), health.clone(), cluster_health.clone(), access))
     }
 
     /// Begins a new incarnation, and creates the transport. Also returns the ids of the other known
@@ -150,6 +153,7 @@ impl Startup {
         groups: Groups,
         peers: Peers,
         servers: &Servers,
+        bootstrap_delay: Duration,
     ) -> (Node, Bootstrap) {
         let Startup { config, metrics, clock, health, cluster_health, dir, .. } = self;
         let identity = peers.identity().clone();
@@ -170,6 +174,7 @@ impl Startup {
             groups: groups.clone(),
             peers: peers.clone(),
             requested,
+            delay: bootstrap_delay,
             obstacles,
         };
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use everlog_engine::{cluster::Cluster, workflow::read::execution_core};
+use everlog_engine::{base::text::shell_word, cluster::Cluster, workflow::read::execution_core};
 use everlog_raft_store::{Repair, threads::spawn_blocking};
 use everlog_state::base::{reject::Reject, rows};
 use everlog_types::{
@@ -217,7 +217,7 @@ impl fmt::Display for RunList {
     }
 }
 
-/// Names a run by the flags with which the `temporal` command selects it.
+/// Names a run by the flags with which the `temporal` command selects it, for a shell.
 pub fn describe(run: &RunKey, cluster: &Cluster) -> String {
     let id = &run.workflow.namespace_id;
     let namespace = cluster
@@ -225,7 +225,9 @@ pub fn describe(run: &RunKey, cluster: &Cluster) -> String {
         .get(id)
         .map_or_else(|| id.to_string(), |namespace| namespace.name.clone());
     format!(
-        "--namespace {namespace:?} --workflow-id {:?} --run-id {}",
-        run.workflow.workflow_id, run.run_id
+        "--namespace {} --workflow-id {} --run-id {}",
+        shell_word(&namespace),
+        shell_word(&run.workflow.workflow_id),
+        run.run_id
     )
 }

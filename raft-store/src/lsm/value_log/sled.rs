@@ -36,7 +36,7 @@ use super::{DIR, Databases, NewDatabase};
 use crate::{
     Corruption, DamagedFile, Error,
     disk::{
-        self, Disk as _, OsDisk,
+        self, Disk as _, OsDisk, private,
         watched::{Waits, blocking},
     },
 };
@@ -197,7 +197,8 @@ impl SledDatabases {
     fn ensure_dir(&self) -> io::Result<()> {
         let dir = &self.shared.dir;
         if !dir.exists() {
-            fs::create_dir(dir).or_else(|error| if dir.exists() { Ok(()) } else { Err(error) })?;
+            private::create_dir(dir)
+                .or_else(|error| if dir.exists() { Ok(()) } else { Err(error) })?;
             self.sync(dir.parent().expect("it lies in the data directory"))?;
         }
         Ok(())

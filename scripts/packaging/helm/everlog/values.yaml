@@ -46,6 +46,8 @@ monitoring:
   alerts: false
   # A ConfigMap for Grafana's dashboard sidecar.
   dashboard: false
+  # Your own Secret with the bearer token of the metrics in its key `token`, instead of a generated one.
+  tokenSecret: ""
   # The labels by which your Prometheus selects these objects.
   labels: {}
 

@@ -222,7 +222,8 @@ impl Operator {
         // The advice also lists runs that only wait for a replica.
         let lists = advice.split("history is ").filter(|list| list.starts_with("lost"));
         for line in lists.flat_map(str::lines) {
-            let words: Vec<_> = line.split([' ', ';']).map(|word| word.trim_matches('"')).collect();
+            let words: Vec<_> =
+                line.split([' ', ';']).map(|word| word.trim_matches('\'')).collect();
             let flag = |name| words.windows(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
             let (Some(namespace), Some(id), Some(run_id)) =
                 (flag("--namespace"), flag("--workflow-id"), flag("--run-id"))

@@ -114,7 +114,12 @@ async fn a_port_exposes_nothing_silently() {
     drop(
         Server::start(
             dir.path(),
-            &["--bootstrap-expect=1", "--set=raft.shards=2", "--set=auth.mode=required"],
+            &[
+                "--bootstrap-expect=1",
+                "--set=raft.shards=2",
+                "--set=auth.mode=required",
+                "--insecure",
+            ],
         )
         .await,
     );

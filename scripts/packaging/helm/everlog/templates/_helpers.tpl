@@ -9,6 +9,11 @@
 {{ include "everlog.name" . }}-peers.{{ .Release.Namespace }}.svc
 {{- end }}
 
+{{/* The Secret whose key `token` is the bearer token of the metrics. */}}
+{{- define "everlog.tokenSecret" -}}
+{{ .Values.monitoring.tokenSecret | default (print (include "everlog.name" .) "-metrics") }}
+{{- end }}
+
 {{- define "everlog.selector" -}}
 app.kubernetes.io/name: everlog
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
@@ -36,6 +41,7 @@ EVERLOG__PEER__TLS__CERTIFICATE: /etc/everlog-tls/peer/tls.crt
 EVERLOG__PEER__TLS__KEY: /etc/everlog-tls/peer/tls.key
 EVERLOG__PEER__TLS__AUTHORITY: /etc/everlog-tls/peer/ca.crt
 EVERLOG__METRICS__LISTEN: "[::]:7433"
+EVERLOG__METRICS__TOKEN_FILE: /etc/everlog-metrics/token
 {{- if .Values.ui.enabled }}
 EVERLOG__UI__LISTEN: "[::]:8233"
 {{- end }}

@@ -5,6 +5,18 @@
   {{- end }}
 {{- end }}
 
+{{- if not .Values.monitoring.tokenSecret }}
+{{- $existing := lookup "v1" "Secret" .Release.Namespace (include "everlog.tokenSecret" .) }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "everlog.tokenSecret" . }}
+  {{- include "everlog.metadata" . | nindent 2 }}
+data:
+  token: {{ dig "data" "token" (randAlphaNum 43 | b64enc) $existing | quote }}
+{{- end }}
+
 {{- if .Values.monitoring.serviceMonitor }}
 ---
 apiVersion: monitoring.coreos.com/v1
@@ -21,6 +33,8 @@ spec:
       app.kubernetes.io/component: peers
   endpoints:
     - port: metrics
+      authorization:
+        credentials: { name: {{ include "everlog.tokenSecret" . }}, key: token }
       # Otherwise the Kubernetes namespace would replace the metrics' own label `namespace`.
       honorLabels: true
       relabelings:

@@ -104,6 +104,7 @@ spec:
             - { name: config, mountPath: /etc/everlog, readOnly: true }
             - { name: api-tls, mountPath: /etc/everlog-tls/api, readOnly: true }
             - { name: peer-tls, mountPath: /etc/everlog-tls/peer, readOnly: true }
+            - { name: metrics-token, mountPath: /etc/everlog-metrics, readOnly: true }
             {{- range .Values.extraVolumeMounts }}
             - {{ toJson . }}
             {{- end }}
@@ -116,6 +117,8 @@ spec:
           secret: { secretName: {{ .Values.tls.apiSecret | default (print $name "-api-tls") }}, defaultMode: 0440 }
         - name: peer-tls
           secret: { secretName: {{ .Values.tls.peerSecret | default (print $name "-peer-tls") }}, defaultMode: 0440 }
+        - name: metrics-token
+          secret: { secretName: {{ include "everlog.tokenSecret" . }}, defaultMode: 0440 }
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}
         {{- end }}
