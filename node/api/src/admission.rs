@@ -32,6 +32,8 @@
 //! | 10 | routed | the share of `orders` in the shard's mailbox | `Permit` |
 //! | 11 | answered | its share of the unread responses | `ResponsePermit` |
 //!
+//! A list, a count or a page of history also waits for its memory before it reads: see `reads`.
+//!
 //! [`crate::grpc::service`] runs steps 2 to 4 while it reads the call, and `Admission::admit` is
 //! steps 5 to 9. If the call is forwarded, the leader checks only the bytes in flight and its free
 //! memory again, and then runs step 10.
@@ -53,6 +55,7 @@ pub mod pages;
 mod priority;
 pub mod quota;
 pub mod rate;
+pub(crate) mod reads;
 pub(crate) mod request;
 pub mod waiting;
 
@@ -72,6 +75,7 @@ use self::{
     pages::PageBuffers,
     quota::{Growth, Quotas, StoragePermit},
     rate::{Class, RateLimiter},
+    reads::ReadPools,
     request::{ApiRequest, STARTABLE},
     waiting::{WaitPermit, WaitingCalls},
 };
@@ -100,6 +104,7 @@ pub struct Admission {
     rates: RateLimiter,
     pub quotas: Arc<Quotas>,
     pub(crate) pages: PageBuffers,
+    pub(crate) reads: ReadPools,
 }
 
 /// A decoded and authorized call that is not yet admitted to its namespace.
@@ -148,6 +153,7 @@ impl Admission {
             rates: RateLimiter::default(),
             quotas,
             pages: PageBuffers::new(memory),
+            reads: ReadPools::new(memory),
         }
     }
 

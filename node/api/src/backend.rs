@@ -49,7 +49,7 @@ pub use self::{
     metadata::{ClusterInfo, DEFAULT_NAMESPACE, Metadata, namespace_state},
     shards::{HistoryRead, Order, Place, PollAttempt, Shards},
     usage::Usage,
-    visibility::{EventLog, ListKind, ListPage, Visibility},
+    visibility::{EventLog, LIST_BYTES_MAX, ListKind, ListPage, Visibility},
     waits::Waits,
     workers::{VersionedQueueStats, Versioning, WorkerFilter, WorkerPage, WorkerShutdown, Workers},
 };

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
 use crate::{
+    admission::reads::{ReadSlot, Source},
     auth::{Caller, Requirement},
     checks::version::Client,
     delivery::{DELIVERY_ID, Delivery, DeliverySlot},
@@ -50,6 +51,8 @@ pub struct Call {
     pub connection: Option<std::sync::Weak<()>>,
     /// Present if the response may carry started tasks.
     pub(crate) delivery_slot: Option<DeliverySlot>,
+    /// Present if the call is a read.
+    pub(crate) read_slot: Option<ReadSlot>,
 }
 
 /// A call that was admitted to a namespace.
@@ -120,6 +123,18 @@ impl Call {
 impl Scope {
     pub fn namespace_id(&self) -> &NamespaceId {
         &self.namespace.id
+    }
+
+    /// Waits for the memory of a read. The call holds it until its response is built, or until it
+    /// reserves again.
+    pub(crate) async fn reserve(&self, source: Source, bytes: usize) {
+        let pools = &self.call.shared.admission.reads;
+        // Boxed, so that the calls that reserve nothing have small futures.
+        Box::pin(pools.reserve(self.read_slot(), self.namespace_id(), source, bytes)).await;
+    }
+
+    pub(crate) fn read_slot(&self) -> &ReadSlot {
+        self.call.read_slot.as_ref().expect("only reads reserve memory")
     }
 }
 

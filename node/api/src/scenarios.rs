@@ -7,5 +7,6 @@ mod fields;
 mod history;
 mod long_polls;
 mod namespaces;
+mod reads;
 mod routing;
 mod workers;

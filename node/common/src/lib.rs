@@ -20,6 +20,7 @@ pub mod time_skipping;
 pub mod time_slice;
 pub mod tls;
 pub mod traces;
+pub mod weak_map;
 
 /// Resolves when the flag is true, or its sender is dropped.
 pub async fn wait_until_set(flag: &mut watch::Receiver<bool>) {

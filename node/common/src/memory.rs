@@ -1,6 +1,10 @@
 //! The memory budget of a node: its limit, and the shares of the consumers that grow with the load.
 
+mod pool;
+
 use everlog_raft_store::platform;
+
+pub use self::pool::{MemoryPool, Reservation};
 
 /// The memory that a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +61,8 @@ impl MemoryBudget {
         saturate(self.limit_bytes / 32)
     }
 
-    /// The limit of the histories that resets and imports have read. Further ones wait, and a
-    /// larger one runs alone.
+    /// The limit of the histories that resets and imports have read, with their copies. Further
+    /// ones wait, and a larger one runs alone.
     pub fn prefetched_bytes(self) -> usize {
         saturate((self.limit_bytes / 8).min(256 << 20))
     }

@@ -81,6 +81,9 @@ pub const QUERY_DEPTH_MAX: usize = 200;
 /// Maximum number of comparisons in a query. Temporal accepts a chain of about 1,000. A query with
 /// more gets `INVALID_ARGUMENT`.
 pub const QUERY_TERMS_MAX: usize = 1 << 14;
+/// The memory of a parsed query or of its plan, for each byte of its text. `LIKE` patterns take
+/// most.
+pub const QUERY_MEMORY_FACTOR: usize = 32;
 /// Maximum number of fields in `ORDER BY`.
 pub const QUERY_ORDER_FIELDS_MAX: usize = 4;
 /// Maximum number of groups in a count, and the maximum total size of their names. A larger count

@@ -41,7 +41,7 @@ pub const WORKER_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 /// Maximum workers in one [`Part`] sent between nodes.
 pub const PART_WORKERS_MAX: usize = 1_000;
 /// Soft limit on the size of a [`Part`]. The heartbeat that crosses it is the last.
-pub const PART_BYTES_MAX: usize = 8 << 20;
+pub const PART_BYTES_MAX: usize = 1 << 20;
 
 /// The task queue prefix of system workers. Lists omit them unless requested.
 const SYSTEM_QUEUE_PREFIX: &str = "temporal-sys-";

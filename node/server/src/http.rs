@@ -282,7 +282,8 @@ impl Http {
         };
 
         let page = self.clone().call_route(request, route, &values, headers, style).await?;
-        let page = page.into_body();
+        // The head holds the memory that the read has reserved.
+        let (_head, page) = page.into_parts();
         offload(page.len(), || events_of_page(&decode(route, page)?, style)).await
     }
 

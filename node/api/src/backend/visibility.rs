@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::CallError;
 
+/// A page of a list ends with the row that reaches this size, including memos.
+pub const LIST_BYTES_MAX: usize = 4 << 20;
+
 /// Lists and counts within one namespace. Queries and page tokens are passed on unparsed.
 #[tonic::async_trait]
 pub trait Visibility: Send + Sync {

@@ -1,6 +1,7 @@
 //! Validates the names and value types of search attributes.
 //!
-//! Values are JSON payloads. `null` and the empty list mean that the attribute is unset.
+//! Values are JSON payloads. `null`, the empty list and the encoding `binary/null` mean that the
+//! attribute is unset.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +52,7 @@ pub fn check_value(name: &str, kind: ValueType, payload: &Payload) -> Result<(),
         invalid(format!("invalid value for search attribute {name} of type {}: {value}", kind))
     };
     let value = match (encoding_of(payload), serde_json::from_slice(&payload.data)) {
-        (Some(b"binary/null"), _) => Value::Null,
+        _ if is_marked_null(payload) => Value::Null,
         (Some(b"binary/plain"), _) => return rejected(&go_bytes(&payload.data)),
         (Some(_), Ok(value)) => value,
         _ => return rejected(&format!("value from <{}>", go_text(payload))),
@@ -63,6 +64,11 @@ pub fn check_value(name: &str, kind: ValueType, payload: &Payload) -> Result<(),
 pub fn is_list_of_texts(kind: ValueType, payload: &Payload) -> bool {
     matches!(kind, ValueType::Keyword | ValueType::Text)
         && check_value("", ValueType::KeywordList, payload).is_ok()
+}
+
+/// Whether a payload has the encoding of null. Temporal then ignores its data, whatever that is.
+pub(crate) fn is_marked_null(payload: &Payload) -> bool {
+    encoding_of(payload) == Some(b"binary/null")
 }
 
 fn has_type(value: &Value, kind: ValueType) -> bool {

@@ -35,7 +35,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status, body::Body, server::NamedService};
 
 use crate::{
-    admission::decoded_size,
+    admission::{decoded_size, reads::ReadSlot},
     auth::{Caller, Requirement},
     call::{self, Call, CallResult},
     checks::nesting,
@@ -105,8 +105,14 @@ impl Api {
 
         let observer = self.shared.observer.clone();
         let observed = Observed::new(&*observer, method);
+        let call_permits =
+            (encoding == Encoding::Gzip).then(|| Remote::of(request.extensions()).call_permits);
         let mut response = match observe(&observed, self.run(&observed, request, encoding)).await {
-            Ok(message) => wire::response(&message, encoding).await,
+            Ok(message) => {
+                // A response that waits for its compression counts as unread.
+                let _unread = call_permits.and_then(|it| it.try_acquire_response(message.len()));
+                wire::response(&message, encoding).await
+            }
             Err(status) => return wire::rejection(&status),
         };
 
@@ -225,6 +231,10 @@ pub async fn invoke(
     if let Some(delivery) = observed.delivery_slot.as_ref().and_then(DeliverySlot::get) {
         response.extensions_mut().insert(delivery);
     }
+    // The reserved memory also covers the transcoding of the response.
+    if let Some(slot) = &observed.read_slot {
+        response.extensions_mut().insert(slot.clone());
+    }
     Ok(response)
 }
 
@@ -261,8 +271,9 @@ struct Observed<'a> {
     namespace: OnceLock<Option<Arc<Namespace>>>,
     /// Set if the call is counted under another name than its method's.
     operation: OnceLock<&'static str>,
-    /// It outlives the handler, until the response is built.
+    /// These outlive the handler, until the response is built.
     delivery_slot: Option<DeliverySlot>,
+    read_slot: Option<ReadSlot>,
 }
 
 impl<'a> Observed<'a> {
@@ -274,6 +285,7 @@ impl<'a> Observed<'a> {
             namespace: OnceLock::new(),
             operation: OnceLock::new(),
             delivery_slot,
+            read_slot: method.is_read().then(ReadSlot::default),
         }
     }
 
@@ -363,6 +375,7 @@ async fn dispatch(
         forwarded: client.is_none(),
         connection: client.map(|client| client.connection),
         delivery_slot: observed.delivery_slot.clone(),
+        read_slot: observed.read_slot.clone(),
     };
 
     let run = async {

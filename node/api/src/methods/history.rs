@@ -42,6 +42,7 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use crate::{
+    admission::reads::{PAGE_BYTES, PAGE_COPIES, Source},
     backend::{ArchivedPage, HistoryRead, Order},
     call::{CallResult, LONG_POLL_MARGIN, Scope},
     checks::{validate, version::ON_CORE},
@@ -58,6 +59,8 @@ use crate::{
 
 /// The field number of `history` in both responses.
 const HISTORY: u32 = 1;
+/// The pages of a history of up to this size are read without a reservation.
+const SHORT_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) async fn forward(
     scope: Scope,
@@ -282,6 +285,7 @@ impl Read<'_> {
         };
 
         give_up_seats();
+        self.scope.reserve(Source::Archive, PAGE_BYTES).await;
         let run = self.key.run(&self.run_id);
         let from = if close_only { i64::MAX } else { self.token.as_ref().map_or(1, |it| it.next) };
         let found = archive.history(namespace, &run, from).await.map_err(status::of_reject)?;
@@ -372,6 +376,12 @@ impl Read<'_> {
         let is_urgent = self.origin() != Origin::Read || state.started.is_some() || from == to;
         let read =
             HistoryRead { order, rows_max: self.rows_max, is_urgent, ..first_page(from, to) };
+        // An urgent read must not wait for exports. Only the threads of the readers limit those.
+        let bytes = read.bytes_max.min(state.execution.history_bytes as usize);
+        if !is_urgent && bytes > SHORT_BYTES_MAX {
+            self.scope.reserve(Source::History, PAGE_COPIES * bytes).await;
+        }
+
         let page = read_page(&self.scope.call.shared, run, read).await?;
         if page.span.is_none() {
             return Err(Status::data_loss("no events in workflow history").into());

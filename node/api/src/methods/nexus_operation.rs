@@ -311,9 +311,8 @@ pub(crate) async fn list(scope: Scope, request: ListNexusOperationExecutionsRequ
     .await?;
 
     let mut operations: Vec<_> = page.rows.iter().map(operation_entry).collect();
-    for operation in &mut operations {
-        search_attributes::annotate_types(&scope, operation.search_attributes.as_mut());
-    }
+    let attributes = operations.iter_mut().filter_map(|it| it.search_attributes.as_mut());
+    search_attributes::set_registered_types(&scope, attributes);
     Ok(encode(&ListNexusOperationExecutionsResponse {
         operations,
         next_page_token: page.next_page_token,

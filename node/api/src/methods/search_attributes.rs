@@ -12,7 +12,9 @@ use tonic::Status;
 
 use crate::{
     call::Scope,
-    checks::search_attributes::{check_names, check_value, invalid, is_list_of_texts, kind_of},
+    checks::search_attributes::{
+        check_names, check_value, invalid, is_list_of_texts, is_marked_null, kind_of,
+    },
 };
 
 /// The payload metadata key for the value's type.
@@ -68,14 +70,17 @@ fn remove_nulls(scope: &Scope, attributes: &mut Option<SearchAttributes>) -> Res
     if let Some(attributes) = attributes {
         let custom = custom_among(scope, attributes);
         check_names(&scope.namespace.name, &attributes.indexed_fields.iter().collect(), &custom)?;
-        attributes.indexed_fields.retain(|_, payload| !is_null(payload));
+        attributes
+            .indexed_fields
+            .retain(|_, payload| !is_null(payload) && !is_marked_null(payload));
     }
     attributes.take_if(|attributes| attributes.indexed_fields.is_empty());
     Ok(())
 }
 
-/// Adds the `type` metadata to each value that lacks it.
-pub(crate) fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttributes>) {
+/// Adds the `type` metadata to each value that lacks it. Removes the unchecked data of those that
+/// are marked as null, so that they unset their attributes.
+fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttributes>) {
     let Some(attributes) = attributes.filter(|attributes| !attributes.indexed_fields.is_empty())
     else {
         return;
@@ -86,23 +91,39 @@ pub(crate) fn annotate_types(scope: &Scope, attributes: Option<&mut SearchAttrib
             let kind = || kind.to_string().into_bytes();
             payload.metadata.entry(TYPE_METADATA.to_owned()).or_insert_with(kind);
         }
+        if is_marked_null(payload) {
+            payload.data.clear();
+        }
     }
 }
 
 /// Replaces the type that a client has put into each value with the registered one, as lists show
-/// it.
+/// it. Leaves out the values that lack this type, because an SDK would fail to decode them.
 pub(crate) fn set_registered_types<'a>(
     scope: &Scope,
     all: impl Iterator<Item = &'a mut SearchAttributes>,
 ) {
     for attributes in all {
         let custom = custom_among(scope, attributes);
-        for (name, payload) in &mut attributes.indexed_fields {
-            if let Some(kind) = kind_of(name, &custom) {
-                payload.metadata.insert(TYPE_METADATA.to_owned(), kind.to_string().into_bytes());
-            }
-        }
+        attributes.indexed_fields.retain(|name, payload| {
+            kind_of(name, &custom).is_none_or(|kind| set_type(kind, payload))
+        });
     }
+}
+
+/// Returns false if the value is not of that type, as one from before the attribute was removed and
+/// created again.
+fn set_type(kind: ValueType, payload: &mut Payload) -> bool {
+    if is_marked_null(payload) {
+        return false;
+    }
+
+    let name = kind.name().as_bytes();
+    if payload.metadata.get(TYPE_METADATA).is_some_and(|own| own == name) {
+        return true;
+    }
+    payload.metadata.insert(TYPE_METADATA.to_owned(), name.to_vec());
+    check_value("", kind, payload).is_ok() || is_list_of_texts(kind, payload)
 }
 
 /// The types of those of the `given` attributes that are custom ones.
@@ -139,4 +160,28 @@ fn check_fields(scope: &Scope, attributes: Option<&SearchAttributes>) -> Result<
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use everlog_state::base::payload::keyword;
+
+    use super::*;
+
+    #[test]
+    fn a_list_shows_only_values_of_the_registered_type() {
+        let shown = |kind, mut payload: Payload| {
+            set_type(kind, &mut payload).then(|| payload.metadata[TYPE_METADATA].clone())
+        };
+        let (text, date) = (keyword("next week"), keyword("2026-01-01T00:00:00Z"));
+        assert_eq!(shown(ValueType::Keyword, text.clone()), Some(b"Keyword".to_vec()));
+        assert_eq!(shown(ValueType::Text, text.clone()), Some(b"Text".to_vec()));
+        assert_eq!(shown(ValueType::Datetime, date), Some(b"Datetime".to_vec()));
+        assert_eq!(shown(ValueType::Datetime, text.clone()), None);
+        assert_eq!(shown(ValueType::Int, text.clone()), None);
+
+        let mut null = text;
+        null.metadata.insert("encoding".to_owned(), b"binary/null".to_vec());
+        assert_eq!(shown(ValueType::Keyword, null), None);
+    }
 }

@@ -139,8 +139,14 @@ fn runs_from_before_the_index_are_found_before_during_and_after_their_rebuild() 
             ["WorkflowId = 'order' AND HistoryLength > 0", "ExecutionStatus = 'Terminated'"]
         {
             let filter = &Filter::parse(query, &Default::default()).unwrap();
-            let search =
-                Search { namespace_id, filter, blocks: &[block], after: &[], reads_max: 100 };
+            let search = Search {
+                namespace_id,
+                filter,
+                blocks: &[block],
+                after: &[],
+                reads_max: 100,
+                bytes_max: usize::MAX,
+            };
             assert_eq!(search.list(tables, 100).unwrap().rows.len(), 40);
             assert_eq!(search.count(tables).unwrap().0.total, 40);
         }

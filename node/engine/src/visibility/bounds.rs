@@ -1,4 +1,5 @@
-//! Tests that the number of rows read for a page hardly grows with the number of runs.
+//! Tests that the number of rows read for a page hardly grows with the number of runs, and that its
+//! memory grows neither with them nor with the literals of its query.
 
 use std::{cell::Cell, collections::BTreeMap, fmt::Write, sync::LazyLock};
 
@@ -177,7 +178,14 @@ fn check(runs: u64, expected: Expect) {
 }
 
 fn search<'a>(filter: &'a Filter, blocks: &'a [BlockId]) -> Search<'a> {
-    Search { namespace_id: &NAMESPACE, filter, blocks, after: &[], reads_max: usize::MAX }
+    Search {
+        namespace_id: &NAMESPACE,
+        filter,
+        blocks,
+        after: &[],
+        reads_max: usize::MAX,
+        bytes_max: usize::MAX,
+    }
 }
 
 #[test]
@@ -374,4 +382,101 @@ fn a_list_by_two_fields_ends_if_its_filter_requires_the_first() {
         next = part.read_to;
     }
     assert_eq!(listed, 100);
+}
+
+/// Remembers the longest bound of a scan.
+struct LongestBound<'a>(&'a MemoryTables, Cell<usize>);
+
+impl Stored for LongestBound<'_> {
+    fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
+        Stored::get(self.0, key)
+    }
+
+    fn scan(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
+        self.1.update(|longest| longest.max(from.len()).max(to.len()));
+        self.0.scan(from, to)
+    }
+
+    fn scan_back(&self, from: Vec<u8>, to: Vec<u8>) -> Rows<'_> {
+        self.1.update(|longest| longest.max(from.len()).max(to.len()));
+        self.0.scan_back(from, to)
+    }
+}
+
+#[test]
+fn a_long_literal_finds_its_runs_with_short_bounds() {
+    const MAX: usize = lookup::BOUND_BYTES_MAX;
+    let mut texts = [1, MAX - 1, MAX, MAX + 1, 3 * MAX].map(|length| "x".repeat(length)).to_vec();
+    texts.push(format!("{}a", texts[4]));
+
+    let types =
+        [("Kw", ValueType::Keyword), ("List", ValueType::KeywordList), ("Txt", ValueType::Text)];
+    let row = |(number, text): (usize, &String)| {
+        let attribute = |(name, kind): (&str, ValueType)| {
+            let value = payload::attribute(kind.name(), format!("[{text:?}]"));
+            (name.to_owned(), Bytes::from(encode_ordered(&value)))
+        };
+        Row {
+            namespace_id: NAMESPACE.clone(),
+            run_id: number.to_string(),
+            search_attributes: types.map(attribute).into(),
+            ..Row::default()
+        }
+    };
+    let rows: Vec<Row> = texts.iter().enumerate().map(row).collect();
+    let mut tables = MemoryTables::default();
+    for row in &rows {
+        replace_row(&mut tables, SlotId::FIRST, None, Some(row));
+    }
+
+    let attributes = types.map(|(name, kind)| (name.to_owned(), kind)).into();
+    let stored = LongestBound(&tables, Cell::default());
+    let operators = ["=", "!=", "<", "<=", ">", ">=", "STARTS_WITH", "CONTAINS"];
+    for text in &texts {
+        let others = [
+            format!("Kw IN ('{text}', '{}', '{text}a')", texts[2]),
+            format!("Kw BETWEEN '{}' AND '{text}'", texts[3]),
+            format!("List = '{text}'"),
+            format!("Txt = '{text}'"),
+            format!("Txt = 'x-{text}'"),
+        ];
+        for query in operators.map(|it| format!("Kw {it} '{text}'")).into_iter().chain(others) {
+            let filter = Filter::parse(&query, &attributes).unwrap();
+            let search = search(&filter, &[BlockId::FIRST]);
+            let listed = search.list(&stored, PAGE).unwrap().rows.len();
+            let counted = search.count(&stored).unwrap().0.total as usize;
+            let expected = rows.iter().filter(|row| filter.matches(row)).count();
+            assert_eq!([listed, counted], [expected; 2], "{query:.20} of {} bytes", text.len());
+        }
+    }
+
+    let filter = Filter::parse("", &attributes).unwrap();
+    let after = &vec![0; 3 * MAX];
+    let resumed = Search { after, ..search(&filter, &[BlockId::FIRST]) }.list(&stored, PAGE);
+    assert_eq!(resumed.unwrap().rows.len(), rows.len());
+    assert!(stored.1.get() < 2 * MAX, "a bound has {} bytes", stored.1.get());
+}
+
+#[test]
+fn a_page_ends_at_its_size_and_the_next_continues() {
+    const BYTES_MAX: usize = 2_000;
+    let tables = load(50);
+    let blocks: Vec<BlockId> = BlockId::all().collect();
+    for query in ["", "ORDER BY WorkflowId DESC"] {
+        let kind = ExecutionKind::Workflows;
+        let filter = Filter::parse_for(Purpose::List, kind, query, &BTreeMap::new(), None).unwrap();
+        let mut listed = Vec::new();
+        let mut next = Some(Vec::new());
+        while let Some(after) = &next {
+            let search = Search { after, bytes_max: BYTES_MAX, ..search(&filter, &blocks) };
+            let part = search.list(&tables, PAGE).unwrap();
+            assert!(part.bytes() < 2 * BYTES_MAX, "{query}");
+
+            let part = part.fit(BYTES_MAX / 2);
+            assert!(part.bytes() < BYTES_MAX, "{query}");
+            listed.extend(part.rows);
+            next = part.read_to;
+        }
+        assert_eq!(listed, search(&filter, &blocks).list(&tables, PAGE).unwrap().rows, "{query}");
+    }
 }

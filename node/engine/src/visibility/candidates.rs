@@ -20,7 +20,7 @@ use everlog_types::id::{BlockId, NamespaceId};
 use super::{
     filter::Filter,
     index::{self, Entry},
-    lookup::{Lookup, Span, Verdict},
+    lookup::{BOUND_BYTES_MAX, Lookup, Span, Verdict},
     plan::{Path, Plan},
     row::Row,
     sort_key::successor,
@@ -327,7 +327,9 @@ impl Stream for Scan<'_> {
             let Some((rows, end)) = self.rows.as_mut().filter(|_| skips_left > 0) else {
                 let keys = reader.plan.within.iter().find(|keys| *target < *keys.to)?;
                 let key = |sort_key: &[u8]| [&self.start[..], sort_key].concat();
-                let rows = reader.stored.scan(key(target.max(&keys.from)), key(&keys.to));
+                // The target may come from a page token. The rows before it are skipped below.
+                let from = &target[..target.len().min(BOUND_BYTES_MAX)];
+                let rows = reader.stored.scan(key(from.max(&keys.from)), key(&keys.to));
                 reader.charge(SEEK_COST);
                 self.rows = Some((rows, &keys.to));
                 skips_left = usize::MAX;

@@ -11,7 +11,7 @@ use super::{
     fields::{Field, Source},
     pattern::Pattern,
     row::Row,
-    value::{Value, text_contains},
+    value::{Phrases, Value},
 };
 
 /// The cost of a test that reads a whole text or list, relative to a comparison.
@@ -63,7 +63,7 @@ pub(super) enum Test {
     },
     TextHas {
         not: bool,
-        words: String,
+        phrases: Phrases,
     },
 }
 
@@ -121,7 +121,9 @@ impl Condition {
                 operands.iter().map(Condition::cost).sum()
             }
             Condition::Not(inner) => inner.cost(),
-            Condition::Test(_, Test::TextHas { words, .. }) => SCAN_COST + words.len(),
+            Condition::Test(_, Test::TextHas { phrases, .. }) => {
+                SCAN_COST * phrases.iter().map(<[String]>::len).max().unwrap_or(1)
+            }
             Condition::Test(
                 _,
                 Test::Like { .. } | Test::Contains { .. } | Test::ListHas { .. },
@@ -169,7 +171,7 @@ impl Test {
             Test::Contains { not, part } => any_text(&|text| text.contains(part.as_str()))? != *not,
             Test::IsNull { not } => found.is_none() != *not,
             Test::ListHas { not, values } => any_text(&|text| values.contains(text))? != *not,
-            Test::TextHas { not, words } => any_text(&|text| text_contains(text, words))? != *not,
+            Test::TextHas { not, phrases } => any_text(&|text| phrases.occur_in(text))? != *not,
         })
     }
 

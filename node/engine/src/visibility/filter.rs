@@ -19,7 +19,7 @@ use super::{
     row::Row,
     sort_key::SortKeys,
     syntax::{self, Expr, Statement},
-    value::Value,
+    value::{Phrases, Value},
 };
 use crate::{base::go_duration, visibility::ValueType};
 
@@ -58,9 +58,9 @@ pub enum ExecutionKind {
 
 /// The cost for one row, in comparisons, up to which reading the row takes most of the time.
 const USUAL_COST: usize = 1024;
-/// The maximum cost for one row. Only the words that a query seeks in `Text` attributes can exceed
-/// it.
-const COST_MAX: usize = 1 << 18;
+/// Maximum total size of the words that a query seeks in `Text` attributes. A query with more gets
+/// `INVALID_ARGUMENT`.
+const WORD_BYTES_MAX: usize = 256 << 10;
 
 impl Filter {
     /// Parses a query over workflows for [`Purpose::Match`], without relative times. `custom` holds
@@ -100,15 +100,17 @@ impl Filter {
         let limit = statement.limit.as_deref().map(|limit| limit_of(limit, purpose)).transpose()?;
 
         let all_divisions = matches!(kind, ExecutionKind::Activities | ExecutionKind::Operations);
-        let mut resolver =
-            Resolver { purpose, kind, custom, now, all_divisions, fields: Vec::new() };
+        let mut resolver = Resolver {
+            purpose,
+            kind,
+            custom,
+            now,
+            all_divisions,
+            fields: Vec::new(),
+            word_bytes: 0,
+        };
         let condition =
             statement.condition.as_ref().map(|expr| resolver.condition(expr)).transpose()?;
-        if condition.as_ref().is_some_and(|condition| condition.cost() > COST_MAX) {
-            return Err(FilterError::invalid(format!(
-                "query seeks more than about {COST_MAX} bytes of words"
-            )));
-        }
 
         let condition = condition.and_then(without_all_divisions);
         let group_by = resolver.group_by(&statement.group_by)?;
@@ -130,8 +132,15 @@ impl Filter {
     ) -> Result<Filter, Reject> {
         let statement = syntax::parse(query)?;
         let kind = ExecutionKind::Schedules;
-        let mut resolver =
-            Resolver { purpose, kind, custom, now, all_divisions: false, fields: Vec::new() };
+        let mut resolver = Resolver {
+            purpose,
+            kind,
+            custom,
+            now,
+            all_divisions: false,
+            fields: Vec::new(),
+            word_bytes: 0,
+        };
 
         if let Some(expr) = &statement.condition {
             resolver.condition(expr)?;
@@ -193,6 +202,8 @@ struct Resolver<'a> {
     all_divisions: bool,
     /// All fields that the query mentions.
     fields: Vec<Field>,
+    /// The size of the words that it seeks.
+    word_bytes: usize,
 }
 
 /// Removes the conjunct [`ALL_DIVISIONS`](super::ALL_DIVISIONS). Every run matches it, and it would
@@ -318,7 +329,9 @@ impl Resolver<'_> {
             (_, Some(Value::Text(part)), _) if is_contains => {
                 Test::Contains { not, part: part.clone() }
             }
-            (ValueType::Text, ..) => Test::TextHas { not, words: texts(values).join(" ") },
+            (ValueType::Text, Some(Value::Text(words)), _) => {
+                Test::TextHas { not, phrases: self.phrases(words)? }
+            }
             (_, Some(value), Some(comparison)) => {
                 Test::Compare { comparison, value: value.clone() }
             }
@@ -330,6 +343,17 @@ impl Resolver<'_> {
             _ => Test::is_in(not, values),
         };
         Ok(Condition::Test(field, test))
+    }
+
+    /// Checks the size first, because a split query takes many times as much.
+    fn phrases(&mut self, words: &str) -> Result<Phrases, FilterError> {
+        self.word_bytes += words.len();
+        if self.word_bytes > WORD_BYTES_MAX {
+            return Err(FilterError::invalid(format!(
+                "query seeks more than {WORD_BYTES_MAX} bytes of words"
+            )));
+        }
+        Ok(Phrases::new(words))
     }
 
     fn between(

@@ -25,6 +25,9 @@ const VALUES_MAX: usize = 64;
 const IDS_MAX: usize = 4_096;
 /// Maximum number of tests on one field that are joined into one lookup.
 const TESTS_MAX: usize = 8;
+/// Maximum length of a string in the bounds of a scan, of which each block and section has copies.
+/// A longer one is looked up as the range of its prefix.
+pub(super) const BOUND_BYTES_MAX: usize = 1 << 10;
 /// Every integer of a smaller magnitude is a double.
 const EXACT_DOUBLES_END: f64 = (1_u64 << f64::MANTISSA_DIGITS) as f64;
 
@@ -86,6 +89,10 @@ impl Bounds {
         Bounds::between(prefix, to)
     }
 
+    fn text_prefix(text: &str) -> Bounds {
+        Bounds::prefix(encoding::text_prefix(text).take(BOUND_BYTES_MAX).collect())
+    }
+
     fn one_value(encoded: Vec<u8>) -> Bounds {
         Bounds { is_one_value: true, ..Bounds::prefix(encoded) }
     }
@@ -93,6 +100,7 @@ impl Bounds {
     /// The stored values that may equal `value`. If that is one value, it does.
     fn equal(value_type: ValueType, value: &Value) -> Bounds {
         let double = match value {
+            Value::Text(text) if text.len() > BOUND_BYTES_MAX => return Bounds::text_prefix(text),
             Value::Double(double) => Some(*double),
             Value::Int(int) if value_type == ValueType::Double => Some(*int as f64),
             _ => None,
@@ -129,7 +137,7 @@ impl Bounds {
             _ => values.iter().map(equal).collect(),
         };
 
-        // The bounds of a large double include those of the integers near it.
+        // The bounds of a large double or a long string include those of the values near it.
         each.sort_by(|one, other| one.from.cmp(&other.from));
         each.dedup_by(|next, last| next.from < last.to);
         each
@@ -139,7 +147,6 @@ impl Bounds {
     fn of_test(field: &Field, test: &Test) -> Option<Vec<Bounds>> {
         let value_type = field.value_type;
         let equal = |value| Bounds::equal(value_type, value);
-        let prefix = |prefix: &str| vec![Bounds::prefix(encoding::text_prefix(prefix).collect())];
         let is_missing_empty = matches!(value_type, ValueType::Text | ValueType::KeywordList);
 
         Some(match test {
@@ -157,8 +164,8 @@ impl Bounds {
                 Bounds::of_values(value_type, &values, VALUES_MAX)
             }
             Test::Between { from, to, .. } => vec![Bounds::between(equal(from).from, equal(to).to)],
-            Test::StartsWith { prefix: text, .. } => prefix(text),
-            Test::Like { pattern, .. } => prefix(&pattern.prefix),
+            Test::StartsWith { prefix, .. } => vec![Bounds::text_prefix(prefix)],
+            Test::Like { pattern, .. } => vec![Bounds::text_prefix(&pattern.prefix)],
             Test::Contains { .. } | Test::TextHas { .. } => vec![Bounds::all()],
         })
     }

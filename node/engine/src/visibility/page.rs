@@ -28,6 +28,9 @@ pub const PAGE_ROWS_DEFAULT: usize = 1_000;
 
 const TOKEN_KIND: u8 = b'N';
 const TOKEN_VERSION: u8 = 1;
+/// Maximum size of a token, which has the values of `ORDER BY`. Each block of a search copies it.
+/// A larger one gets `INVALID_ARGUMENT`.
+const TOKEN_BYTES_MAX: usize = 64 << 10;
 
 /// A matching row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,12 +42,37 @@ pub struct Found {
     pub row: Vec<u8>,
 }
 
+impl Found {
+    pub fn bytes(&self) -> usize {
+        self.sort_key.len() + self.row.len()
+    }
+}
+
 /// The rows that one shard contributes to a page, or a merged page.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
     pub rows: Vec<Found>,
     /// All matching rows up to this key are in `rows`. `None` at the end of the list.
     pub read_to: Option<Vec<u8>>,
+}
+
+impl Part {
+    pub fn bytes(&self) -> usize {
+        self.rows.iter().map(Found::bytes).sum()
+    }
+
+    /// Cuts it off after the row that reaches a size.
+    pub fn fit(self, bytes_max: usize) -> Part {
+        let mut bytes = 0;
+        let last = self.rows.iter().position(|found| {
+            bytes += found.bytes();
+            bytes >= bytes_max
+        });
+        match last {
+            Some(last) => merge(vec![self], last + 1),
+            None => self,
+        }
+    }
 }
 
 /// The position at which a list continues. Opaque to clients.
@@ -97,8 +125,12 @@ impl PageToken {
         if bytes.is_empty() {
             return Ok(None);
         }
-        let token = codec::decode(TOKEN_KIND, TOKEN_VERSION, bytes);
-        token.map(Some).map_err(|_| Reject::InvalidArgument("Invalid NextPageToken.".to_owned()))
+
+        let invalid = || Reject::InvalidArgument("Invalid NextPageToken.".to_owned());
+        if bytes.len() > TOKEN_BYTES_MAX {
+            return Err(invalid());
+        }
+        codec::decode(TOKEN_KIND, TOKEN_VERSION, bytes).map(Some).map_err(|_| invalid())
     }
 }
 

@@ -13,10 +13,10 @@ use super::{
     condition::{Comparison, Condition, Test},
     fields::{Field, Source},
     index::{Entry, usually_equal},
-    lookup::Lookup,
+    lookup::{BOUND_BYTES_MAX, Lookup},
     row::Row,
     sort_key::{SortKeys, after_close, after_start, is_closed, times},
-    value::{Value, words},
+    value::Value,
 };
 
 const TYPE: &str = "WorkflowType";
@@ -26,7 +26,9 @@ const IN_EVERY_ENTRY: [&str; 3] = [STATUS, "StartTime", "CloseTime"];
 
 /// Maximum number of scans that a plan keeps open in one block. Further conditions are checked on
 /// the rows.
-const SCANS_MAX: usize = 256;
+pub(super) const SCANS_MAX: usize = 256;
+/// Maximum number of words of a phrase that are looked up. The rows confirm the others.
+const PHRASE_LOOKUPS_MAX: usize = 8;
 
 /// The assumed maximum clock skew between two leaders.
 const CLOCK_SKEW_MAX_NANOS: i64 = 60 * 60 * 1_000_000_000;
@@ -230,8 +232,8 @@ impl Planner<'_> {
             {
                 Path::QueuedTasks(values.iter().cloned().collect())
             }
-            (_, Test::TextHas { words, .. }, Some(lookup)) => {
-                let phrases = words.split_whitespace().take(SCANS_MAX + 1);
+            (_, Test::TextHas { phrases, .. }, Some(lookup)) => {
+                let phrases = phrases.iter().take(SCANS_MAX + 1);
                 let phrases = phrases.map(|phrase| phrase_path(lookup.field, phrase));
                 Path::Union(phrases.chain([Path::Lookup(lookup.clone())]).collect())
             }
@@ -241,13 +243,13 @@ impl Planner<'_> {
 }
 
 /// The runs whose words are indexed, and that have those of a phrase next to each other.
-fn phrase_path<'a>(attribute: &'a str, phrase: &str) -> Path<'a> {
-    let lookup = |word| Path::Lookup(Lookup::word(attribute, word));
-    let mut paths: Vec<Path<'a>> = words(phrase).into_iter().map(lookup).collect();
+fn phrase_path<'a>(attribute: &'a str, phrase: &[String]) -> Path<'a> {
+    let lookup = |word: &String| Path::Lookup(Lookup::word(attribute, word.clone()));
+    let short = phrase.iter().filter(|word| word.len() <= BOUND_BYTES_MAX);
+    let mut paths: Vec<Path<'a>> = short.take(PHRASE_LOOKUPS_MAX).map(lookup).collect();
     match paths.len() {
-        // No run has a phrase without words.
-        0 => Path::Lookup(Lookup::statuses(&[])),
-        1 => paths.remove(0),
+        0 => Path::Scan,
+        1 if phrase.len() == 1 => paths.remove(0),
         _ => Path::unconfirmed(paths),
     }
 }

@@ -373,7 +373,7 @@ fn search<'a>(
     after: &'a [u8],
     reads_max: usize,
 ) -> Search<'a> {
-    Search { namespace_id: &NAMESPACE, filter, blocks, after, reads_max }
+    Search { namespace_id: &NAMESPACE, filter, blocks, after, reads_max, bytes_max: usize::MAX }
 }
 
 /// Random rows in several blocks of several shards, some updated or deleted after their first

@@ -11,13 +11,14 @@
 use everlog_types::id::{BlockId, NamespaceId};
 
 use super::{
+    QUERY_MEMORY_FACTOR,
     candidates::{Reader, Stream},
     error::SearchError,
     filter::Filter,
     index::listed_prefix,
     order::MISSING_LAST,
     page::{Found, Part},
-    plan::Plan,
+    plan::{Plan, SCANS_MAX},
     stored::Stored,
     tally,
 };
@@ -26,8 +27,14 @@ use super::{
 const FIRST_READS_PER_ROW: usize = 2;
 const BUDGET_GROWTH: usize = 4;
 
-/// Maximum size of one shard's result, regardless of the page size.
-pub(super) const PART_BYTES_MAX: usize = 8 << 20;
+/// The estimated memory of an open scan of the index, of the rows that are read ahead in a block,
+/// and of the sorted ranges or the groups of a search.
+const SCAN_BYTES: usize = 32 << 10;
+const READ_AHEAD_BYTES: usize = 256 << 10;
+const SORTED_BYTES: usize = 1 << 20;
+/// The estimated scans of a block that any query needs, and the text that adds another.
+const SCANS_MIN: usize = 4;
+const QUERY_BYTES_PER_SCAN: usize = 8;
 
 /// A query on one shard.
 #[derive(Clone, Copy, Debug)]
@@ -40,6 +47,8 @@ pub struct Search<'a> {
     pub after: &'a [u8],
     /// The budget of one attempt, in rows.
     pub reads_max: usize,
+    /// A list ends with the row that reaches this size.
+    pub bytes_max: usize,
 }
 
 /// The rows that a search reads.
@@ -51,6 +60,13 @@ pub(super) enum Source<'a> {
 }
 
 impl<'a> Search<'a> {
+    /// Estimates the memory of a search of some blocks, before its query is parsed.
+    pub fn memory_bytes(query: &str, blocks: usize, bytes_max: usize) -> usize {
+        let scans = (SCANS_MIN + query.len() / QUERY_BYTES_PER_SCAN).min(SCANS_MAX);
+        let of_block = READ_AHEAD_BYTES + scans * SCAN_BYTES;
+        QUERY_MEMORY_FACTOR * query.len() + blocks * of_block + SORTED_BYTES + bytes_max
+    }
+
     /// Returns the first `limit` matching runs.
     pub fn list(&self, stored: &dyn Stored, limit: usize) -> Result<Part, SearchError> {
         match self.unindexed_prefixes(stored) {
@@ -92,7 +108,7 @@ impl<'a> Search<'a> {
 
             let is_last = reads == self.reads_max;
             match part {
-                Some(part) if is_last || is_full(&part, limit) => return Ok(part),
+                Some(part) if is_last || is_full(&part, limit, self.bytes_max) => return Ok(part),
                 None if is_last => return Err(SearchError::TooManyToSort(self.reads_max)),
                 _ => reads = reads.saturating_mul(BUDGET_GROWTH).min(self.reads_max),
             }
@@ -113,7 +129,7 @@ impl<'a> Search<'a> {
                 bytes += row.len();
                 rows.push(Found { sort_key: candidate.sort_key.clone(), row });
             }
-            Ok(rows.len() < limit && bytes < PART_BYTES_MAX)
+            Ok(rows.len() < limit && bytes < self.bytes_max)
         })?;
         Ok(Part { rows, read_to })
     }
@@ -144,9 +160,9 @@ impl<'a> Search<'a> {
 }
 
 /// Whether a larger budget would add nothing to a part.
-fn is_full(part: &Part, limit: usize) -> bool {
+fn is_full(part: &Part, limit: usize, bytes_max: usize) -> bool {
     let bytes: usize = part.rows.iter().map(|found| found.row.len()).sum();
     // A sorted list stops before the runs that lack its field.
     let has_ended = part.read_to.as_ref().is_none_or(|read_to| *read_to == [MISSING_LAST]);
-    has_ended || part.rows.len() >= limit || bytes >= PART_BYTES_MAX
+    has_ended || part.rows.len() >= limit || bytes >= bytes_max
 }

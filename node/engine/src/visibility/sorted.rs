@@ -23,7 +23,7 @@ use super::{
     order::{self, MISSING_LAST, Order, PRESENT},
     page::{Found, Part},
     row::Row,
-    search::{PART_BYTES_MAX, Search, Source},
+    search::{Search, Source},
     stored::Stored,
 };
 
@@ -161,15 +161,17 @@ impl Search<'_> {
         let start_bytes = start.len();
         let key = |parts: &[&[u8]]| [&start[..], &parts.concat()].concat();
         let (from, to) = (key(&[&span.from]), key(&[&span.to]));
-        let resume_at = key(&[&value, sort_key]).max(from.clone());
+        // A position may be long, so only the span that contains it keeps a copy.
+        let within = |key: Vec<u8>| key.clamp(from.clone(), to.clone());
+        let resume_at = within(key(&[&value, sort_key]));
 
         let keys = if !order.descending {
             ascending(reader.stored, resume_at, to)
         } else if value.is_empty() {
             descending(reader.stored, span.section, start_bytes, from, to)
         } else {
-            let ties = ascending(reader.stored, resume_at, end_of(&key(&[&value])).min(to.clone()));
-            let to = key(&[&value]).min(to);
+            let ties = ascending(reader.stored, resume_at, within(end_of(&key(&[&value]))));
+            let to = within(key(&[&value]));
             Box::new(ties.chain(descending(reader.stored, span.section, start_bytes, from, to)))
         };
 
@@ -261,7 +263,8 @@ impl<'a> TopK<'a> {
         self.bytes += encoded.len();
         self.bytes -= self.rows.insert(key, encoded).map_or(0, |before| before.len());
         while let Some(last) = self.rows.values().next_back()
-            && (self.rows.len() > self.limit.max(1) || self.bytes - last.len() >= PART_BYTES_MAX)
+            && (self.rows.len() > self.limit.max(1)
+                || self.bytes - last.len() >= self.search.bytes_max)
             && let Some((key, encoded)) = self.rows.pop_last()
         {
             self.bytes -= encoded.len();
@@ -270,7 +273,7 @@ impl<'a> TopK<'a> {
     }
 
     fn is_full(&self) -> bool {
-        self.rows.len() >= self.limit || self.bytes >= PART_BYTES_MAX
+        self.rows.len() >= self.limit || self.bytes >= self.search.bytes_max
     }
 
     fn ends_before(&self, key: &[u8]) -> bool {

@@ -49,19 +49,44 @@ fn compare_int_double(int: i64, double: f64) -> Option<Ordering> {
     )
 }
 
-/// Whether a text contains one of the words of a query. A query word that itself consists of
-/// several, such as `hello-there`, must occur with its parts next to each other.
+/// The words that a query seeks in a text. One that itself consists of several, such as
+/// `hello-there`, is a phrase whose words must be next to each other.
 ///
 /// So it finds whatever both PostgreSQL and Elasticsearch find, and nothing that neither finds.
-pub(super) fn text_contains(text: &str, query: &str) -> bool {
-    let words = words(text);
-    let distinct: BTreeSet<&String> = words.iter().collect();
-    query.split_whitespace().any(|phrase| {
-        let phrase = self::words(phrase);
-        !phrase.is_empty()
-            && phrase.iter().all(|word| distinct.contains(word))
-            && words.windows(phrase.len()).any(|window| window == phrase)
-    })
+#[derive(Clone, Debug)]
+pub(super) struct Phrases(Vec<Vec<String>>);
+
+impl Phrases {
+    pub(super) fn new(query: &str) -> Phrases {
+        let sorted: BTreeSet<_> = query.split_whitespace().map(words).collect();
+        Phrases(sorted.into_iter().filter(|phrase| !phrase.is_empty()).collect())
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &[String]> {
+        self.0.iter().map(Vec::as_slice)
+    }
+
+    /// Whether a text contains one of the phrases. The time is logarithmic in their number.
+    pub(super) fn occur_in(&self, text: &str) -> bool {
+        let words = words(text);
+        (0..words.len()).any(|at| self.has_prefix_of(&words[at..]))
+    }
+
+    /// Walks the sorted phrases like a trie.
+    fn has_prefix_of(&self, words: &[String]) -> bool {
+        let mut left = &self.0[..];
+        for (depth, word) in words.iter().enumerate() {
+            left = &left[left.partition_point(|phrase| phrase[depth] < *word)..];
+            left = &left[..left.partition_point(|phrase| phrase[depth] == *word)];
+            // A phrase that ends here sorts first. Otherwise all have another word.
+            match left.first() {
+                None => return false,
+                Some(phrase) if phrase.len() == depth + 1 => return true,
+                Some(_) => {}
+            }
+        }
+        false
+    }
 }
 
 /// Splits a text as Elasticsearch's standard tokenizer does: by Unicode's Annex 29, with each emoji
@@ -125,6 +150,9 @@ mod tests {
             ("hello-there", true),
             ("hello-big", false),
             ("there-big-world", true),
+            ("big-apple big-world-cup big-world-orders_eu big-zoo", true),
+            ("big-apple big-world-cup big-zoo a.example-more", false),
+            ("big-apple big", true),
             ("orders", false),
             ("orders_eu", true),
             ("v1", false),
@@ -133,7 +161,7 @@ mod tests {
             ("", false),
         ];
         for (query, expected) in cases {
-            assert_eq!(text_contains(text, query), expected, "{query}");
+            assert_eq!(Phrases::new(query).occur_in(text), expected, "{query}");
         }
     }
 }

@@ -4,12 +4,9 @@
 //! A fraction of the permits is reserved, and each key may hold only a few of those, so it takes
 //! many keys to exhaust them. The remaining permits are common.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Weak},
-};
+use std::sync::Arc;
 
-use parking_lot::Mutex;
+pub use everlog_common::weak_map::WeakMap;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// One in this many permits is reserved.
@@ -24,35 +21,6 @@ pub struct PermitPool {
     all: Semaphores,
     /// A share lives while one of its permits is held or awaited.
     shares: WeakMap<Semaphores>,
-}
-
-/// Values that are created on demand, and dropped with their last user.
-pub struct WeakMap<T>(Mutex<HashMap<String, Weak<T>>>);
-
-impl<T> Default for WeakMap<T> {
-    fn default() -> WeakMap<T> {
-        WeakMap(Mutex::default())
-    }
-}
-
-impl<T> WeakMap<T> {
-    pub fn get_or_create(&self, key: &str, create: impl FnOnce() -> T) -> Arc<T> {
-        let mut values = self.0.lock();
-        if let Some(value) = values.get(key).and_then(Weak::upgrade) {
-            return value;
-        }
-
-        // Dead entries are removed only when the map would grow, which amortizes the cost.
-        if values.len() == values.capacity() {
-            values.retain(|_, value| value.strong_count() > 0);
-            let in_use = values.len();
-            values.reserve(in_use);
-        }
-
-        let value = Arc::new(create());
-        values.insert(key.to_owned(), Arc::downgrade(&value));
-        value
-    }
 }
 
 struct Semaphores {
@@ -155,14 +123,5 @@ mod tests {
     #[test]
     fn the_smallest_pool_has_a_permit() {
         assert_eq!(PermitPool::new(1, 1).fill("one").len(), 1);
-    }
-
-    #[test]
-    fn unused_shares_are_dropped() {
-        let pool = PermitPool::new(4, 1);
-        for host in 0..1000 {
-            drop(pool.fill(&host.to_string()));
-        }
-        assert!(pool.shares.0.lock().len() < 100);
     }
 }

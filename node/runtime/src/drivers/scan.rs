@@ -6,17 +6,27 @@ use everlog_engine::visibility::{Rows, RunState, Stored};
 use everlog_raft_store::{Scan, Tables};
 use everlog_state::{base::overflow::StateRow, workflow::execution::Execution};
 
-use super::decoded::state_row;
+use super::{decoded::state_row, readers::Caller};
 
 /// Reads the tables, and counts the rows that it touches.
 pub struct CountingReader<'a> {
     tables: &'a Tables,
     reads: Cell<u64>,
+    caller: Option<&'a Caller>,
 }
 
-impl CountingReader<'_> {
-    pub fn new(tables: &Tables) -> CountingReader<'_> {
-        CountingReader { tables, reads: Cell::new(0) }
+impl<'a> CountingReader<'a> {
+    pub fn new(tables: &'a Tables) -> CountingReader<'a> {
+        CountingReader { tables, reads: Cell::new(0), caller: None }
+    }
+
+    /// Finds no more rows once the caller has gone, which ends any search. Nobody gets its result.
+    pub fn until_gone(self, caller: &'a Caller) -> CountingReader<'a> {
+        CountingReader { caller: Some(caller), ..self }
+    }
+
+    fn tables(&self) -> Option<&Tables> {
+        Some(self.tables).filter(|_| !self.caller.is_some_and(Caller::has_gone))
     }
 
     pub fn rows_read(&self) -> u64 {
@@ -26,7 +36,7 @@ impl CountingReader<'_> {
     fn counted(&self, mut scan: Scan) -> Rows<'_> {
         let mut known = 0;
         Box::new(std::iter::from_fn(move || {
-            let row = scan.next();
+            let row = self.tables().and_then(|_| scan.next());
             self.reads.set(self.reads.get() + scan.rows_read() - known);
             known = scan.rows_read();
             row.map(|(key, value)| (key, value.to_bytes().to_vec()))
@@ -37,12 +47,12 @@ impl CountingReader<'_> {
 impl Stored for CountingReader<'_> {
     fn get(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.reads.set(self.reads.get() + 1);
-        self.tables.get(key).map(|value| value.to_bytes().to_vec())
+        self.tables()?.get(key).map(|value| value.to_bytes().to_vec())
     }
 
     fn run_state(&self, key: &[u8]) -> Option<RunState> {
         self.reads.set(self.reads.get() + 1);
-        match state_row::<Execution>(self.tables.get(key)?) {
+        match state_row::<Execution>(self.tables()?.get(key)?) {
             StateRow::Encoded(bytes) => Some(RunState::Encoded(bytes.into())),
             StateRow::Decoded(state) => Some(RunState::Decoded(state)),
         }

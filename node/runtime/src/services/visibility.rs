@@ -2,8 +2,11 @@
 //!
 //! The coordinator groups the shards by leader and sends one request to each node. There, every
 //! shard passes a read barrier and scans a limited number of its own rows. The coordinator merges
-//! the results and repeats until the page is full, so a cancelled call stops after one round. A
+//! the results and repeats until the page is full, and a cancelled call stops at the next row. A
 //! query is parsed once on the coordinator, and once per request on other nodes.
+//!
+//! The API has reserved the memory of the coordinator's page. Each scan reserves its own, because
+//! the requests of all nodes meet at a leader.
 //!
 //! Visibility rows are written in the same apply as the history, and a shard reads each round
 //! from one snapshot. So a list has every acknowledged write, and every run that matches
@@ -18,10 +21,10 @@ use std::{
 };
 
 use everlog_api::{
-    backend::{ListKind, ListPage},
+    backend::{LIST_BYTES_MAX, ListKind, ListPage},
     status::NO_LEADER,
 };
-use everlog_common::metrics::Metrics;
+use everlog_common::{memory::MemoryPool, metrics::Metrics};
 use everlog_engine::{
     cluster::{Cluster, custom_attributes},
     schedule,
@@ -38,7 +41,7 @@ use everlog_types::{
     id::{BlockId, NamespaceId, NodeId, ShardId},
     time::Time,
 };
-use futures::future::try_join_all;
+use futures::{TryStreamExt as _, future::try_join_all, stream::FuturesUnordered};
 use prometheus_client::metrics::{family::Family, gauge::Gauge};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -58,9 +61,9 @@ use crate::drivers::{
 const READS_MAX: usize = 16 * 1024;
 /// Matches that a shard reads beyond its share of a page, so that one round nearly always fills it.
 const SHARD_SLACK_ROWS: usize = 8;
-/// Bytes of rows in one node's reply. The rows of all its shards together could exceed a message
-/// between nodes.
-const REPLY_BYTES_MAX: usize = 16 << 20;
+/// The memory of the scans on one node, which suffices for an ordinary query on all shards at once.
+/// Further scans wait, and a larger one runs alone.
+const SCANS_BYTES_MAX: usize = 96 << 20;
 /// After this time a list returns a short page, with a token to continue.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 const LEADER_RETRY: Retry = Retry::within(Duration::from_secs(4));
@@ -173,42 +176,29 @@ rpcs! {
 
 pub fn register(handlers: &mut Handlers, context: &NodeContext, metrics: &Metrics) {
     memos::register(handlers, context);
-    let scanner = Scanner { context: context.clone(), metrics: metrics.clone() };
+    let memory = Arc::new(MemoryPool::new(SCANS_BYTES_MAX));
+    let scanner = Scanner { context: context.clone(), metrics: metrics.clone(), memory };
     handlers.add(&scanner, async |scanner, ListShards { query, cursors, limit, shard_limit }| {
-        let parts = scanner.scan(&query, cursors, move |search, tables, prefixes| match prefixes {
+        let parts = scanner.scan(query, cursors, move |search, tables, prefixes| match prefixes {
             None => search.list(tables, shard_limit),
             Some(prefixes) => search.list_at(tables, prefixes, shard_limit),
         });
-        Ok(fit_reply(merge(parts.await?.into_iter().map(|(_, part)| part).collect(), limit)))
+        Ok(merge(parts.map_ok(|(_, part)| part).try_collect().await?, limit))
     });
 
     handlers.add(&scanner, async |scanner, CountShards { query, cursors }| {
-        let parts = scanner.scan(&query, cursors, |search, tables, prefixes| match prefixes {
+        let mut parts = scanner.scan(query, cursors, |search, tables, prefixes| match prefixes {
             None => search.count(tables),
             Some(prefixes) => search.count_at(tables, prefixes),
         });
         let mut counts = Counts::default();
         let mut unfinished = Cursors::new();
-        for (shard, (part, read_to)) in parts.await? {
+        while let Some((shard, (part, read_to))) = parts.try_next().await? {
             counts.merge(&part)?;
             unfinished.extend(read_to.map(|cursor| (shard, cursor)));
         }
         Ok((counts, unfinished))
     });
-}
-
-/// Cuts a part off after the row that reaches [`REPLY_BYTES_MAX`]. The caller reads the rest in its
-/// next round.
-fn fit_reply(part: Part) -> Part {
-    let mut bytes = 0;
-    let last = part.rows.iter().position(|found| {
-        bytes += found.sort_key.len() + found.row.len();
-        bytes >= REPLY_BYTES_MAX
-    });
-    match last {
-        Some(last) => merge(vec![part], last + 1),
-        None => part,
-    }
 }
 
 /// Lists one page for the API.
@@ -227,8 +217,8 @@ pub async fn page(
     }
 
     let mut listed = list(context, &query, token.after.clone(), limit).await?;
-    let rows: Result<Vec<Row>, _> =
-        listed.rows.iter().map(|found| Row::decode(&found.row)).collect();
+    let rows: Result<Vec<_>, _> =
+        listed.rows.iter().map(|it| Row::decode(&it.row).map(|row| (row, it.bytes()))).collect();
     let rows = rows.map_err(|error| Reject::Internal(error.to_string()))?;
 
     let (mut rows, consumed) = memos::add(context, query.kind, rows).await?;
@@ -244,8 +234,9 @@ pub async fn page(
     Ok(ListPage { rows, next_page_token })
 }
 
-/// Lists up to `limit` matches after the sort key `after`, in order. Returns fewer if matches are
-/// so sparse that the scan times out; [`Part::read_to`] is `None` only at the end of the list.
+/// Lists up to `limit` matches after the sort key `after`, in order. Returns fewer if they reach
+/// [`LIST_BYTES_MAX`], or are so sparse that the scan times out; [`Part::read_to`] is `None` only
+/// at the end of the list.
 pub async fn list(
     context: &NodeContext,
     query: &ListQuery,
@@ -258,6 +249,7 @@ pub async fn list(
     let mut shard_limit = limit / shares + limit / shares / 2 + SHARD_SLACK_ROWS;
     let deadline = Instant::now() + LIST_TIMEOUT;
     let mut listed = Part::default();
+    let mut bytes_left = LIST_BYTES_MAX;
 
     loop {
         let cursors = context.router.shards().map(|shard| (shard, after.clone())).collect();
@@ -268,14 +260,17 @@ pub async fn list(
             limit,
             shard_limit,
         });
-        let part = merge(parts.await?, limit);
+        let part = merge(parts.await?, limit).fit(bytes_left);
 
         shard_limit = limit;
         limit -= part.rows.len();
+        bytes_left = bytes_left.saturating_sub(part.bytes());
         listed.rows.extend(part.rows);
         listed.read_to = part.read_to;
         match &listed.read_to {
-            Some(read_to) if limit > 0 && Instant::now() < deadline => after.clone_from(read_to),
+            Some(read_to) if limit > 0 && bytes_left > 0 && Instant::now() < deadline => {
+                after.clone_from(read_to)
+            }
             _ => return Ok(listed),
         }
     }
@@ -323,58 +318,70 @@ async fn scatter<R: Rpc>(
 struct Scanner {
     context: NodeContext,
     metrics: Metrics,
+    memory: Arc<MemoryPool>,
 }
 
 impl Scanner {
-    /// Runs `read` on each of the shards in parallel, on blocking threads. Fails unless this node
-    /// leads all of them.
-    async fn scan<T, F>(
+    /// Runs `read` on each of the shards in parallel, on blocking threads. Yields an error unless
+    /// this node leads all of them.
+    fn scan<T, F>(
         &self,
-        query: &ListQuery,
+        query: ListQuery,
         cursors: Cursors,
         read: F,
-    ) -> Result<Vec<(ShardId, T)>, Reject>
+    ) -> FuturesUnordered<impl Future<Output = Result<(ShardId, T), Reject>> + use<T, F>>
     where
         T: Send + 'static,
         F: Fn(Search<'_>, &dyn Stored, Option<Vec<Vec<u8>>>) -> Result<T, SearchError>,
         F: Copy + Send + 'static,
     {
+        let query = Arc::new(query);
+        let scan = |(shard, after)| self.clone().scan_shard(query.clone(), shard, after, read);
+        cursors.into_iter().map(scan).collect()
+    }
+
+    async fn scan_shard<T, F>(
+        self,
+        query: Arc<ListQuery>,
+        shard: ShardId,
+        after: Vec<u8>,
+        read: F,
+    ) -> Result<(ShardId, T), Reject>
+    where
+        T: Send + 'static,
+        F: Fn(Search<'_>, &dyn Stored, Option<Vec<Vec<u8>>>) -> Result<T, SearchError>,
+        F: Send + 'static,
+    {
         let no_leader = || Reject::Unavailable(NO_LEADER.into());
-        let scan_shard = |(shard, after): (ShardId, Vec<u8>)| {
-            let scanner = self.clone();
-            let query = query.clone();
-            async move {
-                let group = scanner.context.group(shard)?.clone();
-                group.read_index().await.map_err(|_| no_leader())?;
+        let context = self.context.clone();
+        let group = context.group(shard)?;
+        group.read_index().await.map_err(|_| no_leader())?;
 
-                let namespace_id = query.namespace_id.clone();
-                let found =
-                    self.context.readers.run(Class::Scan, &namespace_id, move |tables, _| {
-                        let Scanner { context, metrics } = &scanner;
-                        let blocks: Vec<BlockId> = context.slots().blocks(shard).collect();
-                        let tables = tables.isolated(shard.group());
-                        let tables = CountingReader::new(&tables);
-                        let queue_of = |offer: &Offer| {
-                            queued::queue_of(&context.machine.deployments().read(), offer)
-                        };
-                        let with_tasks = WithQueuedTasks { stored: &tables, queue_of: &queue_of };
-                        let stored: &dyn Stored =
-                            if query.text.contains(QUEUED_TASK) { &with_tasks } else { &tables };
+        let namespace_id = query.namespace_id.clone();
+        let blocks: Vec<BlockId> = context.slots().blocks(shard).collect();
+        let bytes = Search::memory_bytes(&query.text, blocks.len(), part_bytes_max(&context));
+        let memory = self.memory.reserve(&namespace_id, bytes).await;
 
-                        let found = read(
-                            search(context, &query, &blocks, &after)?,
-                            stored,
-                            query.prefixes(&blocks),
-                        );
-                        metrics.list_rows_read(tables.rows_read());
-                        Ok::<_, Reject>(found?)
-                    });
-                let found = found.await?;
-                // This node's replica may have been removed during the scan.
-                if group.has_rows() { Ok((shard, found?)) } else { Err(no_leader()) }
-            }
-        };
-        try_join_all(cursors.into_iter().map(scan_shard)).await
+        let found = context.readers.run(Class::Scan, &namespace_id, move |tables, caller| {
+            // The thread holds it, even if the caller leaves.
+            let _memory = memory;
+            let Scanner { context, metrics, .. } = &self;
+            let tables = tables.isolated(shard.group());
+            let tables = CountingReader::new(&tables).until_gone(caller);
+            let queue_of =
+                |offer: &Offer| queued::queue_of(&context.machine.deployments().read(), offer);
+            let with_tasks = WithQueuedTasks { stored: &tables, queue_of: &queue_of };
+            let stored: &dyn Stored =
+                if query.text.contains(QUEUED_TASK) { &with_tasks } else { &tables };
+
+            let search = search(context, &query, &blocks, &after)?;
+            let found = read(search, stored, query.prefixes(&blocks));
+            metrics.list_rows_read(tables.rows_read());
+            Ok::<_, Reject>(found?)
+        });
+        let found = found.await?;
+        // This node's replica may have been removed during the scan.
+        if group.has_rows() { Ok((shard, found?)) } else { Err(no_leader()) }
     }
 }
 
@@ -386,7 +393,20 @@ fn search<'a>(
 ) -> Result<Search<'a>, Reject> {
     let namespace_id = &query.namespace_id;
     let filter = query.filter(context)?;
-    Ok(Search { namespace_id, filter, blocks, after, reads_max: filter.scale_reads(READS_MAX) })
+    let reads_max = filter.scale_reads(READS_MAX);
+    Ok(Search {
+        namespace_id,
+        filter,
+        blocks,
+        after,
+        reads_max,
+        bytes_max: part_bytes_max(context),
+    })
+}
+
+/// The share of each shard in the size of a page.
+fn part_bytes_max(context: &NodeContext) -> usize {
+    LIST_BYTES_MAX / context.shards.len()
 }
 
 /// Periodically updates `everlog_open_workflows` for the shards led by this node. Reads counters,

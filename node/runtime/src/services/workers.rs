@@ -164,6 +164,8 @@ pub async fn shut_down(context: &NodeContext, worker: WorkerShutdown) {
 }
 
 async fn gather(context: &NodeContext, namespace_id: &NamespaceId, wanted: Selection) -> Part {
+    // A single node replies without waiting, and a call can be cancelled only while it waits.
+    tokio::task::yield_now().await;
     let request = ListWorkers { namespace_id: namespace_id.clone(), wanted };
     worker::merge(gather::from_nodes(context, request).await.0)
 }

@@ -17,7 +17,7 @@ use super::{
     scope::{Awaited, NamespaceRequest, admit, admit_across, authorize, authorize_in, resolve},
 };
 use crate::{
-    admission::request::ApiRequest,
+    admission::{reads, request::ApiRequest},
     auth::Requirement,
     call::{Across, Call, CallResult, Scope},
     checks::ids,
@@ -129,7 +129,14 @@ fn run_scoped(call: Call, handler: Box<dyn ScopedHandler>) -> BoxFuture<'static,
             let mut permits = admit(&mut scope, handler.request()).await?;
             disabled::check_enabled(&scope)?;
 
-            let running = pin!(on_behalf(audited, run_until_revoked(scope, handler)));
+            let running = pin!(async {
+                if let Some((source, bytes)) =
+                    reads::demand(scope.call.operation, &scope.call.message)
+                {
+                    scope.reserve(source, bytes).await;
+                }
+                on_behalf(audited, run_until_revoked(scope, handler)).await
+            });
             match permits.seats.take() {
                 Some(seats) => seats.hold(running).await,
                 None => running.await,

@@ -7,7 +7,11 @@
 
 use std::{sync::Arc, time::Duration};
 
-use everlog_common::random;
+use everlog_common::{
+    memory::{MemoryPool, Reservation},
+    random,
+    weak_map::WeakMap,
+};
 use everlog_engine::{
     base::context::DecisionContext,
     entity::{Entity, EntityRequest},
@@ -26,27 +30,25 @@ use everlog_types::{
     id::{NamespaceId, ShardId},
     key::RunKey,
 };
-use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 
 use super::world::NodeWorld;
-use crate::drivers::{context::NodeContext, mailbox::Submission, permits::WeakMap, readers::Class};
+use crate::drivers::{context::NodeContext, mailbox::Submission, readers::Class};
 
 /// Interval of the search for drafts that a former leader has left.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
 const SHORT_BUDGET_BYTES: usize = 16 * STEP_BYTES;
-/// The budget is counted in these units.
-const PERMIT_BYTES: usize = 1 << 10;
+/// The copies of a long history that a reset keeps in memory: the one that it has read, and its new
+/// run in the log, in a memtable and in the generation that a checkpoint writes.
+const COPIES: usize = 4;
 
 /// Shared by all shards of a node.
 pub struct Prefetcher {
     context: NodeContext,
     world: NodeWorld,
-    budget: Semaphore,
-    budget_bytes: usize,
+    budget: MemoryPool,
     /// Short histories have a budget of their own, so that they do not wait for long ones.
-    short_budget: Semaphore,
-    /// One request of each namespace waits for `budget`, so namespaces take turns.
-    turns: WeakMap<Mutex<()>>,
+    short_budget: MemoryPool,
     workflows: WeakMap<Mutex<()>>,
 }
 
@@ -54,15 +56,11 @@ impl Prefetcher {
     /// The long histories in memory take at most `budget_bytes`, unless those of a single request
     /// are larger.
     pub fn new(context: NodeContext, world: NodeWorld, budget_bytes: usize) -> Prefetcher {
-        let budget = Semaphore::new(budget_bytes / PERMIT_BYTES);
-        let short_budget = Semaphore::new(SHORT_BUDGET_BYTES / PERMIT_BYTES);
         Prefetcher {
             context,
             world,
-            budget,
-            budget_bytes,
-            short_budget,
-            turns: WeakMap::default(),
+            budget: MemoryPool::new(budget_bytes),
+            short_budget: MemoryPool::new(SHORT_BUDGET_BYTES),
             workflows: WeakMap::default(),
         }
     }
@@ -100,22 +98,19 @@ impl Prefetcher {
     async fn admit(
         &self,
         submission: Submission,
-    ) -> Result<(Submission, OwnedMutexGuard<()>, SemaphorePermit<'_>), Reject> {
+    ) -> Result<(Submission, OwnedMutexGuard<()>, Reservation), Reject> {
         let entity = submission.request.entity();
         let lock = self.lock(&entity).await;
 
         let measure =
             |world: &NodeWorld| (prefetched_bytes(&submission.request, world), submission);
         let (bytes, submission) = self.read(Class::Scan, &entity, measure).await?;
-        let permits = (bytes.min(self.budget_bytes) / PERMIT_BYTES) as u32;
         let memory = if bytes <= STEP_BYTES {
-            self.short_budget.acquire_many(permits).await
+            self.short_budget.reserve(entity.namespace_id(), bytes).await
         } else {
-            let _turn =
-                self.turns.get_or_create(entity.namespace_id(), Mutex::default).lock_owned().await;
-            self.budget.acquire_many(permits).await
+            self.budget.reserve(entity.namespace_id(), COPIES * bytes).await
         };
-        Ok((submission, lock, memory.expect("the semaphores are never closed")))
+        Ok((submission, lock, memory))
     }
 
     /// Sets `drafted` as soon as a draft may exist.

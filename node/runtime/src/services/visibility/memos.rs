@@ -2,7 +2,7 @@
 //! returns.
 
 use bytes::Bytes;
-use everlog_api::backend::ListKind;
+use everlog_api::backend::{LIST_BYTES_MAX, ListKind};
 use everlog_engine::{
     schedule::ScheduleKey,
     visibility::{MEMO_TAG, Row},
@@ -22,7 +22,7 @@ use everlog_types::{
     id::{NamespaceId, SlotId},
     key::{RunKey, WorkflowKey},
 };
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
 use crate::drivers::{
@@ -35,40 +35,67 @@ use crate::drivers::{
 
 /// Maximum number of memos that one page reads at a time.
 const CONCURRENCY_MAX: usize = 16;
-/// A page ends with the memo that reaches this total. The official SDKs accept replies of 128 MiB.
-const PAGE_BYTES_MAX: usize = 96 << 20;
+/// Larger memos are read one at a time, so that those in flight take no more than a page.
+const CONCURRENT_BYTES_MAX: usize = LIST_BYTES_MAX / CONCURRENCY_MAX;
 
-/// Requests an encoded memo. The reply is `None` if its entity has been deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-enum ReadMemo {
+enum Owner {
     Run(RunKey),
     Schedule(ScheduleKey),
 }
 
-rpcs! { ReadMemo => Option<Bytes>; }
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReadMemo {
+    owner: Owner,
+    bytes_max: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Memo {
+    Encoded(Bytes),
+    TooLarge,
+    Deleted,
+}
+
+rpcs! { ReadMemo => Memo; }
 
 pub(super) fn register(handlers: &mut Handlers, context: &NodeContext) {
-    handlers.add(context, async |context, request: ReadMemo| {
-        let (slot, namespace_id) = request.location();
+    handlers.add(context, async |context, ReadMemo { owner, bytes_max }| {
+        let (slot, namespace_id) = owner.location();
         let shard = context.router.shard_of_slot(slot);
-        let read = move |tables: &Tables| match &request {
-            ReadMemo::Run(run) => {
-                read(tables, &rows::execution_key(run), |run: &Execution| &run.visible.memo)
-            }
-            ReadMemo::Schedule(key) => {
-                read(tables, &schedule::rows::state_key(key), |state: &ScheduleState| &state.memo)
-            }
+        let read = move |tables: &Tables| {
+            let encoded = match &owner {
+                Owner::Run(run) => {
+                    read(tables, &rows::execution_key(run), |run: &Execution| &run.visible.memo)
+                }
+                Owner::Schedule(key) => {
+                    read(tables, &schedule::rows::state_key(key), |it: &ScheduleState| &it.memo)
+                }
+            };
+            encoded.map(|encoded| match encoded {
+                Some(encoded) if encoded.len() as u64 > bytes_max => Memo::TooLarge,
+                Some(encoded) => Memo::Encoded(encoded),
+                None => Memo::Deleted,
+            })
         };
         lookup::on_leader(&context, shard, &namespace_id, read).await?.map_err(unreadable)
     });
 }
 
-impl ReadMemo {
+impl Owner {
+    fn of(kind: ListKind, row: &Row) -> Owner {
+        let Row { namespace_id, workflow_id, run_id, .. } = row;
+        match kind {
+            ListKind::Schedules => Owner::Schedule(ScheduleKey::new(namespace_id, workflow_id)),
+            _ => Owner::Run(WorkflowKey::new(namespace_id, workflow_id).run(run_id)),
+        }
+    }
+
     /// The slot and the namespace id.
     fn location(&self) -> (SlotId, NamespaceId) {
         match self {
-            ReadMemo::Run(run) => (run.workflow.slot(), run.workflow.namespace_id.clone()),
-            ReadMemo::Schedule(key) => (key.slot(), key.namespace_id().clone()),
+            Owner::Run(run) => (run.workflow.slot(), run.workflow.namespace_id.clone()),
+            Owner::Schedule(key) => (key.slot(), key.namespace_id().clone()),
         }
     }
 }
@@ -89,57 +116,70 @@ fn read<S: StoredState, M: Serialize>(
     Ok(Some(encoded.into()))
 }
 
-/// Completes the rows of a page until it is full, and drops those that turn out to be deleted. Also
-/// returns how many of `rows` that has consumed.
+/// Completes rows, each given with its size, until the page is full, and drops those that turn out
+/// to be deleted. Also returns how many of `rows` that has consumed.
 pub(super) async fn add(
     context: &NodeContext,
     kind: ListKind,
-    rows: Vec<Row>,
+    rows: Vec<(Row, usize)>,
 ) -> Result<(Vec<Row>, usize), Reject> {
-    if !rows.iter().any(|row| row.has_large_memo) {
+    if !rows.iter().any(|(row, _)| row.has_large_memo) {
         let consumed = rows.len();
-        return Ok((rows, consumed));
+        return Ok((rows.into_iter().map(|(row, _)| row).collect(), consumed));
     }
 
-    let mut completed =
-        stream::iter(rows).map(|row| complete(context, kind, row)).buffered(CONCURRENCY_MAX);
     let mut page = Vec::new();
     let mut consumed = 0;
     let mut page_bytes = 0;
-    while page_bytes < PAGE_BYTES_MAX
-        && let Some(found) = completed.try_next().await?
-    {
-        consumed += 1;
-        if let Some((row, memo_bytes)) = found {
+    // A chunk is read to its end. A read that is not polled would keep its turn among the readers.
+    let mut rows = rows.into_iter();
+    while page_bytes < LIST_BYTES_MAX && rows.len() > 0 {
+        let chunk: Vec<_> = rows.by_ref().take(CONCURRENCY_MAX).collect();
+        let mut reads = Vec::new();
+        for (row, _) in &chunk {
+            reads.push(fetch(context, kind, row, CONCURRENT_BYTES_MAX));
+        }
+        let memos = try_join_all(reads).await?;
+
+        for ((mut row, row_bytes), mut memo) in chunk.into_iter().zip(memos) {
+            if page_bytes >= LIST_BYTES_MAX {
+                break;
+            }
+            if matches!(memo, Some(Memo::TooLarge)) {
+                memo = fetch(context, kind, &row, usize::MAX).await?;
+            }
+
+            consumed += 1;
+            match memo {
+                Some(Memo::Encoded(memo)) => {
+                    row.add_memo(&memo).map_err(unreadable)?;
+                    page_bytes += memo.len();
+                }
+                Some(Memo::Deleted) => continue,
+                Some(Memo::TooLarge) => unreachable!("the second read has no limit"),
+                None => {}
+            }
             page.push(row);
-            page_bytes += memo_bytes;
+            page_bytes += row_bytes;
         }
     }
     Ok((page, consumed))
 }
 
-/// Returns the row with its memo, and the bytes that were added.
-async fn complete(
+/// `None` if the row has its whole memo.
+async fn fetch(
     context: &NodeContext,
     kind: ListKind,
-    mut row: Row,
-) -> Result<Option<(Row, usize)>, Reject> {
+    row: &Row,
+    bytes_max: usize,
+) -> Result<Option<Memo>, Reject> {
     if !row.has_large_memo {
-        return Ok(Some((row, 0)));
+        return Ok(None);
     }
 
-    let request = match kind {
-        ListKind::Schedules => {
-            ReadMemo::Schedule(ScheduleKey::new(&row.namespace_id, &row.workflow_id))
-        }
-        _ => ReadMemo::Run(WorkflowKey::new(&row.namespace_id, &row.workflow_id).run(&row.run_id)),
-    };
-    let shard = context.router.shard_of_slot(request.location().0);
-    let memo = Retry::LEADER_CHANGE.run(|| context.rpc.call_leader(shard, request.clone())).await?;
-
-    let Some(memo) = memo else { return Ok(None) };
-    row.add_memo(&memo).map_err(unreadable)?;
-    Ok(Some((row, memo.len())))
+    let request = ReadMemo { owner: Owner::of(kind, row), bytes_max: bytes_max as u64 };
+    let shard = context.router.shard_of_slot(request.owner.location().0);
+    Retry::LEADER_CHANGE.run(|| context.rpc.call_leader(shard, request.clone())).await.map(Some)
 }
 
 fn unreadable(error: CodecError) -> Reject {
